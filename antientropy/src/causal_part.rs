@@ -64,13 +64,13 @@ impl CausalPart {
             return Some(self.0);
         }
         let is_sufficient = match (self.0.store(), other.store()) {
-            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
-                let known = other.effective_context();
-                ours.iter().all(|(dot, _)| known.contains(dot) && !theirs.holds(dot))
+            (ValueStore::Register(local), ValueStore::Register(remote)) => {
+                let remote_context = other.effective_context();
+                local.iter().all(|(dot, _)| remote_context.contains(dot) && !remote.contains(dot))
             }
-            (ValueStore::Lww(Some(ours)), ValueStore::Lww(theirs)) => {
-                let is_later = |theirs: &Lww| (theirs.at, &theirs.dot) > (ours.at, &ours.dot);
-                ours.value.is_none() || theirs.as_deref().is_some_and(is_later)
+            (ValueStore::Lww(Some(local)), ValueStore::Lww(remote)) => {
+                let is_later = |remote: &Lww| (remote.at, &remote.dot) > (local.at, &local.dot);
+                local.value.is_none() || remote.as_deref().is_some_and(is_later)
             }
             _ => true, // there are no payloads, or the newer record replaces them
         };
@@ -83,14 +83,16 @@ impl CausalPart {
     pub fn for_change(
         self,
         operation: &Operation,
-        seen: Option<&CausalContext>,
+        observed: Option<&CausalContext>,
         operation_id: u128,
     ) -> Option<CrdtState> {
         let replaces = matches!(operation, Operation::Put { .. } | Operation::Clear);
         let is_other = |operation: u128| operation_id == 0 || operation != operation_id;
         let is_sufficient = match self.0.store() {
             ValueStore::Register(values) => values.iter().all(|(dot, cell)| {
-                replaces && is_other(cell.operation) && seen.is_some_and(|seen| seen.contains(dot))
+                replaces
+                    && is_other(cell.operation)
+                    && observed.is_some_and(|observed| observed.contains(dot))
             }),
             ValueStore::Lww(latest) => {
                 let value = latest.as_ref().and_then(|latest| latest.value.as_ref());

@@ -8,8 +8,7 @@
 //!   put into a register       removes the dots in the client's context (for a top-level
 //!                             register and no client context: nothing)
 //!   remove, disable, clear    removes the dots in the client's context
-//!   add, enable               replaces the dots known to the coordinator with the new
-//!                             dot
+//!   add, enable               replaces the dots known to the coordinator with the new dot
 //!   counter, lww, max         removes nothing: these join without contexts
 //! ```
 //!
@@ -62,30 +61,32 @@ impl CrdtState {
     /// Returns the delta for `operation`, to be joined into every replica.
     ///
     /// `self` is the coordinator's record, joined with the result of a prior read if the operation
-    /// [removes data](Operation::removes_observed). `seen` is the client's context. If it is
+    /// [removes data](Operation::removes_observed). `observed` is the client's context. If it is
     /// `None`, a put into a register adds a sibling, and a removal applies to everything in `self`.
     ///
-    /// The context returned to the client may cover `seen` and the new event.
+    /// The context returned to the client may cover `observed` and the new event.
     ///
-    /// Panics if `seen` contains the event. That means a counter was issued twice, and a replica
+    /// Panics if `observed` contains the event. Its counter was then issued twice, and a replica
     /// that knows its first use would silently drop the change.
     pub fn change(
         &self,
         operation: &Operation,
-        seen: Option<&CausalContext>,
+        observed: Option<&CausalContext>,
         stamp: &WriteStamp,
     ) -> Result<CrdtState, ChangeError> {
         let dot = stamp.event.dot();
         assert!(
-            seen.is_none_or(|seen| !seen.contains(&dot)),
+            observed.is_none_or(|observed| !observed.contains(&dot)),
             "the counter of {dot} was issued twice"
         );
-        let change = DeltaBuilder { context: self.context(), seen, stamp };
+        let builder = DeltaBuilder { context: self.context(), observed, stamp };
         let PartialDelta { content, removed } =
-            change.apply(self.store(), &self.effective_context(), operation, 1)?;
+            builder.apply(self.store(), &self.effective_context(), operation, 1)?;
         let empty = CausalContext::new();
         let (context, extra_context) = match (self.kind(), operation) {
-            (Kind::Register, Operation::Put { .. }) => (seen.cloned().unwrap_or_default(), empty),
+            (Kind::Register, Operation::Put { .. }) => {
+                (observed.cloned().unwrap_or_default(), empty)
+            }
             (Kind::Register, _) => (removed, empty),
             _ => (empty, removed),
         };
@@ -98,7 +99,7 @@ struct DeltaBuilder<'a> {
     /// The events that are completely contained in the state.
     context: &'a CausalContext,
     /// The client's context.
-    seen: Option<&'a CausalContext>,
+    observed: Option<&'a CausalContext>,
     stamp: &'a WriteStamp,
 }
 
@@ -121,50 +122,53 @@ impl DeltaBuilder<'_> {
     /// depth 1.
     fn apply(
         &self,
-        own: &ValueStore,
+        current: &ValueStore,
         known: &CausalContext,
         operation: &Operation,
         depth: usize,
     ) -> Result<PartialDelta, ChangeError> {
         let dot = self.stamp.event.dot();
-        self.check_operation_id(own, operation)?;
-        Ok(match (own, operation) {
+        self.check_operation_id(current, operation)?;
+        Ok(match (current, operation) {
             (ValueStore::Register(_), Operation::Put { value, expires_ms }) => PartialDelta {
-                content: ValueStore::Register(DotFun::one(dot, self.cell(value, *expires_ms))),
-                removed: self.seen(known),
+                content: ValueStore::Register(DotFun::single(dot, self.cell(value, *expires_ms))),
+                removed: self.observed_or(known),
             },
-            (ValueStore::Lww(own), Operation::Put { value, expires_ms }) => {
-                PartialDelta::with_content(self.lww(own, Some(self.cell(value, *expires_ms))))
+            (ValueStore::Lww(current), Operation::Put { value, expires_ms }) => {
+                PartialDelta::with_content(self.lww(current, Some(self.cell(value, *expires_ms))))
             }
-            (ValueStore::Lww(own), Operation::Clear) => {
-                PartialDelta::with_content(self.lww(own, None))
+            (ValueStore::Lww(current), Operation::Clear) => {
+                PartialDelta::with_content(self.lww(current, None))
             }
             (ValueStore::Counter(counter), Operation::Increment(increment)) => {
                 let added = counter.increment(self.context, &self.stamp.event, increment)?;
                 PartialDelta::with_content(ValueStore::Counter(added))
             }
-            (ValueStore::Set(own), Operation::Add(elements)) => self.addition(own, elements)?,
-            (ValueStore::Set(own), Operation::Remove(elements)) => {
-                let removed_dots =
-                    |element: &Bytes| (element.clone(), self.seen(&own.context_at(element, known)));
+            (ValueStore::Set(current), Operation::Add(elements)) => {
+                self.addition(current, elements)?
+            }
+            (ValueStore::Set(current), Operation::Remove(elements)) => {
+                let removed_dots = |element: &Bytes| {
+                    (element.clone(), self.observed_or(&current.context_at(element, known)))
+                };
                 let removed_dots = unique_elements(elements)?.into_iter().map(removed_dots);
                 PartialDelta::with_content(ValueStore::Set(DotMap::from_sorted([], removed_dots)))
             }
-            (ValueStore::Flag(own), Operation::Enable) => PartialDelta {
-                content: ValueStore::Flag(DotSet::one(dot, ())),
-                removed: own.dots(),
+            (ValueStore::Flag(current), Operation::Enable) => PartialDelta {
+                content: ValueStore::Flag(DotSet::single(dot, ())),
+                removed: current.dots(),
             },
-            (ValueStore::Max(_), Operation::Raise(operation_id)) => {
-                PartialDelta::with_content(ValueStore::Max(Some(*operation_id)))
+            (ValueStore::Max(_), Operation::Raise(value)) => {
+                PartialDelta::with_content(ValueStore::Max(Some(*value)))
             }
-            (ValueStore::Map(own), Operation::Update(fields)) => {
-                self.update(own, known, fields, depth)?
+            (ValueStore::Map(current), Operation::Update(fields)) => {
+                self.update(current, known, fields, depth)?
             }
             (ValueStore::Max(_), Operation::Clear) => return Err(ChangeError::MaxNotRemovable),
             // Strong keys change only through consensus.
             (ValueStore::Strong(_), operation) => return Err(wrong_kind(operation, Kind::Strong)),
             (ValueStore::Flag(_), Operation::Disable) | (_, Operation::Clear) => {
-                self.removal(own, known)?
+                self.removal(current, known)?
             }
             (other, operation) => {
                 return Err(wrong_kind(operation, other.kind()));
@@ -176,7 +180,7 @@ impl DeltaBuilder<'_> {
     /// change, so that retries can be recognized.
     fn check_operation_id(
         &self,
-        own: &ValueStore,
+        current: &ValueStore,
         operation: &Operation,
     ) -> Result<(), ChangeError> {
         let value = match operation {
@@ -191,7 +195,7 @@ impl DeltaBuilder<'_> {
                 && cell.payload.as_ref() != value
         };
         let is_used = operation_id != 0
-            && match own {
+            && match current {
                 ValueStore::Register(values) => values.iter().any(|(_, cell)| is_other(cell)),
                 ValueStore::Lww(latest) => {
                     latest.iter().filter_map(|latest| latest.value.as_ref()).any(is_other)
@@ -210,27 +214,27 @@ impl DeltaBuilder<'_> {
     /// Adds elements, replacing the existing dots of each with the new dot.
     fn addition(
         &self,
-        own: &DotMap<Bytes, DotSet>,
+        current: &DotMap<Bytes, DotSet>,
         elements: &[Bytes],
     ) -> Result<PartialDelta, ChangeError> {
         let elements = unique_elements(elements)?;
-        let new = elements.iter().filter(|element| own.get(element).is_none()).count();
-        if new > 0 && own.len() + new > ELEMENTS_MAX {
-            let elements = own.len() + new;
+        let new = elements.iter().filter(|element| current.get(element).is_none()).count();
+        if new > 0 && current.len() + new > ELEMENTS_MAX {
+            let elements = current.len() + new;
             return Err(ChangeError::TooManyElements { elements, elements_max: ELEMENTS_MAX });
         }
         let dot = self.stamp.event.dot();
-        let before = |element: &&Bytes| Some(((*element).clone(), own.get(element)?.dots()));
+        let before = |element: &&Bytes| Some(((*element).clone(), current.get(element)?.dots()));
         let replaced: Vec<_> = elements.iter().filter_map(before).collect();
         let added = elements.into_iter();
-        let added = added.map(|element| (element.clone(), DotSet::one(dot.clone(), ())));
+        let added = added.map(|element| (element.clone(), DotSet::single(dot.clone(), ())));
         Ok(PartialDelta::with_content(ValueStore::Set(DotMap::from_sorted(added, replaced))))
     }
 
     /// Applies an independent change to each listed field.
     fn update(
         &self,
-        own: &DotMap<MapField, ValueStore>,
+        current: &DotMap<MapField, ValueStore>,
         known: &CausalContext,
         fields: &[(MapField, FieldChange)],
         depth: usize,
@@ -250,10 +254,10 @@ impl DeltaBuilder<'_> {
         let (mut added_fields, mut removed_fields) = (0, 0);
         for (field, change) in sorted {
             check_name(&field.name)?;
-            let before = own.get(field);
+            let before = current.get(field);
             let empty = ValueStore::empty(field.kind);
             let store = before.unwrap_or(&empty);
-            let known = own.context_at(field, known);
+            let known = current.context_at(field, known);
             let part = match change {
                 FieldChange::Remove | FieldChange::Change(Operation::Clear) => {
                     if field.kind == Kind::Max {
@@ -275,8 +279,8 @@ impl DeltaBuilder<'_> {
             content.push((field.clone(), part.content));
             removed.push((field.clone(), part.removed));
         }
-        let after = own.len() + added_fields - removed_fields;
-        if after > FIELDS_MAX.max(own.len()) {
+        let after = current.len() + added_fields - removed_fields;
+        if after > FIELDS_MAX.max(current.len()) {
             return Err(ChangeError::TooManyFields { fields: after, fields_max: FIELDS_MAX });
         }
         Ok(PartialDelta::with_content(ValueStore::Map(DotMap::from_sorted(content, removed))))
@@ -285,10 +289,10 @@ impl DeltaBuilder<'_> {
     /// Removes everything observed at this position.
     fn removal(
         &self,
-        own: &ValueStore,
+        current: &ValueStore,
         known: &CausalContext,
     ) -> Result<PartialDelta, ChangeError> {
-        let removed = match own {
+        let removed = match current {
             ValueStore::Lww(_)
             | ValueStore::Counter(_)
             | ValueStore::Max(_)
@@ -296,56 +300,60 @@ impl DeltaBuilder<'_> {
             ValueStore::Register(_)
             | ValueStore::Set(_)
             | ValueStore::Flag(_)
-            | ValueStore::Map(_) => self.seen(known),
+            | ValueStore::Map(_) => self.observed_or(known),
         };
-        Ok(PartialDelta { content: self.nested_removal(own)?, removed })
+        Ok(PartialDelta { content: self.nested_removal(current)?, removed })
     }
 
     /// Returns the content of a removal: counter resets, LWW deletes and, if the client sent no
     /// context, the extra contexts of nested positions.
-    fn nested_removal(&self, own: &ValueStore) -> Result<ValueStore, ChangeError> {
-        Ok(match own {
-            ValueStore::Lww(own) if own.as_ref().is_some_and(|latest| self.has_seen(latest)) => {
-                self.lww(own, None)
+    fn nested_removal(&self, current: &ValueStore) -> Result<ValueStore, ChangeError> {
+        Ok(match current {
+            ValueStore::Lww(current)
+                if current.as_ref().is_some_and(|latest| self.has_observed(latest)) =>
+            {
+                self.lww(current, None)
             }
             // Repeat an existing delete, because other replicas may not have received it.
-            ValueStore::Lww(Some(latest)) if latest.value.is_none() => own.clone(),
+            ValueStore::Lww(Some(latest)) if latest.value.is_none() => current.clone(),
             ValueStore::Counter(counter) => ValueStore::Counter(counter.reset()),
             ValueStore::Max(Some(_)) => return Err(ChangeError::MaxNotRemovable),
             ValueStore::Set(elements) => {
-                ValueStore::Set(DotMap::from_sorted([], self.seen_extra_contexts(elements)))
+                ValueStore::Set(DotMap::from_sorted([], self.observed_extra_contexts(elements)))
             }
             ValueStore::Map(fields) => {
                 let parts = fields
                     .iter()
-                    .map(|(field, own)| Ok((field.clone(), self.nested_removal(own)?)));
+                    .map(|(field, current)| Ok((field.clone(), self.nested_removal(current)?)));
                 let parts = parts.collect::<Result<Vec<_>, ChangeError>>()?;
-                ValueStore::Map(DotMap::from_sorted(parts, self.seen_extra_contexts(fields)))
+                ValueStore::Map(DotMap::from_sorted(parts, self.observed_extra_contexts(fields)))
             }
             other => ValueStore::empty(other.kind()),
         })
     }
 
-    fn seen_extra_contexts<K: DotItem, S: CausalContent>(
+    fn observed_extra_contexts<K: DotItem, S: CausalContent>(
         &self,
-        own: &DotMap<K, S>,
+        current: &DotMap<K, S>,
     ) -> Vec<(K, CausalContext)> {
-        match self.seen {
+        match self.observed {
             Some(_) => Vec::new(),
-            None => {
-                own.iter_extra_contexts().map(|(key, extra)| (key.clone(), extra.clone())).collect()
-            }
+            None => current
+                .iter_extra_contexts()
+                .map(|(key, extra)| (key.clone(), extra.clone()))
+                .collect(),
         }
     }
 
     /// Returns the client's context, or `known` if the client sent none.
-    fn seen(&self, known: &CausalContext) -> CausalContext {
-        self.seen.unwrap_or(known).clone()
+    fn observed_or(&self, known: &CausalContext) -> CausalContext {
+        self.observed.unwrap_or(known).clone()
     }
 
     /// Returns true if there is a value and the client has observed it.
-    fn has_seen(&self, latest: &Lww) -> bool {
-        latest.value.is_some() && self.seen.is_none_or(|seen| seen.contains(&latest.dot))
+    fn has_observed(&self, latest: &Lww) -> bool {
+        latest.value.is_some()
+            && self.observed.is_none_or(|observed| observed.contains(&latest.dot))
     }
 
     fn cell(&self, value: &Bytes, expires_ms: Option<u64>) -> ValueCell {
@@ -355,9 +363,9 @@ impl DeltaBuilder<'_> {
 
     /// Builds an LWW value with a timestamp above the current one, so that it wins regardless of
     /// clock skew.
-    fn lww(&self, own: &Option<Box<Lww>>, value: Option<ValueCell>) -> ValueStore {
-        let known = own.as_ref().map(|own| own.at).unwrap_or_default();
-        let (at, dot) = (self.stamp.at.max(known.next_after(0)), self.stamp.event.dot());
+    fn lww(&self, current: &Option<Box<Lww>>, value: Option<ValueCell>) -> ValueStore {
+        let latest = current.as_ref().map(|current| current.at).unwrap_or_default();
+        let (at, dot) = (self.stamp.at.max(latest.next_after(0)), self.stamp.event.dot());
         ValueStore::Lww(Some(Box::new(Lww { at, dot, value })))
     }
 }

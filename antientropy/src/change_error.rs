@@ -40,7 +40,8 @@ pub enum ChangeError {
     },
     /// Maps would be nested too deeply.
     #[error(
-        "maps can be nested at most {depth_max} levels deep: store deeper data under a separate key"
+        "maps can be nested at most {depth_max} levels deep: store deeper data under a \
+             separate key"
     )]
     TooDeep {
         /// The maximum depth.

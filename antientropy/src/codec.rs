@@ -96,7 +96,7 @@ impl ByteReader {
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
-            left => Err(DecodeError::Trailing(left)),
+            remaining => Err(DecodeError::Trailing(remaining)),
         }
     }
 
@@ -209,8 +209,8 @@ mod tests {
         assert_eq!(varint(&[0x00]), Ok(0));
         assert_eq!(varint(&[0x80, 0x00]), Err(DecodeError::Number));
         assert_eq!(varint(&[0xff, 0x80, 0x00]), Err(DecodeError::Number));
-        let most = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
-        assert_eq!(varint(most.to_vec().leak()), Ok(u64::MAX));
+        let max = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
+        assert_eq!(varint(max.to_vec().leak()), Ok(u64::MAX));
         let too_large = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
         assert_eq!(varint(too_large.to_vec().leak()), Err(DecodeError::Number));
         assert_eq!(varint(&[0xff; 11]), Err(DecodeError::Number));

@@ -59,23 +59,24 @@ impl CausalContext {
 
     /// Returns true if the context contains this dot.
     pub fn contains(&self, dot: &Dot) -> bool {
-        let holds =
+        let contains_dot =
             |i: &DotInterval| i.actor == dot.actor && i.lo < dot.counter && dot.counter <= i.hi;
         if self.intervals.len() <= LINEAR_SEARCH_MAX {
-            return self.intervals.iter().any(holds);
+            return self.intervals.iter().any(contains_dot);
         }
         let before = self.intervals.partition_point(|i| (i.actor, i.lo) < (dot.actor, dot.counter));
-        before > 0 && holds(&self.intervals[before - 1])
+        before > 0 && contains_dot(&self.intervals[before - 1])
     }
 
     /// Returns true if the context contains every event of `other`.
     pub fn covers(&self, other: &CausalContext) -> bool {
-        other.intervals.iter().all(|wanted| {
-            let upto =
-                self.intervals.partition_point(|i| (i.actor, i.lo) <= (wanted.actor, wanted.lo));
+        other.intervals.iter().all(|interval| {
+            let upto = self
+                .intervals
+                .partition_point(|i| (i.actor, i.lo) <= (interval.actor, interval.lo));
             upto > 0 && {
                 let nearest = self.intervals[upto - 1];
-                nearest.actor == wanted.actor && wanted.hi <= nearest.hi
+                nearest.actor == interval.actor && interval.hi <= nearest.hi
             }
         })
     }
@@ -103,13 +104,13 @@ impl CausalContext {
         if self.covers(other) {
             return; // the common case: the record already covers the request's context
         }
-        let ours = std::mem::take(&mut self.intervals);
-        self.intervals.reserve(ours.len() + other.intervals.len());
-        let (mut ours, mut theirs) = (ours.iter().peekable(), other.intervals.iter().peekable());
-        while let Some(next) = match (ours.peek(), theirs.peek()) {
-            (Some(a), Some(b)) if (b.actor, b.lo) < (a.actor, a.lo) => theirs.next(),
-            (Some(_), _) => ours.next(),
-            (None, _) => theirs.next(),
+        let local = std::mem::take(&mut self.intervals);
+        self.intervals.reserve(local.len() + other.intervals.len());
+        let (mut local, mut remote) = (local.iter().peekable(), other.intervals.iter().peekable());
+        while let Some(next) = match (local.peek(), remote.peek()) {
+            (Some(a), Some(b)) if (b.actor, b.lo) < (a.actor, a.lo) => remote.next(),
+            (Some(_), _) => local.next(),
+            (None, _) => remote.next(),
         } {
             self.append(*next);
         }
@@ -118,19 +119,22 @@ impl CausalContext {
     /// Returns the events that are not in `other`, in linear time.
     pub fn without(&self, other: &CausalContext) -> CausalContext {
         let mut rest = Vec::new();
-        let mut theirs = other.intervals.as_slice();
-        for own in &self.intervals {
-            let passed = theirs.partition_point(|i| (i.actor, i.hi) <= (own.actor, own.lo));
-            theirs = &theirs[passed..];
-            let mut lo = own.lo;
-            for cut in theirs.iter().take_while(|cut| cut.actor == own.actor && cut.lo < own.hi) {
+        let mut others = other.intervals.as_slice();
+        for interval in &self.intervals {
+            let passed =
+                others.partition_point(|i| (i.actor, i.hi) <= (interval.actor, interval.lo));
+            others = &others[passed..];
+            let mut lo = interval.lo;
+            for cut in
+                others.iter().take_while(|cut| cut.actor == interval.actor && cut.lo < interval.hi)
+            {
                 if lo < cut.lo {
-                    rest.push(DotInterval { actor: own.actor, lo, hi: cut.lo });
+                    rest.push(DotInterval { actor: interval.actor, lo, hi: cut.lo });
                 }
                 lo = lo.max(cut.hi);
             }
-            if lo < own.hi {
-                rest.push(DotInterval { lo, ..*own });
+            if lo < interval.hi {
+                rest.push(DotInterval { lo, ..*interval });
             }
         }
         CausalContext { intervals: rest }
@@ -143,14 +147,16 @@ impl CausalContext {
     /// too large for a client. A put with it still replaces the values under `dots`.
     #[must_use]
     pub fn truncated(&self, intervals_max: usize, dots: &[Dot]) -> CausalContext {
-        let holds = |own: &DotInterval, dot: &Dot| {
-            own.actor == dot.actor && own.lo < dot.counter && dot.counter <= own.hi
+        let contains_dot = |interval: &DotInterval, dot: &Dot| {
+            interval.actor == dot.actor && interval.lo < dot.counter && dot.counter <= interval.hi
         };
-        let ranked = |own: &DotInterval| (dots.iter().any(|dot| holds(own, dot)), own.hi);
+        let ranked = |interval: &DotInterval| {
+            (dots.iter().any(|dot| contains_dot(interval, dot)), interval.hi)
+        };
         let mut intervals = self.intervals.clone();
-        intervals.sort_by_key(|own| std::cmp::Reverse(ranked(own)));
+        intervals.sort_by_key(|interval| std::cmp::Reverse(ranked(interval)));
         intervals.truncate(intervals_max);
-        intervals.sort_by_key(|own| (own.actor, own.lo));
+        intervals.sort_by_key(|interval| (interval.actor, interval.lo));
         CausalContext { intervals }
     }
 
@@ -161,7 +167,7 @@ impl CausalContext {
 
     /// Returns the distinct actors in ascending order.
     pub fn actors(&self) -> impl Iterator<Item = Actor> {
-        self.intervals.chunk_by(|a, b| a.actor == b.actor).map(|own| own[0].actor)
+        self.intervals.chunk_by(|a, b| a.actor == b.actor).map(|interval| interval[0].actor)
     }
 
     /// Returns all intervals in ascending order of (actor, lo).
@@ -189,12 +195,12 @@ impl CausalContext {
     /// ```
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         write_varint(out, self.actors().count() as u64);
-        for own in self.intervals.chunk_by(|a, b| a.actor == b.actor) {
-            write_varint(out, own[0].actor.node.into());
-            write_varint(out, own[0].actor.incarnation.into());
-            write_varint(out, own.len() as u64);
+        for group in self.intervals.chunk_by(|a, b| a.actor == b.actor) {
+            write_varint(out, group[0].actor.node.into());
+            write_varint(out, group[0].actor.incarnation.into());
+            write_varint(out, group.len() as u64);
             let mut end = 0;
-            for interval in own {
+            for interval in group {
                 write_varint(out, interval.lo - end);
                 write_varint(out, interval.hi - interval.lo);
                 end = interval.hi;

@@ -42,10 +42,10 @@ impl fmt::Debug for ClusterSecret {
 /// An authenticated context that is valid for one key of one bucket in one cluster.
 ///
 /// ```
-/// use atoll_antientropy::{Actor, ContextToken, Event, ClusterSecret, TokenError};
+/// use atoll_antientropy::{Actor, ContextToken, ClusterSecret, DotEvent, TokenError};
 ///
 /// let (secret, cluster, bucket) = (ClusterSecret([7; 32]), [1; 16], [2; 16]);
-/// let context = Event::single(Actor::new(1, 0), 4).context();
+/// let context = DotEvent::single(Actor::new(1, 0), 4).context();
 /// let token = ContextToken::seal(&secret, &cluster, &bucket, b"tea", &context);
 /// assert_eq!(token.open(&secret, &cluster, &bucket, b"tea"), Ok(context));
 /// assert_eq!(token.open(&secret, &cluster, &bucket, b"milk"), Err(TokenError::OtherKey));
@@ -112,13 +112,13 @@ impl ContextToken {
         if !constant_time_eq(&tag(secret, cluster, bucket, key, &context), claimed) {
             return Err(TokenError::Forged);
         }
-        bounded(&context)
+        decode_bounded(&context)
     }
 
     /// Returns the context **without verifying** it. Used by clients and benchmarks, which do not
     /// have the secret.
     pub fn peek(&self) -> Result<CausalContext, TokenError> {
-        bounded(&self.context_bytes()?)
+        decode_bounded(&self.context_bytes()?)
     }
 
     /// Returns the encoded token.
@@ -155,7 +155,7 @@ impl fmt::Debug for ContextToken {
     }
 }
 
-fn bounded(context: &Bytes) -> Result<CausalContext, TokenError> {
+fn decode_bounded(context: &Bytes) -> Result<CausalContext, TokenError> {
     let context = CausalContext::decode(context).map_err(|_| TokenError::Malformed)?;
     if context.intervals() > INTERVALS_MAX {
         return Err(TokenError::TooLong);

@@ -26,7 +26,7 @@
 use crate::{
     CausalContext, ChangeError, Dot, DotEvent, Increment, SESSIONS_FREE, SESSIONS_MAX,
     codec::{ByteReader, DecodeError, write_signed, write_varint},
-    dots::{DOT_BYTES_MIN, RESERVED_MAX, decode_dot, encode_dot, find, merge_sorted},
+    dots::{DOT_BYTES_MIN, PREALLOCATED_MAX, decode_dot, encode_dot, find, merge_sorted},
 };
 
 /// A map from each session to its totals.
@@ -48,8 +48,8 @@ enum CounterSource {
 /// The current total of a session and its total at the last reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CounterSessionTotals {
-    now: SequencedTotal,
-    /// The total observed by the last reset. Never newer than `now`.
+    current: SequencedTotal,
+    /// The total observed by the last reset. Never newer than `current`.
     reset: Option<SequencedTotal>,
 }
 
@@ -64,21 +64,21 @@ struct SequencedTotal {
 
 impl CounterSessionTotals {
     fn new(sequence: u64, total: i64) -> CounterSessionTotals {
-        CounterSessionTotals { now: SequencedTotal { sequence, total }, reset: None }
+        CounterSessionTotals { current: SequencedTotal { sequence, total }, reset: None }
     }
 
     fn join(&mut self, other: CounterSessionTotals) {
-        self.now = self.now.max(other.now);
+        self.current = self.current.max(other.current);
         self.reset = self.reset.max(other.reset);
     }
 
     /// Returns this session's contribution to the counter.
     fn value(&self) -> i128 {
-        i128::from(self.now.total) - self.reset.map_or(0, |reset| i128::from(reset.total))
+        i128::from(self.current.total) - self.reset.map_or(0, |reset| i128::from(reset.total))
     }
 
     fn is_beyond_reset(&self) -> bool {
-        self.reset != Some(self.now)
+        self.reset != Some(self.current)
     }
 }
 
@@ -86,12 +86,12 @@ impl Counter {
     /// Returns the sum. Increments beyond 64 bits are rejected, but merging replicas can exceed
     /// that range.
     pub fn value(&self) -> i128 {
-        self.sessions.iter().map(|(_, tally)| tally.value()).sum()
+        self.sessions.iter().map(|(_, totals)| totals.value()).sum()
     }
 
     /// Returns true if there was an increment since the last reset.
     pub fn is_alive(&self) -> bool {
-        self.sessions.iter().any(|(_, tally)| tally.is_beyond_reset())
+        self.sessions.iter().any(|(_, totals)| totals.is_beyond_reset())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,7 +106,7 @@ impl Counter {
         event: &DotEvent,
         increment: &Increment,
     ) -> Result<Counter, ChangeError> {
-        let (session, tally) = match *increment {
+        let (session, totals) = match *increment {
             Increment::Session { session, sequence, total } => {
                 (CounterSource::Client(session), CounterSessionTotals::new(sequence, total))
             }
@@ -126,12 +126,13 @@ impl Counter {
             return Err(ChangeError::TooManySessions { sessions_max: SESSIONS_MAX });
         }
         let other_total = |before: &CounterSessionTotals| {
-            before.now.sequence == tally.now.sequence && before.now.total != tally.now.total
+            before.current.sequence == totals.current.sequence
+                && before.current.total != totals.current.total
         };
         if before.is_some_and(other_total) {
             return Err(ChangeError::OperationIdReused);
         }
-        let mut after = tally;
+        let mut after = totals;
         before.into_iter().for_each(|before| after.join(*before));
         let value_before = self.value();
         let value = value_before - before.map_or(0, CounterSessionTotals::value) + after.value();
@@ -140,7 +141,7 @@ impl Counter {
         if overflow(value) > overflow(value_before) {
             return Err(ChangeError::CounterOverflow);
         }
-        Ok(Counter { sessions: vec![(session, tally)] })
+        Ok(Counter { sessions: vec![(session, totals)] })
     }
 
     /// Returns true if another session or chain fits. They have separate limits, so increments
@@ -169,18 +170,20 @@ impl Counter {
 
     /// Returns the chain that the event may extend, and its latest total.
     fn chain(&self, context: &CausalContext, event: &DotEvent) -> Option<(Dot, i64)> {
-        let own = self.sessions.iter().filter_map(|(session, tally)| match session {
-            CounterSource::Chain(first) if first.actor == event.actor => Some((first, tally.now)),
+        let chains = self.sessions.iter().filter_map(|(session, totals)| match session {
+            CounterSource::Chain(first) if first.actor == event.actor => {
+                Some((first, totals.current))
+            }
             CounterSource::Chain(_) | CounterSource::Client(_) => None,
         });
-        let (first, last) = own.max_by_key(|(_, now)| now.sequence)?;
+        let (first, last) = chains.max_by_key(|(_, total)| total.sequence)?;
         // The context must contain all events of this actor between the last link and the event's
         // interval.
         let is_contiguous = last.sequence == event.after
             || (last.sequence < event.after && {
-                let mut wanted = CausalContext::new();
-                wanted.add_interval(event.actor, last.sequence, event.after);
-                context.covers(&wanted)
+                let mut required = CausalContext::new();
+                required.add_interval(event.actor, last.sequence, event.after);
+                context.covers(&required)
             });
         is_contiguous.then(|| (first.clone(), last.total))
     }
@@ -188,18 +191,21 @@ impl Counter {
     /// Returns the delta that resets the observed totals. It includes the totals themselves, so
     /// that a replica that receives the reset first does not become negative.
     pub fn reset(&self) -> Counter {
-        let seen = |(session, tally): &(CounterSource, CounterSessionTotals)| {
-            (session.clone(), CounterSessionTotals { now: tally.now, reset: Some(tally.now) })
+        let to_reset = |(session, totals): &(CounterSource, CounterSessionTotals)| {
+            (
+                session.clone(),
+                CounterSessionTotals { current: totals.current, reset: Some(totals.current) },
+            )
         };
-        Counter { sessions: self.sessions.iter().map(seen).collect() }
+        Counter { sessions: self.sessions.iter().map(to_reset).collect() }
     }
 
     pub fn join(&mut self, other: Counter) {
         let mut new = Vec::new();
-        for (session, theirs) in other.sessions {
-            match self.sessions.binary_search_by(|(own, _)| own.cmp(&session)) {
-                Ok(index) => self.sessions[index].1.join(theirs),
-                Err(_) => new.push((session, theirs)),
+        for (session, remote) in other.sessions {
+            match self.sessions.binary_search_by(|(local, _)| local.cmp(&session)) {
+                Ok(index) => self.sessions[index].1.join(remote),
+                Err(_) => new.push((session, remote)),
             }
         }
         merge_sorted(&mut self.sessions, new);
@@ -207,9 +213,9 @@ impl Counter {
 
     /// Returns true if a join with `other` would change nothing.
     pub fn absorbs(&self, other: &Counter) -> bool {
-        other.sessions.iter().all(|(session, theirs)| {
+        other.sessions.iter().all(|(session, remote)| {
             find(&self.sessions, session)
-                .is_some_and(|own| theirs.now <= own.now && theirs.reset <= own.reset)
+                .is_some_and(|local| remote.current <= local.current && remote.reset <= local.reset)
         })
     }
 
@@ -217,13 +223,14 @@ impl Counter {
     ///
     /// ```text
     ///   number of sessions
-    ///   per session:  0 | first dot, or 1 | 16 bytes
-    ///                 sequence number | total (with sign)
-    ///                 0: never reset   1: all of it reset   2: sequence number | total at the reset
+    ///   per session:
+    ///     source   0 | first dot of a chain, or 1 | client session ID (16 bytes)
+    ///     current  sequence number | total (signed)
+    ///     reset    0 (none), 1 (equal to current), or 2 | sequence number | total (signed)
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
         write_varint(out, self.sessions.len() as u64);
-        for (session, tally) in &self.sessions {
+        for (session, totals) in &self.sessions {
             match session {
                 CounterSource::Chain(first) => {
                     out.push(0);
@@ -234,10 +241,10 @@ impl Counter {
                     out.extend_from_slice(&session.to_be_bytes());
                 }
             }
-            tally.now.encode(out);
-            match tally.reset {
+            totals.current.encode(out);
+            match totals.reset {
                 None => out.push(0),
-                Some(reset) if reset == tally.now => out.push(1),
+                Some(reset) if reset == totals.current => out.push(1),
                 Some(reset) => {
                     out.push(2);
                     reset.encode(out);
@@ -250,7 +257,7 @@ impl Counter {
     pub fn decode(reader: &mut ByteReader) -> Result<Counter, DecodeError> {
         let count = reader.count(SESSION_BYTES_MIN)?;
         let mut sessions: Vec<(CounterSource, CounterSessionTotals)> =
-            Vec::with_capacity(count.min(RESERVED_MAX));
+            Vec::with_capacity(count.min(PREALLOCATED_MAX));
         for _ in 0..count {
             let session = match reader.byte()? {
                 0 => CounterSource::Chain(decode_dot(reader)?),
@@ -270,7 +277,7 @@ impl Counter {
                 },
                 other => return Err(DecodeError::Tag(other)),
             };
-            sessions.push((session, CounterSessionTotals { now, reset }));
+            sessions.push((session, CounterSessionTotals { current: now, reset }));
         }
         Ok(Counter { sessions })
     }

@@ -48,21 +48,26 @@ pub(crate) trait CausalContent: Clone + Debug + Eq {
     /// Joins `other` into this content. `joined` is the union of both contexts.
     fn join(
         &mut self,
-        own: &CausalContext,
+        own_context: &CausalContext,
         other: Self,
-        others: &CausalContext,
+        other_context: &CausalContext,
         joined: &CausalContext,
     );
 
-    /// Joins with an empty side, which removes all dots in `others`.
-    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext);
+    /// Joins with an empty side, which removes all dots in `other_context`.
+    fn remove_observed(&mut self, other_context: &CausalContext, joined: &CausalContext);
 
-    /// Returns true if a join with `other` would change nothing. Requires that `own` covers
-    /// `others`.
-    fn absorbs(&self, own: &CausalContext, other: &Self, others: &CausalContext) -> bool;
+    /// Returns true if a join with `other` would change nothing. Requires that `own_context` covers
+    /// `other_context`.
+    fn absorbs(
+        &self,
+        own_context: &CausalContext,
+        other: &Self,
+        other_context: &CausalContext,
+    ) -> bool;
 
     /// Returns true if all live dots would survive a join with an empty side that has this context.
-    fn survives(&self, others: &CausalContext) -> bool;
+    fn survives(&self, other_context: &CausalContext) -> bool;
 
     /// Returns true if this content would add nothing to an empty side that has this context.
     fn is_known(&self, context: &CausalContext) -> bool;
@@ -135,7 +140,7 @@ pub(crate) type DotSet = DotFun<()>;
 
 impl<V> DotFun<V> {
     /// Creates a store with a single value.
-    pub fn one(dot: Dot, value: V) -> DotFun<V> {
+    pub fn single(dot: Dot, value: V) -> DotFun<V> {
         DotFun { entries: smallvec![(dot, value)] }
     }
 
@@ -150,13 +155,13 @@ impl<V> DotFun<V> {
     }
 
     /// Returns true if this dot is live.
-    pub fn holds(&self, dot: &Dot) -> bool {
+    pub fn contains(&self, dot: &Dot) -> bool {
         find(&self.entries, dot).is_some()
     }
 
     /// Returns a store with the same dots and transformed values.
-    pub fn map(&self, other: impl Fn(&V) -> V) -> DotFun<V> {
-        let entries = self.entries.iter().map(|(dot, value)| (dot.clone(), other(value)));
+    pub fn map(&self, transform: impl Fn(&V) -> V) -> DotFun<V> {
+        let entries = self.entries.iter().map(|(dot, value)| (dot.clone(), transform(value)));
         DotFun { entries: entries.collect() }
     }
 
@@ -184,7 +189,8 @@ impl<V: DotItem> DotFun<V> {
     /// context.
     pub fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
         let count = reader.count(DOT_BYTES_MIN + V::BYTES_MIN)?;
-        let mut entries: SmallVec<[(Dot, V); 1]> = SmallVec::with_capacity(count.min(RESERVED_MAX));
+        let mut entries: SmallVec<[(Dot, V); 1]> =
+            SmallVec::with_capacity(count.min(PREALLOCATED_MAX));
         for _ in 0..count {
             let dot = decode_dot(reader)?;
             if entries.last().is_some_and(|(last, _)| *last >= dot) {
@@ -199,46 +205,46 @@ impl<V: DotItem> DotFun<V> {
 impl<V: DotItem> CausalContent for DotFun<V> {
     fn join(
         &mut self,
-        own: &CausalContext,
+        own_context: &CausalContext,
         other: Self,
-        others: &CausalContext,
+        other_context: &CausalContext,
         _: &CausalContext,
     ) {
-        let mut theirs = other.entries.into_iter().peekable();
+        let mut remote = other.entries.into_iter().peekable();
         let mut new = Vec::new();
         self.entries.retain_mut(|(dot, value)| {
-            while let Some(entry) = theirs.next_if(|(other, _)| *other < *dot) {
+            while let Some(entry) = remote.next_if(|(other, _)| *other < *dot) {
                 new.push(entry);
             }
-            match theirs.next_if(|(other, _)| *other == *dot) {
+            match remote.next_if(|(other, _)| *other == *dot) {
                 Some((_, other)) if other > *value => {
                     *value = other;
                     true
                 }
                 Some(_) => true,
-                None => !others.contains(dot), // otherwise the other side has removed it
+                None => !other_context.contains(dot), // otherwise the other side has removed it
             }
         });
-        new.extend(theirs);
-        new.retain(|(dot, _)| !own.contains(dot));
+        new.extend(remote);
+        new.retain(|(dot, _)| !own_context.contains(dot));
         merge_sorted(&mut self.entries, new);
     }
 
-    fn remove_observed(&mut self, others: &CausalContext, _: &CausalContext) {
-        if !self.survives(others) {
-            self.entries.retain(|(dot, _)| !others.contains(dot));
+    fn remove_observed(&mut self, other_context: &CausalContext, _: &CausalContext) {
+        if !self.survives(other_context) {
+            self.entries.retain(|(dot, _)| !other_context.contains(dot));
         }
     }
 
-    fn absorbs(&self, _: &CausalContext, other: &Self, others: &CausalContext) -> bool {
+    fn absorbs(&self, _: &CausalContext, other: &Self, other_context: &CausalContext) -> bool {
         self.entries.iter().all(|(dot, value)| match find(&other.entries, dot) {
-            Some(theirs) => theirs <= value,
-            None => !others.contains(dot),
+            Some(remote) => remote <= value,
+            None => !other_context.contains(dot),
         })
     }
 
-    fn survives(&self, others: &CausalContext) -> bool {
-        self.entries.iter().all(|(dot, _)| !others.contains(dot))
+    fn survives(&self, other_context: &CausalContext) -> bool {
+        self.entries.iter().all(|(dot, _)| !other_context.contains(dot))
     }
 
     fn is_known(&self, context: &CausalContext) -> bool {
@@ -288,9 +294,9 @@ impl<K: DotItem, S: CausalContent> DotMap<K, S> {
         entries: impl IntoIterator<Item = (K, S)>,
         extra_contexts: impl IntoIterator<Item = (K, CausalContext)>,
     ) -> DotMap<K, S> {
-        let entries: Vec<_> = entries.into_iter().filter(|(_, own)| !own.is_empty()).collect();
+        let entries: Vec<_> = entries.into_iter().filter(|(_, value)| !value.is_empty()).collect();
         let extra_contexts: Vec<_> =
-            extra_contexts.into_iter().filter(|(_, own)| !own.is_empty()).collect();
+            extra_contexts.into_iter().filter(|(_, value)| !value.is_empty()).collect();
         debug_assert!(entries.is_sorted_by(|(a, _), (b, _)| a < b), "sorted, each key once");
         debug_assert!(extra_contexts.is_sorted_by(|(a, _), (b, _)| a < b), "sorted, each key once");
         DotMap { entries, extra_contexts }
@@ -308,7 +314,7 @@ impl<K: DotItem, S: CausalContent> DotMap<K, S> {
 
     /// Returns the keys and their contents in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &S)> {
-        self.entries.iter().map(|(key, own)| (key, own))
+        self.entries.iter().map(|(key, value)| (key, value))
     }
 
     /// Returns the extra context of each key that has one.
@@ -318,9 +324,9 @@ impl<K: DotItem, S: CausalContent> DotMap<K, S> {
 
     /// Modifies the content of each key and drops keys that become empty.
     pub fn update(&mut self, mut change: impl FnMut(&K, &mut S)) {
-        self.entries.retain_mut(|(key, own)| {
-            change(key, own);
-            !own.is_empty()
+        self.entries.retain_mut(|(key, value)| {
+            change(key, value);
+            !value.is_empty()
         });
     }
 
@@ -338,13 +344,13 @@ impl<K: DotItem, S: CausalContent> DotMap<K, S> {
         mut content: impl FnMut(&mut ByteReader, &K) -> Result<S, DecodeError>,
     ) -> Result<Self, DecodeError> {
         let entries = decode_sorted(reader, K::BYTES_MIN + content_bytes_min, |reader, key| {
-            let own = content(reader, key)?;
-            if own.is_empty() { Err(DecodeError::Empty) } else { Ok(own) }
+            let value = content(reader, key)?;
+            if value.is_empty() { Err(DecodeError::Empty) } else { Ok(value) }
         })?;
         let extra_contexts =
             decode_sorted(reader, K::BYTES_MIN + CONTEXT_BYTES_MIN, |reader, _| {
-                let own = CausalContext::decode_from(reader)?;
-                if own.is_empty() { Err(DecodeError::Empty) } else { Ok(own) }
+                let context = CausalContext::decode_from(reader)?;
+                if context.is_empty() { Err(DecodeError::Empty) } else { Ok(context) }
             })?;
         Ok(DotMap { entries, extra_contexts })
     }
@@ -357,7 +363,7 @@ fn decode_sorted<K: DotItem, T>(
     mut value: impl FnMut(&mut ByteReader, &K) -> Result<T, DecodeError>,
 ) -> Result<Vec<(K, T)>, DecodeError> {
     let count = reader.count(bytes_min)?;
-    let mut entries: Vec<(K, T)> = Vec::with_capacity(count.min(RESERVED_MAX));
+    let mut entries: Vec<(K, T)> = Vec::with_capacity(count.min(PREALLOCATED_MAX));
     for _ in 0..count {
         let key = K::decode(reader)?;
         if entries.last().is_some_and(|(last, _)| *last >= key) {
@@ -399,40 +405,40 @@ impl<K, S> Default for DotMap<K, S> {
 impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
     fn join(
         &mut self,
-        own: &CausalContext,
+        own_context: &CausalContext,
         other: Self,
-        others: &CausalContext,
+        other_context: &CausalContext,
         joined: &CausalContext,
     ) {
-        let (our_extra, their_extra) =
+        let (local_extra, remote_extra) =
             (std::mem::take(&mut self.extra_contexts), other.extra_contexts);
         // Returns the local, remote and joined contexts of a key.
-        let knowledge = |key: &K| {
-            let ours = effective_context(&our_extra, key, own);
-            let theirs = effective_context(&their_extra, key, others);
-            let all = match (&ours, &theirs) {
+        let contexts_at = |key: &K| {
+            let local = effective_context(&local_extra, key, own_context);
+            let remote = effective_context(&remote_extra, key, other_context);
+            let all = match (&local, &remote) {
                 (Cow::Borrowed(_), Cow::Borrowed(_)) => Cow::Borrowed(joined),
-                _ => Cow::Owned(union_of(&ours, &theirs)),
+                _ => Cow::Owned(union_of(&local, &remote)),
             };
-            (ours, theirs, all)
+            (local, remote, all)
         };
-        let prune = |only_ours: &mut [(K, S)]| {
-            for (key, content) in only_ours {
-                let (_, others, joined) = knowledge(key);
-                content.remove_observed(&others, &joined);
+        let prune = |local_only: &mut [(K, S)]| {
+            for (key, content) in local_only {
+                let (_, other_context, joined) = contexts_at(key);
+                content.remove_observed(&other_context, &joined);
             }
         };
         // `other` is usually a delta with one key, so use binary search instead of comparing every
         // key.
         let (mut at, mut new) = (0, Vec::new());
         for (key, other) in other.entries {
-            let found = self.entries[at..].binary_search_by(|(own, _)| own.cmp(&key));
-            let upto = at + found.unwrap_or_else(|index| index);
+            let position = self.entries[at..].binary_search_by(|(existing, _)| existing.cmp(&key));
+            let upto = at + position.unwrap_or_else(|index| index);
             prune(&mut self.entries[at..upto]);
             at = upto;
-            if found.is_ok() {
-                let (own, others, joined) = knowledge(&key);
-                self.entries[at].1.join(&own, other, &others, &joined);
+            if position.is_ok() {
+                let (own_context, other_context, joined) = contexts_at(&key);
+                self.entries[at].1.join(&own_context, other, &other_context, &joined);
                 at += 1;
             } else {
                 new.push((key, other));
@@ -441,16 +447,16 @@ impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
         prune(&mut self.entries[at..]);
         self.entries.retain(|(_, content)| !content.is_empty());
         new.retain_mut(|(key, content)| {
-            let (own, _, joined) = knowledge(key);
-            content.remove_observed(&own, &joined);
+            let (own_context, _, joined) = contexts_at(key);
+            content.remove_observed(&own_context, &joined);
             !content.is_empty()
         });
         merge_sorted(&mut self.entries, new);
 
         let mut new = Vec::new();
-        self.extra_contexts = our_extra;
-        for (key, extra) in their_extra {
-            match self.extra_contexts.binary_search_by(|(own, _)| own.cmp(&key)) {
+        self.extra_contexts = local_extra;
+        for (key, extra) in remote_extra {
+            match self.extra_contexts.binary_search_by(|(existing, _)| existing.cmp(&key)) {
                 Ok(index) => self.extra_contexts[index].1.join(&extra),
                 Err(_) => new.push((key, extra)),
             }
@@ -459,33 +465,41 @@ impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
         self.prune_extra_contexts(joined);
     }
 
-    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext) {
+    fn remove_observed(&mut self, other_context: &CausalContext, joined: &CausalContext) {
         self.entries.retain_mut(|(key, content)| {
-            content.remove_observed(others, &effective_context(&self.extra_contexts, key, joined));
+            content.remove_observed(
+                other_context,
+                &effective_context(&self.extra_contexts, key, joined),
+            );
             !content.is_empty()
         });
         self.prune_extra_contexts(joined);
     }
 
-    fn absorbs(&self, own: &CausalContext, other: &Self, others: &CausalContext) -> bool {
-        let under = |key: &K| effective_context(&self.extra_contexts, key, own);
+    fn absorbs(
+        &self,
+        own_context: &CausalContext,
+        other: &Self,
+        other_context: &CausalContext,
+    ) -> bool {
+        let own_context_at = |key: &K| effective_context(&self.extra_contexts, key, own_context);
         let has_key = |key: &K| find(&self.entries, key).is_some();
-        other.extra_contexts.iter().all(|(key, extra)| under(key).covers(extra))
+        other.extra_contexts.iter().all(|(key, extra)| own_context_at(key).covers(extra))
             && self.entries.iter().all(|(key, content)| {
-                let others = effective_context(&other.extra_contexts, key, others);
+                let other_context = effective_context(&other.extra_contexts, key, other_context);
                 match find(&other.entries, key) {
-                    Some(theirs) => content.absorbs(&under(key), theirs, &others),
-                    None => content.survives(&others),
+                    Some(remote) => content.absorbs(&own_context_at(key), remote, &other_context),
+                    None => content.survives(&other_context),
                 }
             })
             && other
                 .entries
                 .iter()
-                .all(|(key, theirs)| has_key(key) || theirs.is_known(&under(key)))
+                .all(|(key, remote)| has_key(key) || remote.is_known(&own_context_at(key)))
     }
 
-    fn survives(&self, others: &CausalContext) -> bool {
-        self.entries.iter().all(|(_, content)| content.survives(others))
+    fn survives(&self, other_context: &CausalContext) -> bool {
+        self.entries.iter().all(|(_, content)| content.survives(other_context))
     }
 
     fn is_known(&self, context: &CausalContext) -> bool {
@@ -587,4 +601,4 @@ const CONTEXT_BYTES_MIN: usize = 6;
 
 /// The maximum number of items to preallocate, regardless of a list's declared length. This
 /// prevents nested lists from each reserving memory for the same remaining input.
-pub(crate) const RESERVED_MAX: usize = 16;
+pub(crate) const PREALLOCATED_MAX: usize = 16;

@@ -43,7 +43,7 @@ impl Kind {
     ];
 
     /// The kinds whose replicas may diverge and be merged later. Only these can be map fields.
-    pub const MERGED: [Kind; 7] =
+    pub const MERGEABLE: [Kind; 7] =
         [Kind::Register, Kind::Lww, Kind::Counter, Kind::Set, Kind::Flag, Kind::Max, Kind::Map];
 
     /// Returns the number used in encodings.

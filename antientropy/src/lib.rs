@@ -5,19 +5,19 @@
 //! that never loses an acknowledged write.
 //!
 //! ```text
-//!   dot.rs         Event          a write's dot and the counter interval that it covers
-//!   context.rs     CausalContext  the known events, as disjoint intervals (lo, hi] per actor
-//!   kind.rs        Kind           register, lww, counter, set, flag, max, map; strong
-//!   operation.rs   Operation      a client's update
-//!   state.rs       CrdtState      content and context of any kind, and their join
-//!   change.rs                 converts an operation into a delta, which is also a state
-//!   causal_part.rs CausalPart     a state without payloads, to overwrite without reading
-//!   read_view.rs   ReadValue      the value returned to a client
-//!   store.rs                  the content of each kind, built from dots.rs, cell.rs,
-//!                             counter.rs and paxos_record.rs
-//!   lifetime.rs    Lifetime       record expiry and eligibility for garbage collection
-//!   watermark.rs   GcWatermark    the summary that replaces collected tombstones
-//!   merkle.rs      MerkleTree     finds the keys that differ between two replicas
+//!   dot.rs           DotEvent       a write's dot and the counter interval that it covers
+//!   context.rs       CausalContext  the known events, as disjoint intervals (lo, hi] per actor
+//!   kind.rs          Kind           register, lww, counter, set, flag, max, map or strong
+//!   operation.rs     Operation      a client's update
+//!   state.rs         CrdtState      content and context of any kind, and their join
+//!   change.rs                       converts an operation into a delta, which is also a state
+//!   causal_part.rs   CausalPart     a state without payloads, to overwrite without reading
+//!   read_view.rs     ReadValue      the value returned to a client
+//!   store.rs         ValueStore     the content of each kind, built from dots.rs, cell.rs,
+//!                                   counter.rs and paxos_record.rs
+//!   lifetime.rs      Lifetime       record expiry and eligibility for garbage collection
+//!   watermark.rs     GcWatermark    the summary that replaces collected tombstones
+//!   merkle.rs        MerkleTree     finds the keys that differ between two replicas
 //! ```
 //!
 //! Read the modules in that order. Three more types protect causality: [`ActorState`] determines
@@ -28,10 +28,12 @@
 //! An example with two concurrent writes:
 //!
 //! ```
-//! use atoll_antientropy::{Actor, DotEvent, HybridTimestamp, Kind, Operation, ReadValue, WriteStamp, CrdtState};
+//! use atoll_antientropy::{
+//!     Actor, CrdtState, DotEvent, HybridTimestamp, Kind, Operation, ReadValue, WriteStamp,
+//! };
 //! use bytes::Bytes;
 //!
-//! let (propose_locally, there) = (Actor::new(1, 0), Actor::new(2, 0));
+//! let (n1, n2) = (Actor::new(1, 0), Actor::new(2, 0));
 //! let put = |value| Operation::Put { value: Bytes::from_static(value), expires_ms: None };
 //! let stamp = |actor, counter| WriteStamp {
 //!     event: DotEvent::single(actor, counter),
@@ -39,21 +41,22 @@
 //!     wall_ms: 5_000,
 //!     operation: 0,
 //! };
-//! let nothing = CrdtState::unknown(Kind::Register);
+//! let empty = CrdtState::unknown(Kind::Register);
 //!
 //! // Two clients write without a context through different nodes, which exchange deltas.
-//! let tea = nothing.change(&put(b"tea"), None, &stamp(propose_locally, 1))?;
-//! let milk = nothing.change(&put(b"milk"), None, &stamp(there, 1))?;
+//! let tea = empty.change(&put(b"tea"), None, &stamp(n1, 1))?;
+//! let milk = empty.change(&put(b"milk"), None, &stamp(n2, 1))?;
 //! let mut record = CrdtState::unknown(Kind::Register);
 //! record.join(milk);
 //! record.join(tea);
 //! assert_eq!(record.siblings(), 2);
 //!
 //! // A client reads both and writes a merged value, replacing only what it read.
-//! let seen = record.context().clone();
-//! record.join(record.change(&put(b"milk tea"), Some(&seen), &stamp(propose_locally, 2))?);
+//! let context = record.context().clone();
+//! record.join(record.change(&put(b"milk tea"), Some(&context), &stamp(n1, 2))?);
 //! let ReadValue::Register(siblings) = record.read(5_000) else { unreachable!() };
-//! assert_eq!(siblings.iter().map(|own| &own.value[..]).collect::<Vec<_>>(), [b"milk tea"]);
+//! let values: Vec<_> = siblings.iter().map(|sibling| &sibling.value[..]).collect();
+//! assert_eq!(values, [b"milk tea"]);
 //! # Ok::<(), atoll_antientropy::ChangeError>(())
 //! ```
 

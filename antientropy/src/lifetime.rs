@@ -1,8 +1,8 @@
 //! The lifecycle of a record: expiry, deletion and garbage collection.
 //!
 //! ```text
-//!   Expires ──[CrdtState::expire]──▶ Tombstone ──GC watermark covers it──▶ no record
-//!   Alive ───────a delete──────▶ Tombstone, or PermanentTombstone
+//!   Expires ──CrdtState::expire──▶ Tombstone ──GC watermark covers it──▶ no record
+//!   Alive ────────delete─────────▶ Tombstone or PermanentTombstone
 //! ```
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     store::{Lww, ValueStore},
 };
 
-/// The future of a record if no client changes it.
+/// The lifecycle stage of a record, which determines when it expires or is collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
     /// It has values that do not expire.
@@ -71,13 +71,13 @@ impl CrdtState {
             return None;
         }
         let is_live = |cell: &ValueCell| cell.expires_ms.is_none_or(|end| wall_ms < end);
-        let (content, seen) = match self.store() {
+        let (content, covered) = match self.store() {
             ValueStore::Register(values) => {
-                let mut living = CausalContext::new();
+                let mut live = CausalContext::new();
                 for (dot, _) in values.iter().filter(|(_, cell)| is_live(cell)) {
-                    living.add_interval(dot.actor, dot.counter - 1, dot.counter);
+                    live.add_interval(dot.actor, dot.counter - 1, dot.counter);
                 }
-                (ValueStore::empty(self.kind()), self.context().without(&living))
+                (ValueStore::empty(self.kind()), self.context().without(&live))
             }
             // Reuse the value's timestamp. A new one could beat a later put that has not arrived
             // yet.
@@ -87,7 +87,7 @@ impl CrdtState {
             }
             _ => unreachable!("no other kind expires"),
         };
-        Some(CrdtState::delta(event, content, seen, CausalContext::new()))
+        Some(CrdtState::delta(event, content, covered, CausalContext::new()))
     }
 }
 
@@ -103,7 +103,7 @@ impl ValueStore {
         match self {
             ValueStore::Lww(latest) => latest.as_ref().map(|latest| latest.at.ms()),
             ValueStore::Map(fields) => {
-                fields.iter().filter_map(|(_, own)| own.latest_stamp_ms()).max()
+                fields.iter().filter_map(|(_, field)| field.latest_stamp_ms()).max()
             }
             _ => None,
         }

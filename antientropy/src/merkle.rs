@@ -194,7 +194,7 @@ impl MerkleTree {
 
 /// Mixes the partition number into a root, so that a sum over many partitions depends on which root
 /// belongs to which partition. Distinct roots remain distinct.
-pub fn labelled(partition: u16, root: u64) -> u64 {
+pub fn partition_hash(partition: u16, root: u64) -> u64 {
     // The splitmix64 finalizer, which is a bijection.
     let mut x =
         root.wrapping_add(u64::from(partition).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     DEPTH_MAX, Kind,
     codec::{ByteReader, DecodeError, write_bytes, write_signed, write_varint},
-    dots::{DotItem, RESERVED_MAX},
+    dots::{DotItem, PREALLOCATED_MAX},
 };
 
 /// An update requested by a client.
@@ -298,7 +298,7 @@ impl Operation {
         let mut list = |reader: &mut ByteReader| {
             let count = reader.count(1)?;
             *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
-            let mut elements = Vec::with_capacity(count.min(RESERVED_MAX));
+            let mut elements = Vec::with_capacity(count.min(PREALLOCATED_MAX));
             for _ in 0..count {
                 elements.push(reader.bytes()?);
             }
@@ -328,7 +328,7 @@ impl Operation {
             9 => {
                 let count = reader.count(MapField::BYTES_MIN + 1)?;
                 *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
-                let mut fields = Vec::with_capacity(count.min(RESERVED_MAX));
+                let mut fields = Vec::with_capacity(count.min(PREALLOCATED_MAX));
                 for _ in 0..count {
                     let field = MapField::decode(reader)?;
                     let change = match reader.byte()? {

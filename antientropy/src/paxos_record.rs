@@ -23,9 +23,11 @@ pub struct PaxosRecord {
 }
 
 impl PaxosRecord {
+    /// Appends the canonical encoding of an optional record.
+    ///
     /// ```text
-    ///   0: nothing yet    1: no value    2: a value
-    ///   stamp, 32 bytes | revision | value, if there is | operations
+    ///   tag: 0 (no record, nothing follows), 1 (record without a value) or 2 (with a value)
+    ///   stamp (32 bytes) | revision | value, if any | operations
     /// ```
     pub(crate) fn encode(record: Option<&PaxosRecord>, out: &mut Vec<u8>) {
         let Some(record) = record else { return out.push(0) };

@@ -8,7 +8,7 @@ use crate::{
     CrdtState, DEPTH_MAX, Dot, Kind, MapField,
     cell::ValueCell,
     codec::{ByteReader, DecodeError, write_bytes, write_signed, write_varint},
-    dots::{DOT_BYTES_MIN, DotItem, RESERVED_MAX, decode_dot, encode_dot},
+    dots::{DOT_BYTES_MIN, DotItem, PREALLOCATED_MAX, decode_dot, encode_dot},
     store::ValueStore,
 };
 
@@ -72,10 +72,10 @@ impl ValueStore {
             ValueStore::Register(values) => {
                 let (mut operations, mut siblings) = (BTreeSet::new(), Vec::new());
                 for (dot, cell) in values.iter() {
-                    let is_repetition = cell.operation != 0
+                    let is_duplicate = cell.operation != 0
                         && cell.is_visible(now_ms)
                         && !operations.insert((cell.operation, &cell.payload));
-                    if !is_repetition {
+                    if !is_duplicate {
                         siblings.extend(Sibling::from_cell(dot, cell, now_ms));
                     }
                 }
@@ -92,8 +92,8 @@ impl ValueStore {
             ValueStore::Max(greatest) => ReadValue::Max(*greatest),
             ValueStore::Map(fields) => {
                 let visible = |(field, store): (&MapField, &ValueStore)| {
-                    let reading = store.is_alive().then(|| store.read(now_ms))?;
-                    (!reading.is_absent()).then(|| (field.clone(), reading))
+                    let value = store.is_alive().then(|| store.read(now_ms))?;
+                    (!value.is_absent()).then(|| (field.clone(), value))
                 };
                 ReadValue::Map(fields.iter().filter_map(visible).collect())
             }
@@ -166,12 +166,14 @@ impl ReadValue {
     /// or map counts by its content. A name used with several other kinds counts once.
     pub fn elements_not_in(&self, other: &ReadValue) -> usize {
         match (self, other) {
-            (ReadValue::Set(ours), ReadValue::Set(theirs)) => {
-                ours.iter().filter(|element| theirs.binary_search(element).is_err()).count()
+            (ReadValue::Set(items), ReadValue::Set(other_items)) => {
+                items.iter().filter(|element| other_items.binary_search(element).is_err()).count()
             }
-            (ReadValue::Set(ours), _) => ours.len(),
-            (ReadValue::Map(ours), ReadValue::Map(theirs)) => fields_not_in(ours, theirs),
-            (ReadValue::Map(ours), _) => fields_not_in(ours, &[]),
+            (ReadValue::Set(items), _) => items.len(),
+            (ReadValue::Map(items), ReadValue::Map(other_items)) => {
+                fields_not_in(items, other_items)
+            }
+            (ReadValue::Map(items), _) => fields_not_in(items, &[]),
             _ => 0,
         }
     }
@@ -216,9 +218,9 @@ impl ReadValue {
             }
             ReadValue::Map(fields) => {
                 write_varint(out, fields.len() as u64);
-                for (field, reading) in fields {
+                for (field, value) in fields {
                     field.encode(out);
-                    reading.encode_into(out);
+                    value.encode_into(out);
                 }
             }
             ReadValue::Strong { revision, value } => {
@@ -235,9 +237,9 @@ impl ReadValue {
         let mut reader = ByteReader::new(input.clone());
         let number = reader.byte()?;
         let kind = Kind::from_number(number).ok_or(DecodeError::Tag(number))?;
-        let reading = ReadValue::decode_from(&mut reader, kind, 1)?;
+        let value = ReadValue::decode_from(&mut reader, kind, 1)?;
         reader.finish()?;
-        Ok(reading)
+        Ok(value)
     }
 
     fn decode_from(
@@ -247,7 +249,7 @@ impl ReadValue {
     ) -> Result<ReadValue, DecodeError> {
         Ok(match kind {
             Kind::Register => {
-                let siblings = list(reader, SIBLING_BYTES_MIN, Sibling::decode)?;
+                let siblings = read_list(reader, SIBLING_BYTES_MIN, Sibling::decode)?;
                 if !siblings.is_sorted_by(|a, b| a.dot < b.dot) {
                     return Err(DecodeError::Order);
                 }
@@ -259,7 +261,7 @@ impl ReadValue {
             }
             Kind::Counter => ReadValue::Counter(reader.u128()? as i128),
             Kind::Set => {
-                let elements = list(reader, 1, ByteReader::bytes)?;
+                let elements = read_list(reader, 1, ByteReader::bytes)?;
                 if !elements.is_sorted_by(|a, b| a < b) {
                     return Err(DecodeError::Order);
                 }
@@ -269,10 +271,10 @@ impl ReadValue {
             Kind::Max => ReadValue::Max(read_bool(reader)?.then(|| reader.signed()).transpose()?),
             Kind::Map if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             Kind::Map => {
-                let fields = list(reader, MapField::BYTES_MIN + 1, |reader| {
+                let fields = read_list(reader, MapField::BYTES_MIN + 1, |reader| {
                     let field = MapField::decode(reader)?;
-                    let reading = ReadValue::decode_from(reader, field.kind, depth + 1)?;
-                    Ok((field, reading))
+                    let value = ReadValue::decode_from(reader, field.kind, depth + 1)?;
+                    Ok((field, value))
                 })?;
                 if !fields.is_sorted_by(|(a, _), (b, _)| a < b) {
                     return Err(DecodeError::Order);
@@ -287,18 +289,18 @@ impl ReadValue {
     }
 }
 
-fn fields_not_in(ours: &[(MapField, ReadValue)], theirs: &[(MapField, ReadValue)]) -> usize {
+fn fields_not_in(items: &[(MapField, ReadValue)], other_items: &[(MapField, ReadValue)]) -> usize {
     fn names(fields: &[(MapField, ReadValue)]) -> BTreeSet<&Bytes> {
         let leaves =
             fields.iter().filter(|(field, _)| !matches!(field.kind, Kind::Set | Kind::Map));
         leaves.map(|(field, _)| &field.name).collect()
     }
     let empty = ReadValue::Map(Vec::new());
-    let nested = ours.iter().map(|(field, reading)| {
-        let index = theirs.binary_search_by(|(other, _)| other.cmp(field));
-        reading.elements_not_in(index.map_or(&empty, |index| &theirs[index].1))
+    let nested = items.iter().map(|(field, value)| {
+        let index = other_items.binary_search_by(|(other, _)| other.cmp(field));
+        value.elements_not_in(index.map_or(&empty, |index| &other_items[index].1))
     });
-    names(ours).difference(&names(theirs)).count() + nested.sum::<usize>()
+    names(items).difference(&names(other_items)).count() + nested.sum::<usize>()
 }
 
 fn read_bool(reader: &mut ByteReader) -> Result<bool, DecodeError> {
@@ -309,13 +311,13 @@ fn read_bool(reader: &mut ByteReader) -> Result<bool, DecodeError> {
     }
 }
 
-fn list<T>(
+fn read_list<T>(
     reader: &mut ByteReader,
     item_bytes_min: usize,
     mut item: impl FnMut(&mut ByteReader) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     let count = reader.count(item_bytes_min)?;
-    let mut items = Vec::with_capacity(count.min(RESERVED_MAX));
+    let mut items = Vec::with_capacity(count.min(PREALLOCATED_MAX));
     for _ in 0..count {
         items.push(item(reader)?);
     }

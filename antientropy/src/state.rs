@@ -68,7 +68,7 @@ impl CrdtState {
         delta.context.add(event);
         delta.prune_extra_context();
         let joined = delta.effective_context().into_owned();
-        // removes no dots, but prunes redundant extra contexts
+        // This removes no dots, but prunes redundant extra contexts.
         delta.store.remove_observed(&CausalContext::new(), &joined);
         delta
     }
@@ -138,7 +138,7 @@ impl CrdtState {
     ///
     /// Panics if the kinds differ, so the caller must check the kind of a decoded state first.
     pub fn join(&mut self, other: CrdtState) {
-        let (own, others) =
+        let (own_context, other_context) =
             (self.effective_context().into_owned(), other.effective_context().into_owned());
         self.context.join(&other.context);
         self.extra_context.join(&other.extra_context);
@@ -151,16 +151,16 @@ impl CrdtState {
                 Cow::Owned(joined)
             }
         };
-        self.store.join(&own, other.store, &others, &joined);
+        self.store.join(&own_context, other.store, &other_context, &joined);
     }
 
     /// Returns true if joining `other` would change nothing. This is cheaper than joining and
     /// comparing. Panics if the kinds differ.
     pub fn covers(&self, other: &CrdtState) -> bool {
-        let (own, others) = (self.effective_context(), other.effective_context());
+        let (own_context, other_context) = (self.effective_context(), other.effective_context());
         self.context.covers(&other.context)
-            && own.covers(&others)
-            && self.store.absorbs(&own, &other.store, &others)
+            && own_context.covers(&other_context)
+            && self.store.absorbs(&own_context, &other.store, &other_context)
     }
 
     /// Returns true if the state has no content and no events.
@@ -210,22 +210,27 @@ impl CrdtState {
         all.filter_map(|(dot, cell)| Some((dot, cell.payload.as_ref()?)))
     }
 
-    /// Returns the delta of a register put that replaces the values in `seen`. Intended for tests
-    /// and models.
-    pub fn put(seen: &CausalContext, event: DotEvent, value: Bytes) -> CrdtState {
+    /// Returns the delta of a register put that replaces the values in `observed`. Intended for
+    /// tests and models.
+    pub fn put(observed: &CausalContext, event: DotEvent, value: Bytes) -> CrdtState {
         let put = Operation::Put { value, expires_ms: None };
-        CrdtState::register_delta(seen, event, &put)
+        CrdtState::register_delta(observed, event, &put)
     }
 
-    /// Returns the delta of a register delete of the values in `seen`. See [`put`](CrdtState::put).
-    pub fn delete(seen: &CausalContext, event: DotEvent) -> CrdtState {
-        CrdtState::register_delta(seen, event, &Operation::Clear)
+    /// Returns the delta of a register delete of the values in `observed`. See
+    /// [`put`](CrdtState::put).
+    pub fn delete(observed: &CausalContext, event: DotEvent) -> CrdtState {
+        CrdtState::register_delta(observed, event, &Operation::Clear)
     }
 
-    fn register_delta(seen: &CausalContext, event: DotEvent, operation: &Operation) -> CrdtState {
+    fn register_delta(
+        observed: &CausalContext,
+        event: DotEvent,
+        operation: &Operation,
+    ) -> CrdtState {
         let stamp = WriteStamp { event, at: HybridTimestamp::default(), wall_ms: 0, operation: 0 };
         let empty = CrdtState::unknown(Kind::Register);
-        empty.change(operation, Some(seen), &stamp).expect("a register accepts put and clear")
+        empty.change(operation, Some(observed), &stamp).expect("a register accepts put and clear")
     }
 
     /// Returns the canonical encoding. Equal states have equal bytes.

@@ -92,13 +92,14 @@ impl ValueStore {
                 ValueStore::Counter(counter),
                 Operation::Increment(Increment::Session { session, .. }),
             ) => usize::from(counter.needs_reserved_slot(*session)),
-            (ValueStore::Map(own), Operation::Update(fields)) => {
-                let counts = fields.iter().map(|(field, change)| match (own.get(field), change) {
-                    (Some(store), FieldChange::Change(change)) => {
-                        store.reserved_sessions_needed(change)
-                    }
-                    _ => 0,
-                });
+            (ValueStore::Map(stored), Operation::Update(fields)) => {
+                let counts =
+                    fields.iter().map(|(field, change)| match (stored.get(field), change) {
+                        (Some(store), FieldChange::Change(change)) => {
+                            store.reserved_sessions_needed(change)
+                        }
+                        _ => 0,
+                    });
                 counts.sum()
             }
             _ => 0,
@@ -147,7 +148,7 @@ impl ValueStore {
                 let field = |reader: &mut ByteReader, field: &MapField| {
                     ValueStore::decode(reader, field.kind, depth + 1)
                 };
-                ValueStore::Map(DotMap::decode(reader, MAX_BYTES_MIN, field)?)
+                ValueStore::Map(DotMap::decode(reader, CONTENT_BYTES_MIN, field)?)
             }
             Kind::Strong => ValueStore::Strong(PaxosRecord::decode(reader)?),
         })
@@ -155,52 +156,52 @@ impl ValueStore {
 }
 
 /// The size of the smallest content: a tag and a number.
-const MAX_BYTES_MIN: usize = 2;
+const CONTENT_BYTES_MIN: usize = 2;
 
 impl CausalContent for ValueStore {
     /// Panics if the kinds differ.
     fn join(
         &mut self,
-        own: &CausalContext,
+        own_context: &CausalContext,
         other: ValueStore,
-        others: &CausalContext,
+        other_context: &CausalContext,
         joined: &CausalContext,
     ) {
         match (self, other) {
-            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
-                ours.join(own, theirs, others, joined);
+            (ValueStore::Register(local), ValueStore::Register(remote)) => {
+                local.join(own_context, remote, other_context, joined);
             }
-            (ValueStore::Set(ours), ValueStore::Set(theirs)) => {
-                ours.join(own, theirs, others, joined)
+            (ValueStore::Set(local), ValueStore::Set(remote)) => {
+                local.join(own_context, remote, other_context, joined)
             }
-            (ValueStore::Flag(ours), ValueStore::Flag(theirs)) => {
-                ours.join(own, theirs, others, joined)
+            (ValueStore::Flag(local), ValueStore::Flag(remote)) => {
+                local.join(own_context, remote, other_context, joined)
             }
-            (ValueStore::Map(ours), ValueStore::Map(theirs)) => {
-                ours.join(own, theirs, others, joined)
+            (ValueStore::Map(local), ValueStore::Map(remote)) => {
+                local.join(own_context, remote, other_context, joined)
             }
-            (ValueStore::Counter(ours), ValueStore::Counter(theirs)) => ours.join(theirs),
-            (ValueStore::Lww(ours), ValueStore::Lww(theirs)) => {
-                if theirs > *ours {
-                    *ours = theirs;
+            (ValueStore::Counter(local), ValueStore::Counter(remote)) => local.join(remote),
+            (ValueStore::Lww(local), ValueStore::Lww(remote)) => {
+                if remote > *local {
+                    *local = remote;
                 }
             }
-            (ValueStore::Max(ours), ValueStore::Max(theirs)) => *ours = (*ours).max(theirs),
-            (ValueStore::Strong(ours), ValueStore::Strong(theirs)) => {
-                if stamp(&theirs) > stamp(ours) {
-                    *ours = theirs;
+            (ValueStore::Max(local), ValueStore::Max(remote)) => *local = (*local).max(remote),
+            (ValueStore::Strong(local), ValueStore::Strong(remote)) => {
+                if stamp(&remote) > stamp(local) {
+                    *local = remote;
                 }
             }
-            (ours, theirs) => kind_mismatch(ours, &theirs),
+            (local, remote) => kind_mismatch(local, &remote),
         }
     }
 
-    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext) {
+    fn remove_observed(&mut self, other_context: &CausalContext, joined: &CausalContext) {
         match self {
-            ValueStore::Register(values) => values.remove_observed(others, joined),
-            ValueStore::Set(elements) => elements.remove_observed(others, joined),
-            ValueStore::Flag(dots) => dots.remove_observed(others, joined),
-            ValueStore::Map(fields) => fields.remove_observed(others, joined),
+            ValueStore::Register(values) => values.remove_observed(other_context, joined),
+            ValueStore::Set(elements) => elements.remove_observed(other_context, joined),
+            ValueStore::Flag(dots) => dots.remove_observed(other_context, joined),
+            ValueStore::Map(fields) => fields.remove_observed(other_context, joined),
             ValueStore::Lww(_)
             | ValueStore::Counter(_)
             | ValueStore::Max(_)
@@ -208,28 +209,41 @@ impl CausalContent for ValueStore {
         }
     }
 
-    fn absorbs(&self, own: &CausalContext, other: &ValueStore, others: &CausalContext) -> bool {
+    fn absorbs(
+        &self,
+        own_context: &CausalContext,
+        other: &ValueStore,
+        other_context: &CausalContext,
+    ) -> bool {
         match (self, other) {
-            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
-                ours.absorbs(own, theirs, others)
+            (ValueStore::Register(local), ValueStore::Register(remote)) => {
+                local.absorbs(own_context, remote, other_context)
             }
-            (ValueStore::Set(ours), ValueStore::Set(theirs)) => ours.absorbs(own, theirs, others),
-            (ValueStore::Flag(ours), ValueStore::Flag(theirs)) => ours.absorbs(own, theirs, others),
-            (ValueStore::Map(ours), ValueStore::Map(theirs)) => ours.absorbs(own, theirs, others),
-            (ValueStore::Counter(ours), ValueStore::Counter(theirs)) => ours.absorbs(theirs),
-            (ValueStore::Lww(ours), ValueStore::Lww(theirs)) => theirs <= ours,
-            (ValueStore::Max(ours), ValueStore::Max(theirs)) => theirs <= ours,
-            (ValueStore::Strong(ours), ValueStore::Strong(theirs)) => stamp(theirs) <= stamp(ours),
-            (ours, theirs) => kind_mismatch(ours, theirs),
+            (ValueStore::Set(local), ValueStore::Set(remote)) => {
+                local.absorbs(own_context, remote, other_context)
+            }
+            (ValueStore::Flag(local), ValueStore::Flag(remote)) => {
+                local.absorbs(own_context, remote, other_context)
+            }
+            (ValueStore::Map(local), ValueStore::Map(remote)) => {
+                local.absorbs(own_context, remote, other_context)
+            }
+            (ValueStore::Counter(local), ValueStore::Counter(remote)) => local.absorbs(remote),
+            (ValueStore::Lww(local), ValueStore::Lww(remote)) => remote <= local,
+            (ValueStore::Max(local), ValueStore::Max(remote)) => remote <= local,
+            (ValueStore::Strong(local), ValueStore::Strong(remote)) => {
+                stamp(remote) <= stamp(local)
+            }
+            (local, remote) => kind_mismatch(local, remote),
         }
     }
 
-    fn survives(&self, others: &CausalContext) -> bool {
+    fn survives(&self, other_context: &CausalContext) -> bool {
         match self {
-            ValueStore::Register(values) => values.survives(others),
-            ValueStore::Set(elements) => elements.survives(others),
-            ValueStore::Flag(dots) => dots.survives(others),
-            ValueStore::Map(fields) => fields.survives(others),
+            ValueStore::Register(values) => values.survives(other_context),
+            ValueStore::Set(elements) => elements.survives(other_context),
+            ValueStore::Flag(dots) => dots.survives(other_context),
+            ValueStore::Map(fields) => fields.survives(other_context),
             ValueStore::Lww(_)
             | ValueStore::Counter(_)
             | ValueStore::Max(_)
@@ -322,7 +336,8 @@ fn kind_mismatch(own: &ValueStore, other: &ValueStore) -> ! {
 
 impl Ord for Lww {
     fn cmp(&self, other: &Lww) -> Ordering {
-        let [own, other] = [self, other].map(|it| (it.at, &it.dot, it.value.is_none(), &it.value));
+        let [own, other] =
+            [self, other].map(|lww| (lww.at, &lww.dot, lww.value.is_none(), &lww.value));
         own.cmp(&other)
     }
 }
@@ -337,8 +352,8 @@ impl Lww {
     /// Appends the canonical encoding, using `cell` to encode the value.
     ///
     /// ```text
-    ///   0: nothing yet    1: deleted    2: a value
-    ///   time, 8 bytes | dot | cell
+    ///   tag: 0 (never written, nothing follows), 1 (deleted) or 2 (has a value)
+    ///   timestamp (8 bytes) | dot | cell, if there is a value
     /// ```
     fn encode(latest: Option<&Lww>, out: &mut Vec<u8>, cell: impl Fn(&ValueCell, &mut Vec<u8>)) {
         let Some(Lww { at, dot, value }) = latest else {
@@ -379,7 +394,7 @@ impl DotItem for MapField {
     fn decode(reader: &mut ByteReader) -> Result<MapField, DecodeError> {
         let name = reader.bytes()?;
         let number = reader.byte()?;
-        let kind = Kind::from_number(number).filter(|kind| Kind::MERGED.contains(kind));
+        let kind = Kind::from_number(number).filter(|kind| Kind::MERGEABLE.contains(kind));
         Ok(MapField { name, kind: kind.ok_or(DecodeError::Tag(number))? })
     }
 }

@@ -43,35 +43,35 @@ impl WatermarkedState {
     /// Joins another replica's state and watermark into this one. Commutative and idempotent.
     /// Panics if the kinds differ.
     pub fn join(&mut self, other: WatermarkedState) {
-        let (ours, theirs) = (self.without_obsolete(&other), other.without_obsolete(self));
-        if let Some(ours) = ours {
-            self.state = ours;
+        let (local, remote) = (self.without_obsolete(&other), other.without_obsolete(self));
+        if let Some(local) = local {
+            self.state = local;
         }
-        self.state.join(theirs.unwrap_or(other.state));
+        self.state.join(remote.unwrap_or(other.state));
         self.watermark.join(&other.watermark);
     }
 
     /// Returns true if the context and the watermark together cover `events`.
-    pub fn knows(&self, events: &CausalContext) -> bool {
+    pub fn covers_events(&self, events: &CausalContext) -> bool {
         let context = self.state.context();
         context.covers(events) || self.watermark.context().covers(&events.without(context))
     }
 
     /// Returns true if this replica has a value that is obsolete for a replica with the given state
     /// and watermark.
-    pub fn holds_obsolete(&self, state: &CrdtState, watermark: &GcWatermark) -> bool {
+    pub fn has_obsolete(&self, state: &CrdtState, watermark: &GcWatermark) -> bool {
         if self.watermark.covers(watermark) {
             return false;
         }
-        let (own, covered) = (self.state.store(), watermark.context());
-        own.has_obsolete_lww(Some(state.store()), covered)
-            || !(own.survives(covered) || own.survives(&covered.without(state.context())))
+        let (store, covered) = (self.state.store(), watermark.context());
+        store.has_obsolete_lww(Some(state.store()), covered)
+            || !(store.survives(covered) || store.survives(&covered.without(state.context())))
     }
 
     /// Returns the state without the values that are obsolete for `other`, or `None` if there are
     /// no such values.
     fn without_obsolete(&self, other: &WatermarkedState) -> Option<CrdtState> {
-        if !self.holds_obsolete(&other.state, &other.watermark) {
+        if !self.has_obsolete(&other.state, &other.watermark) {
             return None;
         }
         let covered = other.watermark.context();
@@ -103,14 +103,14 @@ impl GcWatermark {
     /// Returns the lowest watermark that covers `events`.
     pub fn covering(events: &CausalContext) -> GcWatermark {
         let mut covered = CausalContext::new();
-        events.iter().for_each(|known| covered.add_interval(known.actor, 0, known.hi));
+        events.iter().for_each(|interval| covered.add_interval(interval.actor, 0, interval.hi));
         GcWatermark((!covered.is_empty()).then(|| Arc::new(covered)))
     }
 
     /// Returns the covered events as a context.
     pub fn context(&self) -> &CausalContext {
-        static NOTHING: CausalContext = CausalContext::new();
-        self.0.as_deref().unwrap_or(&NOTHING)
+        static EMPTY: CausalContext = CausalContext::new();
+        self.0.as_deref().unwrap_or(&EMPTY)
     }
 
     /// Returns true if the watermark covers no events.
@@ -137,10 +137,10 @@ impl GcWatermark {
     /// Removes collected events from a client's context before a set or map is changed. A removal
     /// keeps an extra context for events that have not arrived yet, and collected events never
     /// arrive, so these contexts would accumulate.
-    pub fn without_collected(&self, seen: CausalContext, state: &CrdtState) -> CausalContext {
+    pub fn without_collected(&self, observed: CausalContext, state: &CrdtState) -> CausalContext {
         match state.kind() {
-            Kind::Set | Kind::Map => seen.without(&self.context().without(state.context())),
-            _ => seen,
+            Kind::Set | Kind::Map => observed.without(&self.context().without(state.context())),
+            _ => observed,
         }
     }
 
@@ -165,7 +165,7 @@ impl GcWatermark {
         }
         match CausalContext::decode(input)? {
             covered if covered.is_empty() => Err(DecodeError::Empty),
-            covered if covered.iter().any(|known| known.lo > 0) => Err(DecodeError::Interval),
+            covered if covered.iter().any(|interval| interval.lo > 0) => Err(DecodeError::Interval),
             covered => Ok(GcWatermark(Some(Arc::new(covered)))),
         }
     }
@@ -201,25 +201,27 @@ impl ValueStore {
     /// position.
     fn has_obsolete_lww(&self, other: Option<&ValueStore>, covered: &CausalContext) -> bool {
         match (self, other) {
-            (ValueStore::Lww(Some(own)), Some(ValueStore::Lww(Some(held))))
-                if own.dot == held.dot =>
+            (ValueStore::Lww(Some(local)), Some(ValueStore::Lww(Some(remote))))
+                if local.dot == remote.dot =>
             {
                 false
             }
-            (ValueStore::Lww(Some(own)), _) => own.value.is_some() && covered.contains(&own.dot),
-            (ValueStore::Map(fields), _) => fields.iter().any(|(field, own)| {
-                own.has_obsolete_lww(other.and_then(|other| other.field(field)), covered)
+            (ValueStore::Lww(Some(local)), _) => {
+                local.value.is_some() && covered.contains(&local.dot)
+            }
+            (ValueStore::Map(fields), _) => fields.iter().any(|(field, local)| {
+                local.has_obsolete_lww(other.and_then(|other| other.field(field)), covered)
             }),
             _ => false,
         }
     }
 
-    fn drop_obsolete_lww(&mut self, other: Option<&ValueStore>, under: &CausalContext) {
+    fn drop_obsolete_lww(&mut self, other: Option<&ValueStore>, covered: &CausalContext) {
         if let ValueStore::Map(fields) = self {
-            fields.update(|field, own| {
-                own.drop_obsolete_lww(other.and_then(|other| other.field(field)), under);
+            fields.update(|field, local| {
+                local.drop_obsolete_lww(other.and_then(|other| other.field(field)), covered);
             });
-        } else if self.has_obsolete_lww(other, under) {
+        } else if self.has_obsolete_lww(other, covered) {
             *self = ValueStore::Lww(None);
         }
     }

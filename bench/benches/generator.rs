@@ -54,8 +54,13 @@ fn main() {
             ..RunSettings::default()
         };
         let probed = RunSettings { probing: Some(Probing::default()), ..load.clone() };
-        let measure_round =
-            |_| [generator(&profile, &load), generator(&profile, &probed), client(&profile, &load)];
+        let measure_round = |_| {
+            [
+                measure_generator(&profile, &load),
+                measure_generator(&profile, &probed),
+                measure_client(&profile, &load),
+            ]
+        };
         let minimum =
             |one: [f64; 3], other: [f64; 3]| std::array::from_fn(|i| one[i].min(other[i]));
         let [all, probed, client] =
@@ -74,7 +79,7 @@ fn main() {
 }
 
 /// Returns the CPU time per operation of a normal run, in microseconds.
-fn generator(profile: &Profile, load: &RunSettings) -> f64 {
+fn measure_generator(profile: &Profile, load: &RunSettings) -> f64 {
     let (report, micros) = timed(async { run(load, profile, pending()).await });
     let report = report.expect("the nodes answer");
     assert_eq!((report.reads.failed, report.writes.failed), (0, 0));
@@ -84,7 +89,7 @@ fn generator(profile: &Profile, load: &RunSettings) -> f64 {
 }
 
 /// Returns the CPU time per operation of the bare client, in microseconds.
-fn client(profile: &Profile, load: &RunSettings) -> f64 {
+fn measure_client(profile: &Profile, load: &RunSettings) -> f64 {
     let total_ops = load.ops.expect("an operation count is set");
     let ((), micros) = timed(LocalSet::new().run_until(async {
         let client = std::rc::Rc::new(Client::connect(profile).await.expect("the nodes answer"));

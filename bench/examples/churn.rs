@@ -85,12 +85,16 @@ async fn report(client: &Client, started_at: Instant) {
     loop {
         sleep(Duration::from_secs(10)).await;
         let view = client.view();
-        let requests = view.members().iter().map(|it| client.status(it.id, Duration::from_secs(2)));
+        let requests =
+            view.members().iter().map(|member| client.status(member.id, Duration::from_secs(2)));
         let all: Vec<NodeStatus> = join_all(requests).await.into_iter().flatten().collect();
         let max_of = |metric: fn(&NodeStatus) -> u64| all.iter().map(metric).max().unwrap_or(0);
-        let (rows, tombstones) = (max_of(|it| it.keys + it.hints), max_of(|it| it.tombstones));
-        let (disk, memory) =
-            (max_of(|it| it.disk_bytes >> 20), max_of(|it| it.resident_bytes >> 20));
+        let (rows, tombstones) =
+            (max_of(|status| status.keys + status.hints), max_of(|status| status.tombstones));
+        let (disk, memory) = (
+            max_of(|status| status.disk_bytes >> 20),
+            max_of(|status| status.resident_bytes >> 20),
+        );
         let (seconds, up) = (started_at.elapsed().as_secs(), all.len());
         println!("{seconds}\t{up}\t{rows}\t{tombstones}\t{disk}\t{memory}");
         if rows == 0 && up == view.members().len() {

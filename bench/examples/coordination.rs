@@ -32,36 +32,40 @@ const LENGTH: Duration = Duration::from_secs(3);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExampleResult<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let [bucket, work, clients] = &arguments[..] else {
+    let [bucket, workload, clients] = &arguments[..] else {
         return Err("usage: coordination BUCKET lock|tx|put|watch|status|crowd CLIENTS".into());
     };
     let profile = Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?;
     let client = Arc::new(Client::connect(&profile).await?);
     let options = Options { bucket: Some(bucket.clone()), ..Options::default() };
-    let (local, mut all, started_at) = (LocalSet::new(), JoinSet::new(), Instant::now());
+    let (local, mut tasks, started_at) = (LocalSet::new(), JoinSet::new(), Instant::now());
     for number in 0..clients.parse()? {
-        all.spawn_local_on(repeat(client.clone(), options.clone(), work.clone(), number), &local);
+        tasks.spawn_local_on(
+            run_client(client.clone(), options.clone(), workload.clone(), number),
+            &local,
+        );
     }
-    let times: ExampleResult<Vec<_>> = local.run_until(all.join_all()).await.into_iter().collect();
+    let times: ExampleResult<Vec<_>> =
+        local.run_until(tasks.join_all()).await.into_iter().collect();
     let mut times = times?.concat();
     times.sort_unstable();
     let per_second = times.len() as f64 / started_at.elapsed().as_secs_f64();
     let median = times.get(times.len() / 2).ok_or("no operation completed")?;
-    println!("{work}: {per_second:.0} per second, p50 {median:.2?}");
+    println!("{workload}: {per_second:.0} per second, p50 {median:.2?}");
     client.close().await;
     Ok(())
 }
 
 /// Runs one client and returns the latency of each iteration.
-async fn repeat(
+async fn run_client(
     client: Arc<Client>,
     options: Options,
-    work: String,
+    workload: String,
     number: u32,
 ) -> ExampleResult<Vec<Duration>> {
     let [a, b, c, lock] = ["a", "b", "c", "lock"].map(|key| format!("{number}/{key}").into_bytes());
-    let mut watch = client.watch(if work == "crowd" { b"0/a" } else { &a }, None, &options);
-    if work == "crowd" {
+    let mut watch = client.watch(if workload == "crowd" { b"0/a" } else { &a }, None, &options);
+    if workload == "crowd" {
         loop {
             drop(watch.next().await); // the watch continues after an error
         }
@@ -70,7 +74,7 @@ async fn repeat(
     let (end, mut times) = (Instant::now() + LENGTH, Vec::new());
     while Instant::now() < end {
         let started_at = Instant::now();
-        match work.as_str() {
+        match workload.as_str() {
             "lock" => {
                 client.lock(&lock, "bench", LENGTH, end, &options).await?.release().await?;
             }

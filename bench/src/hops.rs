@@ -138,21 +138,21 @@ impl HopSamples {
         &self,
         view: &View,
         n: u8,
-        safety: ModelAckLevel,
+        ack_level: ModelAckLevel,
         reader: ModelReader,
     ) -> Result<MeasuredLatencies, NothingMeasured> {
-        let live = |select: fn(&HopHistogram) -> &SparseHistogram| {
+        let build_model = |select: fn(&HopHistogram) -> &SparseHistogram| {
             MeasuredLatencies::new(
                 view,
                 n,
                 &self.reports(select),
                 self.client_ms.clone(),
-                safety,
+                ack_level,
                 reader,
             )
         };
         // If there were no recent writes, fall back to the older samples.
-        live(|hop| &hop.new).or_else(|_| live(|hop| &hop.last))
+        build_model(|hop| &hop.new).or_else(|_| build_model(|hop| &hop.last))
     }
 
     fn reports(

@@ -1,7 +1,7 @@
 //! Runs a benchmark, from the first connection to the report.
 //!
 //! ```text
-//!   check, connect -> write all keys once -> warm up -> measure -> let the last operations end -> report
+//!   validate, connect -> preload all keys -> warm up -> measure -> drain -> report
 //! ```
 //!
 //! An operation is counted if it *started* (in an open loop: was scheduled) within the measurement
@@ -142,14 +142,18 @@ async fn connect_and_run(
         clients = connect(run.connections, profile) => clients?,
     };
     let view = clients[0].view();
-    let ended = run_in_bucket(run, &clients, faults, stop.as_mut()).await;
+    let result = run_in_bucket(run, &clients, faults, stop.as_mut()).await;
     for client in &clients {
         client.close().await;
     }
-    let (run, mut ended) = ended?;
-    let samples = mem::take(&mut ended.hop_samples);
-    let mut report =
-        BenchReport::new(&run, ClusterSummary::from_view(&view), MachineInfo::detect(), ended);
+    let (run, mut measurements) = result?;
+    let samples = mem::take(&mut measurements.hop_samples);
+    let mut report = BenchReport::new(
+        &run,
+        ClusterSummary::from_view(&view),
+        MachineInfo::detect(),
+        measurements,
+    );
     if !report.configuration.strong && run.requests == Requests::GetPut {
         report.prediction =
             Prediction::new(&samples, &view, &report.configuration, report.probes.as_ref());
@@ -165,7 +169,7 @@ async fn run_in_bucket(
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(RunSettings, RunMeasurements), BenchError> {
     let (bucket, run) = BenchBucket::find(run, &clients[0]).await?;
-    let measured = record_and_drive(&run, bucket, clients, faults, stop).await?;
+    let measured = run_with_history(&run, bucket, clients, faults, stop).await?;
     Ok((run, measured))
 }
 
@@ -242,7 +246,7 @@ pub(crate) async fn create_bucket(
 }
 
 /// Runs the load and records its history if requested. A failure to write the history ends the run.
-async fn record_and_drive(
+async fn run_with_history(
     run: &RunSettings,
     bucket: BenchBucket,
     clients: &[Arc<Client>],
@@ -250,34 +254,35 @@ async fn record_and_drive(
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<RunMeasurements, BenchError> {
     let Some(file) = &run.history else {
-        let driven = drive(run, bucket, clients, None, faults, stop);
-        return LocalSet::new().run_until(driven).await;
+        let phases = run_phases(run, bucket, clients, None, faults, stop);
+        return LocalSet::new().run_until(phases).await;
     };
     let failed = |error| BenchError::History { file: file.clone(), error };
-    let (record, write_error) = HistoryWriter::create(file).map_err(failed)?;
-    let record = Rc::new(record);
+    let (history_writer, write_error) = HistoryWriter::create(file).map_err(failed)?;
+    let history_writer = Rc::new(history_writer);
     let write_error = record::wait_for_error(write_error);
-    let driven = drive(run, bucket, clients, Some(record.clone()), faults, stop);
+    let phases = run_phases(run, bucket, clients, Some(history_writer.clone()), faults, stop);
     let local = LocalSet::new();
     let measured = tokio::select! { biased;
         error = write_error => return Err(failed(error)),
-        measured = local.run_until(driven) => measured,
+        measured = local.run_until(phases) => measured,
     };
-    record.finish().map_err(failed)?;
+    history_writer.finish().map_err(failed)?;
     measured
 }
 
 /// Runs the preload, warm-up, measurement and final checks. Must run in a [`LocalSet`].
-async fn drive(
+async fn run_phases(
     run: &RunSettings,
     bucket: BenchBucket,
     clients: &[Arc<Client>],
-    record: Option<Rc<HistoryWriter>>,
+    history_writer: Option<Rc<HistoryWriter>>,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<RunMeasurements, BenchError> {
     let mut rng = SmallRng::seed_from_u64(run.seed);
-    let load = Rc::new(LoadState::new(run.clone(), bucket, clients, record.clone(), &mut rng));
+    let load =
+        Rc::new(LoadState::new(run.clone(), bucket, clients, history_writer.clone(), &mut rng));
 
     let started_at = Instant::now();
     let preloads = run.preload && !run.is_without_load();
@@ -292,7 +297,7 @@ async fn drive(
     let load_start = Instant::now();
     let begin = load_start + run.warmup;
     let window = Rc::new(MeasurementWindow::new(begin, run));
-    let mut workers = start(&load, load_start, &window, &mut rng)?;
+    let mut workers = start_workers(&load, load_start, &window, &mut rng)?;
     let prober = (run.probing.as_ref())
         .map(|probing| Prober::new(&load, probing, &mut rng).map(Rc::new))
         .transpose()
@@ -333,34 +338,38 @@ async fn drive(
         }
         Ok(())
     };
-    let injection = BenchFaultPlan { plan, injector }.execute(begin, &bands, record.as_deref());
+    let injection =
+        BenchFaultPlan { plan, injector }.execute(begin, &bands, history_writer.as_deref());
     tokio::pin!(injection);
-    let ended = loop {
+    let end_reason = loop {
         tokio::select! { biased;
             () = &mut stop => break EndReason::Interrupted,
             () = sleep_until(window.end.get()) => break EndReason::Completed,
             () = window.closed.notified() => break EndReason::Completed,
             failed = &mut injection => break EndReason::Early(failed),
             _ = redraw.tick() => {
-                let (now, measure) = (begin.elapsed(), load.measure.borrow());
-                progress.show(now, &measure);
-                let counted = Outcomes::from_stats(&measure, prober.as_deref());
-                detector.observe(now, counted);
+                let (now, stats) = (begin.elapsed(), load.stats.borrow());
+                progress.show(now, &stats);
+                let outcomes = Outcomes::from_stats(&stats, prober.as_deref());
+                detector.observe(now, outcomes);
                 let has_active_fault = bands.borrow().iter().any(|band: &FaultBand| band.to_s.is_none());
-                if !has_active_fault && detector.stalled_since(now, stall_detector::ABORT_AFTER, counted).is_some() {
+                if !has_active_fault && detector.stalled_since(now, stall_detector::ABORT_AFTER, outcomes).is_some() {
                     break EndReason::Early("the cluster stopped responding".into());
                 }
             }
         }
     };
     let elapsed = begin.elapsed().min(window.end.get() - begin);
-    let interrupted = matches!(ended, EndReason::Interrupted);
+    let interrupted = matches!(end_reason, EndReason::Interrupted);
     let cpu = machine::cpu_time().zip(cpu_before).map(|(after, before)| after - before);
     window.end.set(Instant::now().min(window.end.get()));
     let time_limit = if interrupted { INTERRUPT_GRACE } else { nodes::STATUS_TIMEOUT };
     drop(finished_tx);
-    let (nodes_after, (), samples) =
-        tokio::join!(fetch_statuses(time_limit), finish(workers, interrupted), hop_collector);
+    let (nodes_after, (), samples) = tokio::join!(
+        fetch_statuses(time_limit),
+        drain_workers(workers, interrupted),
+        hop_collector
+    );
     let nodes_before = initial_statuses
         .join_next()
         .await
@@ -375,7 +384,7 @@ async fn drive(
     let durability = match run.durability_check && !interrupted {
         true => tokio::select! { biased;
             () = &mut stop => None,
-            found = durability_check::run(&load) => Some(found),
+            result = durability_check::run(&load) => Some(result),
         },
         false => None,
     };
@@ -386,23 +395,23 @@ async fn drive(
         },
         _ => None,
     };
-    let measure = load.measure.replace(measure::LoadStats::new());
-    let counted = Outcomes::from_stats(&measure, prober.as_deref());
-    detector.observe(elapsed, counted);
+    let stats = load.stats.replace(measure::LoadStats::new());
+    let outcomes = Outcomes::from_stats(&stats, prober.as_deref());
+    detector.observe(elapsed, outcomes);
     let history = load.history.borrow();
     let keys_inserted = load.keys.borrow().allocated() - run.keys;
     Ok(RunMeasurements {
         bucket,
         keys_inserted,
         interrupted,
-        ended_early: match ended {
+        ended_early: match end_reason {
             EndReason::Completed | EndReason::Interrupted => None,
             EndReason::Early(reason) => Some(reason),
         },
         stalled_since: detector.stalled_since(
             elapsed,
             stall_detector::REPORT_AFTER.min(elapsed / 4),
-            counted,
+            outcomes,
         ),
         faults,
         preload,
@@ -411,7 +420,7 @@ async fn drive(
         nodes: [nodes_before, nodes_after],
         window: history.window(),
         overflowed: history.overflowed(),
-        measure,
+        stats,
         probes: prober.map(|prober| prober.results()),
         hop_samples: samples.unwrap_or_default(),
         durability_check: durability,
@@ -431,10 +440,10 @@ enum EndReason {
 async fn preload(load: &Rc<LoadState>, rng: &mut SmallRng) -> Result<(), BenchError> {
     let progress = Rc::new(LoadProgress::preload(load.run.keys));
     let mut writing = JoinSet::new();
-    for session_rng in new_session_rngs(&load.run, rng) {
+    for generator in new_generators(&load.run, rng) {
         let progress = progress.clone();
         let worker = LoadWorker::new(load.clone());
-        writing.spawn_local(worker.preload(session_rng, move || progress.key_written()));
+        writing.spawn_local(worker.preload(generator, move || progress.key_written()));
     }
     while let Some(ended) = writing.join_next().await {
         let written = ended.expect("workers do not panic");
@@ -444,7 +453,7 @@ async fn preload(load: &Rc<LoadState>, rng: &mut SmallRng) -> Result<(), BenchEr
 }
 
 /// Starts the load. It stops when the window closes or the returned tasks are dropped.
-fn start(
+fn start_workers(
     load: &Rc<LoadState>,
     load_start: Instant,
     window: &Rc<MeasurementWindow>,
@@ -454,16 +463,15 @@ fn start(
     if load.run.is_without_load() {
         return Ok(workers);
     }
-    let session_rngs = new_session_rngs(&load.run, rng);
+    let generators = new_generators(&load.run, rng);
     match load.run.pace {
         LoadPace::Closed(_) => {
-            for session_rng in session_rngs {
-                workers
-                    .spawn_local(LoadWorker::new(load.clone()).work(session_rng, window.clone()));
+            for generator in generators {
+                workers.spawn_local(LoadWorker::new(load.clone()).work(generator, window.clone()));
             }
         }
         LoadPace::Open(settings) => {
-            let open = OpenLoopRunner::new(load, settings, session_rngs, rng)
+            let open = OpenLoopRunner::new(load, settings, generators, rng)
                 .map_err(BenchError::NoThread)?;
             workers.spawn_local(open.run(load_start, window.clone()));
         }
@@ -471,13 +479,13 @@ fn start(
     Ok(workers)
 }
 
-fn new_session_rngs(run: &RunSettings, rng: &mut SmallRng) -> Vec<OperationGenerator> {
+fn new_generators(run: &RunSettings, rng: &mut SmallRng) -> Vec<OperationGenerator> {
     (0..run.sessions()).map(|session| OperationGenerator::new(session, rng)).collect()
 }
 
 /// Waits for the operations in flight, each of which has its own timeout. After an interrupt, slow
 /// ones are dropped and not counted.
-async fn finish(workers: JoinSet<()>, interrupted: bool) {
+async fn drain_workers(workers: JoinSet<()>, interrupted: bool) {
     let time_limit = if interrupted { INTERRUPT_GRACE } else { Duration::MAX };
     let _ = timeout(time_limit, workers.join_all()).await;
 }

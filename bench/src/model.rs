@@ -5,8 +5,8 @@
 //! the write if one of its responders already had it:
 //!
 //! ```text
-//!   writer ──W──▶ replica ──A──▶ acknowledged by w: commit        a read sent t after the commit is fresh if of its
-//!   reader ──R──▶ replica ──S──▶ answered by r                    r responders one has  W ≤ commit + t + R
+//!   writer ──W──▶ replica ──A──▶ committed after w acks    a read sent t after the commit is fresh
+//!   reader ──R──▶ replica ──S──▶ done after r responses    if a responder has W ≤ commit + t + R
 //! ```
 //!
 //! The paper sweeps over t and counts. This module instead solves the condition for the smallest t
@@ -60,14 +60,14 @@ pub struct WarsLatencies {
     pub ack: f64,
     /// R: until the read reaches the replica.
     pub read: f64,
-    /// S: from then until the coordinator has the answer.
-    pub answer: f64,
+    /// S: from then until the coordinator has the response.
+    pub response: f64,
 }
 
 /// The quorums to simulate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct QuorumSetting {
-    /// Answers that a read waits for.
+    /// The number of responses that a read waits for.
     pub r: u8,
     /// Acknowledgements that a write waits for.
     pub w: u8,
@@ -116,31 +116,31 @@ pub fn predict(
         let possible = 1..=replicas;
         assert!(possible.contains(&usize::from(*r)) && possible.contains(&usize::from(*w)));
     }
-    let mut expected = vec![ModelPrediction::default(); settings.len()];
+    let mut predictions = vec![ModelPrediction::default(); settings.len()];
     let mut trial = ModelTrial::default();
     for _ in 0..trials {
         model.draw(rng, &mut trial);
         let hops = &trial.hops[..replicas];
-        for (setting, expected) in settings.iter().zip(&mut expected) {
+        for (setting, prediction) in settings.iter().zip(&mut predictions) {
             let commit = commit_time(hops, setting.w);
             let (read_time, visible_after) = read_times(hops, setting.r, setting.strategy);
-            expected.fresh.add(visible_after - commit - trial.client_ms);
-            expected.read.add(read_time + trial.client_ms);
-            expected.write.add(commit + trial.client_ms);
+            prediction.fresh.add(visible_after - commit - trial.client_ms);
+            prediction.read.add(read_time + trial.client_ms);
+            prediction.write.add(commit + trial.client_ms);
         }
     }
-    expected
+    predictions
 }
 
 /// Returns the delay before a read queries one more replica: the p95 of remote response times.
 pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl Rng) -> f64 {
-    let (mut answers, mut trial) = (Curve::default(), ModelTrial::default());
+    let (mut response_times, mut trial) = (Curve::default(), ModelTrial::default());
     for _ in 0..20_000 {
         model.draw(rng, &mut trial);
-        let times = trial.hops[..model.replicas()].iter().map(|hop| hop.read + hop.answer);
-        times.filter(|time| *time > 0.0).for_each(|time| answers.add(time));
+        let times = trial.hops[..model.replicas()].iter().map(|hop| hop.read + hop.response);
+        times.filter(|time| *time > 0.0).for_each(|time| response_times.add(time));
     }
-    answers.quantile(0.95)
+    response_times.quantile(0.95)
 }
 
 /// Returns the time at which w replicas have acknowledged.
@@ -155,22 +155,22 @@ fn commit_time(hops: &[WarsLatencies], w: u8) -> f64 {
 /// Returns the read's latency, and how long after the start of the write it must start so that one
 /// of its responders has the write.
 fn read_times(hops: &[WarsLatencies], r: u8, strategy: ReadStrategy) -> (f64, f64) {
-    let mut answers = [(0.0, 0.0); REPLICAS_MAX as usize];
+    let mut responses = [(0.0, 0.0); REPLICAS_MAX as usize];
     let mut queried = match strategy {
         ReadStrategy::All => hops.len(),
         ReadStrategy::Fewest | ReadStrategy::Hedged(_) => usize::from(r),
     };
-    for (answer, hop) in answers.iter_mut().zip(&hops[..queried]) {
-        *answer = (hop.read + hop.answer, hop.write - hop.read);
+    for (response, hop) in responses.iter_mut().zip(&hops[..queried]) {
+        *response = (hop.read + hop.response, hop.write - hop.read);
     }
     if let (ReadStrategy::Hedged(hedge_delay), Some(hop)) = (strategy, hops.get(queried))
-        && answers[..queried].iter().any(|(after, _)| *after > hedge_delay)
+        && responses[..queried].iter().any(|(after, _)| *after > hedge_delay)
     {
-        answers[queried] =
-            (hedge_delay + hop.read + hop.answer, hop.write - hop.read - hedge_delay);
+        responses[queried] =
+            (hedge_delay + hop.read + hop.response, hop.write - hop.read - hedge_delay);
         queried += 1;
     }
-    nth_fastest(&mut answers[..queried], r)
+    nth_fastest(&mut responses[..queried], r)
 }
 
 /// Given (time, value) pairs, returns the `needed`-th smallest time and the minimum value among the

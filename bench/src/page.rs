@@ -80,7 +80,7 @@ fn render(
         page += &format!("<section><h2>{title}</h2>");
         page.extend(blocks.iter().filter_map(|block| match block {
             SummaryBlock::Text(text) => Some(format!("<p>{}</p>\n", Escaped(text))),
-            SummaryBlock::SummaryTable(table) | SummaryBlock::Details(table) => {
+            SummaryBlock::Table(table) | SummaryBlock::Details(table) => {
                 Some(Html(table).to_string())
             }
             SummaryBlock::TextChart(_) => None,

@@ -287,7 +287,7 @@ pub(crate) struct RunMeasurements {
     pub window: usize,
     pub overflowed: u64,
     pub keys_inserted: u32,
-    pub measure: LoadStats,
+    pub stats: LoadStats,
     pub probes: Option<Probes>,
     /// The hop latencies that the nodes measured during the run.
     pub hop_samples: HopSamples,
@@ -303,28 +303,28 @@ impl BenchReport {
         run: &RunSettings,
         cluster: ClusterSummary,
         machine: MachineInfo,
-        mut ended: RunMeasurements,
+        mut measurements: RunMeasurements,
     ) -> BenchReport {
-        let seconds = ended.elapsed.as_secs_f64();
-        let time_line = mem::replace(&mut ended.measure.time_line, TimelineRecorder::new());
-        let measure = &ended.measure;
-        let open = matches!(run.pace, LoadPace::Open(_));
-        let reads = Operations::new(&measure.reads, seconds, open);
-        let writes = Operations::new(&measure.writes, seconds, open);
+        let seconds = measurements.elapsed.as_secs_f64();
+        let time_line = mem::replace(&mut measurements.stats.time_line, TimelineRecorder::new());
+        let stats = &measurements.stats;
+        let is_open_loop = matches!(run.pace, LoadPace::Open(_));
+        let reads = Operations::new(&stats.reads, seconds, is_open_loop);
+        let writes = Operations::new(&stats.writes, seconds, is_open_loop);
         let ops_per_s = rate(reads.count + writes.count, seconds);
-        let [nodes_before, nodes_after] = &ended.nodes;
+        let [nodes_before, nodes_after] = &measurements.nodes;
         BenchReport {
             schema: SCHEMA.into(),
             version: env!("CARGO_PKG_VERSION").into(),
-            interrupted: ended.interrupted,
-            ended_early: ended.ended_early,
-            stalled_since_s: ended.stalled_since.map(|since| round(since.as_secs_f64(), 3)),
+            interrupted: measurements.interrupted,
+            ended_early: measurements.ended_early,
+            stalled_since_s: measurements.stalled_since.map(|since| round(since.as_secs_f64(), 3)),
             started_unix_s: None,
             command: None,
-            configuration: Configuration::new(run, ended.bucket),
+            configuration: Configuration::new(run, measurements.bucket),
             cluster,
             machine,
-            preload: ended.preload.map(|elapsed| Preload {
+            preload: measurements.preload.map(|elapsed| Preload {
                 keys: run.keys,
                 seconds: round(elapsed.as_secs_f64(), 3),
             }),
@@ -332,39 +332,39 @@ impl BenchReport {
             ops_per_s,
             schedule: match run.pace {
                 LoadPace::Closed(_) => None,
-                LoadPace::Open(settings) => Some(ScheduleStats::new(settings, measure)),
+                LoadPace::Open(settings) => Some(ScheduleStats::new(settings, stats)),
             },
             reads,
             writes,
             read_modify_writes: (run.rmw_ratio > 0.0)
-                .then(|| Operations::new(&measure.rewrites, seconds, open)),
-            keys_inserted: ended.keys_inserted,
-            reads_missing: measure.missing,
-            reads_by_coordinator: (measure.coordinators.iter())
+                .then(|| Operations::new(&stats.read_modify_writes, seconds, is_open_loop)),
+            keys_inserted: measurements.keys_inserted,
+            reads_missing: stats.missing,
+            reads_by_coordinator: (stats.coordinators.iter())
                 .map(|(node, reads)| (NodeId(*node).to_string(), *reads))
                 .collect(),
-            context_reads: measure.context_reads,
-            failed_write_effects: to_owned_keys(&measure.effects),
-            staleness: Staleness::new(measure, ended.window, ended.overflowed),
+            context_reads: stats.context_reads,
+            failed_write_effects: to_owned_keys(&stats.effects),
+            staleness: Staleness::new(stats, measurements.window, measurements.overflowed),
             sessions: Sessions {
                 count: run.sessions(),
                 keys_remembered: session::keys_max(run.sessions()),
-                read_your_writes: measure.read_your_writes,
-                monotonic_reads: measure.monotonic_reads,
-                monotonic_writes: measure.monotonic_writes,
-                writes_follow_reads: measure.writes_follow_reads,
+                read_your_writes: stats.read_your_writes,
+                monotonic_reads: stats.monotonic_reads,
+                monotonic_writes: stats.monotonic_writes,
+                writes_follow_reads: stats.writes_follow_reads,
             },
-            siblings: Siblings::new(&measure.siblings),
-            conflicts: (ended.bucket.is_strong && run.requests == Requests::GetPut)
-                .then_some(measure.conflicts),
-            transfers: ended.transfers,
-            probes: ended.probes,
+            siblings: Siblings::new(&stats.siblings),
+            conflicts: (measurements.bucket.is_strong && run.requests == Requests::GetPut)
+                .then_some(stats.conflicts),
+            transfers: measurements.transfers,
+            probes: measurements.probes,
             prediction: None, // added by the caller, which has the view
-            durability_check: ended.durability_check,
-            time_line: time_line.into_rows(ended.elapsed),
-            faults: ended.faults,
+            durability_check: measurements.durability_check,
+            time_line: time_line.into_rows(measurements.elapsed),
+            faults: measurements.faults,
             nodes: NodesUsage::between(nodes_before, nodes_after, ops_per_s),
-            load_generator: LoadGenerator::new(ended.cpu, ops_per_s),
+            load_generator: LoadGenerator::new(measurements.cpu, ops_per_s),
         }
     }
 }
@@ -381,17 +381,17 @@ impl ClusterSummary {
 }
 
 impl Operations {
-    fn new(timed: &OperationStats, seconds: f64, open: bool) -> Operations {
-        let count = timed.latency.len();
+    fn new(stats: &OperationStats, seconds: f64, is_open_loop: bool) -> Operations {
+        let count = stats.latency.len();
         Operations {
             count,
             per_s: rate(count, seconds),
-            failed: timed.failures(),
-            errors: to_owned_keys(&timed.errors),
-            latency_ms: Latency::from_histogram(&timed.latency),
-            service_ms: Latency::from_histogram(&timed.service).filter(|_| open),
-            latencies_us: Latencies::from_histogram(&timed.latency),
-            beyond_scale: timed.over_limit,
+            failed: stats.failures(),
+            errors: to_owned_keys(&stats.errors),
+            latency_ms: Latency::from_histogram(&stats.latency),
+            service_ms: Latency::from_histogram(&stats.service).filter(|_| is_open_loop),
+            latencies_us: Latencies::from_histogram(&stats.latency),
+            beyond_scale: stats.over_limit,
         }
     }
 }
@@ -425,27 +425,27 @@ impl Siblings {
 }
 
 impl Staleness {
-    fn new(measure: &LoadStats, remembered: usize, overflowed: u64) -> Staleness {
-        let missed = measure.behind.iter().map(|(behind, reads)| u64::from(*behind) * reads).sum();
-        let behind_max = measure.behind.keys().last().copied().unwrap_or(0);
-        let windows = measure.missed.windows();
+    fn new(stats: &LoadStats, remembered: usize, overflowed: u64) -> Staleness {
+        let missed = stats.behind.iter().map(|(behind, reads)| u64::from(*behind) * reads).sum();
+        let behind_max = stats.behind.keys().last().copied().unwrap_or(0);
+        let windows = stats.missed.windows();
         Staleness {
-            checked: measure.checked(),
-            stale: measure.stale(),
-            share: (measure.checked() > 0)
-                .then(|| round(measure.stale() as f64 / measure.checked() as f64, 6)),
-            behind_mean: mean(missed, measure.stale()),
+            checked: stats.checked(),
+            stale: stats.stale(),
+            share: (stats.checked() > 0)
+                .then(|| round(stats.stale() as f64 / stats.checked() as f64, 6)),
+            behind_mean: mean(missed, stats.stale()),
             behind_max,
-            behind: measure.behind.clone(),
+            behind: stats.behind.clone(),
             remembered,
             behind_at_least: behind_max as usize >= remembered,
             exact: overflowed == 0,
-            by_time_since_ack: measure.visibility.buckets(),
-            out_of_date_ms: Latency::from_histogram(&measure.missed.out_of_date),
+            by_time_since_ack: stats.visibility.buckets(),
+            out_of_date_ms: Latency::from_histogram(&stats.missed.out_of_date),
             writes_missed: windows.len(),
             window_ms: Latency::from_histogram(&windows),
-            unwritten: measure.unwritten,
-            unchecked: measure.unchecked,
+            unwritten: stats.unwritten,
+            unchecked: stats.unchecked,
         }
     }
 }
@@ -502,32 +502,32 @@ mod tests {
     /// The JSON format is a public interface. A change to the golden file affects all consumers.
     #[test]
     fn report_json_matches_the_golden_file() {
-        let mut measure = LoadStats::new();
+        let mut stats = LoadStats::new();
         for ms in 1..=100 {
-            measure.reads.succeeded(Duration::from_millis(ms), Duration::from_millis(ms / 2));
+            stats.reads.succeeded(Duration::from_millis(ms), Duration::from_millis(ms / 2));
         }
-        measure.reads.errors.insert("timed out", 3);
-        measure.writes.succeeded(Duration::from_micros(1500), Duration::from_micros(1500));
-        measure.writes.errors.insert("write quorum not met", 2);
-        measure.effects.insert("applied on some", 2);
-        measure.behind.extend([(1, 3), (2, 1)]);
-        measure.coordinators.extend([(1, 60), (3, 40)]);
-        (measure.fresh, measure.unwritten, measure.unchecked) = (86, 9, 1);
-        (0..90).for_each(|n| measure.visibility.add(Duration::from_millis(n * 2), n >= 4));
-        measure.read_your_writes = Violations { checked: 20, violated: 1 };
-        measure.monotonic_reads = Violations { checked: 30, violated: 2 };
-        measure.monotonic_writes = Violations { checked: 15, violated: 0 };
-        measure.writes_follow_reads = Violations { checked: 25, violated: 1 };
+        stats.reads.errors.insert("timed out", 3);
+        stats.writes.succeeded(Duration::from_micros(1500), Duration::from_micros(1500));
+        stats.writes.errors.insert("write quorum not met", 2);
+        stats.effects.insert("applied on some", 2);
+        stats.behind.extend([(1, 3), (2, 1)]);
+        stats.coordinators.extend([(1, 60), (3, 40)]);
+        (stats.fresh, stats.unwritten, stats.unchecked) = (86, 9, 1);
+        (0..90).for_each(|n| stats.visibility.add(Duration::from_millis(n * 2), n >= 4));
+        stats.read_your_writes = Violations { checked: 20, violated: 1 };
+        stats.monotonic_reads = Violations { checked: 30, violated: 2 };
+        stats.monotonic_writes = Violations { checked: 15, violated: 0 };
+        stats.writes_follow_reads = Violations { checked: 25, violated: 1 };
         let dot = DotEvent::single(Actor::new(1, 0), 7).dot();
-        measure.missed.add(5, vec![Miss { dot, since_ack: Duration::from_millis(4) }]);
-        measure.siblings.extend([(1, 85), (2, 3), (4, 2)]);
-        (measure.missing, measure.context_reads) = (10, 7);
-        let row = measure.time_line.at(Duration::from_millis(1500));
+        stats.missed.add(5, vec![Miss { dot, since_ack: Duration::from_millis(4) }]);
+        stats.siblings.extend([(1, 85), (2, 3), (4, 2)]);
+        (stats.missing, stats.context_reads) = (10, 7);
+        let row = stats.time_line.at(Duration::from_millis(1500));
         row.reads.succeeded(Duration::from_millis(2));
         row.writes.failed();
         row.record_verdict(Some(ReadVerdict::Stale(1)));
         let run = RunSettings { length: Duration::from_secs(2), ..RunSettings::default() };
-        let mut report = report(&run, Some(0.954), measure);
+        let mut report = report(&run, Some(0.954), stats);
         report.version = "1.2.3".into();
         let document = serde_json::to_string_pretty(&report).expect("plain data") + "\n";
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/report.json");
@@ -556,16 +556,16 @@ mod tests {
     #[test]
     fn open_loop_warns_when_it_falls_behind_schedule() {
         let check = |slip_us: u64, skipped: u64, expected: [&str; 2]| {
-            let mut measure = LoadStats::new();
+            let mut stats = LoadStats::new();
             for _ in 0..100 {
-                measure.record_arrival(0, true);
-                measure.record_slip(Duration::from_micros(slip_us));
-                measure.reads.succeeded(Duration::from_millis(20), Duration::from_millis(5));
+                stats.record_arrival(0, true);
+                stats.record_slip(Duration::from_micros(slip_us));
+                stats.reads.succeeded(Duration::from_millis(20), Duration::from_millis(5));
             }
-            (0..skipped).for_each(|_| measure.record_arrival(50, false));
+            (0..skipped).for_each(|_| stats.record_arrival(50, false));
             let pace = OpenLoop { rate: 10, arrivals: Arrivals::Poisson, outstanding_max: 50 };
             let run = RunSettings { pace: LoadPace::Open(pace), ..RunSettings::default() };
-            let report = report(&run, None, measure);
+            let report = report(&run, None, stats);
             assert_eq!(
                 (report.configuration.load.as_str(), report.configuration.rate),
                 ("open", Some(10))
@@ -593,9 +593,9 @@ mod tests {
     #[test]
     fn missed_count_is_a_lower_bound_at_the_tracking_limit() {
         for (behind, at_least) in [(63, false), (64, true), (65, true)] {
-            let mut measure = LoadStats::new();
-            measure.behind.insert(behind, 1);
-            let report = report(&RunSettings::default(), None, measure);
+            let mut stats = LoadStats::new();
+            stats.behind.insert(behind, 1);
+            let report = report(&RunSettings::default(), None, stats);
             assert_eq!(report.staleness.behind_at_least, at_least, "{behind}");
         }
     }
@@ -613,14 +613,14 @@ mod tests {
             hints: 2,
             ..before.clone()
         };
-        let answers = |at, status| {
-            let silent = Err("timed out".to_owned());
-            StatusSamples::from([(NodeId(1), Ok((at, status))), (NodeId(2), silent)])
+        let samples = |at, status| {
+            let unreachable = Err("timed out".to_owned());
+            StatusSamples::from([(NodeId(1), Ok((at, status))), (NodeId(2), unreachable)])
         };
-        [answers(zero, before), answers(zero + length, after)]
+        [samples(zero, before), samples(zero + length, after)]
     }
 
-    fn report(run: &RunSettings, cpu: Option<f64>, measure: LoadStats) -> BenchReport {
+    fn report(run: &RunSettings, cpu: Option<f64>, stats: LoadStats) -> BenchReport {
         let cluster = ClusterSummary { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 };
         let machine = MachineInfo {
             cores: Some(2),
@@ -629,7 +629,7 @@ mod tests {
             os: "linux 6.18".into(),
             arch: "x86_64".into(),
         };
-        let ended = RunMeasurements {
+        let measurements = RunMeasurements {
             bucket: BenchBucket {
                 id: atoll_client::bucket::BucketId::default_bucket(3),
                 copies: 3,
@@ -646,7 +646,7 @@ mod tests {
             window: 64,
             overflowed: 0,
             keys_inserted: 0,
-            measure,
+            stats,
             durability_check: None,
             transfers: None,
             probes: Some(Probes {
@@ -667,6 +667,6 @@ mod tests {
             }),
             hop_samples: HopSamples::default(),
         };
-        BenchReport::new(run, cluster, machine, ended)
+        BenchReport::new(run, cluster, machine, measurements)
     }
 }

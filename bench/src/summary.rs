@@ -29,7 +29,7 @@ pub enum SummaryBlock {
     /// One line of text.
     Text(String),
     /// A table.
-    SummaryTable(SummaryTable),
+    Table(SummaryTable),
     /// A table that only the page shows.
     Details(SummaryTable),
     /// A chart made of characters. The page has a figure instead.
@@ -62,9 +62,7 @@ fn non_empty(
     sections.retain_mut(|(_, blocks)| {
         blocks.retain(|block| match block {
             SummaryBlock::Text(_) => true,
-            SummaryBlock::SummaryTable(table) | SummaryBlock::Details(table) => {
-                !table.rows.is_empty()
-            }
+            SummaryBlock::Table(table) | SummaryBlock::Details(table) => !table.rows.is_empty(),
             SummaryBlock::TextChart(lines) => !lines.is_empty(),
         });
         !blocks.is_empty()

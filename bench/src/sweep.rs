@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   each n, r, w ─► valid? ─► closed loop finds the peak ─► 25 % … 120 % of it ─► knee ─► row
-//!                     └ no: skipped, with the reason          with probes           (knee.rs)  (table.rs)
+//!                     └ no: skipped, with the reason          with probes
 //!   all rows ─► Pareto front (front.rs)
 //! ```
 //!
@@ -40,7 +40,7 @@ use crate::{
 pub struct SweepSettings {
     /// The workload for all settings. Each rate is measured for its `length`. Its n, r, w, pace and
     /// probes are overridden.
-    pub work: RunSettings,
+    pub workload: RunSettings,
     /// The values of n. Empty means the replication factor.
     pub n: Vec<u8>,
     /// The values of r. Empty means 1 to n.
@@ -82,7 +82,7 @@ pub async fn sweep(
     stop: impl Future<Output = ()>,
     mut on_progress: impl FnMut(String),
 ) -> Result<SweepReport, BenchError> {
-    sweep.work.check()?;
+    sweep.workload.check()?;
     tokio::pin!(stop);
     let client = tokio::select! { biased;
         () = &mut stop => return Err(BenchError::Interrupted),
@@ -130,11 +130,11 @@ pub async fn sweep(
         cluster: ClusterSummary::from_view(&view),
         machine: MachineInfo::detect(),
         work: SweepWork {
-            keys: sweep.work.keys,
-            value_bytes: sweep.work.value_bytes,
-            read_ratio: sweep.work.read_ratio,
-            distribution: sweep.work.distribution,
-            step_s: sweep.work.length.as_secs_f64(),
+            keys: sweep.workload.keys,
+            value_bytes: sweep.workload.value_bytes,
+            read_ratio: sweep.workload.read_ratio,
+            distribution: sweep.workload.distribution,
+            step_s: sweep.workload.length.as_secs_f64(),
         },
         rows,
         skipped,
@@ -154,8 +154,12 @@ impl SweepSettings {
                 for w in or_default(&self.w, levels.clone()) {
                     let (r_level, w_level) =
                         (Some(ConsistencyLevel::Count(r)), Some(ConsistencyLevel::Count(w)));
-                    let request =
-                        QuorumRequest { n: Some(n), r: r_level, w: w_level, ..self.work.quorum };
+                    let request = QuorumRequest {
+                        n: Some(n),
+                        r: r_level,
+                        w: w_level,
+                        ..self.workload.quorum
+                    };
                     match Quorum::new(&request, copies) {
                         Ok(quorum) => settings.push(SweepQuorum { request, quorum }),
                         Err(reason) => {
@@ -178,8 +182,8 @@ impl SweepSettings {
     /// finished.
     fn time_left(&self, elapsed: Duration, done: usize, all: usize) -> Duration {
         let steps = if self.rates.is_empty() { self.shares().len() + 1 } else { self.rates.len() };
-        let planned =
-            (self.work.length + self.work.warmup) * u32::try_from(steps).unwrap_or(u32::MAX);
+        let planned = (self.workload.length + self.workload.warmup)
+            * u32::try_from(steps).unwrap_or(u32::MAX);
         let per_setting = match u32::try_from(done) {
             Ok(done @ 1..) => elapsed / done,
             Ok(0) | Err(_) => planned,
@@ -199,7 +203,7 @@ impl SweepSettings {
         mut stop: std::pin::Pin<&mut impl Future<Output = ()>>,
         steps: &mut SweepSteps,
     ) -> Result<(), SweepAbort> {
-        let work = RunSettings { quorum: setting.request, probing: None, ..self.work.clone() };
+        let work = RunSettings { quorum: setting.request, probing: None, ..self.workload.clone() };
         let rates = match &self.rates[..] {
             [] => {
                 let closed = RunSettings { pace: LoadPace::Closed(None), ..work.clone() };
@@ -219,7 +223,7 @@ impl SweepSettings {
                 let capacity = f64::from(rate) * (work.timeout.as_secs_f64() * 2.0 + 1.0);
                 outstanding_max = (capacity as u32).min(OUTSTANDING_MAX);
                 // The worst case: many small clients, none of which sees enough errors to throttle.
-                open.insist = Some(rate) == highest;
+                open.bypass_throttle = Some(rate) == highest;
                 open.durability_check = is_get_put;
             } else if is_get_put {
                 let after = PROBED_MS.iter().copied().map(Duration::from_millis);
@@ -363,7 +367,14 @@ mod tests {
 
     fn sweep_over(n: &[u8], r: &[u8], w: &[u8]) -> SweepSettings {
         let (n, r, w) = (n.into(), r.into(), w.into());
-        SweepSettings { work: RunSettings::default(), n, r, w, rates: Vec::new(), overload: false }
+        SweepSettings {
+            workload: RunSettings::default(),
+            n,
+            r,
+            w,
+            rates: Vec::new(),
+            overload: false,
+        }
     }
 
     /// The replication factor is 3.

@@ -94,18 +94,18 @@ struct TortureState {
     run: TortureSettings,
     clients: Vec<Arc<Client>>,
     members: Vec<NodeId>,
-    record: HistoryWriter,
+    history_writer: HistoryWriter,
     /// A random ID that appears in the key names.
-    number: u32,
+    run_id: u32,
     value_pool: ValuePool,
     sessions: Cell<u32>,
-    is_over: Cell<bool>,
+    is_finished: Cell<bool>,
     /// Recent context tokens by key, for use by other clients.
     issued_tokens: RefCell<BTreeMap<String, VecDeque<(Op, ContextToken)>>>,
     /// The acknowledged register writes, by generation.
     acked: RefCell<BTreeMap<u64, AckHistory>>,
     report: RefCell<TortureReport>,
-    zero: Instant,
+    started_at: Instant,
 }
 
 impl TortureLoad {
@@ -122,23 +122,23 @@ impl TortureLoad {
             load::create_bucket(&clients[0], bucket).await?;
         }
         let failed = |error| BenchError::History { file: run.history.clone(), error };
-        let (record, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
-        record.format(5);
+        let (history_writer, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
+        history_writer.format(atoll_check::history::FORMAT);
         let mut rng = SmallRng::seed_from_u64(run.seed);
         let view = clients[0].view();
         let shared = TortureState {
             run: run.clone(),
             members: view.members().iter().map(|member| member.id).collect(),
             clients,
-            record,
-            number: rand::random(),
+            history_writer,
+            run_id: rand::random(),
             value_pool: ValuePool::new(VALUE_BYTES_MAX, &mut rng),
             sessions: Cell::new(0),
-            is_over: Cell::new(false),
+            is_finished: Cell::new(false),
             issued_tokens: RefCell::default(),
             acked: RefCell::default(),
             report: RefCell::default(),
-            zero: Instant::now(),
+            started_at: Instant::now(),
         };
         Ok(TortureLoad { shared: Rc::new(shared), write_error })
     }
@@ -163,7 +163,7 @@ impl TortureLoad {
     ) -> Result<TortureReport, BenchError> {
         let TortureLoad { shared, write_error } = self;
         let failed = |error| BenchError::History { file: shared.run.history.clone(), error };
-        let note = |FaultNote { kind, description }| shared.record.fault(kind, description);
+        let note = |FaultNote { kind, description }| shared.history_writer.fault(kind, description);
         let load = async {
             let mut rng = SmallRng::seed_from_u64(shared.run.seed.wrapping_add(1));
             let mut clients_running = JoinSet::new();
@@ -178,7 +178,7 @@ impl TortureLoad {
                     Some(received) = notes.recv() => note(received),
                 }
             }
-            shared.is_over.set(true);
+            shared.is_finished.set(true);
             // Each request has a timeout. One that is still pending is recorded as unanswered.
             let _ = timeout(SHUTDOWN_TIMEOUT, clients_running.join_all()).await;
             strong::read_all(&shared, shared.next_session()).await;
@@ -191,7 +191,7 @@ impl TortureLoad {
         while let Ok(received) = notes.try_recv() {
             note(received);
         }
-        shared.record.finish().map_err(failed)?;
+        shared.history_writer.finish().map_err(failed)?;
         for client in &shared.clients {
             client.close().await;
         }
@@ -207,7 +207,7 @@ impl TortureState {
     }
 
     fn generation(&self) -> u64 {
-        self.record.operation_count() / OPERATIONS_PER_GENERATION
+        self.history_writer.operation_count() / OPERATIONS_PER_GENERATION
     }
 
     fn pause_max(&self) -> Duration {

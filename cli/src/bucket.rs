@@ -240,10 +240,10 @@ fn options() -> Options {
 async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
     let properties = args.properties.properties();
     let BucketCreateArgs { name, kind, n, .. } = args;
-    let creation = BucketSpec { name: name.clone(), kind, n, properties };
-    let changed = client.create_bucket(creation, &options()).await.map_err(read_error)?;
-    let action = if changed.changed { "created" } else { "already exists" };
-    report(client, action, &name, &changed, format);
+    let spec = BucketSpec { name: name.clone(), kind, n, properties };
+    let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;
+    let action = if reply.changed { "created" } else { "already exists" };
+    report(client, action, &name, &reply, format);
     Ok(())
 }
 
@@ -272,12 +272,11 @@ impl BucketAlterArgs {
 }
 
 async fn alter(client: &Client, args: &BucketAlterArgs, format: OutputFormat) -> CliResult<()> {
-    let (id, _) = find(client, &args.name).await?;
-    let alteration =
-        PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
-    let changed = client.alter_bucket(id, alteration, &options()).await.map_err(read_error)?;
-    let action = if changed.changed { "altered" } else { "unchanged" };
-    report(client, action, &args.name, &changed, format);
+    let (id, _) = resolve_bucket(client, &args.name).await?;
+    let update = PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
+    let reply = client.alter_bucket(id, update, &options()).await.map_err(read_error)?;
+    let action = if reply.changed { "altered" } else { "unchanged" };
+    report(client, action, &args.name, &reply, format);
     Ok(())
 }
 
@@ -287,7 +286,7 @@ async fn drop_bucket(
     yes: bool,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let (id, entry) = find(client, name).await?;
+    let (id, entry) = resolve_bucket(client, name).await?;
     if !yes {
         let Definition { kind, n, .. } = &entry.definition;
         confirm(&format!(
@@ -295,9 +294,9 @@ async fn drop_bucket(
             short_id(id)
         ))?;
     }
-    let changed = client.drop_bucket(id, &options()).await.map_err(read_error)?;
-    let action = if changed.changed { "dropped" } else { "already dropped" };
-    report(client, action, name, &changed, format);
+    let reply = client.drop_bucket(id, &options()).await.map_err(read_error)?;
+    let action = if reply.changed { "dropped" } else { "already dropped" };
+    report(client, action, name, &reply, format);
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let matching_grants = registry.access().grants().filter(
         |grant| matches!(&grant.privilege, Privilege::Right(_, buckets) if buckets.as_str() == name),
@@ -314,7 +313,7 @@ async fn drop_bucket(
 }
 
 /// Resolves a bucket name using the registry of any node.
-async fn find(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
+async fn resolve_bucket(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let (id, entry) = registry.resolve(name).map_err(|unresolved| unresolved_error(&unresolved))?;
     Ok((id, entry.clone()))
@@ -334,12 +333,12 @@ pub struct Propagation {
 }
 
 impl Propagation {
-    pub fn new(client: &Client, changed: &BucketChangeReply) -> Propagation {
+    pub fn new(client: &Client, reply: &BucketChangeReply) -> Propagation {
         let names = |nodes: &[u32]| nodes.iter().map(|node| NodeId(*node).to_string()).collect();
         let members = client.view().members().len();
         Propagation {
-            applied_on: names(&changed.acknowledged),
-            missing: names(&changed.missing),
+            applied_on: names(&reply.acknowledged),
+            missing: names(&reply.missing),
             members,
         }
     }
@@ -352,7 +351,8 @@ impl fmt::Display for Propagation {
             let missing = self.missing.join(", ");
             write!(
                 f,
-                "\n{missing} could not be reached and will receive the change from the other nodes"
+                "\n{missing} could not be reached and will receive the change from the \
+                     other nodes"
             )?;
         }
         Ok(())
@@ -364,15 +364,15 @@ fn report(
     client: &Client,
     action: &str,
     name: &str,
-    changed: &BucketChangeReply,
+    reply: &BucketChangeReply,
     format: OutputFormat,
 ) {
-    let (id, propagation) = (changed.bucket, Propagation::new(client, changed));
+    let (id, propagation) = (reply.bucket, Propagation::new(client, reply));
     let document = object! {
         schema: "atoll.bucket-change/v1",
         name,
         id: id.to_string(),
-        changed: changed.changed,
+        changed: reply.changed,
         known_on: &propagation.applied_on,
         missing: &propagation.missing,
     };
@@ -401,8 +401,8 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
         (false, false) => "",
     };
     let rows = buckets.iter().map(|bucket| {
-        let BucketDocument { qualified_name: reach, id, kind, n, properties, .. } = bucket;
-        cells![reach, id, kind, n, format_properties(properties), state(bucket)]
+        let BucketDocument { qualified_name, id, kind, n, properties, .. } = bucket;
+        cells![qualified_name, id, kind, n, format_properties(properties), state(bucket)]
     });
     let footer = match buckets.iter().any(|bucket| bucket.conflict) {
         true => {
@@ -463,7 +463,7 @@ fn describe_bucket(
     others: &[String],
     nodes: &BTreeMap<String, String>,
 ) -> String {
-    let BucketDocument { qualified_name: reach, id, kind, n, generation, properties, .. } = bucket;
+    let BucketDocument { qualified_name, id, kind, n, generation, properties, .. } = bucket;
     let description = match properties.is_empty() {
         true if kind == Kind::Strong.as_str() => {
             "none (every request uses a majority of the owners)".into()
@@ -475,7 +475,7 @@ fn describe_bucket(
         nodes.iter().partition(|(_, description)| *description == "current");
     let mut text = format!(
         "\
-name        {reach}
+name        {qualified_name}
 id          {id}
 kind        {kind}
 N           {n} (the first owners of each partition)

@@ -5,8 +5,8 @@ use atoll_output::vector_clock::{self, ClockEntry};
 
 /// Returns the values of a read that have a version of their own, in the order in which they are
 /// numbered. Other kinds merge concurrent updates into one value.
-pub fn versions(reading: &ReadValue) -> &[Sibling] {
-    match reading {
+pub fn versions(read_value: &ReadValue) -> &[Sibling] {
+    match read_value {
         ReadValue::Register(siblings) => siblings,
         ReadValue::Lww(value) => value.as_slice(),
         _ => &[],
@@ -23,7 +23,7 @@ pub fn concurrent_with(number: usize, count: usize) -> String {
 
 /// Returns the vector clock of a read with one line per node, or no lines if it has none.
 pub fn clock_lines(read: &ReadReply) -> Vec<String> {
-    format_clock(&vector_clock::for_read(read), versions(&read.reading))
+    format_clock(&vector_clock::for_read(read), versions(&read.value))
 }
 
 fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {

@@ -79,10 +79,11 @@ pub async fn plan_and_commit(
 ) -> CliResult<()> {
     let view = client.view();
     let statuses = statuses(client, &view).await;
-    check_dead(&topology_change, &statuses)?; // report this before any other problem with the change
-    let planned =
+    // report this before any other problem with the change
+    check_dead(&topology_change, &statuses)?;
+    let rebalance_plan =
         RebalancePlan::new(&view, &topology_change).map_err(|reason| rejected(&reason))?;
-    show_and_commit(client, &view, &planned, StalePlanPolicy::Replan, commit, format).await
+    show_and_commit(client, &view, &rebalance_plan, StalePlanPolicy::Replan, commit, format).await
 }
 
 /// The behavior if the ring changes between planning and committing.
@@ -99,25 +100,25 @@ pub enum StalePlanPolicy {
 pub async fn show_and_commit(
     client: &Arc<Client>,
     view: &View,
-    planned: &RebalancePlan,
-    stale: StalePlanPolicy,
+    rebalance_plan: &RebalancePlan,
+    stale_policy: StalePlanPolicy,
     commit: CommitOptions,
     format: OutputFormat,
 ) -> CliResult<()> {
     let statuses = statuses(client, view).await;
-    check_dead(&planned.change, &statuses)?;
-    check_started(&planned.change, &statuses)?;
-    let cost = CostEstimate::for_plan(view, planned, &statuses);
+    check_dead(&rebalance_plan.change, &statuses)?;
+    check_started(&rebalance_plan.change, &statuses)?;
+    let cost = CostEstimate::for_plan(view, rebalance_plan, &statuses);
     if format == OutputFormat::Table {
-        plan::print(view, planned, &cost, &statuses);
+        plan::print(view, rebalance_plan, &cost, &statuses);
         println!();
     }
     if !commit.yes {
         confirm("Commit this change?")?;
     }
-    let epoch = commit_plan(client, planned, stale, commit.yes).await?;
-    let change = planned.change.to_string();
-    let plan_fields = plan::document(planned, &cost);
+    let epoch = commit_plan(client, rebalance_plan, stale_policy, commit.yes).await?;
+    let change = rebalance_plan.change.to_string();
+    let plan_fields = plan::document(rebalance_plan, &cost);
     let document = object! {
         schema: "atoll.ring-change/v1",
         cluster: view.cluster().to_string(),
@@ -127,24 +128,24 @@ pub async fn show_and_commit(
         ..plan_fields,
     };
     let mut summary = format!("\x1b[1mcommitted\x1b[0m as epoch {epoch}: {change}");
-    if !commit.wait && !planned.moves.is_empty() {
+    if !commit.wait && !rebalance_plan.moves.is_empty() {
         summary += "\nPartitions are moving in the background.\n  atoll ring moves --watch    show \
                     the progress\n  atoll ring cancel           cancel the remaining moves";
     }
     output::print_result(format, &document, epoch.0, summary);
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
-    if commit.wait { watch::until_complete(client, &planned.change).await } else { Ok(()) }
+    if commit.wait { watch::until_complete(client, &rebalance_plan.change).await } else { Ok(()) }
 }
 
 /// Commits a plan. If `is_unattended` is true, the user did not confirm it, so any new plan for the
 /// same change is acceptable.
 pub async fn commit_plan(
     client: &Arc<Client>,
-    planned: &RebalancePlan,
-    stale: StalePlanPolicy,
+    rebalance_plan: &RebalancePlan,
+    stale_policy: StalePlanPolicy,
     is_unattended: bool,
 ) -> CliResult<Epoch> {
-    let mut plan = planned.clone();
+    let mut plan = rebalance_plan.clone();
     for _ in 0..PLAN_ATTEMPTS_MAX {
         let error = match client.propose(&plan.command(), PROPOSE_TIMEOUT).await {
             Ok(epoch) => return Ok(epoch),
@@ -152,12 +153,12 @@ pub async fn commit_plan(
         };
         let view = client.refresh(NODE_TIMEOUT).await;
         let is_stale = matches!(error, ProposeError::Rejected(_)) && view.epoch() != plan.base;
-        if stale == StalePlanPolicy::Fail || !is_stale {
+        if stale_policy == StalePlanPolicy::Fail || !is_stale {
             return Err(proposal_error(&error));
         }
-        let replanned =
-            RebalancePlan::new(&view, &planned.change).map_err(|reason| rejected(&reason))?;
-        if !is_unattended && replanned.moves != planned.moves {
+        let replanned = RebalancePlan::new(&view, &rebalance_plan.change)
+            .map_err(|reason| rejected(&reason))?;
+        if !is_unattended && replanned.moves != rebalance_plan.moves {
             return Err(proposal_error(&error));
         }
         plan = replanned;
@@ -223,26 +224,26 @@ pub fn request_error(error: &RequestError) -> CliError {
 
 /// Converts a rejected topology change into an error with a suggested next step.
 pub fn rejected(reason: &Rejected) -> CliError {
-    let failed = CliError::unchanged(reason);
+    let error = CliError::unchanged(reason);
     match reason {
         Rejected::OtherEpoch { .. } => {
-            failed.hint("create a new plan: atoll cluster … --dry-run > FILE")
+            error.hint("create a new plan: atoll cluster … --dry-run > FILE")
         }
-        Rejected::TooFewLeft { .. } => failed.hint(
+        Rejected::TooFewLeft { .. } => error.hint(
             "add a node with `atoll cluster invite --out FILE` and, on the new host, `atoll \
              cluster join FILE`; or run `atoll cluster replace OLD --with NEW`",
         ),
-        Rejected::WeightZero { node } => failed
+        Rejected::WeightZero { node } => error
             .hint(format!("atoll cluster alter {node} --weight 1, or atoll cluster leave {node}")),
         Rejected::NoMember { .. } | Rejected::WrongState { .. } | Rejected::StillOwns { .. } => {
-            failed.hint("atoll status")
+            error.hint("atoll status")
         }
         Rejected::Replicas { .. } => {
-            failed.hint("choose a number in this range, or add nodes first")
+            error.hint("choose a number in this range, or add nodes first")
         }
-        Rejected::NothingMoves => failed.hint("atoll ring moves"),
+        Rejected::NothingMoves => error.hint("atoll ring moves"),
         // the other messages already include the next step
-        _ => failed,
+        _ => error,
     }
 }
 
@@ -390,15 +391,15 @@ mod tests {
         let unreachable = (NodeId(2), None);
         check_dead(&dead, &[status(1, &[3]), unreachable.clone()]).unwrap();
         for statuses in [vec![status(1, &[]), status(2, &[])], vec![status(1, &[2]), unreachable]] {
-            let failed = check_dead(&dead, &statuses).unwrap_err();
-            assert_eq!(failed.exit, Exit::Refused);
-            assert_eq!(failed.hint.as_deref(), Some("atoll cluster leave n2"), "{failed:?}");
+            let error = check_dead(&dead, &statuses).unwrap_err();
+            assert_eq!(error.exit, Exit::Refused);
+            assert_eq!(error.hint.as_deref(), Some("atoll cluster leave n2"), "{error:?}");
             let leave = TopologyChange::Leave { node: NodeId(2) };
             check_dead(&leave, &statuses).unwrap();
         }
         let replace = TopologyChange::Replace { old: NodeId(2), new: NodeId(4), dead: true };
-        let failed = check_dead(&replace, &[status(2, &[])]).unwrap_err();
-        assert_eq!(failed.hint.as_deref(), Some("atoll cluster replace n2 --with n4"));
+        let error = check_dead(&replace, &[status(2, &[])]).unwrap_err();
+        assert_eq!(error.hint.as_deref(), Some("atoll cluster replace n2 --with n4"));
     }
 
     #[test]

@@ -447,10 +447,10 @@ pub async fn run(
 fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
     let InitArgs { dir, nodes, replicas, partitions, days, unverified_start } = args;
     let partitions = Partitions::new(partitions).map_err(CliError::refused)?;
-    let valid = ValidityDays::days(days)?;
+    let validity = ValidityDays::days(days)?;
     let members = members(nodes);
-    let plan = ClusterSpec { members, replicas, partitions, validity: valid };
-    let (cluster, warnings) = ClusterDir::create(&dir, plan)?;
+    let spec = ClusterSpec { members, replicas, partitions, validity };
+    let (cluster, warnings) = ClusterDir::create(&dir, spec)?;
     cluster.add_node_setting("unverified_start", &unverified_start.to_string())?;
     warnings.into_iter().for_each(output::warn);
     let expires = expires_in(days);
@@ -530,10 +530,10 @@ async fn client_cert(
     format: OutputFormat,
 ) -> CliResult<()> {
     let ClientCertArgs { dir, name, role, days, out } = args;
-    let valid = ValidityDays::days(days)?;
+    let validity = ValidityDays::days(days)?;
     let credentials = ClusterDir::open(&dir)?;
-    let issue = || Ok(credentials.issue_user(&name, role.roles(), valid, out.as_deref())?);
-    let user_dir = current_seeds::issue_and_try(&credentials, cluster, issue).await?;
+    let issue = || Ok(credentials.issue_user(&name, role.roles(), validity, out.as_deref())?);
+    let user_dir = current_seeds::issue_and_test(&credentials, cluster, issue).await?;
     let (profile, expires) = (user_dir.join(PROFILE), expires_in(days));
     let document = object! {
         schema: "atoll.cluster-client-cert/v1",
@@ -552,7 +552,7 @@ async fn client_cert(
 
 async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let RenewArgs { dir, names, all, days, new_keys } = args;
-    let valid = ValidityDays::days(days)?;
+    let validity = ValidityDays::days(days)?;
     let cluster = ClusterDir::open(&dir)?;
     let names = if all { cluster.names()? } else { names };
     if names.is_empty() {
@@ -585,7 +585,7 @@ async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat
             dir.display()
         ));
     }
-    let renewed = cluster.renew(&names, valid, new_keys)?;
+    let renewed = cluster.renew(&names, validity, new_keys)?;
     let date = |certificate: &RenewedCertificate| CertificateExpiry::at(certificate.expires).date();
     let documents = renewed.iter().map(|certificate| {
         object! {
@@ -664,7 +664,7 @@ mod tests {
         assert_eq!((node.id, &*node.zone, node.weight), (None, "z1", 1));
         let node = parse("n7=[fd00::1]:7400,weight=3,zone=east").unwrap();
         assert_eq!((node.id, &*node.zone, node.weight), (Some(NodeId(7)), "east", 3));
-        for (text, label) in [
+        for (text, expected) in [
             ("10.0.0.1", "IP:PORT"),
             ("host1:7400", "host names are not resolved"),
             ("", "IP:PORT"),
@@ -674,7 +674,7 @@ mod tests {
             ("10.0.0.1:7400,weight=much", "weight=much"),
         ] {
             let error = parse(text).unwrap_err();
-            assert!(error.contains(label), "{error:?} does not mention {label}");
+            assert!(error.contains(expected), "{error:?} does not mention {expected}");
         }
         let nodes = ["10.0.0.1:1", "n7=10.0.0.2:1", "10.0.0.3:1"].map(|text| parse(text).unwrap());
         let ids: Vec<u32> = members(nodes.into()).iter().map(|member| member.id.0).collect();

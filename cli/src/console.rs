@@ -45,7 +45,7 @@ pub struct ConsoleArgs {
 
 /// Runs the command.
 pub fn run(args: ConsoleArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let link = token_file(args.tokens, cluster)?.link().map_err(token_file_error)?;
+    let link = token_file(args.tokens, cluster)?.create_login_link().map_err(token_file_error)?;
     let gateway = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
     let gateway = gateway.or_else(|| testnet_gateway(cluster));
     let gateway = gateway.unwrap_or_else(|| "http://127.0.0.1:7480".into());

@@ -88,7 +88,7 @@ async fn show_dump(
     };
     let footer = format!("\n{} rows of partition {partition} on {node}", rows.len());
     let headings = ["KEY", "HINT FOR", "STATE", "VALUES", "CONTEXT"];
-    output::table(format, &document, &headings, rows.iter().map(line), &footer);
+    output::table(format, &document, &headings, rows.iter().map(table_row), &footer);
     Ok(())
 }
 
@@ -154,7 +154,7 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
     }
 }
 
-fn line(row: &DumpedRow) -> Vec<String> {
+fn table_row(row: &DumpedRow) -> Vec<String> {
     let state = state(row);
     let labels = [
         (state.is_none(), "corrupt"),

@@ -49,5 +49,11 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
     args.only_if.apply(args.fencing, &mut session.options);
     let deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
     session.close().await;
-    put::show("atoll.del/v1", "deleted", &args.key, &deleted?, &session.output_options(format))
+    put::print_write_result(
+        "atoll.del/v1",
+        "deleted",
+        &args.key,
+        &deleted?,
+        &session.output_options(format),
+    )
 }

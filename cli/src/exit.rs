@@ -33,7 +33,7 @@ pub enum Exit {
     /// The node was removed from the ring and cannot rejoin with its ID.
     Removed = 12,
     /// The command succeeded, but its output could not be written.
-    Unwritten = 13,
+    OutputFailed = 13,
     /// A lock was lost while its command ran.
     LockLost = 14,
     /// A revision or log offset is not in the history of the key or log.
@@ -65,7 +65,7 @@ pub struct CliError {
 }
 
 /// The result of a command.
-pub type CliResult<T, E = CliError> = std::result::Result<T, E>;
+pub type CliResult<T> = Result<T, CliError>;
 
 impl CliError {
     /// Creates an error without a hint.

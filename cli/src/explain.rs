@@ -66,12 +66,14 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
     if is_strong {
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;
     }
-    let explained = client.explain(args.key.as_bytes(), &options).await;
+    let explanation = client.explain(args.key.as_bytes(), &options).await;
     client.close().await;
-    let explained = explained.map_err(read_error)?;
+    let explanation = explanation.map_err(read_error)?;
     match format {
-        OutputFormat::Json => output::json(&document(&args.key, &explained, is_strong)),
-        OutputFormat::Table | OutputFormat::Plain => show(&args.key, &explained, is_strong, format),
+        OutputFormat::Json => output::json(&document(&args.key, &explanation, is_strong)),
+        OutputFormat::Table | OutputFormat::Plain => {
+            show(&args.key, &explanation, is_strong, format)
+        }
     }
     Ok(())
 }
@@ -118,13 +120,15 @@ fn show(key: &ByteName, explanation: &Explanation, is_strong: bool, format: Outp
     for [label, text] in summary_lines(details, is_strong) {
         println!("{label:<15} {text}");
     }
-    let took = explanation.latency.as_secs_f64() * 1000.0;
-    eprintln!("\x1b[2mtook {took:.1} ms\x1b[0m");
+    let elapsed_ms = explanation.latency.as_secs_f64() * 1000.0;
+    eprintln!("\x1b[2mtook {elapsed_ms:.1} ms\x1b[0m");
 }
 
 fn format_percentiles(measured: Option<LatencySummary>) -> String {
     match measured {
-        Some(it) => format!("{:.1} / {:.1} ms", ms(it.p50_micros), ms(it.p99_micros)),
+        Some(latency) => {
+            format!("{:.1} / {:.1} ms", ms(latency.p50_micros), ms(latency.p99_micros))
+        }
         None => "-".into(),
     }
 }

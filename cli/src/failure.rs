@@ -402,8 +402,8 @@ mod tests {
                 assert_eq!(failed.exit as u8, exit, "{code:?}");
                 assert_eq!(failed.hint.is_some(), hint, "{code:?} {request_class:?}");
                 assert!(failed.message.contains("detail from the node"), "{}", failed.message);
-                let nothing = failed.message.contains("the write was not applied");
-                assert_eq!(nothing, request_class.writes(), "{}", failed.message);
+                let reports_not_applied = failed.message.contains("the write was not applied");
+                assert_eq!(reports_not_applied, request_class.writes(), "{}", failed.message);
                 let hint = failed.hint.unwrap_or_default();
                 assert!(!hint.ends_with('.') && !hint.contains("  "), "{hint:?}");
             }
@@ -411,7 +411,7 @@ mod tests {
     }
 
     fn partial_write(effect: WriteEffect) -> RequestError {
-        let line = |node, fallback_for, outcome| ReplicaReport {
+        let replica_report = |node, fallback_for, outcome| ReplicaReport {
             node,
             fallback_for,
             outcome,
@@ -425,10 +425,10 @@ mod tests {
             owners_needed: 0,
             durable_needed: 3,
             replicas: vec![
-                line(1, None, ReplicaOutcome::Durable),
-                line(2, None, ReplicaOutcome::Down),
-                line(3, None, ReplicaOutcome::Silent),
-                line(4, Some(2), ReplicaOutcome::Durable),
+                replica_report(1, None, ReplicaOutcome::Durable),
+                replica_report(2, None, ReplicaOutcome::Down),
+                replica_report(3, None, ReplicaOutcome::Silent),
+                replica_report(4, Some(2), ReplicaOutcome::Durable),
             ],
             hinted: vec![2],
             unhinted: vec![],
@@ -449,7 +449,7 @@ mod tests {
             parts.iter().for_each(|part| assert!(all.contains(part), "no `{part}` in: {all}"));
         };
         let expected = [
-            "n1 coordinated: n1 durable 0.9 ms, n2 down, n3 silent, n4 for n2 durable 0.9 ms",
+            "n1 coordinated: n1 durable 0.9 ms, n2 down, n3 no response, n4 for n2 durable 0.9 ms",
             "the write WAS fsynced on n1, n4 (fallback for n2) and is not rolled back: it may \
              become visible",
             "hinted handoff will deliver it to n2",
@@ -503,8 +503,8 @@ mod tests {
         let busy =
             RequestError::Unreachable { tried: vec![("n1".into(), NOT_CONNECTED_YET.into())] };
         assert!(failure(RequestClass::Write, &busy).hint.is_some_and(|hint| hint.contains("busy")));
-        let held_back = failure(RequestClass::Increment, &RequestError::Throttled);
-        assert!(held_back.message.contains("the write was not applied"), "{}", held_back.message);
-        assert!(held_back.hint.is_some_and(|hint| hint.contains("retry shortly")));
+        let throttled = failure(RequestClass::Increment, &RequestError::Throttled);
+        assert!(throttled.message.contains("the write was not applied"), "{}", throttled.message);
+        assert!(throttled.hint.is_some_and(|hint| hint.contains("retry shortly")));
     }
 }

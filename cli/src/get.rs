@@ -74,9 +74,9 @@ pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> 
     let read = read?;
     let output_options = session.output_options(format);
     if !args.raw && !args.no_siblings {
-        return reading::show("atoll.get/v1", &args.key, &read, &output_options);
+        return reading::print_read_result("atoll.get/v1", &args.key, &read, &output_options);
     }
-    let count = match &read.reading {
+    let count = match &read.value {
         ReadValue::Register(siblings) => siblings.len(),
         _ => 1,
     };
@@ -89,7 +89,7 @@ pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> 
     }
     match args.raw {
         true => raw(&args.key, read),
-        false => reading::show("atoll.get/v1", &args.key, &read, &output_options),
+        false => reading::print_read_result("atoll.get/v1", &args.key, &read, &output_options),
     }
 }
 

@@ -68,7 +68,7 @@ pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) ->
     }
     let client = connect(cluster).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
-    let (mut keys, mut found, mut scanned, mut page) = (Vec::new(), false, 0, args.page);
+    let (mut keys, mut has_keys, mut scanned, mut page) = (Vec::new(), false, 0, args.page);
     let listed = loop {
         let prefix = args.prefix.as_bytes();
         let listed = client.keys(prefix, page.as_ref(), args.limit.into(), &options).await;
@@ -101,9 +101,9 @@ pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) ->
             }),
         }
         page = listed.next.clone();
-        found |= !listed.keys.is_empty();
+        has_keys |= !listed.keys.is_empty();
         // skip empty pages, so that a single page always shows some keys
-        if (found && !args.all) || page.is_none() || !stdio::is_open() {
+        if (has_keys && !args.all) || page.is_none() || !stdio::is_open() {
             break listed;
         }
     };

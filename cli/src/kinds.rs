@@ -168,12 +168,18 @@ pub async fn counter(
         CounterCommand::Decr(args) => (-1, args),
         CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
     };
-    let once = Operation::Increment(atoll_client::Increment::Once(sign * by));
+    let increment = Operation::Increment(atoll_client::Increment::Once(sign * by));
     let mut session = SessionClient::connect(&request_flags, cluster).await?;
     session.options.returning = true;
-    let counted = session.change(&key, &once, context.as_ref()).await;
+    let reply = session.change(&key, &increment, context.as_ref()).await;
     session.close().await;
-    put::show("atoll.change/v1", "updated", &key, &counted?, &session.output_options(format))
+    put::print_write_result(
+        "atoll.change/v1",
+        "updated",
+        &key,
+        &reply?,
+        &session.output_options(format),
+    )
 }
 
 /// Runs `atoll set`.
@@ -245,9 +251,15 @@ async fn change(
 ) -> CliResult<()> {
     let mut session = SessionClient::connect(request_flags, cluster).await?;
     session.options.returning = true;
-    let changed: CliResult<WriteReply> = session.change(key, &operation, None).await;
+    let reply: CliResult<WriteReply> = session.change(key, &operation, None).await;
     session.close().await;
-    put::show("atoll.change/v1", action, key, &changed?, &session.output_options(format))
+    put::print_write_result(
+        "atoll.change/v1",
+        action,
+        key,
+        &reply?,
+        &session.output_options(format),
+    )
 }
 
 async fn read(
@@ -261,7 +273,7 @@ async fn read(
     session.close().await;
     let read = read?;
     reading::require_kind(kind, &read)?;
-    reading::show("atoll.get/v1", &args.key, &read, &session.output_options(format))
+    reading::print_read_result("atoll.get/v1", &args.key, &read, &session.output_options(format))
 }
 
 /// Prints `yes` and exits with 0, or prints `no` and exits with 3.
@@ -271,7 +283,7 @@ async fn has(args: HasArgs, cluster: Option<&str>) -> CliResult<()> {
     session.close().await;
     let read = read?;
     reading::require_kind(Kind::Set, &read)?;
-    let atoll_client::ReadValue::Set(elements) = &read.reading else {
+    let atoll_client::ReadValue::Set(elements) = &read.value else {
         unreachable!("a set was expected")
     };
     let has = elements.iter().any(|element| element == args.element.as_bytes());

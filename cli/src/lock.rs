@@ -122,7 +122,7 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
     // On a terminal the child stays in the foreground process group, so that it can read input and
     // receive Ctrl-C. Otherwise it gets its own group, so that it can be terminated together with
     // its descendants.
-    let is_group = !std::io::stdin().is_terminal();
+    let has_own_group = !std::io::stdin().is_terminal();
     let mut command = Command::new(&args.run[0]);
     command
         .args(&args.run[1..])
@@ -130,12 +130,12 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
         .env("ATOLL_LOCK_KEY", key.to_string())
         .envs(shell::child_env(cluster))
         .kill_on_drop(true);
-    if is_group {
+    if has_own_group {
         command.process_group(0);
     }
     let exit_result = match command.spawn() {
         Ok(child) => {
-            while_held(lock, ChildProcess::new(child, is_group), args.ttl, &mut signals).await
+            while_held(lock, ChildProcess::new(child, has_own_group), args.ttl, &mut signals).await
         }
         Err(error) => {
             drop(lock.release().await);
@@ -202,8 +202,8 @@ struct ChildProcess {
 }
 
 impl ChildProcess {
-    fn new(child: Child, is_group: bool) -> ChildProcess {
-        let group = pid(&child).filter(|_| is_group);
+    fn new(child: Child, has_own_group: bool) -> ChildProcess {
+        let group = pid(&child).filter(|_| has_own_group);
         ChildProcess { child, group }
     }
 

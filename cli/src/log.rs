@@ -153,7 +153,7 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
 
 async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
     let (mut after, mut remaining) = (range.after, range.count.unwrap_or(u64::MAX));
-    let mut is_live = true;
+    let mut is_following = true;
     while remaining > 0 && stdio::is_open() {
         let page = tokio::select! { biased;
             page = async { log.wait(position(log, after).await?, page_size(remaining)).await } => page,
@@ -161,7 +161,7 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
         };
         match page {
             Ok(page) => {
-                if !std::mem::replace(&mut is_live, true) {
+                if !std::mem::replace(&mut is_following, true) {
                     output::warn("resumed following the log");
                 }
                 page.entries.iter().for_each(|entry| show(entry, format));
@@ -173,7 +173,7 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
                 if failed.exit.is_permanent() || is_denied {
                     return Err(failed);
                 }
-                if std::mem::replace(&mut is_live, false) {
+                if std::mem::replace(&mut is_following, false) {
                     let message = &failed.message;
                     output::warn(format_args!("cannot follow the log, retrying: {message}"));
                 }

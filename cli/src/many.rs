@@ -76,7 +76,7 @@ pub struct MputArgs {
 pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let options = args.request_flags.options()?;
     args.request_flags.reject_session()?;
-    let keys = keys(args.keys)?;
+    let keys = resolve_keys(args.keys)?;
     if keys.is_empty() {
         return Ok(()); // e.g. the input is an empty key listing
     }
@@ -98,9 +98,8 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
     let document = object! { schema: "atoll.mget/v1", keys: documents.collect::<Vec<_>>() };
     let rows = keyed().flat_map(|(key, outcome)| read_rows(key, outcome, format));
     output::table(format, &document, &["KEY", "VALUE"], rows, "");
-    let is_missing = |outcome: &Result<ReadReply, _>| {
-        outcome.as_ref().is_ok_and(|read| read.reading.is_absent())
-    };
+    let is_missing =
+        |outcome: &Result<ReadReply, _>| outcome.as_ref().is_ok_and(|read| read.value.is_absent());
     let missing = outcomes.iter().filter(|outcome| is_missing(outcome)).count();
     if missing > 0 && format == OutputFormat::Plain {
         eprintln!("\x1b[2m{missing} of {} keys have no value\x1b[0m", keys.len());
@@ -114,7 +113,7 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
 pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let options = args.request_flags.options()?;
     args.request_flags.reject_session()?;
-    let pairs = pairs(args.pairs)?;
+    let pairs = parse_pairs(args.pairs)?;
     if pairs.is_empty() {
         return Ok(());
     }
@@ -132,9 +131,9 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
                         "nothing was written because the preceding read failed: {}",
                         failed.message
                     );
-                    let may_be_blind = failed.exit != Exit::Refused;
+                    let suggest_blind = failed.exit != Exit::Refused;
                     let failed = CliError { message, ..failed };
-                    return Err(match may_be_blind {
+                    return Err(match suggest_blind {
                         true => failed.hint("use --blind to write without reading"),
                         false => failed,
                     });
@@ -187,10 +186,10 @@ fn print_receipts<'a>(
 
 fn read_document(key: &ByteName, outcome: &Result<ReadReply, RequestError>) -> impl Serialize {
     let read = outcome.as_ref().ok();
-    let found = read.map(|read| value_fields(&read.reading)).unwrap_or_default();
+    let fields = read.map(|read| value_fields(&read.value)).unwrap_or_default();
     object! {
         key,
-        ..found,
+        ..fields,
         ?context: read.and_then(|read| read.context.as_ref()).map(context_text),
         ?receipt: read.map(|read| receipt::for_read(&read.receipt)),
         ?error: outcome.as_ref().err().map(ToString::to_string),
@@ -218,9 +217,9 @@ fn read_rows(
     format: OutputFormat,
 ) -> Vec<Vec<String>> {
     let values = match outcome {
-        Ok(read) if format == OutputFormat::Plain => reading::value_lines(&read.reading),
-        Ok(read) if read.reading.is_absent() => vec!["(no value)".into()],
-        Ok(read) => vec![reading::single_line(&read.reading)],
+        Ok(read) if format == OutputFormat::Plain => reading::value_lines(&read.value),
+        Ok(read) if read.value.is_absent() => vec!["(no value)".into()],
+        Ok(read) => vec![reading::single_line(&read.value)],
         Err(error) => {
             let summary = format!("error: {error}");
             if format == OutputFormat::Plain {
@@ -238,15 +237,15 @@ fn write_row(
     outcome: &Result<WriteReply, RequestError>,
     format: OutputFormat,
 ) -> Vec<String> {
-    let stored = match outcome {
+    let result_text = match outcome {
         Ok(written) => match &written.receipt.consensus {
-            Some(agreement) => format!("revision {}", agreement.revision),
+            Some(consensus) => format!("revision {}", consensus.revision),
             None if format == OutputFormat::Table => "OK".into(),
             None => written.dot.to_string(),
         },
         Err(error) => format!("error: {error} ({})", error.effect()),
     };
-    cells![key, stored]
+    cells![key, result_text]
 }
 
 /// Returns an error with the exit code of the first failure. The individual errors have already
@@ -264,19 +263,21 @@ fn first_failure<'a>(
 }
 
 /// Returns the keys from the command line, or one per line from stdin.
-fn keys(keys: Vec<ByteName>) -> CliResult<Vec<ByteName>> {
+fn resolve_keys(keys: Vec<ByteName>) -> CliResult<Vec<ByteName>> {
     match keys.as_slice() {
-        [only] if only.as_bytes() == b"-" => lines()?.iter().map(|line| name(line)).collect(),
+        [only] if only.as_bytes() == b"-" => {
+            read_stdin_lines()?.iter().map(|line| parse_key(line)).collect()
+        }
         _ => Ok(keys),
     }
 }
 
-fn name(input: &[u8]) -> CliResult<ByteName> {
+fn parse_key(input: &[u8]) -> CliResult<ByteName> {
     ByteName::parse(input).map_err(CliError::refused)
 }
 
 /// Reads the lines of stdin as raw bytes.
-fn lines() -> CliResult<Vec<Vec<u8>>> {
+fn read_stdin_lines() -> CliResult<Vec<Vec<u8>>> {
     let lines = std::io::stdin().lock().split(b'\n').take(KEYS_MAX + 1);
     let mut lines: Vec<Vec<u8>> = lines
         .collect::<Result<_, _>>()
@@ -292,34 +293,34 @@ fn lines() -> CliResult<Vec<Vec<u8>>> {
 
 /// Parses the key-value pairs from the command line or stdin. Rejects duplicate keys, whose values
 /// would be written concurrently and become siblings.
-fn pairs(args: Vec<OsString>) -> CliResult<Vec<(ByteName, Bytes)>> {
+fn parse_pairs(args: Vec<OsString>) -> CliResult<Vec<(ByteName, Bytes)>> {
     let from_stdin = matches!(args.as_slice(), [only] if only == "-");
     let (lines, separator, separator_name) = match from_stdin {
-        true => (lines()?, b'\t', "a tab"),
+        true => (read_stdin_lines()?, b'\t', "a tab"),
         false => (args.into_iter().map(OsString::into_encoded_bytes).collect(), b'=', "="),
     };
     let (mut pairs, mut seen) = (Vec::with_capacity(lines.len()), HashSet::new());
     for line in lines {
-        let Some(at) = line.iter().position(|byte| *byte == separator) else {
+        let Some(separator_index) = line.iter().position(|byte| *byte == separator) else {
             let line = String::from_utf8_lossy(&line);
             let message = format!(
                 "invalid pair `{line}`: expected a key and a value separated by {separator_name}"
             );
             return Err(CliError::refused(message));
         };
-        let key = name(&line[..at])?;
+        let key = parse_key(&line[..separator_index])?;
         if !seen.insert(key.clone()) {
             let message = format!("duplicate key `{key}`; nothing was written");
             return Err(CliError::refused(message));
         }
         let value = match from_stdin {
-            true => reading::decode_line(&line[at + 1..]).map_err(|error| {
+            true => reading::decode_line(&line[separator_index + 1..]).map_err(|error| {
                 let message = format!(
                     "the value of `{key}` starts with base64: but is not valid base64: {error}"
                 );
                 CliError::refused(message + "; nothing was written")
             })?,
-            false => line[at + 1..].to_vec(),
+            false => line[separator_index + 1..].to_vec(),
         };
         pairs.push((key, value.into()));
     }
@@ -333,15 +334,15 @@ const KEYS_MAX: usize = 100_000;
 mod tests {
     use super::*;
 
-    fn read(args: &[&str]) -> CliResult<Vec<(ByteName, Bytes)>> {
-        pairs(args.iter().map(OsString::from).collect())
+    fn parse(args: &[&str]) -> CliResult<Vec<(ByteName, Bytes)>> {
+        parse_pairs(args.iter().map(OsString::from).collect())
     }
 
     #[test]
     fn duplicate_key_is_rejected_in_plain_or_escaped_form() {
-        assert_eq!(read(&["a=1", "b=1", "A=1"]).map(|pairs| pairs.len()).ok(), Some(3));
+        assert_eq!(parse(&["a=1", "b=1", "A=1"]).map(|pairs| pairs.len()).ok(), Some(3));
         for duplicates in [["a=1", "a=2"], ["a=1", "a=1"], ["a=1", "%%%61=2"]] {
-            let failed = read(&duplicates).expect_err("twice");
+            let failed = parse(&duplicates).expect_err("twice");
             assert_eq!(failed.exit, Exit::Refused);
             assert!(failed.message.contains("duplicate key `a`"), "{failed:?}");
         }
@@ -350,12 +351,12 @@ mod tests {
     #[test]
     fn pair_is_split_at_the_first_unescaped_equals_sign() {
         let check = |arg: &str, key: &[u8], value: &'static str| {
-            let pairs = read(&[arg]).expect(arg);
+            let pairs = parse(&[arg]).expect(arg);
             assert_eq!((pairs[0].0.as_bytes(), &pairs[0].1), (key, &Bytes::from(value)), "{arg}");
         };
         check("a=b=c", b"a", "b=c");
         check("%%a%3Db=c", b"a=b", "c");
         check("%%tmp%0Aa=%%0A", b"tmp\na", "%%0A");
-        assert!(read(&["a"]).expect_err("no value").message.contains("separated by ="));
+        assert!(parse(&["a"]).expect_err("no value").message.contains("separated by ="));
     }
 }

@@ -82,13 +82,13 @@ pub fn json_text(document: &impl Serialize) -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub struct ColoredCell {
     text: String,
-    colour: Option<Color>,
+    color: Option<Color>,
 }
 
 impl ColoredCell {
     /// Creates a cell with an optional color.
-    pub fn new(text: String, colour: Option<Color>) -> Self {
-        ColoredCell { text, colour }
+    pub fn new(text: String, color: Option<Color>) -> Self {
+        ColoredCell { text, color }
     }
 }
 
@@ -115,11 +115,15 @@ pub fn json_line(document: &impl Serialize) {
 /// Prints rows as a table with these headings, or as plain lines.
 pub fn rows(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) {
     let to_cells = |row: &Vec<String>| row.iter().map(|text| text.as_str().into()).collect();
-    print!("{}", coloured(format, headings, rows.iter().map(to_cells).collect()));
+    print!("{}", render_colored(format, headings, rows.iter().map(to_cells).collect()));
 }
 
 /// Renders rows with color codes, which the print macros strip if the output is not a terminal.
-pub fn coloured(format: OutputFormat, headings: &[&str], rows: Vec<Vec<ColoredCell>>) -> String {
+pub fn render_colored(
+    format: OutputFormat,
+    headings: &[&str],
+    rows: Vec<Vec<ColoredCell>>,
+) -> String {
     match format {
         OutputFormat::Plain | OutputFormat::Json => {
             let line = |row: Vec<ColoredCell>| {
@@ -148,8 +152,8 @@ pub fn coloured(format: OutputFormat, headings: &[&str], rows: Vec<Vec<ColoredCe
                 .enforce_styling()
                 .set_header(headings);
             for row in rows {
-                table.add_row(row.into_iter().map(|table_cell| match table_cell.colour {
-                    Some(colour) => Cell::new(sanitize(&table_cell.text)).fg(colour),
+                table.add_row(row.into_iter().map(|table_cell| match table_cell.color {
+                    Some(color) => Cell::new(sanitize(&table_cell.text)).fg(color),
                     None => Cell::new(sanitize(&table_cell.text)),
                 }));
             }

@@ -1,13 +1,4 @@
-//! Start-up code shared by the executables, and the hand-over from one executable to another.
-//!
-//! | executable | commands |
-//! |---|---|
-//! | `atoll` | data requests, administration, `serve` |
-//! | `atolld` | `atoll node` |
-//! | `atoll-tools` | `atoll testnet`, `bench`, `tune`, and `cluster restore` for a testnet |
-//!
-//! `atoll` replaces its process image with the other executable, as `git` does for its subcommands.
-//! The process ID, signals, standard streams and exit code therefore need no forwarding.
+//! Startup code shared by the executables, and delegation from one executable to another.
 
 use std::{
     env, io,
@@ -86,13 +77,11 @@ fn first_command(mut arguments: impl Iterator<Item = String>) -> Option<String> 
     }
 }
 
-/// Finds one of Atoll's executables: beside the running executable, or else in `PATH`.
-///
-/// # Errors
-/// [`io::ErrorKind::NotFound`], with a message that names the executable and the places searched.
+/// Returns [`io::ErrorKind::NotFound`] with a message that names the executable and the directories
+/// searched.
 pub fn locate(name: &str) -> io::Result<PathBuf> {
-    let own = env::current_exe()?;
-    let directory = own.parent().unwrap_or(Path::new("/"));
+    let current_exe = env::current_exe()?;
+    let directory = current_exe.parent().unwrap_or(Path::new("/"));
     let path = env::var_os("PATH").unwrap_or_default();
     let in_path = env::split_paths(&path).filter(|entry| entry.is_absolute());
     let mut candidates =
@@ -151,8 +140,8 @@ mod tests {
             ("--help testnet", None),
             ("--cluster", None),
         ] {
-            let found = first_command(line.split(' ').map(str::to_owned));
-            assert_eq!(found.as_deref(), expected, "{line}");
+            let command = first_command(line.split(' ').map(str::to_owned));
+            assert_eq!(command.as_deref(), expected, "{line}");
         }
     }
 }

@@ -102,7 +102,13 @@ pub async fn run(args: PutArgs, cluster: Option<&str>, format: OutputFormat) -> 
     };
     let written = written.await;
     session.close().await;
-    show("atoll.put/v1", "stored", &args.key, &written?, &session.output_options(format))
+    print_write_result(
+        "atoll.put/v1",
+        "stored",
+        &args.key,
+        &written?,
+        &session.output_options(format),
+    )
 }
 
 /// Reads the causal context of a key before it is overwritten.
@@ -120,7 +126,7 @@ async fn read_context(session: &SessionClient, key: &[u8]) -> CliResult<Option<C
 ///
 /// # Errors
 /// Fails if the output cannot be written. The write itself has succeeded.
-pub fn show(
+pub fn print_write_result(
     schema: &'static str,
     action: &str,
     key: &ByteName,
@@ -128,9 +134,9 @@ pub fn show(
     output_options: &OutputOptions,
 ) -> CliResult<()> {
     let (description, plain) = match &written.receipt.consensus {
-        Some(agreement) => {
-            let revision = agreement.revision;
-            match agreement.sum {
+        Some(consensus) => {
+            let revision = consensus.revision;
+            match consensus.sum {
                 Some(sum) => {
                     (format!("{action} `{key}`: {sum}, at revision {revision}"), sum.to_string())
                 }
@@ -156,7 +162,7 @@ pub fn show(
 
 /// Formats the value after a write as a line suffix. Sets and maps can be large, so only counts are
 /// shown.
-fn summary(UpdatedValue { reading, added, removed }: &UpdatedValue) -> String {
+fn summary(UpdatedValue { value: reading, added, removed }: &UpdatedValue) -> String {
     match reading {
         ReadValue::Set(_) | ReadValue::Map(_) => format!(": {added} added, {removed} removed"),
         other => format!(": now {}", crate::reading::single_line(other)),

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Prints the result of a read. Fails with exit code 3 if the key has no value.
-pub fn show(
+pub fn print_read_result(
     schema: &'static str,
     name: &ByteName,
     read: &ReadReply,
@@ -22,12 +22,12 @@ pub fn show(
 ) -> CliResult<()> {
     let format = output_options.format;
     // an empty counter reads as 0 and an empty flag as off, so they always have a value
-    let can_be_absent = !matches!(read.reading, ReadValue::Counter(_) | ReadValue::Flag(_));
-    let is_absent = can_be_absent && read.reading.is_absent();
+    let can_be_absent = !matches!(read.value, ReadValue::Counter(_) | ReadValue::Flag(_));
+    let is_absent = can_be_absent && read.value.is_absent();
     match format {
         OutputFormat::Json => output::json(&key::read(schema, name, read)),
-        OutputFormat::Plain => lines(&read.reading).iter().for_each(|line| println!("{line}")),
-        OutputFormat::Table => table(&read.reading, output_options.verbose),
+        OutputFormat::Plain => lines(&read.value).iter().for_each(|line| println!("{line}")),
+        OutputFormat::Table => table(&read.value, output_options.verbose),
     }
     if output_options.verbose && format != OutputFormat::Json {
         causality::clock_lines(read).iter().for_each(|line| eprintln!("\x1b[2m{line}\x1b[0m"));
@@ -36,7 +36,7 @@ pub fn show(
     if !is_absent {
         return Ok(());
     }
-    let reason = match &read.reading {
+    let reason = match &read.value {
         ReadValue::Strong { revision: 1.., .. } => "deleted",
         ReadValue::Strong { .. } => "never written",
         _ if read.context.is_some() => "deleted or expired",
@@ -52,18 +52,19 @@ pub fn show(
 
 /// Fails if the value is not of the kind that the command expects.
 pub fn require_kind(kind: Kind, read: &ReadReply) -> CliResult<()> {
-    let found = read.reading.kind();
-    if found == kind {
+    let actual_kind = read.value.kind();
+    if actual_kind == kind {
         return Ok(());
     }
-    let message = format!("the bucket's kind is `{found}`, but this command requires `{kind}`");
+    let message =
+        format!("the bucket's kind is `{actual_kind}`, but this command requires `{kind}`");
     Err(CliError::refused(message)
         .hint("use `atoll get KEY`, which reads any kind, or select another bucket with --bucket"))
 }
 
 /// Formats a complete value on one line.
-pub fn single_line(reading: &ReadValue) -> String {
-    match reading {
+pub fn single_line(read_value: &ReadValue) -> String {
+    match read_value {
         ReadValue::Register(siblings) => siblings
             .iter()
             .map(|sibling| encode_line(&sibling.value))
@@ -72,7 +73,8 @@ pub fn single_line(reading: &ReadValue) -> String {
         ReadValue::Lww(value) => value.iter().map(|sibling| encode_line(&sibling.value)).collect(),
         ReadValue::Strong { value, .. } => value.iter().map(|value| encode_line(value)).collect(),
         ReadValue::Map(_) => {
-            let paths = paths(reading).into_iter().map(|[path, value]| format!("{path}={value}"));
+            let paths =
+                paths(read_value).into_iter().map(|[path, value]| format!("{path}={value}"));
             paths.collect::<Vec<_>>().join(", ")
         }
         other => lines(other).join(", "),
@@ -80,8 +82,8 @@ pub fn single_line(reading: &ReadValue) -> String {
 }
 
 /// Formats each sibling on its own line, for scripts.
-pub fn value_lines(reading: &ReadValue) -> Vec<String> {
-    match reading {
+pub fn value_lines(read_value: &ReadValue) -> Vec<String> {
+    match read_value {
         ReadValue::Register(siblings) => {
             siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
         }
@@ -91,10 +93,10 @@ pub fn value_lines(reading: &ReadValue) -> Vec<String> {
 }
 
 /// Formats the value as tab-separated lines.
-fn lines(reading: &ReadValue) -> Vec<String> {
+fn lines(read_value: &ReadValue) -> Vec<String> {
     let sibling_line =
         |sibling: &Sibling| format!("{}\t{}", sibling.dot, encode_line(&sibling.value));
-    match reading {
+    match read_value {
         ReadValue::Register(siblings) => siblings.iter().map(sibling_line).collect(),
         ReadValue::Lww(value) => value.iter().map(sibling_line).collect(),
         ReadValue::Counter(value) => vec![value.to_string()],
@@ -107,13 +109,13 @@ fn lines(reading: &ReadValue) -> Vec<String> {
             value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
         }
         ReadValue::Map(_) => {
-            paths(reading).into_iter().map(|[path, value]| format!("{path}\t{value}")).collect()
+            paths(read_value).into_iter().map(|[path, value]| format!("{path}\t{value}")).collect()
         }
     }
 }
 
-fn table(reading: &ReadValue, with_versions: bool) {
-    match reading {
+fn table(read_value: &ReadValue, with_versions: bool) {
+    match read_value {
         ReadValue::Register(siblings) if siblings.len() > 1 => {
             siblings_table(siblings, with_versions);
             println!("{} siblings, written concurrently; a put replaces them all", siblings.len());
@@ -128,7 +130,7 @@ fn table(reading: &ReadValue, with_versions: bool) {
             value.iter().for_each(|value| println!("{}", display_value(value)));
         }
         ReadValue::Map(fields) if !fields.is_empty() => {
-            let rows: Vec<Vec<String>> = paths(reading).into_iter().map(Vec::from).collect();
+            let rows: Vec<Vec<String>> = paths(read_value).into_iter().map(Vec::from).collect();
             output::rows(OutputFormat::Table, &["FIELD", "VALUE"], &rows);
         }
         ReadValue::Counter(_)
@@ -136,7 +138,7 @@ fn table(reading: &ReadValue, with_versions: bool) {
         | ReadValue::Flag(_)
         | ReadValue::Max(_)
         | ReadValue::Map(_) => {
-            lines(reading).iter().for_each(|line| println!("{line}"));
+            lines(read_value).iter().for_each(|line| println!("{line}"));
         }
     }
 }
@@ -163,15 +165,15 @@ pub fn siblings_table(siblings: &[Sibling], with_versions: bool) {
 }
 
 /// Returns the path and value of each leaf of a map.
-fn paths(reading: &ReadValue) -> Vec<[String; 2]> {
-    let mut found = Vec::new();
-    collect_leaves(reading, "", &mut found);
-    found
+fn paths(read_value: &ReadValue) -> Vec<[String; 2]> {
+    let mut leaves = Vec::new();
+    collect_leaves(read_value, "", &mut leaves);
+    leaves
 }
 
-fn collect_leaves(reading: &ReadValue, path: &str, found: &mut Vec<[String; 2]>) {
-    let ReadValue::Map(fields) = reading else {
-        let values = match reading {
+fn collect_leaves(read_value: &ReadValue, path: &str, leaves: &mut Vec<[String; 2]>) {
+    let ReadValue::Map(fields) = read_value else {
+        let values = match read_value {
             ReadValue::Register(siblings) => {
                 siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
             }
@@ -180,13 +182,13 @@ fn collect_leaves(reading: &ReadValue, path: &str, found: &mut Vec<[String; 2]>)
             }
             other => lines(other),
         };
-        found.push([path.to_owned(), values.join(", ")]);
+        leaves.push([path.to_owned(), values.join(", ")]);
         return;
     };
-    for (field, reading) in fields {
+    for (field, read_value) in fields {
         let separator = if path.is_empty() { "" } else { "/" };
         let name = ByteName::from(&field.name).in_path();
-        collect_leaves(reading, &format!("{path}{separator}{name}:{}", field.kind), found);
+        collect_leaves(read_value, &format!("{path}{separator}{name}:{}", field.kind), leaves);
     }
 }
 

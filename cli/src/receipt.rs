@@ -104,22 +104,23 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
         false => ("served this read", "acknowledged a write"),
     };
     let mut reason = match receipt.guarantee() {
-        Guarantee::Strict { overlaps_with: meets } => format!(
-            "{owners_needed} + {meets} > {n}, so the {owners_needed} of {n} owners that \
-             {this_request} overlap with any {meets} that {other_request}"
+        Guarantee::Strict { overlaps_with } => format!(
+            "{owners_needed} + {overlaps_with} > {n}, so the {owners_needed} of {n} owners that \
+             {this_request} overlap with any {overlaps_with} that {other_request}"
         ),
         Guarantee::Eventual => {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
         Guarantee::Linearizable => {
-            let agreement = receipt.consensus.as_ref();
-            let trips = agreement.map_or(0, |agreement| agreement.round_trips);
+            let consensus = receipt.consensus.as_ref();
+            let trips = consensus.map_or(0, |consensus| consensus.round_trips);
             let round_trips =
                 if trips == 1 { "1 round trip" } else { &format!("{trips} round trips") };
             let ballot_text =
-                agreement.map_or_else(String::new, |agreement| ballot(agreement.ballot));
+                consensus.map_or_else(String::new, |consensus| ballot(consensus.ballot));
             format!(
-                "a majority of the {n} owners has it on disk (ballot {ballot_text}, {round_trips})"
+                "a majority of the {n} owners has it on disk (ballot {ballot_text}, \
+                     {round_trips})"
             )
         }
     };
@@ -135,14 +136,14 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
 /// Describes the guarantee that the request achieved.
 pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
     match (receipt.guarantee(), request_class) {
-        (Guarantee::Strict { overlaps_with: meets }, request_class) if request_class.writes() => {
-            format!("strict: visible to every read from {}", owners(meets))
+        (Guarantee::Strict { overlaps_with }, request_class) if request_class.writes() => {
+            format!("strict: visible to every read from {}", owners(overlaps_with))
         }
-        (Guarantee::Strict { overlaps_with: meets }, _) => {
-            format!("strict: reflects every write acknowledged by {}", owners(meets))
+        (Guarantee::Strict { overlaps_with }, _) => {
+            format!("strict: reflects every write acknowledged by {}", owners(overlaps_with))
         }
         (Guarantee::Linearizable, _) => {
-            let revision = receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
+            let revision = receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!(
                 "linearizable, revision {revision}: every later read returns this revision or a \
                  newer one"
@@ -159,8 +160,7 @@ fn owners(count: u8) -> String {
     if count == 1 { "an owner".into() } else { format!("{count} owners") }
 }
 
-/// Formats a receipt as one line: `n2 coordinated: n2 durable 0.4 ms, n4 for n3 durable 0.9 ms, n5
-/// pending`.
+/// Formats a receipt as one line, e.g. `n2 coordinated: n2 durable 0.4 ms, n5 pending`.
 pub fn line(receipt: &Receipt) -> String {
     let replicas: Vec<String> = receipt
         .replicas
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     fn receipt(owners_needed: u8) -> Receipt {
-        let line = |node, fallback_for, outcome, micros| ReplicaReport {
+        let replica_report = |node, fallback_for, outcome, micros| ReplicaReport {
             node,
             fallback_for,
             outcome,
@@ -281,9 +281,9 @@ mod tests {
             owners_needed,
             durable_needed: 1,
             replicas: vec![
-                line(2, None, ReplicaOutcome::Durable, 1900),
-                line(31, None, ReplicaOutcome::Down, 0),
-                line(4, Some(31), ReplicaOutcome::Durable, 12_340),
+                replica_report(2, None, ReplicaOutcome::Durable, 1900),
+                replica_report(31, None, ReplicaOutcome::Down, 0),
+                replica_report(4, Some(31), ReplicaOutcome::Durable, 12_340),
             ],
             hinted: vec![31],
             unhinted: vec![],

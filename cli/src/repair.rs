@@ -139,15 +139,15 @@ async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) 
         ?gc_warning: gc_warning.as_ref(),
         partitions: &documents,
     };
-    let is_shown = |entry: &&PartitionDocument| {
+    let is_listed = |entry: &&PartitionDocument| {
         args.all || format == OutputFormat::Plain || !entry.is_healthy()
     };
-    let (listed, others): (Vec<_>, Vec<_>) = documents.iter().partition(is_shown);
-    let (unverified_partitions, equal): (Vec<_>, Vec<_>) =
+    let (listed, others): (Vec<_>, Vec<_>) = documents.iter().partition(is_listed);
+    let (unverified_partitions, in_sync): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|entry| entry.is_unverified());
     let mut footer = Vec::new();
-    if !equal.is_empty() {
-        footer.push(format!("{} partitions are in sync and never needed repair", equal.len()));
+    if !in_sync.is_empty() {
+        footer.push(format!("{} partitions are in sync and never needed repair", in_sync.len()));
     }
     if !unverified_partitions.is_empty() {
         let recovering_nodes: BTreeSet<&str> =
@@ -178,16 +178,16 @@ async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) 
 async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) -> CliResult<()> {
     let view = client.view();
     let count = view.partitions().count();
-    let only = match args.partition.map(u16::try_from) {
+    let single_partition = match args.partition.map(u16::try_from) {
         None => None,
         Some(Ok(number)) if u32::from(number) < count => Some(Partition(number)),
         Some(_) => return Err(no_such_partition(args.partition.unwrap_or_default(), count)),
     };
-    let selected: Vec<Partition> = match only {
+    let selected: Vec<Partition> = match single_partition {
         Some(partition) => vec![partition],
         None => view.partitions().all().collect(),
     };
-    let nodes = match only {
+    let nodes = match single_partition {
         Some(partition) => view.owners(partition).all(),
         None => view.members().iter().map(|member| member.id).collect(),
     };
@@ -195,7 +195,12 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
     let started_at = Instant::now();
     for node in before.by_node.keys() {
         let started = client
-            .repair_run(*node, only.map(|entry| entry.0), args.accept_loss, NODE_TIMEOUT)
+            .repair_run(
+                *node,
+                single_partition.map(|entry| entry.0),
+                args.accept_loss,
+                NODE_TIMEOUT,
+            )
             .await;
         started.map_err(|error| repair_error(&error))?;
     }
@@ -203,7 +208,7 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
         let owners = view.owners(*partition).all();
         owners.iter().any(|owner| before.unreachable.contains_key(owner))
     };
-    let possible: Vec<Partition> =
+    let comparable: Vec<Partition> =
         selected.iter().copied().filter(|partition| !has_unreachable_owner(partition)).collect();
     let mut progress = RepairProgress { is_drawn: false };
     let (compared, repaired) = loop {
@@ -211,13 +216,13 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
         let report = RepairSnapshot::fetch(client, &nodes).await?;
         let since = u64::try_from(polled_at.as_millis()).unwrap_or(u64::MAX);
         let is_compared = |partition: &&Partition| {
-            report.agreed_ms_ago(**partition).is_some_and(|ms| ms <= since)
+            report.in_sync_ms_ago(**partition).is_some_and(|ms| ms <= since)
         };
-        let compared = possible.iter().filter(is_compared).count();
+        let compared = comparable.iter().filter(is_compared).count();
         let repaired =
             report.keys_repaired(&selected).saturating_sub(before.keys_repaired(&selected));
-        progress.show(compared, possible.len(), repaired);
-        if compared == possible.len() || started_at.elapsed() >= args.timeout {
+        progress.show(compared, comparable.len(), repaired);
+        if compared == comparable.len() || started_at.elapsed() >= args.timeout {
             break (compared, repaired);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -263,9 +268,9 @@ impl RepairSnapshot {
         let mut report = RepairSnapshot { by_node: BTreeMap::new(), unreachable: BTreeMap::new() };
         for node in nodes {
             match client.repair_status(*node, NODE_TIMEOUT).await {
-                Ok(lines) => {
-                    let lines = lines.into_iter().map(|line| (line.partition, line));
-                    report.by_node.insert(*node, lines.collect());
+                Ok(entries) => {
+                    let entries = entries.into_iter().map(|entry| (entry.partition, entry));
+                    report.by_node.insert(*node, entries.collect());
                 }
                 Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
                     return Err(repair_error(&RequestError::Failed(failure)));
@@ -281,29 +286,29 @@ impl RepairSnapshot {
         Ok(report)
     }
 
-    fn lines(&self, partition: Partition) -> impl Iterator<Item = (NodeId, &PartitionRepair)> {
-        self.by_node
-            .iter()
-            .filter_map(move |(node, lines)| lines.get(&partition.0).map(|line| (*node, line)))
+    fn entries(&self, partition: Partition) -> impl Iterator<Item = (NodeId, &PartitionRepair)> {
+        self.by_node.iter().filter_map(move |(node, entries)| {
+            entries.get(&partition.0).map(|entry| (*node, entry))
+        })
     }
 
     /// Returns the time since an owner last found all other owners in sync with it.
-    fn agreed_ms_ago(&self, partition: Partition) -> Option<u64> {
-        let min = self.lines(partition).map(|(_, line)| line.in_sync_ms_ago).min();
+    fn in_sync_ms_ago(&self, partition: Partition) -> Option<u64> {
+        let min = self.entries(partition).map(|(_, entry)| entry.in_sync_ms_ago).min();
         min.filter(|ms| *ms != u64::MAX)
     }
 
     /// Returns the longest time since any of `partitions` was in sync.
     fn lag_ms(&self, partitions: &[Partition]) -> Option<u64> {
-        let each = partitions.iter().map(|partition| self.agreed_ms_ago(*partition));
-        each.collect::<Option<Vec<u64>>>()?.into_iter().max()
+        let lags = partitions.iter().map(|partition| self.in_sync_ms_ago(*partition));
+        lags.collect::<Option<Vec<u64>>>()?.into_iter().max()
     }
 
     fn keys_repaired(&self, partitions: &[Partition]) -> u64 {
-        let extract = |partition: &Partition| {
-            self.lines(*partition).map(|(_, line)| line.keys_repaired).sum::<u64>()
+        let repaired_in = |partition: &Partition| {
+            self.entries(*partition).map(|(_, entry)| entry.keys_repaired).sum::<u64>()
         };
-        partitions.iter().map(extract).sum()
+        partitions.iter().map(repaired_in).sum()
     }
 
     fn unreachable_messages(&self) -> Vec<String> {
@@ -314,18 +319,18 @@ impl RepairSnapshot {
     }
 
     fn document(&self, view: &View, partition: Partition) -> PartitionDocument {
-        let lines: Vec<(NodeId, &PartitionRepair)> = self.lines(partition).collect();
+        let entries: Vec<(NodeId, &PartitionRepair)> = self.entries(partition).collect();
         let sum = |extract: fn(&PartitionRepair) -> u64| {
-            lines.iter().map(|(_, line)| extract(line)).sum()
+            entries.iter().map(|(_, entry)| extract(entry)).sum()
         };
-        let recovering = lines.iter().filter(|(_, line)| line.unverified);
+        let recovering = entries.iter().filter(|(_, entry)| entry.unverified);
         PartitionDocument {
             partition: partition.0,
             owners: view.owners(partition).all().iter().map(NodeId::to_string).collect(),
-            agreed_ms_ago: self.agreed_ms_ago(partition),
-            keys_repaired: sum(|line| line.keys_repaired),
-            bytes: sum(|line| line.bytes),
-            backlog: sum(|line| u64::from(line.backlog)),
+            agreed_ms_ago: self.in_sync_ms_ago(partition),
+            keys_repaired: sum(|entry| entry.keys_repaired),
+            bytes: sum(|entry| entry.bytes),
+            backlog: sum(|entry| u64::from(entry.backlog)),
             unverified: recovering.map(|(node, _)| node.to_string()).collect(),
         }
     }

@@ -135,13 +135,13 @@ impl DeletedDataStats {
         let DeletedDataStats { nodes, tombstones, permanent_tombstones, expired, more_expired } =
             self;
         let at_least = if *more_expired { "at least " } else { "" };
-        let waiting = format!(
+        let pending_gc = format!(
             "{tombstones} tombstones and {at_least}{expired} expired values await garbage \
              collection on {nodes} nodes"
         );
         match permanent_tombstones {
-            0 => waiting,
-            count => format!("{waiting}; {count} tombstones remain until the bucket is dropped"),
+            0 => pending_gc,
+            count => format!("{pending_gc}; {count} tombstones remain until the bucket is dropped"),
         }
     }
 }
@@ -149,8 +149,9 @@ impl DeletedDataStats {
 /// Returns the warning of the node whose garbage collection has been blocked longest, if any.
 pub async fn gc_delay_warning(client: &Client, nodes: &[NodeId]) -> Option<String> {
     let statuses = join_all(nodes.iter().map(|node| client.status(*node, NODE_TIMEOUT))).await;
-    let waiting = statuses.into_iter().flatten().filter(|it| !it.gc_blocked_reason.is_empty());
-    gc_warning(&waiting.max_by_key(|it| it.gc_lag_ms)?)
+    let blocked =
+        statuses.into_iter().flatten().filter(|status| !status.gc_blocked_reason.is_empty());
+    gc_warning(&blocked.max_by_key(|status| status.gc_lag_ms)?)
 }
 
 async fn query_all_nodes(

@@ -109,9 +109,9 @@ pub struct KeyPlacement {
 ///
 /// # Errors
 /// Fails if the bucket does not exist or no node responds.
-pub async fn owners(client: &Client, key: &ByteName, bucket: &str) -> CliResult<KeyPlacement> {
-    let found = client.bucket_named(bucket).await;
-    let (id, definition) = found.map_err(read_error)?;
+pub async fn locate_key(client: &Client, key: &ByteName, bucket: &str) -> CliResult<KeyPlacement> {
+    let bucket_lookup = client.bucket_named(bucket).await;
+    let (id, definition) = bucket_lookup.map_err(read_error)?;
     let view = client.view();
     let token = Token::for_key(&id.0, key.as_bytes());
     let partition = view.partition(token);
@@ -126,9 +126,9 @@ async fn lookup(
     format: OutputFormat,
 ) -> CliResult<()> {
     let client = connect(cluster).await?;
-    let found = owners(&client, &key, bucket).await;
+    let placement = locate_key(&client, &key, bucket).await;
     client.close().await;
-    let KeyPlacement { view, token, partition, owners } = found?;
+    let KeyPlacement { view, token, partition, owners } = placement?;
     let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
     let fallbacks: Vec<NodeId> =
         view.preference(partition).filter(|node| !owners.contains(node)).collect();

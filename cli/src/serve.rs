@@ -150,9 +150,9 @@ struct TokenFileArgs {
 
 /// Returns the parser for token permissions.
 fn right_parser() -> impl TypedValueParser<Value = Right> {
-    let right_parser = Right::ALL;
-    PossibleValuesParser::new(right_parser.map(Right::as_str)).map(move |label| {
-        let right = right_parser.into_iter().find(|right| right.as_str() == label);
+    let rights = Right::ALL;
+    PossibleValuesParser::new(rights.map(Right::as_str)).map(move |label| {
+        let right = rights.into_iter().find(|right| right.as_str() == label);
         right.expect("the parser accepts only permission names")
     })
 }
@@ -230,7 +230,8 @@ async fn listen(
     let Some(address) = address else { return Ok(None) };
     if !has_tls && !address.ip().is_loopback() {
         let message = format!(
-            "cannot listen on {address} without TLS: other hosts could intercept tokens and values"
+            "cannot listen on {address} without TLS: other hosts could intercept tokens and \
+                 values"
         );
         let hint = format!(
             "pass --cert FILE --key FILE, or use --{scheme} 127.0.0.1:{} behind a reverse proxy \

@@ -84,7 +84,7 @@ impl SessionClient {
         context: Option<&ContextToken>,
     ) -> CliResult<WriteReply> {
         let (key, options) = (key.as_bytes(), &self.options);
-        let changed = match &self.session {
+        let reply = match &self.session {
             None => {
                 let change = async || self.client.change(key, operation, context, options).await;
                 self.retry_while_overloaded(change).await
@@ -92,14 +92,14 @@ impl SessionClient {
             Some(path) => match self.open_session(path).await {
                 Err(error) => Err(error),
                 Ok(mut session) => {
-                    let changed = session.change(key, operation, context, options).await;
+                    let reply = session.change(key, operation, context, options).await;
                     warn_if_unsaved(&session);
-                    changed
+                    reply
                 }
             },
         };
-        let error = match changed {
-            Ok(changed) => return Ok(changed),
+        let error = match reply {
+            Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
         let request_class = match self.read_class().await {

@@ -15,8 +15,9 @@ use crate::{
 /// appended, and the selected cluster.
 pub fn child_env(cluster: Option<&str>) -> Vec<(&'static str, OsString)> {
     let mut dirs: Vec<PathBuf> = env::var_os("PATH").iter().flat_map(env::split_paths).collect();
-    let own = env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
-    dirs.extend(own);
+    let executable_dir =
+        env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
+    dirs.extend(executable_dir);
     let path = env::join_paths(dirs).ok().map(|path| ("PATH", path));
     let cluster = cluster.map(|cluster| ("ATOLL_CLUSTER", cluster.into()));
     path.into_iter().chain(cluster).collect()
@@ -47,7 +48,7 @@ pub struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-/// Prints the script for a shell.
+/// Prints the completion script for a shell.
 pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult<()> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "atoll", &mut script);
@@ -55,7 +56,7 @@ pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult<()>
     Ok(())
 }
 
-/// Prints the top-level page, or writes all pages into a directory.
+/// Prints the top-level man page, or writes all pages into a directory.
 pub fn man(args: ManArgs, program: Command) -> CliResult<()> {
     let Some(dir) = args.dir else {
         let mut page = Vec::new();

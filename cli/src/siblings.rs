@@ -60,7 +60,12 @@ pub async fn siblings(
         receipt::print(RequestClass::Read, &read.receipt, &session.output_options(format));
         return Ok(());
     }
-    reading::show("atoll.siblings/v1", &args.key, &read, &session.output_options(format))
+    reading::print_read_result(
+        "atoll.siblings/v1",
+        &args.key,
+        &read,
+        &session.output_options(format),
+    )
 }
 
 /// Replaces the siblings with the value given by `--keep` or `--replace`.
@@ -82,11 +87,17 @@ async fn resolve(args: SiblingsArgs, cluster: Option<&str>, format: OutputFormat
     };
     let resolved = resolved.await;
     session.close().await;
-    put::show("atoll.put/v1", "resolved", &args.key, &resolved?, &session.output_options(format))
+    put::print_write_result(
+        "atoll.put/v1",
+        "resolved",
+        &args.key,
+        &resolved?,
+        &session.output_options(format),
+    )
 }
 
 fn siblings_of(read: &ReadReply) -> CliResult<&[Sibling]> {
-    match &read.reading {
+    match &read.value {
         ReadValue::Register(siblings) => Ok(siblings),
         other => {
             let message = format!("`{}` values have no siblings", other.kind());

@@ -80,13 +80,17 @@ impl OutputStream {
 /// Writes text to stdout, with colors if it is a terminal.
 pub fn out(text: fmt::Arguments<'_>) {
     let text = text.to_string();
-    OUT.attempt(|| anstream::stdout().lock().write_all(escaped(&text, Styles::Pass).as_bytes()));
+    OUT.attempt(|| {
+        anstream::stdout().lock().write_all(escaped(&text, StylePolicy::Pass).as_bytes())
+    });
 }
 
 /// Writes text to stderr, with colors if it is a terminal.
 pub fn err(text: fmt::Arguments<'_>) {
     let text = text.to_string();
-    ERR.attempt(|| anstream::stderr().lock().write_all(escaped(&text, Styles::Pass).as_bytes()));
+    ERR.attempt(|| {
+        anstream::stderr().lock().write_all(escaped(&text, StylePolicy::Pass).as_bytes())
+    });
 }
 
 /// Writes bytes to stdout without escaping.
@@ -139,7 +143,7 @@ pub fn check_output(outcome: impl fmt::Display) -> CliResult<()> {
     match (is_open(), OUT.write_error()) {
         (false, Some(error)) => {
             let message = format!("{outcome}, but the output could not be written: {error}");
-            Err(CliError::new(Exit::Unwritten, message))
+            Err(CliError::new(Exit::OutputFailed, message))
         }
         _ => Ok(()),
     }
@@ -153,7 +157,7 @@ pub fn finish(result: CliResult<()>) -> CliResult<()> {
         Ok(()) => {
             let message =
                 format!("the command succeeded, but the output could not be written: {error}");
-            Err(CliError::new(Exit::Unwritten, message))
+            Err(CliError::new(Exit::OutputFailed, message))
         }
         // the error details were printed to stdout
         Err(failed) if failed.message.is_empty() => {
@@ -165,19 +169,19 @@ pub fn finish(result: CliResult<()>) -> CliResult<()> {
 
 /// Escapes all control characters in untrusted text, except newlines and tabs.
 pub fn sanitize(text: &str) -> Cow<'_, str> {
-    escaped(text, Styles::Escape)
+    escaped(text, StylePolicy::Escape)
 }
 
 /// The treatment of color and line redraw sequences.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Styles {
+enum StylePolicy {
     /// Keep them: the program generated them.
     Pass,
     /// Escape them: they are part of untrusted text.
     Escape,
 }
 
-fn escaped(text: &str, styles: Styles) -> Cow<'_, str> {
+fn escaped(text: &str, styles: StylePolicy) -> Cow<'_, str> {
     let is_safe = |c: char| matches!(c, '\n' | '\t') || !is_terminal_control(c);
     if text.chars().all(is_safe) {
         return text.into();
@@ -185,8 +189,8 @@ fn escaped(text: &str, styles: Styles) -> Cow<'_, str> {
     let (mut safe, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(c) = rest.chars().next() {
         let length = match styles {
-            Styles::Pass => style_length(rest),
-            Styles::Escape => 0,
+            StylePolicy::Pass => style_length(rest),
+            StylePolicy::Escape => 0,
         };
         let (head, tail) = rest.split_at(length.max(c.len_utf8()));
         match length > 0 || is_safe(c) {
@@ -239,7 +243,7 @@ mod tests {
     #[test]
     fn terminal_control_sequences_are_escaped() {
         let check = |text: &str, trusted: &str, untrusted: &str| {
-            assert_eq!(escaped(text, Styles::Pass), trusted);
+            assert_eq!(escaped(text, StylePolicy::Pass), trusted);
             assert_eq!(sanitize(text), untrusted);
         };
         check("grün\ta\nb", "grün\ta\nb", "grün\ta\nb");
@@ -248,7 +252,7 @@ mod tests {
         for text in
             ["\x1b[2J", "\x1b]0;title\x07", "\x1b[", "\x1b[1;", "a\rb", "\u{9b}2J", "\u{202e}"]
         {
-            let output = escaped(text, Styles::Pass);
+            let output = escaped(text, StylePolicy::Pass);
             assert!(!output.chars().any(is_terminal_control), "{output:?}");
             assert_eq!(sanitize(text), output);
         }

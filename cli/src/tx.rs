@@ -114,7 +114,7 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
             CliError::refused(format!("cannot read {}: {error}", file.display()))
         })?,
     };
-    let changes = changes(&text)?;
+    let statements = parse_statements(&text)?;
     let client = connect(cluster).await?;
     let options = Options {
         bucket: Some(args.bucket),
@@ -122,20 +122,20 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
         timeout: Some(args.timeout),
         ..Options::default()
     };
-    let transaction = changes.iter().try_fold(client.transaction(), add)?;
+    let transaction = statements.iter().try_fold(client.transaction(), add_statement)?;
     let committed = transaction.commit(&options).await;
     client.close().await;
-    let agreement = committed.map_err(|error| receipt::failure(RequestClass::Transact, &error))?;
-    show(&changes, &agreement, format)
+    let results = committed.map_err(|error| receipt::failure(RequestClass::Transact, &error))?;
+    show(&statements, &results, format)
 }
 
 /// Parses the statements of a transaction.
-fn changes(text: &str) -> CliResult<Vec<TxStatement>> {
+fn parse_statements(text: &str) -> CliResult<Vec<TxStatement>> {
     let lines = text.lines().zip(1..).filter(|(line, _)| {
         let line = line.trim();
         !line.is_empty() && !line.starts_with('#')
     });
-    let read = |(line, number): (&str, usize)| {
+    let parse_line = |(line, number): (&str, usize)| {
         let refused =
             |reason: &str| CliError::unchanged(format!("line {number}, `{line}`: {reason}"));
         let arguments = shell_words::split(line).map_err(|_| refused("unterminated quote"))?;
@@ -147,15 +147,18 @@ fn changes(text: &str) -> CliResult<Vec<TxStatement>> {
                 .hint("use put KEY VALUE, del KEY, incr KEY BY or check KEY; see `atoll tx --help`")
         })
     };
-    let changes: Vec<TxStatement> = lines.map(read).collect::<CliResult<_>>()?;
-    match changes.is_empty() {
+    let statements: Vec<TxStatement> = lines.map(parse_line).collect::<CliResult<_>>()?;
+    match statements.is_empty() {
         true => Err(CliError::refused("the transaction has no statements")),
-        false => Ok(changes),
+        false => Ok(statements),
     }
 }
 
-fn add<'a>(transaction: Transaction<'a>, change: &TxStatement) -> CliResult<Transaction<'a>> {
-    Ok(match change {
+fn add_statement<'a>(
+    transaction: Transaction<'a>,
+    statement: &TxStatement,
+) -> CliResult<Transaction<'a>> {
+    Ok(match statement {
         TxStatement::Put { key, value, only_if } => {
             let value = reading::decode_line(value.as_bytes()).map_err(|error| {
                 let message = format!(
@@ -178,16 +181,16 @@ fn add<'a>(transaction: Transaction<'a>, change: &TxStatement) -> CliResult<Tran
 }
 
 fn show(
-    changes: &[TxStatement],
-    agreement: &[Option<ConsensusResult>],
+    statements: &[TxStatement],
+    results: &[Option<ConsensusResult>],
     format: OutputFormat,
 ) -> CliResult<()> {
-    let keys = || changes.iter().map(TxStatement::key).zip(agreement);
+    let keys = || statements.iter().map(TxStatement::key).zip(results);
     let document = key::transaction_result(keys());
-    let rows = keys().map(|(key, agreement)| {
+    let rows = keys().map(|(key, consensus)| {
         let text = |number: Option<String>| number.unwrap_or_default();
-        let revision = text(agreement.map(|agreement| agreement.revision.to_string()));
-        let sum = text(agreement.and_then(|agreement| agreement.sum).map(|sum| sum.to_string()));
+        let revision = text(consensus.map(|consensus| consensus.revision.to_string()));
+        let sum = text(consensus.and_then(|consensus| consensus.sum).map(|sum| sum.to_string()));
         cells![key, revision, sum]
     });
     output::table(format, &document, &["KEY", "REVISION", "SUM"], rows, "");
@@ -211,15 +214,16 @@ mod tests {
 
     #[test]
     fn statements_use_shell_quoting_and_errors_name_the_line() {
-        let read = changes("# a transfer\n\nput note 'two words' --if-absent\nincr ann -30\n");
-        let read = read.expect("valid statements");
-        assert!(matches!(&read[0], TxStatement::Put { value, .. } if value == "two words"));
-        assert!(matches!(&read[1], TxStatement::Incr { by: -30, .. }));
+        let statements =
+            parse_statements("# a transfer\n\nput note 'two words' --if-absent\nincr ann -30\n");
+        let statements = statements.expect("valid statements");
+        assert!(matches!(&statements[0], TxStatement::Put { value, .. } if value == "two words"));
+        assert!(matches!(&statements[1], TxStatement::Incr { by: -30, .. }));
         for bad in ["put a", "drop a", "put a 'b", "incr a b", "del a --if-absent --if-revision 3"]
         {
-            let failed = changes(&format!("check a\n{bad}")).err().expect(bad);
+            let failed = parse_statements(&format!("check a\n{bad}")).err().expect(bad);
             assert!(failed.message.contains("line 2"), "{bad}: {failed:?}");
         }
-        assert!(changes("# nothing\n").is_err());
+        assert!(parse_statements("# nothing\n").is_err());
     }
 }

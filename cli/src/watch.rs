@@ -78,27 +78,27 @@ pub async fn run(
              the kinds",
         ));
     }
-    let mut waiting: FuturesUnordered<_> = args
+    let mut pending_watches: FuturesUnordered<_> = args
         .keys
         .iter()
-        .map(|key| next(key, client.watch(key.as_bytes(), args.since, &options), true))
+        .map(|key| next_update(key, client.watch(key.as_bytes(), args.since, &options), true))
         .collect();
     let mut remaining = args.count;
     loop {
         let update = tokio::select! { biased;
-            update = waiting.next() => update,
+            update = pending_watches.next() => update,
             () = stdio::closed() => break,
         };
-        let Some((key, watch, was_live, found)) = update else { break };
-        match &found {
-            Ok(found) => {
+        let Some((key, watch, was_live, read_reply)) = update else { break };
+        match &read_reply {
+            Ok(read_reply) => {
                 if !was_live {
                     output::warn(format_args!("resumed watching `{key}`"));
                 }
-                show(key, found, format);
+                show(key, read_reply, format);
                 // do not run the command for a key that was never written
-                if let Some(command) = args.exec.as_ref().filter(|_| revisions(found).0 > 0) {
-                    execute(command, cluster, key, found).await?;
+                if let Some(command) = args.exec.as_ref().filter(|_| revisions(read_reply).0 > 0) {
+                    execute(command, cluster, key, read_reply).await?;
                 }
                 remaining = remaining.map(|remaining| remaining - 1);
             }
@@ -118,30 +118,30 @@ pub async fn run(
         if remaining == Some(0) || !stdio::is_open() {
             break;
         }
-        waiting.push(next(key, watch, found.is_ok()));
+        pending_watches.push(next_update(key, watch, read_reply.is_ok()));
     }
-    drop(waiting);
+    drop(pending_watches);
     client.close().await;
     Ok(())
 }
 
 /// Waits for the next state of a key, and returns it with the arguments for the next call.
-async fn next<'a>(
+async fn next_update<'a>(
     key: &'a ByteName,
     mut watch: Watch<'a>,
     was_live: bool,
 ) -> (&'a ByteName, Watch<'a>, bool, Result<ReadReply, atoll_client::RequestError>) {
-    let found = watch.next().await;
-    (key, watch, was_live, found)
+    let read_reply = watch.next().await;
+    (key, watch, was_live, read_reply)
 }
 
-fn show(key: &ByteName, found: &ReadReply, format: OutputFormat) {
-    let (revision, before) = revisions(found);
-    let ReadValue::Strong { value, .. } = &found.reading else { return };
+fn show(key: &ByteName, read_reply: &ReadReply, format: OutputFormat) {
+    let (revision, before) = revisions(read_reply);
+    let ReadValue::Strong { value, .. } = &read_reply.value else { return };
     match format {
-        OutputFormat::Json => output::json_line(&key::watch_event(key, found)),
+        OutputFormat::Json => output::json_line(&key::watch_event(key, read_reply)),
         OutputFormat::Plain => {
-            println!("{key}\t{revision}\t{before}\t{}", reading::single_line(&found.reading))
+            println!("{key}\t{revision}\t{before}\t{}", reading::single_line(&read_reply.value))
         }
         OutputFormat::Table => {
             let value = match value {
@@ -154,19 +154,19 @@ fn show(key: &ByteName, found: &ReadReply, format: OutputFormat) {
 }
 
 /// Returns the revision of a value and the revision that it replaced.
-fn revisions(found: &ReadReply) -> (u64, u64) {
-    let agreement = found.receipt.consensus.as_ref();
-    agreement
-        .map_or((0, 0), |agreement| (agreement.revision, agreement.previous_revision.unwrap_or(0)))
+fn revisions(read_reply: &ReadReply) -> (u64, u64) {
+    let consensus = read_reply.receipt.consensus.as_ref();
+    consensus
+        .map_or((0, 0), |consensus| (consensus.revision, consensus.previous_revision.unwrap_or(0)))
 }
 
 async fn execute(
     command: &str,
     cluster: Option<&str>,
     key: &ByteName,
-    found: &ReadReply,
+    read_reply: &ReadReply,
 ) -> CliResult<()> {
-    let ReadValue::Strong { revision, value } = &found.reading else { return Ok(()) };
+    let ReadValue::Strong { revision, value } = &read_reply.value else { return Ok(()) };
     let failed = |error| CliError::new(Exit::Other, format!("cannot run `{command}`: {error}"));
     let mut child = Command::new("sh")
         .args(["-c", command])

@@ -214,21 +214,21 @@ impl Backups {
         let is_busy = self.activity.is_busy(started);
         let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
         let read = move || (cursor.next_rows(&*snapshot, bytes_max), cursor);
-        let (found, cursor) = replica.disk.run_blocking(read).await;
+        let (page_rows, cursor) = replica.disk.run_blocking(read).await;
         // A failed scan does not stop the node. The scrub reads the same rows and reports them.
-        let found = found.map_err(|error| {
+        let page_rows = page_rows.map_err(|error| {
             Failure::refused(ErrorCode::Corrupt, format!("cannot read the snapshot: {}", error.0))
         })?;
-        let mut page =
-            BackupPage { is_last: cursor.is_at_end(), ..BackupPage::default() }.with_rows(&found);
-        for damaged in found.iter().filter(|row| row.space == Keyspace::Quarantine as u8) {
-            let Some(partition) = rows::partition_of_data(&damaged.row) else { continue };
-            if is_strong(replica, buckets::bucket_of_row(&damaged.row)) {
+        let mut page = BackupPage { is_last: cursor.is_at_end(), ..BackupPage::default() }
+            .with_rows(&page_rows);
+        for damaged in page_rows.iter().filter(|row| row.keyspace == Keyspace::Quarantine as u8) {
+            let Some(partition) = rows::partition_of_data(&damaged.key) else { continue };
+            if is_strong(replica, buckets::bucket_of_row(&damaged.key)) {
                 page.status.mark_incomplete(partition.0);
             }
             // Reading the live row starts its repair if the scan was the first to find the
             // corruption.
-            drop(replica::read(replica, &damaged.row));
+            drop(replica::read(replica, &damaged.key));
         }
         self.with_session(backup, |session| {
             (session.cursor, session.last) = (cursor, (number, page.clone()));

@@ -30,7 +30,7 @@ pub(crate) mod restart_fence;
 pub(crate) mod starts;
 pub(crate) mod view_confirmation;
 
-use authorization::Isolated;
+use authorization::IsolationTracker;
 use batch::BatchQueues;
 use catch_up::CatchUp;
 use failure_detector::FailureDetector;
@@ -57,7 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) starts: PeerStarts,
     pub(crate) restart_fence: RestartFence,
     pub(crate) hybrid_clock: HybridClock,
-    isolated: Isolated,
+    isolated: IsolationTracker,
     batches: BatchQueues,
 }
 
@@ -89,7 +89,7 @@ impl Cluster {
             catch_up: CatchUp::default(),
             failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
             hybrid_clock: HybridClock::new(clock_bound),
-            isolated: Isolated::default(),
+            isolated: IsolationTracker::default(),
             batches: BatchQueues::default(),
             disk,
             view: RwLock::new(view),

@@ -157,7 +157,8 @@ fn leader(cluster: &Cluster) -> NodeId {
 /// Returns a message naming the unreachable members that block a round, or `None` if all are up.
 fn describe_absent_members(cluster: &Cluster) -> Option<String> {
     let view = cluster.view();
-    let is_dead = |id: &NodeId| view.member(*id).is_some_and(|it| it.state == MemberState::Dead);
+    let is_dead =
+        |id: &NodeId| view.member(*id).is_some_and(|member| member.state == MemberState::Dead);
     let down = cluster.others().into_iter().filter(|other| !cluster.failure_detector.is_up(*other));
     let (dead, down): (Vec<NodeId>, Vec<NodeId>) = down.partition(is_dead);
     let (nodes, advice) = match down.is_empty() {

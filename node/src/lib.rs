@@ -27,7 +27,7 @@
 //!   replica                the local data, its indexes, and the Paxos acceptor
 //!   cluster, testing       the view, peer state and transport; fault injection
 //!   request, storage, tasks
-//!   audit, clock, config, mutation, short_paths, threads
+//!   audit, clock, config, mutation, fast_paths, threads
 //! ```
 //!
 //! Each subsystem is one struct that holds its own state and handles to the lower subsystems that
@@ -40,6 +40,7 @@ pub mod clock;
 mod cluster;
 pub mod config;
 mod coordinate;
+pub mod fast_paths;
 mod gc;
 pub mod membership;
 pub mod mutation;
@@ -49,7 +50,6 @@ mod repair;
 mod replica;
 mod request;
 pub mod run;
-pub mod short_paths;
 pub mod storage;
 mod strong;
 mod tasks;

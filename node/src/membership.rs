@@ -224,13 +224,13 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true if a node may send this command and it concerns the calling node.
 fn is_about_caller(caller: &Caller, command: &MembershipCommand) -> bool {
-    let about = match command {
+    let subject = match command {
         MembershipCommand::Register { node, .. }
         | MembershipCommand::Incarnation { node, .. }
         | MembershipCommand::Change { change: TopologyChange::Join { node }, .. } => *node,
         _ => return false,
     };
-    caller.node == Some(about)
+    caller.node == Some(subject)
 }
 
 fn frozen_reply(reason: String) -> Reply {

@@ -109,7 +109,7 @@ struct RebalanceState {
 /// The progress of one move session.
 struct MoveSessionProgress {
     session: Epoch,
-    joins: bool,
+    is_joining: bool,
     keys: u64,
     bytes: u64,
     /// The total number of tokens to copy, and the number copied so far.
@@ -124,17 +124,17 @@ pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
     rebalance.follow(&view, rebalance.cluster.id);
     let state = rebalance.state.lock();
     let move_report = |(partition, progress): (&Partition, &MoveSessionProgress)| {
-        let total = match progress.joins {
+        let total = match progress.is_joining {
             true => progress.total(),
             false => rebalance.replica.trees.keys(*partition),
         };
         MoveReport {
             partition: partition.0,
             session: progress.session.0,
-            is_joining: progress.joins,
+            is_joining: progress.is_joining,
             keys: (progress.keys, total.max(progress.keys)),
             bytes: progress.bytes,
-            done: progress.joins && state.has_copied(*partition, progress.session),
+            done: progress.is_joining && state.has_copied(*partition, progress.session),
             waits_for: progress.waits_for.map(|node| node.0),
         }
     };
@@ -203,13 +203,13 @@ impl Rebalance {
         });
         for partition in view.moves().keys() {
             let PartitionOwners::Joint { old, new } = view.owners(*partition) else { continue };
-            let joins = job::needed(view, *partition).iter().any(|(_, to)| *to == me);
-            if joins || leaving(old, new).contains(&me) {
+            let is_joining = job::required_copies(view, *partition).iter().any(|(_, to)| *to == me);
+            if is_joining || leaving(old, new).contains(&me) {
                 let session = view.last_changed(*partition);
                 state
                     .moves
                     .entry(*partition)
-                    .or_insert_with(|| MoveSessionProgress::new(session, joins));
+                    .or_insert_with(|| MoveSessionProgress::new(session, is_joining));
             }
             if let Some(slot) = old.iter().position(|owner| *owner == me)
                 && let Some(successor) = new.get(slot)
@@ -270,8 +270,15 @@ impl RebalanceState {
 }
 
 impl MoveSessionProgress {
-    fn new(session: Epoch, joins: bool) -> MoveSessionProgress {
-        MoveSessionProgress { session, joins, keys: 0, bytes: 0, tokens: (0, 0), waits_for: None }
+    fn new(session: Epoch, is_joining: bool) -> MoveSessionProgress {
+        MoveSessionProgress {
+            session,
+            is_joining,
+            keys: 0,
+            bytes: 0,
+            tokens: (0, 0),
+            waits_for: None,
+        }
     }
 
     /// Estimates the total number of keys to copy. Tokens are hashes, so keys are evenly
@@ -287,10 +294,10 @@ impl MoveSessionProgress {
 async fn acquire_permit<'a>(
     rebalance: &Rebalance,
     semaphore: &'a Semaphore,
-    all: u32,
+    total_permits: u32,
 ) -> SemaphorePermit<'a> {
-    let wanted = if is_busy(rebalance) { all } else { 1 };
-    semaphore.acquire_many(wanted).await.expect("the semaphore is never closed")
+    let permits = if is_busy(rebalance) { total_permits } else { 1 };
+    semaphore.acquire_many(permits).await.expect("the semaphore is never closed")
 }
 
 /// Returns true if the node has served clients recently.

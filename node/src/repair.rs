@@ -100,10 +100,10 @@ struct PeerRepairState {
     differs_since: Option<Instant>,
     /// True if the peer reported that it may have lost data.
     unverified: bool,
-    /// True if `unverified` and `forgotten` come from the peer's current process.
+    /// True if `unverified` and `recovering_mask` come from the peer's current process.
     has_reported: bool,
     /// See [`RootsDigest::recovering_mask`].
-    forgotten: u64,
+    recovering_mask: u64,
     /// The last time that all shared trees were equal.
     all_in_sync_at: Option<Instant>,
     /// The last time that each tree was equal.
@@ -207,15 +207,15 @@ impl AntiEntropy {
     /// Returns the root summary for a ping or pong to this peer. A node that is not serving yet
     /// reports it as unverified, since it may still detect a data loss.
     pub(crate) fn roots(&self, peer: NodeId) -> RootsDigest {
-        let vouched = self.replica.lifecycle.actor().is_some()
+        let is_verified = self.replica.lifecycle.actor().is_some()
             && !self.replica.unverified.covers_any_partition()
             && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
-        let forgotten =
+        let recovering_mask =
             unrecovered_partitions(&self.replica).fold(0, |all, partition| all | bit(partition));
         RootsDigest {
             sum: self.replica.trees.sum(peer),
-            is_verified: vouched,
-            recovering_mask: forgotten,
+            is_verified: is_verified,
+            recovering_mask: recovering_mask,
         }
     }
 
@@ -226,7 +226,7 @@ impl AntiEntropy {
         peer_state.is_some_and(|peer_state| {
             peer_state.has_reported
                 && !peer_state.unverified
-                && peer_state.forgotten & bit(partition) == 0
+                && peer_state.recovering_mask & bit(partition) == 0
         })
     }
 
@@ -249,7 +249,7 @@ impl AntiEntropy {
         let mut state = self.state.lock();
         let Some(peer_state) = state.peers.get_mut(&peer) else { return };
         peer_state.has_reported = true;
-        peer_state.forgotten = remote.recovering_mask;
+        peer_state.recovering_mask = remote.recovering_mask;
         // Applies regardless of the peer's view, because a node that lost data triggers a new view.
         peer_state.unverified = !remote.is_verified;
         if epoch != self.cluster.view().epoch() {
@@ -266,9 +266,10 @@ impl AntiEntropy {
             if remote.is_verified && self.cluster.starts.is_acknowledged_by(peer) {
                 let shared = self.replica.trees.shared(peer);
                 let shared = shared.iter().map(|tree| tree.partition);
-                self.replica
-                    .unverified
-                    .confirm(shared.filter(|at| remote.recovering_mask & bit(*at) == 0), peer);
+                self.replica.unverified.confirm(
+                    shared.filter(|partition| remote.recovering_mask & bit(*partition) == 0),
+                    peer,
+                );
             }
         }
         drop(state);
@@ -413,13 +414,13 @@ impl AntiEntropy {
         let mut state = self.state.lock();
         for (peer, peer_state) in &mut state.peers {
             let shared = self.replica.trees.shared(*peer);
-            let wanted: Vec<Partition> = shared
+            let selected: Vec<Partition> = shared
                 .iter()
                 .map(|tree| tree.partition)
                 .filter(|shared| partition.is_none_or(|only| only == *shared))
                 .collect();
-            peer_state.is_requested |= !wanted.is_empty();
-            partitions.extend(wanted);
+            peer_state.is_requested |= !selected.is_empty();
+            partitions.extend(selected);
         }
         drop(state);
         self.changed.notify_waiters();

@@ -267,7 +267,7 @@ pub(crate) fn read(
 pub(crate) fn quarantine_record(
     replica: &LocalReplica,
     row: &Bytes,
-    damaged: Bytes,
+    corrupt_bytes: Bytes,
 ) -> Result<(), StoreError> {
     replica.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
@@ -277,7 +277,7 @@ pub(crate) fn quarantine_record(
     let delete = |space| RowWrite { space, row: row.clone(), value: None };
     replica.quarantine.add(
         row,
-        damaged,
+        corrupt_bytes,
         vec![delete(Keyspace::Data), delete(Keyspace::Digests)],
     )?;
     if strong::is_strong(replica, buckets::bucket_of_row(row)) {
@@ -303,15 +303,15 @@ impl From<StoredRecord> for PriorCopy {
     }
 }
 
-/// Returns the local copy before a change. Reads the record only if `enough` cannot build a state
-/// from the cached causal part.
+/// Returns the local copy before a change. Reads the record only if `from_causal_part` cannot build
+/// a state from the cached causal part.
 pub(crate) fn read_prior(
     replica: &LocalReplica,
     row: &Bytes,
-    enough: impl FnOnce(CausalPart) -> Option<CrdtState>,
+    from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
     if let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)
-        && let Some(state) = enough(part)
+        && let Some(state) = from_causal_part(part)
     {
         return Ok(Some(PriorCopy { note, state, summary, bytes }));
     }
@@ -323,7 +323,7 @@ pub(crate) fn key_state(
     replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<(KeyState, RecoveryStatus), StoreError> {
-    let known = match read(replica, row)? {
+    let state = match read(replica, row)? {
         Some(record) => KeyState::State(record),
         None if replica.quarantine.covers(row) => KeyState::Corrupt,
         None if mutation::is_on(Mutation::TrustEmptyReplica) => {
@@ -331,7 +331,7 @@ pub(crate) fn key_state(
         }
         None => KeyState::Nothing,
     };
-    Ok((known, key_recovery_status(replica, row)))
+    Ok((state, key_recovery_status(replica, row)))
 }
 
 /// Like `key_state`, but returns `Same` if the local state has the given digest.
@@ -343,13 +343,13 @@ fn key_state_if_different(
     if replica.disk.digest(row) == Some(remote_digest) {
         return Ok((KeyState::Same, key_recovery_status(replica, row)));
     }
-    let (known, recovery_status) = key_state(replica, row)?;
-    let KeyState::State(record) = &known else { return Ok((known, recovery_status)) };
+    let (state, recovery_status) = key_state(replica, row)?;
+    let KeyState::State(record) = &state else { return Ok((state, recovery_status)) };
     let (summary, note) = (record.summary(), record.note.as_ref());
     let causal_summary = CausalSummary::new(note, &record.state, summary, record.bytes.len());
     // Later comparisons of this key can then skip the read.
     replica.disk.cache_causal_summary(row, causal_summary);
-    Ok((if summary.digest == remote_digest { KeyState::Same } else { known }, recovery_status))
+    Ok((if summary.digest == remote_digest { KeyState::Same } else { state }, recovery_status))
 }
 
 /// Returns the recovery status of a key, which shows whether this node may have lost some of its
@@ -456,17 +456,17 @@ pub(crate) fn fetch(
         Ok(Some(Ok(_)) | None) => None,
         Err(failure) => return HandlerReply::Ready(failed(failure)),
     };
-    let known = match (fetch.hints, fetch.known_digest) {
+    let local_state = match (fetch.hints, fetch.known_digest) {
         (true, _) => joined_hints(replica, envelope.bucket, &fetch.key)
-            .map(|known| (known, RecoveryStatus::Verified)),
-        (false, Some(held)) => key_state_if_different(replica, &row, Digest(held)),
+            .map(|hints| (hints, RecoveryStatus::Verified)),
+        (false, Some(digest)) => key_state_if_different(replica, &row, Digest(digest)),
         (false, None) => key_state(replica, &row),
     };
     replica.traces.record(ctx, TraceEvent::LocalRead);
-    let found = |known, recovery_status, state: Bytes| {
+    let build_reply = |exists, recovery_status, state: Bytes| {
         let length = u32::try_from(state.len()).unwrap_or(u32::MAX);
-        let is_longer = fetch.bytes_max > 0 && length > fetch.bytes_max;
-        let (longer, state) = if is_longer { (length, Bytes::new()) } else { (0, state) };
+        let is_too_large = fetch.bytes_max > 0 && length > fetch.bytes_max;
+        let (omitted_bytes, state) = if is_too_large { (length, Bytes::new()) } else { (0, state) };
         let watermark = if fetch.hints {
             GcWatermark::NONE
         } else {
@@ -474,13 +474,13 @@ pub(crate) fn fetch(
         };
         let (copied, fence) =
             (owner::holds_copy(replica, &row), replica.cluster.restart_fence.token());
-        let (same, promised) = (false, outbid);
+        let (digest_matches, promised) = (false, outbid);
         FetchReply {
-            exists: known,
+            exists: exists,
             recovery_status,
             trace: None,
-            omitted_bytes: longer,
-            digest_matches: same,
+            omitted_bytes: omitted_bytes,
+            digest_matches: digest_matches,
             promised,
             copied,
             fence,
@@ -488,16 +488,16 @@ pub(crate) fn fetch(
             state,
         }
     };
-    let reply = match known {
+    let reply = match local_state {
         Ok((KeyState::Nothing, recovery_status)) => {
-            Reply::Fetched(found(false, recovery_status, Bytes::new()))
+            Reply::Fetched(build_reply(false, recovery_status, Bytes::new()))
         }
         Ok((KeyState::State(record), recovery_status)) => {
-            Reply::Fetched(found(true, recovery_status, record.bytes))
+            Reply::Fetched(build_reply(true, recovery_status, record.bytes))
         }
         Ok((KeyState::Same, recovery_status)) => Reply::Fetched(FetchReply {
             digest_matches: true,
-            ..found(true, recovery_status, Bytes::new())
+            ..build_reply(true, recovery_status, Bytes::new())
         }),
         Ok((KeyState::Corrupt, _)) => failed(corrupt(&replica.cluster)),
         Err(error) => failed(storage_failure(&error)),
@@ -584,9 +584,9 @@ pub(crate) async fn replicate(
     ctx: RequestContext,
 ) -> Reply {
     match accept_write(replica, envelope, replicate, ctx) {
-        Ok((taken, ticket)) => {
+        Ok((accepted, ticket)) => {
             let written = tokio::time::timeout_at(ctx.deadline, ticket.done()).await;
-            taken.into_reply(replica, written.ok())
+            accepted.into_reply(replica, written.ok())
         }
         Err(failure) => failed(failure),
     }
@@ -601,7 +601,7 @@ pub(crate) struct AcceptedWrite {
     /// For a strong key: the promised ballot, if it is higher than the incoming one.
     outbid: Option<Ballot>,
     /// For a strong key: whether this owner may vote, including the check of its view.
-    counts: Option<bool>,
+    may_vote: Option<bool>,
 }
 
 /// Applies a replicate request. The ticket completes when the state has the requested durability.
@@ -625,20 +625,20 @@ fn accept_write(
     if is_strong {
         fence::check_not_ahead(&replica.cluster, planned)?;
     }
-    if let Some((by, incarnation, counter)) = replicate.event {
-        refuse_fenced(replica, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
+    if let Some((node, incarnation, counter)) = replicate.event {
+        refuse_fenced(replica, &row, &Dot { actor: Actor::new(node, incarnation), counter })?;
     }
-    let (mut outbid, mut counts) = (None, None);
+    let (mut outbid, mut may_vote) = (None, None);
     let ticket = match replicate.hint_for.map(NodeId) {
         Some(_) if is_strong => {
             let detail = "strong keys cannot be stored on a fallback";
             return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
         None if is_strong => {
-            let taken = owner::accept(replica, &row, StrongState(incoming), replicate.ack)?;
+            let outcome = owner::accept(replica, &row, StrongState(incoming), replicate.ack)?;
             // Check only now, because reading the record may reveal corruption.
-            counts = Some(owner::may_vote(replica, &row));
-            match taken {
+            may_vote = Some(owner::may_vote(replica, &row));
+            match outcome {
                 owner::AcceptOutcome::Accepted(ticket) => ticket,
                 owner::AcceptOutcome::Outbid(promised) => {
                     outbid = Some(promised);
@@ -658,7 +658,7 @@ fn accept_write(
         }
     };
     replica.traces.record(ctx, TraceEvent::Joined);
-    Ok((AcceptedWrite { partition, planned, ack: replicate.ack, ctx, outbid, counts }, ticket))
+    Ok((AcceptedWrite { partition, planned, ack: replicate.ack, ctx, outbid, may_vote }, ticket))
 }
 
 /// Rejects a change that a garbage collection round has fenced. Otherwise this node would
@@ -668,7 +668,7 @@ fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(),
         return Ok(());
     }
     match read(replica, row).map_err(|error| storage_failure(&error))? {
-        Some(own) if own.state.context().contains(event) => Ok(()),
+        Some(local) if local.state.context().contains(event) => Ok(()),
         Some(_) | None => {
             let detail = format!(
                 "the change {event} arrived too late: a garbage collection round has already \
@@ -683,7 +683,7 @@ impl AcceptedWrite {
     /// Builds the reply from the result of the disk write. `None` means that the deadline passed
     /// first.
     fn into_reply(self, replica: &LocalReplica, written: Option<Result<(), StoreError>>) -> Reply {
-        let AcceptedWrite { partition, planned, ack, ctx, outbid, counts } = self;
+        let AcceptedWrite { partition, planned, ack, ctx, outbid, may_vote } = self;
         let outcome = match written {
             Some(Ok(())) => {
                 replica.traces.record(ctx, ack_trace_event(ack));
@@ -695,9 +695,9 @@ impl AcceptedWrite {
         match outcome {
             Ok(()) => {
                 let durable = ack == AckLevel::Durable && outbid.is_none();
-                let may_be_outdated = match counts {
-                    Some(counts) if !replica.lifecycle.has_lost_data() => !counts,
-                    _ => counts == Some(false) || replica.lifecycle.may_be_outdated(),
+                let may_be_outdated = match may_vote {
+                    Some(may_vote) if !replica.lifecycle.has_lost_data() => !may_vote,
+                    _ => may_vote == Some(false) || replica.lifecycle.may_be_outdated(),
                 };
                 Reply::Replicated(ReplicateReply {
                     durable,
@@ -729,7 +729,8 @@ fn store_hint(
     owner: NodeId,
 ) -> Result<CommitTicket, Failure> {
     replica.buckets.active(buckets::bucket_of_row(row))?;
-    replica.check_change_allowed(incoming.is_tombstone())?; // A hint needs disk space like any other write.
+    // A hint needs disk space like any other write.
+    replica.check_change_allowed(incoming.is_tombstone())?;
     let commit = replica.hints.merge(owner, row, incoming);
     commit
         .map_err(|error| storage_failure(&error))?
@@ -779,11 +780,11 @@ fn join_with_watermark(
     fence::require_ownership(replica, partition, bucket)?;
     let watermark = watermark_of(replica, row);
     if !watermark.is_irrelevant_to(&incoming) {
-        let own = read(replica, row).map_err(|error| storage_failure(&error))?;
+        let local = read(replica, row).map_err(|error| storage_failure(&error))?;
         return join_across_watermarks(
             replica,
             row,
-            own,
+            local,
             &watermark_of(replica, row),
             incoming,
             ack,
@@ -791,26 +792,30 @@ fn join_with_watermark(
     }
     let incoming = incoming.state;
     let only_removes = incoming.is_tombstone();
-    let own = read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|own| match own {
-        // The sender may delete its copy after this acknowledgement, so verify the record by
-        // reading it.
-        Some(own) if own.state.covers(&incoming) => Ok(read(replica, row)?.map(PriorCopy::from)),
-        own => Ok(own),
-    });
-    let (note, before, state) = match own.map_err(|error| storage_failure(&error))? {
+    let local =
+        read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|local| match local {
+            // The sender may delete its copy after this acknowledgement, so verify the record by
+            // reading it.
+            Some(local) if local.state.covers(&incoming) => {
+                Ok(read(replica, row)?.map(PriorCopy::from))
+            }
+            local => Ok(local),
+        });
+    let (note, before, state) = match local.map_err(|error| storage_failure(&error))? {
         None if watermark.current.subsumes(&incoming) => return Ok(replica.disk.all_queued(ack)),
         None => (None, None, incoming),
-        Some(PriorCopy { note, state: mut own, summary, .. }) => {
-            if own.covers(&incoming) {
+        Some(PriorCopy { note, state: mut local, summary, .. }) => {
+            if local.covers(&incoming) {
                 return Ok(replica.disk.all_queued(ack));
             }
-            let newest = |state: &CrdtState| state.context().iter().map(|known| known.hi).max();
+            let newest =
+                |state: &CrdtState| state.context().iter().map(|interval| interval.hi).max();
             match mutation::is_on(Mutation::NewerClockWins) {
-                true if newest(&incoming) > newest(&own) => own = incoming,
+                true if newest(&incoming) > newest(&local) => local = incoming,
                 true => {}
-                false => own.join(incoming),
+                false => local.join(incoming),
             }
-            (note, Some(summary), own)
+            (note, Some(summary), local)
         }
     };
     replica.check_change_allowed(only_removes)?;
@@ -822,22 +827,22 @@ fn join_with_watermark(
 fn join_across_watermarks(
     replica: &LocalReplica,
     row: &Bytes,
-    own: Option<StoredRecord>,
+    local: Option<StoredRecord>,
     watermark: &KeyWatermark,
     incoming: WatermarkedState,
     ack: AckLevel,
 ) -> Result<CommitTicket, Failure> {
-    let (note, before, own) = match own {
+    let (note, before, local) = match local {
         Some(record) => (record.note, Some(record.summary()), record.state),
         None => (None, None, CrdtState::unknown(incoming.state.kind())),
     };
-    let joined = watermark.join(own.clone(), incoming)?.state;
+    let joined = watermark.join(local.clone(), incoming)?.state;
     if watermark.current.subsumes(&joined) {
         remove(replica, row).map_err(|error| storage_failure(&error))?;
         if before.is_some() {
             replica.count_collected();
         }
-    } else if joined != own {
+    } else if joined != local {
         replica.check_change_allowed(joined.is_tombstone())?;
         return Ok(store(replica, row, note.as_ref(), before, &joined, ack));
     }

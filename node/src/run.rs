@@ -140,8 +140,8 @@ pub enum NodeRunError {
 /// requests.
 ///
 /// With `faults`, faults can be injected through that handle, through the file at
-/// [`Directory::faults`], and by operators. An injected storage fault stops the node in the same
-/// way as a real disk failure.
+/// [`DataDirectory::faults`], and by operators. An injected storage fault stops the node in the
+/// same way as a real disk failure.
 ///
 /// This function blocks and creates its own runtime, so it must not be called from inside one.
 ///
@@ -186,20 +186,22 @@ async fn serve(
         DataDirectory::open_to_serve(&config.data, first_view.cluster(), config.node, first_start)?;
     let engine = EngineStore::open_for(config.node, &directory.store())
         .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
-    let seams = faults.map(|store| FaultInjectors {
+    let injectors = faults.map(|store| FaultInjectors {
         store,
         links: Arc::new(LinkFaults::new(config.node)),
         clock: Arc::default(),
     });
-    let (store, clock): (Arc<dyn Store>, Arc<dyn Clock>) = match &seams {
+    let (store, clock): (Arc<dyn Store>, Arc<dyn Clock>) = match &injectors {
         None => (Arc::new(engine), Arc::new(SystemClock)),
-        Some(seams) => {
-            let store = FaultyStore::new(Arc::new(engine), seams.store.clone());
-            (Arc::new(store), seams.clock.clone())
+        Some(injectors) => {
+            let store = FaultyStore::new(Arc::new(engine), injectors.store.clone());
+            (Arc::new(store), injectors.clock.clone())
         }
     };
-    let active_faults =
-        seams.clone().map(|seams| load_fault_file(directory.faults(), seams)).transpose()?;
+    let active_faults = injectors
+        .clone()
+        .map(|injectors| load_fault_file(directory.faults(), injectors))
+        .transpose()?;
     let (disk, writer) = CommitQueue::on_thread(store.clone(), Some(directory.mark()?))
         .map_err(|error| storage_failed(store.clone(), error))?;
     let view = match stored_view(disk.guard())? {
@@ -211,9 +213,11 @@ async fn serve(
         None => first_view,
     };
 
-    let bound = match &seams {
+    let bound = match &injectors {
         None => Quic::bind(config.listen, &identity),
-        Some(seams) => Quic::bind_with_faults(config.listen, &identity, seams.links.clone()),
+        Some(injectors) => {
+            Quic::bind_with_faults(config.listen, &identity, injectors.links.clone())
+        }
     };
     let quic = bound.map_err(|source| cannot_listen(&config, &directory, source))?;
     let peers = Peers::new(quic.clone(), Role::Node, Some(config.node));
@@ -254,10 +258,10 @@ async fn serve(
         Ok(log) => node.set_audit_log(log),
         Err(error) => tracing::warn!(%error, "cannot open the audit log; continuing without it"),
     }
-    if let Some(seams) = seams {
-        node.set_fault_hooks(seams.store);
+    if let Some(injectors) = injectors {
+        node.set_fault_hooks(injectors.store);
     }
-    let following = active_faults.map(|active_faults| {
+    let fault_file_task = active_faults.map(|active_faults| {
         node.allow_faults(active_faults.clone());
         tokio::spawn(Scope::Node.wrap(async move { active_faults.poll_file().await }))
     });
@@ -297,8 +301,8 @@ async fn serve(
     renewing.abort();
     let stopped = node.stop().await;
     disk.close();
-    if let Some(following) = following {
-        following.abort();
+    if let Some(task) = fault_file_task {
+        task.abort();
     }
     if let Err(removed) = check_removed(&node.view(), config.node) {
         std::mem::forget(store); // The disk was abandoned, as after an error.
@@ -347,10 +351,10 @@ const FAILURE_DRAIN_TIME: Duration = Duration::from_millis(250);
 /// Loads the fault injection file.
 fn load_fault_file(
     path: PathBuf,
-    seams: FaultInjectors,
+    injectors: FaultInjectors,
 ) -> Result<Arc<ActiveFaults>, NodeRunError> {
     tracing::warn!(file = %path.display(), "fault injection is enabled");
-    ActiveFaults::open(path.clone(), Arc::new(SystemClock), seams)
+    ActiveFaults::open(path.clone(), Arc::new(SystemClock), injectors)
         .map_err(|reason| NodeRunError::Faults { path, reason })
 }
 
@@ -382,7 +386,7 @@ pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError>
 }
 
 fn check_removed(view: &View, node: NodeId) -> Result<(), NodeRunError> {
-    match view.removed_since(node) {
+    match view.removal_epoch(node) {
         Some(epoch) => Err(NodeRunError::Removed { node, epoch }),
         None => Ok(()),
     }

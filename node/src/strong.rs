@@ -2,15 +2,17 @@
 //!
 //! The consensus logic is in [`atoll_paxos`], which does no I/O; read its overview first. This
 //! module supplies storage, messaging and time, mostly by reusing the regular data path. A Paxos
-//! record is an ordinary [state](atoll_antientropy::State) whose join keeps the newer side, so it
-//! is copied, compared and backed up like any other. `accept` is a replicate request, and `prepare`
-//! is a fetch that also obtains a promise.
+//! record is an ordinary [state](atoll_antientropy::CrdtState) whose join keeps the newer side, so
+//! it is copied, compared and backed up like any other. `accept` is a replicate request, and
+//! `prepare` is a fetch that also obtains a promise.
 //!
 //! ```text
 //!   write.rs      routes a change to the key's proposer
 //!   proposer.rs   batches pending changes into one round and sends it to a majority
+//!   proposers.rs  the in-memory proposer state of each key
 //!   read.rs       reads from a majority, first replicating the record if they differ
-//!   transact.rs   multi-key transactions, and handling keys that a transaction holds
+//!   transact.rs   multi-key transactions, and handling keys that a transaction has locked
+//!   watch.rs      long-polling reads that wait for a newer revision
 //! ```
 //!
 //! The acceptor is in [`crate::replica::strong`].
@@ -95,7 +97,7 @@ fn majority(owners: PartitionOwners<'_>) -> Majority {
 }
 
 /// Rejects explicit quorum settings, which do not apply to strong buckets.
-fn check_levels(request: &QuorumRequest) -> Result<(), Failure> {
+fn reject_quorum_options(request: &QuorumRequest) -> Result<(), Failure> {
     if *request == QuorumRequest::default() {
         return Ok(());
     }
@@ -107,38 +109,39 @@ fn check_levels(request: &QuorumRequest) -> Result<(), Failure> {
 /// The outcome for each owner, for the receipt.
 struct ReplicaReports {
     started_at: Instant,
-    lines: Vec<ReplicaReport>,
+    entries: Vec<ReplicaReport>,
 }
 
 impl ReplicaReports {
     fn new(route: &KeyRoute, started_at: Instant) -> Self {
-        let line = |owner: NodeId| ReplicaReport {
+        let entry = |owner: NodeId| ReplicaReport {
             node: owner.0,
             fallback_for: None,
             outcome: ReplicaOutcome::NotContacted,
             micros: 0,
         };
         let owners = route.owners(route.bucket_n()).all();
-        ReplicaReports { started_at, lines: owners.into_iter().map(line).collect() }
+        ReplicaReports { started_at, entries: owners.into_iter().map(entry).collect() }
     }
 
     fn update(&mut self, node: NodeId, outcome: ReplicaOutcome, now: Instant) {
-        if let Some(line) = self.lines.iter_mut().find(|line| line.node == node.0) {
-            (line.outcome, line.micros) = (outcome, micros(self.started_at, now));
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.node == node.0) {
+            (entry.outcome, entry.micros) = (outcome, micros(self.started_at, now));
         }
     }
 
     /// Lists the owners that failed, with their outcomes, for an error message.
     fn describe_failures(&self) -> String {
-        let is_failure = |line: &&ReplicaReport| {
+        let is_failure = |entry: &&ReplicaReport| {
             !matches!(
-                line.outcome,
+                entry.outcome,
                 ReplicaOutcome::Durable | ReplicaOutcome::Current | ReplicaOutcome::NotContacted
             )
         };
-        let named = self.lines.iter().filter(is_failure);
-        let named: Vec<String> =
-            named.map(|line| format!("{}: {}", NodeId(line.node), line.outcome.as_str())).collect();
-        named.join(", ")
+        let failures = self.entries.iter().filter(is_failure);
+        let failures: Vec<String> = failures
+            .map(|entry| format!("{}: {}", NodeId(entry.node), entry.outcome.as_str()))
+            .collect();
+        failures.join(", ")
     }
 }

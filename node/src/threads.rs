@@ -86,7 +86,8 @@ impl Scope {
     #[track_caller]
     pub(crate) fn assert_held(self) {
         if cfg!(any(debug_assertions, feature = "mutations")) {
-            let (held, is_parallel) = THREAD.with_borrow(|it| (it.scope, it.is_parallel));
+            let (held, is_parallel) =
+                THREAD.with_borrow(|thread| (thread.scope, thread.is_parallel));
             let is_held = held.map_or(!is_parallel, |held| held.covers(self));
             assert!(is_held, "a step in {held:?} needs {self:?}");
         }
@@ -195,7 +196,7 @@ mod tests {
 
     use super::*;
 
-    const FOUR: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
+    const FOUR_THREADS: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
     const A: Scope = Scope::Partition(Partition(0));
     const B: Scope = Scope::Partition(Partition(1));
 
@@ -227,7 +228,7 @@ mod tests {
                 task.await.expect("no panic");
             }
         };
-        block_on(FOUR, all).expect("threads");
+        block_on(FOUR_THREADS, all).expect("threads");
         assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [1600, 1600]);
     }
 

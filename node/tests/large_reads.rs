@@ -30,7 +30,7 @@ const PEAK_BYTES_MAX: usize = 400 << 20;
 #[tokio::test(start_paused = true)]
 async fn concurrent_reads_of_a_large_key_use_bounded_memory() {
     let cluster = TestCluster::start(4).await;
-    let (owner, other) = (cluster.owners(KEY)[0], cluster.not_owner(KEY));
+    let (owner, other) = (cluster.owners(KEY)[0], cluster.non_owner(KEY));
     let value = "v".repeat(VALUE_BYTES_MAX);
     for _ in 0..VALUES {
         cluster.put(owner, KEY, &value, &blind(), &w(3)).await.expect("within the limit");

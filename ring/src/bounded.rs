@@ -69,14 +69,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedListVisitor<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         while let Some(entry) = entries.next_element()? {
-            if all.len() == self.0 {
-                return Err(A::Error::invalid_length(all.len() + 1, &self));
+            if items.len() == self.0 {
+                return Err(A::Error::invalid_length(items.len() + 1, &self));
             }
-            all.push(entry);
+            items.push(entry);
         }
-        Ok(all)
+        Ok(items)
     }
 }
 
@@ -90,12 +90,12 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for MoveMapVisitor<T> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut all = BTreeMap::new();
+        let mut moves = BTreeMap::new();
         while let Some((partition, target)) = entries.next_entry()? {
-            if all.insert(partition, target).is_some() {
+            if moves.insert(partition, target).is_some() {
                 return Err(A::Error::custom(format!("duplicate move for partition {partition}")));
             }
         }
-        Ok(all)
+        Ok(moves)
     }
 }

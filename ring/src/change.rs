@@ -197,9 +197,9 @@ impl fmt::Display for TopologyChange {
 impl fmt::Display for MembershipCommand {
     /// Describes the command, omitting the invitation secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |count: usize, one: &str, more: &str| match count {
-            1 => format!("1 partition {one}"),
-            _ => format!("{count} partitions {more}"),
+        let count = |count: usize, singular: &str, plural: &str| match count {
+            1 => format!("1 partition {singular}"),
+            _ => format!("{count} partitions {plural}"),
         };
         match self {
             MembershipCommand::Invite { node, .. } => write!(f, "{node} invited"),
@@ -515,9 +515,9 @@ impl View {
             return Err(Rejected::WrongState { node, state, advice });
         }
         member.state = new_state;
-        let (left, replicas) = (self.eligible().count(), self.replicas);
-        if left < usize::from(replicas) {
-            return Err(Rejected::TooFewLeft { left, replicas });
+        let (remaining, replicas) = (self.eligible().count(), self.replicas);
+        if remaining < usize::from(replicas) {
+            return Err(Rejected::TooFewLeft { left: remaining, replicas });
         }
         if is_dead {
             self.end_moves_to(node);
@@ -532,11 +532,12 @@ impl View {
         let last_changed = &mut self.last_changed;
         self.moves.retain(|partition, PartitionMove { target }| {
             let index = partition.index();
-            let copies = copies(&owners[index], target).into_iter().any(|(_, to)| to == dead);
-            if copies {
+            let copies_to_dead =
+                copies(&owners[index], target).into_iter().any(|(_, to)| to == dead);
+            if copies_to_dead {
                 last_changed[index] = epoch;
             }
-            !copies
+            !copies_to_dead
         });
     }
 
@@ -575,15 +576,16 @@ impl View {
     fn check_completeness(&self) -> Result<(), Rejected> {
         for partition in self.partitions.all() {
             let bad = |reason: String| Rejected::BadMove { partition, reason };
-            let last = self.wanted.get(&partition);
-            let last = last.map_or_else(|| self.target_owners(partition), Vec::as_slice);
-            if last.len() != usize::from(self.replicas) {
-                let (owners, replicas) = (last.len(), self.replicas);
+            let final_owners = self.wanted.get(&partition);
+            let final_owners =
+                final_owners.map_or_else(|| self.target_owners(partition), Vec::as_slice);
+            if final_owners.len() != usize::from(self.replicas) {
+                let (owners, replicas) = (final_owners.len(), self.replicas);
                 return Err(bad(format!(
                     "the plan leaves it with {owners} owners, expected {replicas}"
                 )));
             }
-            if let Some(owner) = last.iter().find(|owner| !self.is_eligible(**owner)) {
+            if let Some(owner) = final_owners.iter().find(|owner| !self.is_eligible(**owner)) {
                 return Err(bad(format!(
                     "the plan leaves it on {owner}, which is not an active member"
                 )));
@@ -610,13 +612,13 @@ impl View {
     }
 
     fn finish(&mut self, partitions: &[(Partition, Epoch)]) -> Result<(), Rejected> {
-        for (partition, session) in partitions {
+        for (partition, start_epoch) in partitions {
             let bad = |reason: &str| Rejected::BadMove {
                 partition: *partition,
                 reason: reason.to_owned(),
             };
             let index = partition.index();
-            if !self.moves.contains_key(partition) || self.last_changed[index] != *session {
+            if !self.moves.contains_key(partition) || self.last_changed[index] != *start_epoch {
                 return Err(bad("the move is no longer in progress"));
             }
             let PartitionMove { target } = self.moves.remove(partition).expect("checked above");
@@ -677,9 +679,9 @@ impl View {
             let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
-        let now = member.incarnation;
-        if now.checked_add(1) != Some(requested) {
-            return Err(Rejected::WrongIncarnation { node, current: now, requested });
+        let current = member.incarnation;
+        if current.checked_add(1) != Some(requested) {
+            return Err(Rejected::WrongIncarnation { node, current: current, requested });
         }
         member.incarnation = requested;
         let owned =

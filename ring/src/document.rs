@@ -286,8 +286,8 @@ impl View {
     }
 
     fn check_owners(&self, partition: Partition, owners: &[NodeId]) -> Result<(), ViewError> {
-        let possible = usize::from(self.bucket_n)..=usize::from(REPLICAS_MAX);
-        if !possible.contains(&owners.len()) {
+        let valid_lengths = usize::from(self.bucket_n)..=usize::from(REPLICAS_MAX);
+        if !valid_lengths.contains(&owners.len()) {
             let replicas = self.replicas;
             return Err(ViewError::OwnerCount { partition, owners: owners.len(), replicas });
         }

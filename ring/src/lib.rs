@@ -50,6 +50,6 @@ pub use rejected::Rejected;
 pub use tally::{QuorumOutcome, QuorumRequirements, QuorumTally, ReplicaVote};
 pub use token::{Partition, Partitions, PartitionsError, Token};
 pub use tolerance::{Consistency, EventualReason, LossTolerance, Tolerance, quorum_time};
-pub use update::{FollowError, ViewUpdate};
+pub use update::{ViewUpdate, ViewUpdateError};
 pub use view::{Invitation, OwnerSet, PartitionMove, PartitionOwners, RemovedMember, View};
 pub use voters::voters;

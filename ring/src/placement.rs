@@ -49,14 +49,14 @@ impl Placement {
         replicas: u8,
         previous: Option<&[Vec<NodeId>]>,
     ) -> Result<Placement, PlacementError> {
-        let task = PlacementProblem::new(members, partitions, replicas, previous)?;
-        let quotas = quota::quotas(&task, &task.spread, task.previous_counts());
-        let owners = Assignment::new(&task, &quotas).complete();
-        let table = order::order_owners(&task, owners);
+        let problem = PlacementProblem::new(members, partitions, replicas, previous)?;
+        let quotas = quota::quotas(&problem, &problem.zone_limits, problem.previous_counts());
+        let owners = Assignment::new(&problem, &quotas).complete();
+        let table = order::order_owners(&problem, owners);
         Ok(Placement {
-            table: table.iter().map(|owners| task.node_ids(owners)).collect(),
-            warnings: task.warnings(&quotas),
-            preference: task.preference,
+            table: table.iter().map(|owners| problem.node_ids(owners)).collect(),
+            warnings: problem.warnings(&quotas),
+            preference: problem.preference,
         })
     }
 }
@@ -68,8 +68,8 @@ pub(crate) fn warnings(
     replicas: u8,
     table: &[Vec<NodeId>],
 ) -> Result<Vec<PlacementWarning>, PlacementError> {
-    let task = PlacementProblem::new(members, partitions, replicas, Some(table))?;
-    Ok(task.warnings(&quota::quotas(&task, &task.spread, task.previous_counts())))
+    let problem = PlacementProblem::new(members, partitions, replicas, Some(table))?;
+    Ok(problem.warnings(&quota::quotas(&problem, &problem.zone_limits, problem.previous_counts())))
 }
 
 /// The maximum number of replicas per partition. More replicas would add acks to every write
@@ -156,11 +156,11 @@ struct PlacementProblem {
     members: Vec<Member>,
     partitions: Partitions,
     replicas: usize,
-    spread: ZoneLimits,
+    zone_limits: ZoneLimits,
     preference: Preference,
     distances: Distances,
     /// The sum of all weights.
-    weights: u64,
+    total_weight: u64,
     /// The previous owner of each slot of each partition, or `None` if the slot was empty or its
     /// owner is no longer a member.
     previous_slots: Vec<Vec<Option<usize>>>,
@@ -191,10 +191,10 @@ impl PlacementProblem {
         let zones: Vec<&str> = members.iter().map(|member| member.zone.as_str()).collect();
         let preference = Preference::new(partitions, members.iter().map(|member| member.id));
         Ok(PlacementProblem {
-            spread: ZoneLimits::new(&zones, replicas),
+            zone_limits: ZoneLimits::new(&zones, replicas),
             distances: preference.distances(),
             preference,
-            weights: members.iter().map(|member| u64::from(member.weight)).sum(),
+            total_weight: members.iter().map(|member| u64::from(member.weight)).sum(),
             members,
             partitions,
             replicas,
@@ -207,7 +207,7 @@ impl PlacementProblem {
     }
 
     /// Returns the number of partitions.
-    fn count(&self) -> usize {
+    fn partition_count(&self) -> usize {
         self.previous_slots.len()
     }
 

@@ -123,8 +123,8 @@ impl NodeShare {
     fn for_all_nodes(before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<NodeShare> {
         let mut shares: BTreeMap<NodeId, NodeShare> = BTreeMap::new();
         let mut count = |node: NodeId, field: fn(&mut NodeShare) -> &mut u32| {
-            let none = NodeShare { node, before: 0, after: 0, incoming: 0, outgoing: 0 };
-            *field(shares.entry(node).or_insert(none)) += 1;
+            let empty = NodeShare { node, before: 0, after: 0, incoming: 0, outgoing: 0 };
+            *field(shares.entry(node).or_insert(empty)) += 1;
         };
         for (old, new) in before.iter().zip(after) {
             for node in old {
@@ -249,15 +249,15 @@ pub fn next_moves(
             *busy.entry(node).or_default() += 1;
         }
     }
-    let (mut begin, mut skipped) = (Vec::new(), Vec::new());
-    for partition in order(view, view.wanted()) {
+    let (mut to_start, mut blocked) = (Vec::new(), Vec::new());
+    for partition in order(view, view.scheduled_moves()) {
         if view.moves().contains_key(&partition) {
             continue;
         }
-        let (old, new) = (&view.owners[partition.index()], &view.wanted()[&partition]);
+        let (old, new) = (&view.owners[partition.index()], &view.scheduled_moves()[&partition]);
         let needed = view.participants(old, new);
         if let Some(missing) = needed.iter().find(|node| !is_up(**node)) {
-            skipped.push((partition, *missing));
+            blocked.push((partition, *missing));
             continue;
         }
         let load = |node: &NodeId| busy.get(node).copied().unwrap_or(0);
@@ -265,10 +265,10 @@ pub fn next_moves(
             for node in needed {
                 *busy.entry(node).or_default() += 1;
             }
-            begin.push(partition);
+            to_start.push(partition);
         }
     }
-    (begin, skipped)
+    (to_start, blocked)
 }
 
 /// Returns the order in which to start moves. Moves away from a dead owner come first, because
@@ -371,11 +371,11 @@ impl View {
     }
 
     fn to_rejection(&self, error: &PlacementError) -> Rejected {
-        let left = self.eligible().count();
+        let remaining = self.eligible().count();
         match error {
             PlacementError::MoreReplicasThanMembers { .. }
             | PlacementError::ReplicasOutOfRange { .. } => {
-                Rejected::TooFewLeft { left, replicas: self.replicas }
+                Rejected::TooFewLeft { left: remaining, replicas: self.replicas }
             }
             PlacementError::TooManyMembers { .. } => Rejected::TooManyMembers,
             PlacementError::MemberTwice { id } => Rejected::IdTaken { node: *id },

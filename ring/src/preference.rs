@@ -109,9 +109,9 @@ impl Distances {
         let mut arcs: BinaryHeap<Reverse<Arc>> = self.arcs(node).map(Reverse).collect();
         std::iter::from_fn(move || {
             let Reverse(arc) = arcs.pop()?;
-            if arc.left > 1 {
+            if arc.remaining > 1 {
                 let below = arc.highest.0.checked_sub(1).unwrap_or(self.partitions.last().0);
-                arcs.push(Reverse(self.arc(arc.end, Partition(below), arc.left - 1)));
+                arcs.push(Reverse(self.arc(arc.end, Partition(below), arc.remaining - 1)));
             }
             Some(arc.highest)
         })
@@ -123,20 +123,20 @@ impl Distances {
         (0..points.len())
             .map(move |index| {
                 let highest = at(index);
-                let left = match index.checked_sub(1) {
+                let remaining = match index.checked_sub(1) {
                     Some(before) => u32::from(highest.0 - at(before).0),
                     // The first arc begins after the last point and wraps around.
                     None => self.partitions.count() - u32::from(at(points.len() - 1).0 - highest.0),
                 };
-                (highest, left, points[index])
+                (highest, remaining, points[index])
             })
-            .filter(|(_, left, _)| *left > 0)
-            .map(|(highest, left, end)| self.arc(end, highest, left))
+            .filter(|(_, remaining, _)| *remaining > 0)
+            .map(|(highest, remaining, end)| self.arc(end, highest, remaining))
     }
 
-    fn arc(&self, end: u64, highest: Partition, left: u32) -> Arc {
+    fn arc(&self, end: u64, highest: Partition, remaining: u32) -> Arc {
         let distance = end.wrapping_sub(self.partitions.start(highest).0);
-        Arc { distance, highest, left, end }
+        Arc { distance, highest, remaining, end }
     }
 }
 
@@ -147,7 +147,7 @@ struct Arc {
     distance: u64,
     highest: Partition,
     /// The number of remaining partitions, counting down from the highest.
-    left: u32,
+    remaining: u32,
     /// The position of the point that ends the arc.
     end: u64,
 }

@@ -5,13 +5,13 @@
 //! is always valid.
 //!
 //! ```text
-//!  n       participating owners       1..=N     default N
-//!  r       replies a read needs     1..=n     default the majority of n
-//!  w       acks a write needs       1..=n     default the majority of n
-//!  pr      of the r, from owners    0..=r     default 0; r if strict
-//!  pw      of the w, from owners    0..=w     default 0; w if strict
-//!  dw      of the w, fsynced        0..=w     default w
-//!  sloppy  fallbacks are allowed             default yes
+//!  n       participating owners       1..=N   default N
+//!  r       responses a read needs     1..=n   default a majority of n
+//!  w       acks a write needs         1..=n   default a majority of n
+//!  pr      responses from owners      0..=r   default 0; r if strict
+//!  pw      acks from owners           0..=w   default 0; w if strict
+//!  dw      acks that are fsynced      0..=w   default w
+//!  sloppy  fallbacks are allowed              default true
 //! ```
 //!
 //! A sloppy quorum lets fallbacks substitute for unreachable owners. This improves availability but
@@ -114,7 +114,7 @@ impl Quorum {
             return Err(QuorumError::ZeroW);
         }
         // `quorum` and `all` depend on n, so only explicit counts can be compared.
-        let numbers = |part, total| match (part, total) {
+        let exceeding_counts = |part, total| match (part, total) {
             (Some(ConsistencyLevel::Count(part)), Some(ConsistencyLevel::Count(total)))
                 if part > total =>
             {
@@ -122,13 +122,13 @@ impl Quorum {
             }
             (_, _) => None,
         };
-        if let Some((pr, r)) = numbers(pr, r) {
+        if let Some((pr, r)) = exceeding_counts(pr, r) {
             return Err(QuorumError::PrAboveR { pr, r });
         }
-        if let Some((pw, w)) = numbers(pw, w) {
+        if let Some((pw, w)) = exceeding_counts(pw, w) {
             return Err(QuorumError::PwAboveW { pw, w });
         }
-        if let Some((dw, w)) = numbers(dw, w) {
+        if let Some((dw, w)) = exceeding_counts(dw, w) {
             return Err(QuorumError::DwAboveW { dw, w });
         }
         Ok(())

@@ -5,8 +5,9 @@
 //! **both** the old and the new owner set, and fails as soon as either becomes impossible.
 //!
 //! ```text
-//!   old  n1 n2 n3        needed 2:  n1, n3 answered   pending: one of two in new
-//!   new  n1 n2 n4                   n4 too            reached
+//!   owner set       quorum   n1 and n3 have acked   n4 has also acked
+//!   old: n1 n2 n3   2        reached                reached
+//!   new: n1 n2 n4   2        pending                reached
 //! ```
 //!
 //! Counting a joining node as an ordinary ack instead would lose acknowledged writes.
@@ -28,7 +29,7 @@ pub struct QuorumTally {
     sets: SmallVec<[OwnerSet; 1]>,
     /// Sorted by owner. Slots without any response are absent.
     slots: SmallVec<[(NodeId, SlotVotes); 4]>,
-    needs: QuorumRequirements,
+    requirements: QuorumRequirements,
     sloppy: bool,
 }
 
@@ -62,10 +63,10 @@ impl QuorumTally {
     #[must_use]
     pub fn new(
         owners: PartitionOwners<'_>,
-        needs: QuorumRequirements,
+        requirements: QuorumRequirements,
         sloppy: bool,
     ) -> QuorumTally {
-        QuorumTally { sets: owners.sets(), slots: SmallVec::new(), needs, sloppy }
+        QuorumTally { sets: owners.sets(), slots: SmallVec::new(), requirements, sloppy }
     }
 
     /// Records an owner's vote and returns the current outcome.
@@ -132,13 +133,13 @@ impl QuorumTally {
 
     /// Returns the requirements for each owner set.
     #[must_use]
-    pub fn needs(&self) -> QuorumRequirements {
-        self.needs
+    pub fn requirements(&self) -> QuorumRequirements {
+        self.requirements
     }
 
     fn outcome_in(&self, set: &[NodeId]) -> QuorumOutcome {
         let slots = || set.iter().map(|owner| self.slot(*owner));
-        let QuorumRequirements { acks, owners, durable } = self.needs;
+        let QuorumRequirements { acks, owners, durable } = self.requirements;
         let is_durable = |state| state == AckState::Durable;
         let has = |needed: u8, predicate: &dyn Fn(&SlotVotes) -> bool| {
             count(slots(), predicate) >= needed

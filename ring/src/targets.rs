@@ -1,15 +1,14 @@
 //! Compact encoding of the moves of a topology change, which every node fetches after a commit.
 //!
 //! ```text
-//!   1 byte   the number of this format
-//!   varint   moves
-//!   varint   owners in each target, plus 1; 0 if that differs
-//!   varint   the id of a node that most targets have, plus 1; 0 if there is none
+//!   1 byte   format number
+//!   varint   number of moves
+//!   varint   number of owners per target, plus 1; 0 if the targets differ in length
+//!   varint   ID of the common node (one that is in most targets), plus 1; 0 if there is none
 //!   for each move:
-//!     varint   partitions since the move before
-//!     varint   owners in the target, if that differs
-//!     varint   the slot of the common node, plus 1; 0 if it has none here; omitted without
-//!              such a node
+//!     varint   partition number minus that of the previous move
+//!     varint   number of owners; present only if the targets differ in length
+//!     varint   slot of the common node, plus 1, or 0; present only if there is a common node
 //!     varint   for each other slot, the ID of its owner
 //! ```
 //!
@@ -33,7 +32,7 @@ use crate::{NodeId, Partition, bounded};
 /// The target owners of each moving partition.
 type Targets = BTreeMap<Partition, Vec<NodeId>>;
 
-/// The first byte of what this version writes.
+/// The format number, which is the first byte of the encoding.
 const FORMAT: u8 = 1;
 
 /// Serializes as a map in human-readable formats and as compact bytes otherwise.
@@ -73,33 +72,33 @@ impl Visitor<'_> for MoveTargetsVisitor {
 
 fn encode(targets: &Targets) -> Vec<u8> {
     let mut out = vec![FORMAT];
-    write(&mut out, targets.len() as u64);
+    write_varint(&mut out, targets.len() as u64);
     let mut lengths = targets.values().map(Vec::len);
     let first = lengths.next();
     let length = first.filter(|first| lengths.all(|length| length == *first));
-    write(&mut out, length.map_or(0, |length| length as u64 + 1));
-    let common = common(targets);
-    write(&mut out, common.map_or(0, |node| u64::from(node.0) + 1));
+    write_varint(&mut out, length.map_or(0, |length| length as u64 + 1));
+    let common = common_node(targets);
+    write_varint(&mut out, common.map_or(0, |node| u64::from(node.0) + 1));
     let mut last = 0;
     for (partition, target) in targets {
-        write(&mut out, u64::from(partition.0 - last));
+        write_varint(&mut out, u64::from(partition.0 - last));
         last = partition.0;
         if length.is_none() {
-            write(&mut out, target.len() as u64);
+            write_varint(&mut out, target.len() as u64);
         }
         let slot = common.and_then(|node| target.iter().position(|owner| *owner == node));
         if common.is_some() {
-            write(&mut out, slot.map_or(0, |slot| slot as u64 + 1));
+            write_varint(&mut out, slot.map_or(0, |slot| slot as u64 + 1));
         }
         let others = target.iter().enumerate().filter(|(index, _)| Some(*index) != slot);
-        others.for_each(|(_, owner)| write(&mut out, u64::from(owner.0)));
+        others.for_each(|(_, owner)| write_varint(&mut out, u64::from(owner.0)));
     }
     out
 }
 
 /// Returns the node that occurs in more than half of the targets, if any. Below that threshold,
 /// encoding its slot costs more than it saves.
-fn common(targets: &Targets) -> Option<NodeId> {
+fn common_node(targets: &Targets) -> Option<NodeId> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for owner in targets.values().flatten() {
         *counts.entry(*owner).or_default() += 1;
@@ -110,29 +109,29 @@ fn common(targets: &Targets) -> Option<NodeId> {
 
 fn decode(bytes: &[u8]) -> Result<Targets, RingDecodeError> {
     let rest = &mut strip_format(bytes, FORMAT)?;
-    let moves: u32 = read(rest)?;
+    let moves: u32 = read_varint(rest)?;
     if moves > PARTITIONS_MAX {
         return Err(RingDecodeError::Damaged);
     }
-    let length = read::<u64>(rest)?.checked_sub(1);
-    let common = match read::<u64>(rest)?.checked_sub(1) {
+    let length = read_varint::<u64>(rest)?.checked_sub(1);
+    let common = match read_varint::<u64>(rest)?.checked_sub(1) {
         Some(id) => Some(NodeId(u32::try_from(id).map_err(|_| RingDecodeError::Damaged)?)),
         None => None,
     };
     let mut last = None;
     let mut targets = Targets::new();
     for _ in 0..moves {
-        let step: u16 = read(rest)?;
+        let step: u16 = read_varint(rest)?;
         let is_duplicate = last.is_some() && step == 0;
         let index = last.unwrap_or(0_u16).checked_add(step).filter(|_| !is_duplicate);
         let partition = Partition(index.ok_or(RingDecodeError::Damaged)?);
         last = index;
         let length = match length {
             Some(length) => length,
-            None => read::<u64>(rest)?,
+            None => read_varint::<u64>(rest)?,
         };
         let slot = match common {
-            Some(_) => read::<u64>(rest)?.checked_sub(1),
+            Some(_) => read_varint::<u64>(rest)?.checked_sub(1),
             None => None,
         };
         if length > u64::from(REPLICAS_MAX) || slot.is_some_and(|slot| slot >= length) {
@@ -140,7 +139,7 @@ fn decode(bytes: &[u8]) -> Result<Targets, RingDecodeError> {
         }
         let owner = |index: u64| match common {
             Some(node) if Some(index) == slot => Ok(node),
-            Some(_) | None => Ok(NodeId(read(rest)?)),
+            Some(_) | None => Ok(NodeId(read_varint(rest)?)),
         };
         targets.insert(partition, (0..length).map(owner).collect::<Result<_, RingDecodeError>>()?);
     }
@@ -151,12 +150,12 @@ fn decode(bytes: &[u8]) -> Result<Targets, RingDecodeError> {
 }
 
 /// Appends a varint.
-fn write(out: &mut Vec<u8>, number: u64) {
+fn write_varint(out: &mut Vec<u8>, number: u64) {
     postcard::to_io(&number, out).expect("writing to memory does not fail");
 }
 
 /// Removes a varint from the front of `rest`.
-fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RingDecodeError> {
+fn read_varint<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RingDecodeError> {
     let (number, remaining) =
         postcard::take_from_bytes(rest).map_err(|_| RingDecodeError::Damaged)?;
     *rest = remaining;

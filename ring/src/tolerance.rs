@@ -166,11 +166,11 @@ impl Tolerance {
             let reachable = set.iter().filter(|owner| !is_down(**owner)).count();
             // Unreachable owners that are only in the other set may use up the fallbacks first.
             let elsewhere = all.iter().filter(|owner| is_down(**owner) && !set.contains(owner));
-            let left = fallbacks.saturating_sub(elsewhere.count());
-            let slots = (reachable + left).min(set.len());
+            let free_fallbacks = fallbacks.saturating_sub(elsewhere.count());
+            let slots = (reachable + free_fallbacks).min(set.len());
             read = read.min(spare_count(reachable, quorum.r()));
             let acks = match slots >= usize::from(quorum.w()) {
-                true => spare_count(reachable + left, quorum.w()),
+                true => spare_count(reachable + free_fallbacks, quorum.w()),
                 false => None,
             };
             write = write.min(acks);
@@ -184,30 +184,30 @@ impl Tolerance {
 
 impl LossTolerance {
     fn for_owners(owners: PartitionOwners<'_>, quorum: &Quorum) -> LossTolerance {
-        let others = |needed: u8| holders(owners, needed).saturating_sub(1);
+        let tolerated_losses = |needed: u8| min_holders(owners, needed).saturating_sub(1);
         LossTolerance {
-            running: others(quorum.w()),
-            after_power_loss: (quorum.dw() > 0).then(|| others(quorum.dw())),
+            running: tolerated_losses(quorum.w()),
+            after_power_loss: (quorum.dw() > 0).then(|| tolerated_losses(quorum.dw())),
         }
     }
 }
 
 /// Returns the minimum number of distinct nodes that fill `needed` slots in each owner set.
-fn holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
+fn min_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
     match owners {
         PartitionOwners::One(_) => needed,
         PartitionOwners::Joint { old, new } => {
-            let stay = old.iter().filter(|owner| new.contains(owner)).count();
-            let stay = u8::try_from(stay).unwrap_or(u8::MAX);
-            needed + needed.saturating_sub(stay)
+            let shared = old.iter().filter(|owner| new.contains(owner)).count();
+            let shared = u8::try_from(shared).unwrap_or(u8::MAX);
+            needed + needed.saturating_sub(shared)
         }
     }
 }
 
 /// Returns `available - needed`, or `None` if too few nodes are available.
 fn spare_count(available: usize, needed: u8) -> Option<u8> {
-    let more = available.checked_sub(usize::from(needed))?;
-    Some(u8::try_from(more).unwrap_or(u8::MAX))
+    let spare = available.checked_sub(usize::from(needed))?;
+    Some(u8::try_from(spare).unwrap_or(u8::MAX))
 }
 
 /// Returns the time at which `needed` owners of each set have responded, given each owner's

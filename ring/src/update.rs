@@ -25,20 +25,20 @@ const ENTRIES_MAX: usize = 64;
 const MIN_SIZE_RATIO: usize = 4;
 
 impl ViewUpdate {
-    /// Returns the update from epoch `have` to `view`. `log` looks up a recent entry by its epoch.
+    /// Returns the update from epoch `base` to `view`. `log` looks up a recent entry by its epoch.
     /// Returns the full view if an entry is unavailable or the entries are too many or too large.
     pub fn since(
         view: &View,
         log: impl Fn(Epoch) -> Option<MembershipEntry>,
-        have: Epoch,
+        base: Epoch,
     ) -> ViewUpdate {
-        let missing = view.epoch().0.saturating_sub(have.0);
+        let missing = view.epoch().0.saturating_sub(base.0);
         let full_view = || ViewUpdate::View(Box::new(view.clone()));
-        if missing > ENTRIES_MAX as u64 || have == Epoch(0) {
+        if missing > ENTRIES_MAX as u64 || base == Epoch(0) {
             return full_view();
         }
         let entries: Option<Vec<MembershipEntry>> =
-            (1..=missing).map(|step| log(Epoch(have.0 + step))).collect();
+            (1..=missing).map(|step| log(Epoch(base.0 + step))).collect();
         let max_partitions = view.partitions().count() as usize / MIN_SIZE_RATIO;
         match entries {
             Some(entries)
@@ -58,10 +58,10 @@ impl View {
     ///
     /// # Errors
     /// The update does not apply to this view. The caller should request a new one for this epoch.
-    pub fn follow(&self, update: &ViewUpdate) -> Result<View, FollowError> {
+    pub fn apply_update(&self, update: &ViewUpdate) -> Result<View, ViewUpdateError> {
         match update {
             ViewUpdate::View(view) if view.cluster() != self.cluster() => {
-                Err(FollowError::OtherCluster)
+                Err(ViewUpdateError::OtherCluster)
             }
             ViewUpdate::View(view) if view.epoch() > self.epoch() => Ok((**view).clone()),
             ViewUpdate::View(_) => Ok(self.clone()),
@@ -70,11 +70,11 @@ impl View {
                 for entry in entries.iter().filter(|entry| entry.epoch > self.epoch()) {
                     if entry.epoch.0 != view.epoch().0 + 1 {
                         let (have, next) = (view.epoch(), entry.epoch);
-                        return Err(FollowError::Gap { have, next });
+                        return Err(ViewUpdateError::Gap { have, next });
                     }
                     let epoch = entry.epoch;
                     view.advance(entry)
-                        .map_err(|rejected| FollowError::Diverged { epoch, rejected })?;
+                        .map_err(|rejected| ViewUpdateError::Diverged { epoch, rejected })?;
                 }
                 view.check().expect("commands must leave the view valid");
                 Ok(view)
@@ -104,7 +104,7 @@ impl MembershipEntry {
 
 /// The reason why an update could not be applied. The view is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FollowError {
+pub enum ViewUpdateError {
     /// The update belongs to another cluster.
     #[error("the view update belongs to another cluster")]
     OtherCluster,

@@ -131,7 +131,7 @@ impl View {
 
     /// Returns the epoch in which a node was removed, if it was.
     #[must_use]
-    pub fn removed_since(&self, id: NodeId) -> Option<Epoch> {
+    pub fn removal_epoch(&self, id: NodeId) -> Option<Epoch> {
         self.removed
             .iter()
             .find(|removed_node| removed_node.id == id)
@@ -152,7 +152,7 @@ impl View {
 
     /// Returns the target owners of the moves that are scheduled but not started.
     #[must_use]
-    pub fn wanted(&self) -> &BTreeMap<Partition, Vec<NodeId>> {
+    pub fn scheduled_moves(&self) -> &BTreeMap<Partition, Vec<NodeId>> {
         &self.wanted
     }
 
@@ -225,12 +225,12 @@ impl View {
     #[must_use]
     pub fn misplaced_count(&self) -> usize {
         let is_misplaced = |partition: &Partition| {
-            let last = self
+            let final_owners = self
                 .wanted
                 .get(partition)
                 .map_or_else(|| self.target_owners(*partition), Vec::as_slice);
-            last.len() != usize::from(self.replicas)
-                || last.iter().any(|owner| {
+            final_owners.len() != usize::from(self.replicas)
+                || final_owners.iter().any(|owner| {
                     self.member(*owner).is_none_or(|member| member.state != MemberState::Active)
                 })
         };
@@ -305,11 +305,11 @@ impl<'a> PartitionOwners<'a> {
     /// Returns the first `n` owners of each set, which store the keys of a bucket with that N.
     #[must_use]
     pub fn first(self, n: u8) -> PartitionOwners<'a> {
-        let cut = |set: &'a [NodeId]| &set[..set.len().min(usize::from(n))];
+        let prefix = |set: &'a [NodeId]| &set[..set.len().min(usize::from(n))];
         match self {
-            PartitionOwners::One(set) => PartitionOwners::One(cut(set)),
+            PartitionOwners::One(set) => PartitionOwners::One(prefix(set)),
             PartitionOwners::Joint { old, new } => {
-                PartitionOwners::Joint { old: cut(old), new: cut(new) }
+                PartitionOwners::Joint { old: prefix(old), new: prefix(new) }
             }
         }
     }

@@ -81,9 +81,9 @@ pub async fn expire(
     on_event: EventSink<'_>,
 ) -> Result<(), CertificateError> {
     let authority = authority(testnet)?;
-    let already = expired(testnet)?;
+    let already_expired = expired(testnet)?;
     let (mut running, mut pending) = (Vec::new(), nodes.to_vec());
-    pending.retain(|node| !already.contains(&node.id));
+    pending.retain(|node| !already_expired.contains(&node.id));
     for node in &pending {
         match node.condition()? {
             ProcessCondition::Paused(_) => return Err(CertificateError::Paused { node: node.id }),
@@ -94,9 +94,9 @@ pub async fn expire(
     let probe = NodeProbe::open(testnet)?;
     let mut expiry = SystemTime::now();
     for node in &pending {
-        let runs = running.iter().any(|other| other.id == node.id);
-        let valid = if runs { SHORT_VALIDITY } else { Duration::from_secs(1) };
-        expiry = expiry.max(authority.renew(&certificate(node), None, valid)?);
+        let is_running = running.iter().any(|other| other.id == node.id);
+        let validity = if is_running { SHORT_VALIDITY } else { Duration::from_secs(1) };
+        expiry = expiry.max(authority.renew(&certificate(node), None, validity)?);
     }
     for node in &running {
         if let Err(reason) = wait_until_loaded(&probe, node, expiry).await {
@@ -107,8 +107,8 @@ pub async fn expire(
         }
     }
     let end_of_last_second = expiry + Duration::from_secs(1);
-    let left = end_of_last_second.duration_since(SystemTime::now()).unwrap_or_default();
-    tokio::time::sleep(left).await;
+    let remaining = end_of_last_second.duration_since(SystemTime::now()).unwrap_or_default();
+    tokio::time::sleep(remaining).await;
     for node in &running {
         if !is_unreachable(&probe, node).await {
             return Err(CertificateError::StillReachable { node: node.id });
@@ -137,8 +137,8 @@ pub async fn renew(
     }
     for node in nodes {
         if let ProcessCondition::Running(_) = node.condition()? {
-            let answer = probe.until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT).await;
-            answer.map_err(|reason| CertificateError::NotLoaded { node: node.id, reason })?;
+            let readiness = probe.until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT).await;
+            readiness.map_err(|reason| CertificateError::NotLoaded { node: node.id, reason })?;
         }
         on_event(TestnetEvent::CertificateRenewed { node: node.id });
     }
@@ -185,12 +185,12 @@ async fn wait_until_loaded(
     expiry: SystemTime,
 ) -> Result<(), String> {
     let mut reason = "it did not respond".to_owned();
-    while let Ok(left) = expiry.duration_since(SystemTime::now()) {
-        match probe.query_status(node, left).await {
+    while let Ok(remaining) = expiry.duration_since(SystemTime::now()) {
+        match probe.query_status(node, remaining).await {
             Ok(status) => {
-                let ends =
+                let reported_expiry =
                     SystemTime::UNIX_EPOCH + Duration::from_millis(status.certificate_expires_ms);
-                if ends <= expiry {
+                if reported_expiry <= expiry {
                     return Ok(());
                 }
                 reason = match status.certificate_problem.as_str() {

@@ -139,17 +139,17 @@ mod tests {
     #[test]
     fn claim_uses_state_dir_or_requested_dir_consistently() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().canonicalize().unwrap().join(name);
-        let state_dir = StateDir::at(&at("state")).unwrap();
-        assert_eq!(claim(&state_dir, "dev", None).unwrap(), at("state/testnets/dev"));
-        assert_eq!(claim(&state_dir, "dev", None).unwrap(), at("state/testnets/dev"));
+        let path_for = |name: &str| dir.path().canonicalize().unwrap().join(name);
+        let state_dir = StateDir::at(&path_for("state")).unwrap();
+        assert_eq!(claim(&state_dir, "dev", None).unwrap(), path_for("state/testnets/dev"));
+        assert_eq!(claim(&state_dir, "dev", None).unwrap(), path_for("state/testnets/dev"));
 
-        let big = at("big");
+        let big = path_for("big");
         assert_eq!(claim(&state_dir, "big", Some(&big)).unwrap(), big);
         fs::write(big.join(FILE), "").unwrap();
         assert_eq!(claim(&state_dir, "big", None).unwrap(), big);
         assert_eq!(claim(&state_dir, "big", Some(&big)).unwrap(), big);
-        let other = claim(&state_dir, "big", Some(&at("other")));
+        let other = claim(&state_dir, "big", Some(&path_for("other")));
         assert!(matches!(other, Err(ClaimError::DirMismatch { .. })));
         let second = claim(&state_dir, "second", Some(&big));
         assert!(

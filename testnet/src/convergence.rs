@@ -2,9 +2,9 @@
 //! checker.
 //!
 //! A cluster has converged when every node is ready, has no hints and no unverified data, and all
-//! owners of each key store the same bytes. [`ConvergenceWaiter::until`] waits for this up to a
-//! limit and then records the state as it is; the checker decides whether it violates a property.
-//! Only an unresponsive node is an error, because its state is unknown.
+//! owners of each key store the same bytes. [`ConvergenceWaiter::wait_for_final_state`] waits for
+//! this up to a limit and then records the state as it is; the checker decides whether it violates
+//! a property. Only an unresponsive node is an error, because its state is unknown.
 //!
 //! Keys are named as in the history: `BUCKET/KEY`, or `KEY` in the default bucket. A partition dump
 //! cannot distinguish equal keys in different buckets, so workloads must not use them.
@@ -39,7 +39,7 @@ pub struct ConvergenceWaiter<'a> {
 struct HistoryKey {
     name: String,
     /// The replication factor of its bucket.
-    copies: u8,
+    replication_factor: u8,
     /// The kind of its bucket.
     kind: Kind,
     as_register: bool,
@@ -51,7 +51,7 @@ pub struct FinalState {
     /// The closing events of the history: the marker, each replica's state and the hint counts.
     pub events: Vec<HistoryEvent>,
     /// The time waited.
-    pub after: Duration,
+    pub elapsed: Duration,
     /// The condition that was still pending, if the wait timed out.
     pub pending_reason: Option<String>,
 }
@@ -80,7 +80,7 @@ pub enum ConvergenceError {
 impl ConvergenceError {
     /// Returns true if the client lacks the operator role, in which case a retry cannot succeed.
     #[must_use]
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_permission_denied(&self) -> bool {
         match self {
             ConvergenceError::Unreachable { error, .. }
             | ConvergenceError::DumpFailed { error, .. } => {
@@ -134,23 +134,23 @@ impl<'a> ConvergenceWaiter<'a> {
                 (buckets[bucket], bytes)
             }
         };
-        let (id, kind, copies) = bucket;
+        let (id, kind, replication_factor) = bucket;
         let bytes = Bytes::copy_from_slice(bytes.as_bytes());
         let partition = view.partition(Token::for_key(&id.0, &bytes));
-        let key = HistoryKey { name: name.to_owned(), copies, kind, as_register };
+        let key = HistoryKey { name: name.to_owned(), replication_factor, kind, as_register };
         self.keys.entry(partition).or_default().insert(bytes, key);
         Ok(())
     }
 
-    /// Waits up to `limit` for convergence and returns the final state. Calls `wait` with the
+    /// Waits up to `limit` for convergence and returns the final state. Calls `on_pending` with the
     /// pending condition about once a second.
     ///
     /// # Errors
     /// A node does not return its status or data when the limit expires.
-    pub async fn until(
+    pub async fn wait_for_final_state(
         &self,
         limit: Duration,
-        mut wait: impl FnMut(&str),
+        mut on_pending: impl FnMut(&str),
     ) -> Result<FinalState, ConvergenceError> {
         let deadline = self.started_at + limit;
         loop {
@@ -168,7 +168,7 @@ impl<'a> ConvergenceWaiter<'a> {
             let pending_reason = match pending_reason {
                 Some(reason) if !is_last => reason,
                 waiting => match self.scan().await {
-                    Err(error) if is_last || error.is_refusal() => return Err(error),
+                    Err(error) if is_last || error.is_permission_denied() => return Err(error),
                     Err(error) => error.to_string(),
                     Ok(ReplicaScan { mut events, differing }) => {
                         let differ = || format!("{differing} keys differ between their owners");
@@ -176,14 +176,14 @@ impl<'a> ConvergenceWaiter<'a> {
                             Some(reason) if !is_last => reason,
                             pending_reason => {
                                 events.extend(hints);
-                                let after = self.started_at.elapsed();
-                                return Ok(FinalState { events, after, pending_reason });
+                                let elapsed = self.started_at.elapsed();
+                                return Ok(FinalState { events, elapsed, pending_reason });
                             }
                         }
                     }
                 },
             };
-            wait(&pending_reason);
+            on_pending(&pending_reason);
             sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
         }
     }
@@ -216,10 +216,10 @@ impl<'a> ConvergenceWaiter<'a> {
                 let mut watermarks = BTreeMap::new();
                 for (bytes, key) in keys {
                     let state = rows.get(bytes);
-                    let is_owner = owners.first(key.copies).all().contains(&node);
-                    let shard = (key.copies, key.kind.is_collectable());
+                    let is_owner = owners.first(key.replication_factor).all().contains(&node);
+                    let shard = (key.replication_factor, key.kind.is_collectable());
                     let watermark = match watermarks.entry(shard) {
-                        Entry::Occupied(known) => known.into_mut(),
+                        Entry::Occupied(cached) => cached.into_mut(),
                         Entry::Vacant(new) => {
                             new.insert(self.fetch_watermark(node, key, bytes).await?)
                         }
@@ -228,10 +228,10 @@ impl<'a> ConvergenceWaiter<'a> {
                         scan.events.push(key.to_event(node, is_owner, state, watermark));
                     }
                     if is_owner {
-                        let own = (state.cloned(), watermark.clone());
+                        let replica_state = (state.cloned(), watermark.clone());
                         let (first_state, differs) =
-                            first.entry(bytes).or_insert((own.clone(), false));
-                        *differs |= *first_state != own;
+                            first.entry(bytes).or_insert((replica_state.clone(), false));
+                        *differs |= *first_state != replica_state;
                     }
                 }
             }
@@ -264,15 +264,9 @@ fn hints(status: &NodeStatus) -> HistoryEvent {
 
 /// Describes the work that a node must finish before the cluster can converge, if any.
 pub(crate) fn pending_work(status: &NodeStatus) -> Option<String> {
-    let NodeStatus {
-        starting_reason: waiting_for,
-        unverified_partitions,
-        unverified_keys,
-        hints,
-        ..
-    } = status;
-    if !waiting_for.is_empty() {
-        Some(format!("is not ready yet: {waiting_for}"))
+    let NodeStatus { starting_reason, unverified_partitions, unverified_keys, hints, .. } = status;
+    if !starting_reason.is_empty() {
+        Some(format!("is not ready yet: {starting_reason}"))
     } else if *hints > 0 {
         Some(format!("has {hints} pending hints"))
     } else if *unverified_partitions > 0 || *unverified_keys > 0 {
@@ -320,15 +314,15 @@ impl HistoryKey {
             });
         }
         let digest = row.and_then(Option::as_ref).map_or(0, |bytes| digest(bytes));
-        let value_state = state.map(|state| convert::to_fields(&state.read(0), ValueCodec::decode));
-        let value_state = value_state.unwrap_or_default();
+        let fields = state.map(|state| convert::to_fields(&state.read(0), ValueCodec::decode));
+        let fields = fields.unwrap_or_default();
         HistoryEvent::CrdtReplica(CrdtReplicaState {
             node,
             key,
             owner,
             readable,
             digest,
-            fields: value_state,
+            fields,
             context,
         })
     }

@@ -45,8 +45,8 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> Result<(), TestnetCrede
         credentials::write_secret(dir, &credentials::new_secret())?;
     }
     if files::read(&dir.join(VIEW))?.is_none() {
-        let (first, _) = testnet.spec().view()?;
-        credentials::write_view(dir, &first)?;
+        let (initial_view, _) = testnet.spec().view()?;
+        credentials::write_view(dir, &initial_view)?;
     }
     Ok(())
 }
@@ -106,8 +106,8 @@ fn issue_node(
     let credentials = NodeCredentials {
         node: node.id,
         listen: node.address,
-        common: "../",
-        view: if testnet.membership_changes().was_added(node.id) { "" } else { "../" },
+        shared_dir: "../",
+        view_dir: if testnet.membership_changes().was_added(node.id) { "" } else { "../" },
         written_by: "`atoll testnet up`, which overwrites it",
     };
     Ok(credentials.write(node.dir(), authority, VALIDITY)?)
@@ -119,8 +119,8 @@ pub(crate) fn write_seeds(testnet: &Testnet) -> Result<(), FileError> {
     credentials::write_profile(testnet.dir(), testnet.spec().cluster, seeds)
 }
 
-/// One year is enough for a testnet that is never stopped. A stopped one gets new certificates at
-/// the next `up`.
+/// The validity of the testnet's certificates. One year is enough for a testnet that is never
+/// stopped; a stopped one gets new certificates at the next `up`.
 pub(crate) const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ pub async fn down(
     remove: bool,
     on_event: EventSink<'_>,
 ) -> Result<(), TestnetOpenError> {
-    let lock = testnet.lock(launcher.lock_limit()).await?;
-    TestnetGateway::for_testnet(testnet).close(launcher.stop_limit).await?;
-    stop::stop(testnet.nodes(), launcher.stop_limit, on_event).await?;
+    let lock = testnet.lock(launcher.lock_timeout()).await?;
+    TestnetGateway::for_testnet(testnet).stop(launcher.stop_timeout).await?;
+    stop::stop(testnet.nodes(), launcher.stop_timeout, on_event).await?;
     if remove || testnet.spec().ephemeral {
         testnet.remove(state_dir, lock)?;
         on_event(TestnetEvent::Removed { dir: testnet.dir().to_owned() });

@@ -19,19 +19,19 @@ macro_rules! failed_with {
 }
 
 failed_with! {
-    TestnetOpenError: failed_open,
-    UpError: failed_up,
-    StartError: |error| failed_start(&error),
+    TestnetOpenError: open_error,
+    UpError: up_error,
+    StartError: |error| start_error(&error),
 }
 
 /// Converts an error from `up` into a CLI failure.
-pub fn failed_up(error: UpError) -> CliError {
+pub fn up_error(error: UpError) -> CliError {
     let message = error.to_string();
     match error {
         UpError::StateDir(error) => error.into(),
-        UpError::Spec(error) => failed_spec(&error),
-        UpError::Open(error) => failed_open(error),
-        UpError::Start(error) => failed_start(&error),
+        UpError::Spec(error) => spec_error(&error),
+        UpError::Open(error) => open_error(error),
+        UpError::Start(error) => start_error(&error),
         UpError::File(error) => error.into(),
         UpError::Claim(error) => {
             let failed = CliError::refused(message);
@@ -43,7 +43,7 @@ pub fn failed_up(error: UpError) -> CliError {
                     failed.hint("choose a directory that is empty or does not exist")
                 }
                 ClaimError::OtherTestnet { name, .. } => failed.hint(format!("--name {name}")),
-                ClaimError::Spec(error) => failed_spec(&error),
+                ClaimError::Spec(error) => spec_error(&error),
                 ClaimError::StateDir(error) => error.into(),
                 ClaimError::File(error) => error.into(),
             }
@@ -63,13 +63,13 @@ pub fn failed_up(error: UpError) -> CliError {
             "check the logs with `atoll testnet logs` and the active faults with `atoll testnet \
              fault ls`",
         ),
-        UpError::Credentials(error) => failed_credentials(&error),
+        UpError::Credentials(error) => credentials_error(&error),
         UpError::Interrupted => interrupted(),
     }
 }
 
 /// Converts a start error into a CLI failure that includes the node's last log lines and log path.
-pub fn failed_start(error: &StartError) -> CliError {
+pub fn start_error(error: &StartError) -> CliError {
     let exit = match error {
         StartError::Interrupted => return interrupted(),
         // The node uses the same exit codes as the CLI.
@@ -107,16 +107,16 @@ pub fn failed_start(error: &StartError) -> CliError {
 }
 
 /// Converts a credentials error into a CLI failure.
-pub fn failed_credentials(error: &TestnetCredentialsError) -> CliError {
+pub fn credentials_error(error: &TestnetCredentialsError) -> CliError {
     CliError::new(Exit::Other, error.to_string())
 }
 
 /// Converts an error from opening a testnet into a CLI failure.
-pub fn failed_open(error: TestnetOpenError) -> CliError {
+pub fn open_error(error: TestnetOpenError) -> CliError {
     let message = error.to_string();
     match error {
         TestnetOpenError::StateDir(error) => error.into(),
-        TestnetOpenError::Spec(error) => failed_spec(&error),
+        TestnetOpenError::Spec(error) => spec_error(&error),
         TestnetOpenError::File(error) => error.into(),
         TestnetOpenError::NoNode { .. } => CliError::refused(message),
         TestnetOpenError::Busy { .. } => {
@@ -125,7 +125,7 @@ pub fn failed_open(error: TestnetOpenError) -> CliError {
     }
 }
 
-fn failed_spec(error: &SpecError) -> CliError {
+fn spec_error(error: &SpecError) -> CliError {
     CliError::refused(error).hint_if(error.hint())
 }
 
@@ -144,13 +144,13 @@ impl From<FaultError> for CliError {
             }
             FaultError::Plan(plan_error) => {
                 let hint = match plan_error {
-                    LinkPlanError::TwoGroups(_) | LinkPlanError::OneGroup => {
+                    LinkPlanError::InSeveralGroups(_) | LinkPlanError::OneGroup => {
                         "give groups such as n1,n2 n3; all other nodes form one more group"
                     }
                     LinkPlanError::TooFew { .. } => "atoll testnet add",
                     LinkPlanError::Unknown(_)
-                    | LinkPlanError::Same(_)
-                    | LinkPlanError::TooManyNodes(_) => {
+                    | LinkPlanError::SelfLink(_)
+                    | LinkPlanError::TooManyGroups(_) => {
                         return CliError::new(Exit::Refused, message);
                     }
                 };

@@ -43,7 +43,7 @@ pub use links::{LinkPlanError, PartitionShape};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeFault {
     /// The disk reports this many free bytes.
-    Free(u64),
+    FreeSpace(u64),
     /// Each fsync is delayed by this many milliseconds.
     SlowDisk(u32),
     /// The wall clock is ahead by this many milliseconds, or behind if negative.
@@ -52,9 +52,9 @@ pub enum NodeFault {
 
 impl NodeFault {
     /// Adds this fault to a node's fault list.
-    pub fn put(self, list: &mut FaultList, when: Option<FaultWindow>) {
+    pub fn add_to(self, list: &mut FaultList, when: Option<FaultWindow>) {
         match self {
-            NodeFault::Free(bytes) => {
+            NodeFault::FreeSpace(bytes) => {
                 (list.free_bytes, list.free_bytes_when) = (Some(bytes), when);
             }
             NodeFault::SlowDisk(slow_ms) => list.disk = Some(DiskFault { slow_ms, when }),
@@ -63,8 +63,8 @@ impl NodeFault {
     }
 
     /// Returns the disk and clock faults in a list, with their schedules.
-    pub fn on(list: &FaultList) -> impl Iterator<Item = (NodeFault, Option<FaultWindow>)> {
-        let free = list.free_bytes.map(|bytes| (NodeFault::Free(bytes), list.free_bytes_when));
+    pub fn from_list(list: &FaultList) -> impl Iterator<Item = (NodeFault, Option<FaultWindow>)> {
+        let free = list.free_bytes.map(|bytes| (NodeFault::FreeSpace(bytes), list.free_bytes_when));
         let disk = list.disk.as_ref().map(|disk| (NodeFault::SlowDisk(disk.slow_ms), disk.when));
         let clock = list.clock.as_ref().map(|clock| (NodeFault::Clock(clock.ahead_ms), clock.when));
         [free, disk, clock].into_iter().flatten()
@@ -74,7 +74,7 @@ impl NodeFault {
     #[must_use]
     pub fn describe(self) -> (&'static str, String) {
         match self {
-            NodeFault::Free(bytes) => ("disk", format!("{bytes} bytes free")),
+            NodeFault::FreeSpace(bytes) => ("disk", format!("{bytes} bytes free")),
             NodeFault::SlowDisk(slow_ms) => ("disk", format!("slower by {slow_ms} ms")),
             NodeFault::Clock(ahead_ms) => ("clock", format!("ahead by {ahead_ms} ms")),
         }
@@ -98,12 +98,12 @@ pub enum FaultDelivery {
     /// Over the network, so the list is active.
     Active,
     /// Through the file of a stopped node. Takes effect when the node starts.
-    FileOfStopped,
+    StoppedNodeFile,
     /// Through the file of a paused node. Takes effect when the node resumes.
-    FileOfPaused,
+    PausedNodeFile,
     /// Through the file of a running node whose certificate has expired. The node polls the file
     /// several times a second.
-    FileOfExpired,
+    ExpiredNodeFile,
 }
 
 /// An error from reading or changing faults.
@@ -320,23 +320,23 @@ fn delivery_for(testnet: &Testnet, node: &TestnetNode) -> Result<FaultDelivery, 
         ProcessCondition::Running(_)
             if certificates::has_expired(testnet, node).unwrap_or(false) =>
         {
-            FaultDelivery::FileOfExpired
+            FaultDelivery::ExpiredNodeFile
         }
         ProcessCondition::Running(_) => FaultDelivery::Active,
-        ProcessCondition::Paused(_) => FaultDelivery::FileOfPaused,
-        ProcessCondition::Stopped | ProcessCondition::Dead => FaultDelivery::FileOfStopped,
+        ProcessCondition::Paused(_) => FaultDelivery::PausedNodeFile,
+        ProcessCondition::Stopped | ProcessCondition::Dead => FaultDelivery::StoppedNodeFile,
     })
 }
 
 fn read_file(node: &TestnetNode) -> Result<FaultList, FaultError> {
-    let path = node.faults();
+    let path = node.fault_file();
     let text = files::read(&path)?.unwrap_or_default();
     FaultList::parse(&text).map_err(|reason| FaultError::Malformed { path, reason })
 }
 
 /// Writes the fault file, or removes it if the list is empty, as the node itself does.
 fn write_file(node: &TestnetNode, list: &FaultList) -> Result<(), FileError> {
-    let path = node.faults();
+    let path = node.fault_file();
     if *list == FaultList::default() {
         return files::remove(&path);
     }

@@ -97,7 +97,7 @@ impl TestnetGateway {
 
     /// Returns the path of the `curl -K` file that contains an access token.
     #[must_use]
-    pub fn curl(&self) -> PathBuf {
+    pub fn curl_config(&self) -> PathBuf {
         self.dir.join("curl")
     }
 
@@ -106,15 +106,15 @@ impl TestnetGateway {
     ///
     /// # Errors
     /// See [`TestnetGatewayError`].
-    pub async fn open(
+    pub async fn start(
         &self,
         testnet: &Testnet,
         launcher: &Launcher,
         restart: bool,
     ) -> Result<(), TestnetGatewayError> {
-        let _lock = testnet.lock(launcher.lock_limit()).await?;
+        let _lock = testnet.lock(launcher.lock_timeout()).await?;
         if restart {
-            self.close(launcher.stop_limit).await?;
+            self.stop(launcher.stop_timeout).await?;
         }
         // The testnet may have been stopped before the lock was acquired.
         if self.process().exists()? || !testnet.is_running()? {
@@ -151,23 +151,23 @@ impl TestnetGateway {
     }
 
     /// Stops the gateway after it has completed the requests in flight.
-    pub(crate) async fn close(&self, limit: Duration) -> Result<(), FileError> {
+    pub(crate) async fn stop(&self, limit: Duration) -> Result<(), FileError> {
         self.process().terminate(limit).await.map(|_| ())
     }
 
     /// Creates a token for all buckets and writes the curl file, unless both already exist.
     fn ensure_curl_token(&self) -> Result<(), TestnetGatewayError> {
-        let is_known = self.tokens.load()?.iter().any(|grant| grant.name == TOKEN);
-        if is_known && self.curl().exists() {
+        let token_exists = self.tokens.load()?.iter().any(|grant| grant.name == TOKEN);
+        if token_exists && self.curl_config().exists() {
             return Ok(());
         }
-        if is_known {
+        if token_exists {
             self.tokens.revoke(TOKEN)?;
         }
         let token =
             self.tokens.create(TOKEN, Right::Write, vec![BucketPattern::all()], None, "")?;
         let line = format!("header = \"Authorization: Bearer {token}\"\n");
-        Ok(files::write(&self.curl(), &line, files::SECRET)?)
+        Ok(files::write(&self.curl_config(), &line, files::SECRET)?)
     }
 
     fn process(&self) -> PidFile {

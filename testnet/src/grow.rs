@@ -1,8 +1,8 @@
 //! Adds nodes to and removes nodes from a running testnet.
 //!
 //! This module handles files, ports and processes; the cluster moves the data
-//! ([`atoll_ring::Plan`]). [`add`] leaves a node registered and running but without partitions.
-//! [`retire`] is called after the node has left the ring.
+//! ([`atoll_ring::RebalancePlan`]). [`add`] leaves a node registered and running but without
+//! partitions. [`retire`] is called after the node has left the ring.
 //!
 //! The ring can also change through `atoll cluster leave`, which is unaware of testnets.
 //! `sync_removed_nodes` detects such changes.
@@ -30,7 +30,7 @@ use crate::{
     state_dir::StateDir,
     status, stop,
     testnet::{Testnet, TestnetOpenError},
-    up::{UpError, taken_by_others},
+    up::{UpError, ports_of_other_testnets},
 };
 
 /// An error from adding a node. Nothing was changed unless the error states that the node is
@@ -91,7 +91,7 @@ pub async fn add(
     interrupted: impl Future<Output = ()>,
     on_event: EventSink<'_>,
 ) -> Result<TestnetNode, AddError> {
-    let _lock = testnet.lock(launcher.lock_limit()).await?;
+    let _lock = testnet.lock(launcher.lock_timeout()).await?;
     testnet.reload()?;
     if !credentials::can_sign(testnet) {
         return Err(AddError::NoAuthority);
@@ -111,7 +111,7 @@ pub async fn add(
         true => view,
         false => register(client, &added).await?,
     };
-    testnet.grow(added)?;
+    testnet.record_added(added)?;
     let new = testnet.select(&[node])?.remove(0);
     credentials::issue_added(testnet, &new, &view)?;
     credentials::write_seeds(testnet)?;
@@ -148,13 +148,13 @@ pub async fn retire(
     node: NodeId,
     on_event: EventSink<'_>,
 ) -> Result<(), TestnetOpenError> {
-    let _lock = testnet.lock(launcher.lock_limit()).await?;
+    let _lock = testnet.lock(launcher.lock_timeout()).await?;
     testnet.reload()?;
     if testnet.membership_changes().gone.contains(&node) {
         return Ok(());
     }
     let nodes = testnet.select(&[node])?;
-    forget(testnet, nodes, launcher.stop_limit, on_event).await
+    stop_and_record_removal(testnet, nodes, launcher.stop_timeout, on_event).await
 }
 
 /// Removes from the testnet all nodes that have left the ring: those in `known_removed`, which
@@ -174,11 +174,11 @@ pub(crate) async fn sync_removed_nodes(
     testnet.reload()?;
     let mut gone = testnet.nodes();
     gone.retain(|node| {
-        let is_removed = |view: &Arc<View>| view.removed_since(node.id).is_some();
+        let is_removed = |view: &Arc<View>| view.removal_epoch(node.id).is_some();
         known_removed.contains(&node.id) || view.as_ref().is_some_and(is_removed)
     });
     if !gone.is_empty() {
-        forget(&mut testnet, gone.clone(), stop_limit, on_event).await?;
+        stop_and_record_removal(&mut testnet, gone.clone(), stop_limit, on_event).await?;
     }
     for node in gone {
         on_event(TestnetEvent::LeftRing { node: node.id, dir: node.dir().to_owned() });
@@ -187,7 +187,7 @@ pub(crate) async fn sync_removed_nodes(
 }
 
 /// Stops nodes that have left the ring, unless they exit on their own, and records their removal.
-async fn forget(
+async fn stop_and_record_removal(
     testnet: &mut Testnet,
     nodes: Vec<TestnetNode>,
     stop_limit: Duration,
@@ -198,9 +198,9 @@ async fn forget(
     for node in &nodes {
         node.process().wait_for_exit(SELF_EXIT_TIMEOUT).await?;
     }
-    stop::stop_rest(nodes.clone(), stop_limit, on_event).await?;
+    stop::stop_running(nodes.clone(), stop_limit, on_event).await?;
     for node in nodes {
-        testnet.shrink(node.id)?;
+        testnet.record_removed(node.id)?;
     }
     Ok(credentials::write_seeds(testnet)?)
 }
@@ -214,23 +214,23 @@ fn allocate_node(
 ) -> Result<AddedNode, AddError> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|gone| gone.id);
-    let invited = view.invitations().iter().map(|open| open.node);
-    let ours = testnet.all_nodes().into_iter().map(|node| node.id);
-    let highest = members.chain(removed).chain(invited).chain(ours).max();
+    let invited = view.invitations().iter().map(|invitation| invitation.node);
+    let testnet_nodes = testnet.all_nodes().into_iter().map(|node| node.id);
+    let highest = members.chain(removed).chain(invited).chain(testnet_nodes).max();
     let node = NodeId(highest.map_or(0, |node| node.0) + 1);
     if node.0 > NODES_MAX {
         return Err(AddError::TooMany);
     }
-    let taken = taken_by_others(state_dir, testnet.name())?;
-    let ours: Vec<u16> = testnet.all_nodes().iter().map(|node| node.address.port()).collect();
+    let taken = ports_of_other_testnets(state_dir, testnet.name())?;
+    let used_ports: Vec<u16> = testnet.all_nodes().iter().map(|node| node.address.port()).collect();
     let first = testnet.spec().first_port;
-    let own = u32::from(first) + node.0 - 1;
+    let preferred_port = u32::from(first) + node.0 - 1;
     let is_available = |port: &u16| {
-        !ours.contains(port)
+        !used_ports.contains(port)
             && !taken.iter().any(|block| block.contains(&u32::from(*port)))
             && ports::is_free(*port)
     };
-    let from = u16::try_from(own).unwrap_or(u16::MAX);
+    let from = u16::try_from(preferred_port).unwrap_or(u16::MAX);
     let port = (from..=u16::MAX).find(is_available).ok_or(NoPorts { base_port: from, nodes: 1 })?;
     let zone = zone.unwrap_or_else(|| emptiest_zone(view));
     Ok(AddedNode { node, port, zone })

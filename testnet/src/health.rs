@@ -78,7 +78,7 @@ impl TestnetSnapshot {
 
     /// Returns a node's connectivity, or `None` if it is not ready.
     #[must_use]
-    pub fn net(&self, node: NodeId) -> Option<NodeConnectivity> {
+    pub fn connectivity(&self, node: NodeId) -> Option<NodeConnectivity> {
         if self.report(node)?.state != TestnetNodeState::Ready {
             return None;
         }
@@ -108,21 +108,21 @@ impl TestnetSnapshot {
     /// Returns true if the node is ready and is not cut off from all other ready nodes.
     #[must_use]
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        self.net(node).is_some_and(|net| net.cut.is_empty() || net.connected > 0)
+        self.connectivity(node).is_some_and(|net| net.cut.is_empty() || net.connected > 0)
     }
 
     /// Returns the node's fraction of all partition replicas, or `None` if the view is unknown.
     #[must_use]
     pub fn share(&self, node: NodeId) -> Option<f64> {
         let view = self.view.as_ref()?;
-        let (mut own, mut all) = (0u32, 0u32);
+        let (mut owned, mut all) = (0u32, 0u32);
         for partition in view.partitions().all() {
             let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) =
                 view.owners(partition);
-            own += u32::from(owners.contains(&node));
+            owned += u32::from(owners.contains(&node));
             all += u32::try_from(owners.len()).unwrap_or(u32::MAX);
         }
-        (all > 0).then(|| f64::from(own) / f64::from(all))
+        (all > 0).then(|| f64::from(owned) / f64::from(all))
     }
 
     /// Returns a node's problems, most severe first.
@@ -133,7 +133,7 @@ impl TestnetSnapshot {
         else {
             return vec![NodeProblem::NotReady];
         };
-        let is_cut = self.net(report.node.id).is_some_and(|net| !net.cut.is_empty());
+        let is_cut = self.connectivity(report.node.id).is_some_and(|net| !net.cut.is_empty());
         let is_recovering = status.unverified_partitions > 0
             || status.unverified_keys > 0
             || status.quarantined_ranges > 0;
@@ -220,10 +220,10 @@ mod tests {
         let mut snapshot = make_snapshot(&[Ready, Ready, Ready]);
         assert!(snapshot.is_healthy());
         peer(&mut snapshot, 1, 2).up = false;
-        assert_eq!(snapshot.net(NodeId(1)).unwrap().cut, [NodeId(2)]);
-        assert_eq!(snapshot.net(NodeId(2)).unwrap().cut, [NodeId(1)]);
+        assert_eq!(snapshot.connectivity(NodeId(1)).unwrap().cut, [NodeId(2)]);
+        assert_eq!(snapshot.connectivity(NodeId(2)).unwrap().cut, [NodeId(1)]);
         assert_eq!(
-            snapshot.net(NodeId(3)).unwrap(),
+            snapshot.connectivity(NodeId(3)).unwrap(),
             NodeConnectivity { connected: 2, ..NodeConnectivity::default() }
         );
         assert!(!snapshot.is_healthy());
@@ -237,10 +237,10 @@ mod tests {
         for state in [Dead, Paused, Stopped, Starting] {
             let snapshot = make_snapshot(&[Ready, state, Ready]);
             assert_eq!(
-                snapshot.net(NodeId(1)).unwrap(),
+                snapshot.connectivity(NodeId(1)).unwrap(),
                 NodeConnectivity { connected: 1, ..NodeConnectivity::default() }
             );
-            assert_eq!(snapshot.net(NodeId(2)), None);
+            assert_eq!(snapshot.connectivity(NodeId(2)), None);
             assert_eq!(snapshot.problems(&snapshot.reports[1]), [NodeProblem::NotReady]);
             assert!(snapshot.problems(&snapshot.reports[0]).is_empty());
             assert!(!snapshot.is_healthy() && !snapshot.is_reachable(NodeId(2)));
@@ -259,7 +259,10 @@ mod tests {
         );
         assert_eq!(snapshot.link_status(NodeId(2), NodeId(1)), LinkStatus::Slow { micros: 41_000 });
         for (node, other) in [(1, 2), (2, 1)] {
-            assert_eq!(snapshot.net(NodeId(node)).unwrap().slow, [(NodeId(other), 41_000)]);
+            assert_eq!(
+                snapshot.connectivity(NodeId(node)).unwrap().slow,
+                [(NodeId(other), 41_000)]
+            );
         }
         assert!(snapshot.is_healthy());
         assert_eq!(snapshot.link_status(NodeId(1), NodeId(9)), LinkStatus::Unknown);

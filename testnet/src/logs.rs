@@ -33,7 +33,7 @@ impl LogLine {
     /// Returns the text without its leading timestamp.
     #[must_use]
     pub fn message(&self) -> &str {
-        match time_of(&self.text) {
+        match leading_timestamp(&self.text) {
             Some(time) => {
                 self.text.split_once(time).map_or("", |(_, message)| message.trim_start())
             }
@@ -55,8 +55,8 @@ impl LogReader {
         let tail = |node: &TestnetNode| LogTail {
             node: node.id,
             path: node.log(),
-            read: 0,
-            rest: Vec::new(),
+            offset: 0,
+            partial_line: Vec::new(),
             time: String::new(),
         };
         LogReader { tails: nodes.iter().map(tail).collect() }
@@ -71,8 +71,8 @@ impl LogReader {
         for tail in &mut self.tails {
             let texts = tail.read().map_err(FileError::context("read", &tail.path))?;
             for text in texts {
-                if let Some(own) = time_of(&text) {
-                    own.clone_into(&mut tail.time);
+                if let Some(timestamp) = leading_timestamp(&text) {
+                    timestamp.clone_into(&mut tail.time);
                 }
                 lines.push(LogLine { node: tail.node, time: tail.time.clone(), text });
             }
@@ -100,9 +100,9 @@ impl LogReader {
 struct LogTail {
     node: NodeId,
     path: PathBuf,
-    read: u64,
+    offset: u64,
     /// An incomplete last line.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
     /// The most recent timestamp.
     time: String,
 }
@@ -130,7 +130,7 @@ impl LogMerger {
         loop {
             let now = Instant::now();
             let read = self.logs.read()?;
-            self.hold(read, now);
+            self.buffer(read, now);
             let ready = self.take_ready(now);
             if !ready.is_empty() {
                 return Ok(ready);
@@ -139,7 +139,7 @@ impl LogMerger {
         }
     }
 
-    fn hold(&mut self, lines: Vec<LogLine>, now: Instant) {
+    fn buffer(&mut self, lines: Vec<LogLine>, now: Instant) {
         self.buffered.extend(lines.into_iter().map(|line| (now, line)));
         self.buffered.sort_by(|(_, a), (_, b)| a.time.cmp(&b.time));
     }
@@ -163,23 +163,23 @@ impl LogTail {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             opened => opened?,
         };
-        if file.metadata()?.len() < self.read {
-            self.read = 0; // the log was truncated
-            self.rest.clear();
+        if file.metadata()?.len() < self.offset {
+            self.offset = 0; // the log was truncated
+            self.partial_line.clear();
         }
-        file.seek(SeekFrom::Start(self.read))?;
-        self.read += file.read_to_end(&mut self.rest)? as u64;
-        let Some(end) = self.rest.iter().rposition(|byte| *byte == b'\n') else {
+        file.seek(SeekFrom::Start(self.offset))?;
+        self.offset += file.read_to_end(&mut self.partial_line)? as u64;
+        let Some(end) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else {
             return Ok(Vec::new());
         };
-        let later = self.rest.split_off(end + 1);
-        let complete = std::mem::replace(&mut self.rest, later);
+        let later = self.partial_line.split_off(end + 1);
+        let complete = std::mem::replace(&mut self.partial_line, later);
         Ok(String::from_utf8_lossy(&complete).lines().map(str::to_owned).collect())
     }
 }
 
 /// Returns the leading timestamp, e.g. `2026-11-21T02:01:00.123456Z`, which may be colored.
-fn time_of(line: &str) -> Option<&str> {
+fn leading_timestamp(line: &str) -> Option<&str> {
     let plain = line.strip_prefix("\x1b[2m").unwrap_or(line);
     let token = plain.split([' ', '\x1b']).next()?;
     let dated = token.len() >= 20 && token.starts_with("20") && token.as_bytes()[10] == b'T';
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn merger_delays_lines_just_long_enough_to_reorder_them() {
-        let mut line = LogMerger::new(LogReader::new(&[]));
+        let mut merger = LogMerger::new(LogReader::new(&[]));
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
         let log_line = |node, time: &str| LogLine {
@@ -244,16 +244,16 @@ mod tests {
             time: time.to_owned(),
             text: format!("{time} of n{node}"),
         };
-        let ready_texts = |line: &mut LogMerger, ms| -> Vec<String> {
-            line.take_ready(at(ms)).into_iter().map(|line| line.text).collect()
+        let ready_texts = |merger: &mut LogMerger, ms| -> Vec<String> {
+            merger.take_ready(at(ms)).into_iter().map(|line| line.text).collect()
         };
-        line.hold(vec![log_line(1, "02"), log_line(1, "04")], at(0));
-        line.hold(vec![log_line(2, "01"), log_line(2, "03")], at(200));
-        assert!(ready_texts(&mut line, 299).is_empty());
-        line.hold(vec![log_line(3, "05")], at(299));
-        assert_eq!(ready_texts(&mut line, 300), ["01 of n2", "02 of n1", "03 of n2", "04 of n1"]);
-        assert!(ready_texts(&mut line, 598).is_empty());
-        assert_eq!(ready_texts(&mut line, 599), ["05 of n3"]);
+        merger.buffer(vec![log_line(1, "02"), log_line(1, "04")], at(0));
+        merger.buffer(vec![log_line(2, "01"), log_line(2, "03")], at(200));
+        assert!(ready_texts(&mut merger, 299).is_empty());
+        merger.buffer(vec![log_line(3, "05")], at(299));
+        assert_eq!(ready_texts(&mut merger, 300), ["01 of n2", "02 of n1", "03 of n2", "04 of n1"]);
+        assert!(ready_texts(&mut merger, 598).is_empty());
+        assert_eq!(ready_texts(&mut merger, 599), ["05 of n3"]);
     }
 
     #[test]

@@ -98,13 +98,13 @@ impl TestnetNode {
     /// Afterwards an empty directory means data loss, and the node must start a new incarnation.
     pub(crate) fn is_first_start(&self) -> bool {
         // On error, assume it is not the first start: an extra incarnation is harmless.
-        !fs::exists(self.was_ready()).unwrap_or(true)
+        !fs::exists(self.was_ready_path()).unwrap_or(true)
     }
 
     /// Records that the node has been ready, so its data must exist from now on.
     pub(crate) fn mark_was_ready(&self) -> Result<(), FileError> {
         if self.is_first_start() {
-            files::write(&self.was_ready(), "", files::PUBLIC)?;
+            files::write(&self.was_ready_path(), "", files::PUBLIC)?;
         }
         Ok(())
     }
@@ -113,11 +113,11 @@ impl TestnetNode {
     /// partial store.
     pub(crate) fn reset_data(&self) -> Result<(), FileError> {
         files::remove(&self.data())?;
-        files::remove(&self.was_ready())
+        files::remove(&self.was_ready_path())
     }
 
     /// Returns the path of the node's fault file.
-    pub(crate) fn faults(&self) -> PathBuf {
+    pub(crate) fn fault_file(&self) -> PathBuf {
         self.dir.join("data").join(FAULTS)
     }
 
@@ -131,14 +131,14 @@ impl TestnetNode {
         };
         for entry in entries {
             let path = entry.map_err(FileError::context("read", &data))?.path();
-            if path != self.faults() {
+            if path != self.fault_file() {
                 files::remove(&path)?;
             }
         }
         Ok(())
     }
 
-    fn was_ready(&self) -> PathBuf {
+    fn was_ready_path(&self) -> PathBuf {
         self.dir.join("was-ready")
     }
 }

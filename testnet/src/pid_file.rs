@@ -40,7 +40,7 @@ pub(crate) enum StopOutcome {
     /// No process was running.
     NotRunning,
     /// It exited after this time.
-    Ended(Duration),
+    Exited(Duration),
     /// It took too long and was killed.
     Killed,
 }
@@ -95,7 +95,7 @@ impl PidFile {
 
     /// Sends SIGTERM, and SIGKILL if the process has not exited within `limit`.
     pub(crate) async fn terminate(&self, limit: Duration) -> Result<StopOutcome, FileError> {
-        let since = Instant::now();
+        let started_at = Instant::now();
         if !self.signal(Signal::TERM)? {
             self.forget()?;
             return Ok(StopOutcome::NotRunning);
@@ -103,7 +103,7 @@ impl PidFile {
         // A paused process handles the signal only after it is resumed.
         self.signal(Signal::CONT)?;
         let outcome = if self.wait_for_exit(limit).await? {
-            StopOutcome::Ended(since.elapsed())
+            StopOutcome::Exited(started_at.elapsed())
         } else {
             self.signal(Signal::KILL)?;
             self.wait_for_exit(KILL_TIMEOUT).await?;

@@ -95,9 +95,9 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_port_is_not_free() {
-        let held = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = held.local_addr().unwrap().port();
+    fn bound_port_is_not_free() {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = socket.local_addr().unwrap().port();
         assert!(!is_free(port));
         let first = first_free(port, 1, &[], is_free);
         assert!(first != Ok(port));

@@ -81,10 +81,10 @@ impl TrackedProcess {
     fn matches_info(&self, info: &ProcessInfo) -> bool {
         let config = self.config.as_os_str().as_encoded_bytes();
         // On Linux, the child's command line is briefly empty after the spawn returns.
-        let ours = |command: &[u8]| {
+        let has_marker = |command: &[u8]| {
             command.is_empty() || command.windows(config.len()).any(|window| window == config)
         };
-        info.started == self.started && ours(&info.command)
+        info.started == self.started && has_marker(&info.command)
     }
 }
 
@@ -92,7 +92,7 @@ impl TrackedProcess {
 enum SignalHandle {
     /// A pidfd, which always refers to the same process.
     #[cfg(target_os = "linux")]
-    Open(std::os::fd::OwnedFd),
+    PidFd(std::os::fd::OwnedFd),
     /// Any process that currently has this PID.
     Id(Pid),
 }
@@ -102,7 +102,7 @@ impl SignalHandle {
     fn open(pid: Pid) -> SignalHandle {
         let opened = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty());
         // Old kernels and some containers do not support pidfds.
-        opened.map_or(SignalHandle::Id(pid), SignalHandle::Open)
+        opened.map_or(SignalHandle::Id(pid), SignalHandle::PidFd)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -113,7 +113,7 @@ impl SignalHandle {
     fn send(&self, signal: Signal) -> rustix::io::Result<()> {
         match self {
             #[cfg(target_os = "linux")]
-            SignalHandle::Open(handle) => rustix::process::pidfd_send_signal(handle, signal),
+            SignalHandle::PidFd(handle) => rustix::process::pidfd_send_signal(handle, signal),
             SignalHandle::Id(pid) => rustix::process::kill_process(*pid, signal),
         }
     }
@@ -209,7 +209,7 @@ mod tests {
 
     /// Simulates PID reuse: a process with a different start time or command line is not signaled.
     #[tokio::test]
-    async fn a_stale_pid_is_never_signalled() {
+    async fn stale_pid_is_never_signaled() {
         let (mut child, process) = Sleeper::start("/testnets/dev/n1/node.toml").await;
         assert_eq!(process.state(), ProcessState::Running);
 
@@ -234,18 +234,19 @@ mod tests {
     #[tokio::test]
     async fn paused_process_exists_and_zombie_does_not() {
         let (mut child, process) = Sleeper::start("node.toml").await;
-        let becomes = async |state: ProcessState| {
+        let wait_for_state = async |state: ProcessState| {
             let limit = Duration::from_secs(10);
-            let info = crate::poll::until(limit, || (process.state() == state).then_some(())).await;
-            assert!(info.is_some(), "{state:?} was expected");
+            let reached =
+                crate::poll::until(limit, || (process.state() == state).then_some(())).await;
+            assert!(reached.is_some(), "{state:?} was expected");
         };
         assert_eq!(process.state(), ProcessState::Running);
         process.signal(Signal::STOP).unwrap();
-        becomes(ProcessState::Paused).await;
+        wait_for_state(ProcessState::Paused).await;
         process.signal(Signal::CONT).unwrap();
-        becomes(ProcessState::Running).await;
+        wait_for_state(ProcessState::Running).await;
         process.signal(Signal::KILL).unwrap();
-        becomes(ProcessState::Gone).await; // a zombie until the line below
+        wait_for_state(ProcessState::Gone).await; // a zombie until the line below
         child.0.wait().unwrap();
     }
 

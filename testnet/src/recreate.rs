@@ -17,7 +17,7 @@ use crate::{
     spec::{SpecError, TestnetSpec},
     state_dir::StateDir,
     testnet::{Testnet, TestnetLock},
-    up::{UpError, taken_by_others},
+    up::{UpError, ports_of_other_testnets},
 };
 
 /// Creates a testnet with the members of `view` on free ports. The nodes have credentials but no
@@ -34,15 +34,16 @@ pub async fn recreate(
     let dir = claim(state_dir, name, None)?;
     let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
     if let Some(existing) = TestnetSpec::load(&dir)? {
-        let (written, requested) = (existing.cluster.to_string(), view.cluster().to_string());
+        let (saved, requested) = (existing.cluster.to_string(), view.cluster().to_string());
         let (name, option) = (name.to_owned(), "cluster");
-        return Err(SpecError::Contradiction { name, option, requested, saved: written }.into());
+        return Err(SpecError::Conflict { name, option, requested, saved }.into());
     }
     let nodes = spec.nodes + u32::try_from(changes.added.len()).expect("a testnet has few nodes");
-    let taken = taken_by_others(state_dir, name)?;
+    let taken = ports_of_other_testnets(state_dir, name)?;
     spec.first_port = ports::first_free(BASE_PORT, nodes, &taken, ports::is_unused)?;
-    let later = spec.first_port + u16::try_from(spec.nodes).expect("a testnet has few nodes");
-    for (port, added) in (later..).zip(&mut changes.added) {
+    let first_added_port =
+        spec.first_port + u16::try_from(spec.nodes).expect("a testnet has few nodes");
+    for (port, added) in (first_added_port..).zip(&mut changes.added) {
         added.port = port;
     }
     // The spec marks the testnet as existing, so it is written last to allow a retry.
@@ -73,18 +74,20 @@ pub async fn recreate(
 fn derive_spec(name: &str, view: &View) -> Result<(TestnetSpec, MembershipChanges), SpecError> {
     let was_member = |id: &u32| {
         let id = NodeId(*id);
-        view.member(id).is_some() || view.removed_since(id).is_some()
+        view.member(id).is_some() || view.removal_epoch(id).is_some()
     };
     let nodes = u32::try_from((1..).take_while(was_member).count()).expect("ids have 32 bits");
-    let (first, later): (Vec<&Member>, Vec<&Member>) =
+    let (initial_members, added_members): (Vec<&Member>, Vec<&Member>) =
         view.members().iter().partition(|member| member.id.0 <= nodes);
     let zones_fit = |zones: &u32| {
-        first.iter().all(|member| member.zone == format!("z{}", (member.id.0 - 1) % zones + 1))
+        initial_members
+            .iter()
+            .all(|member| member.zone == format!("z{}", (member.id.0 - 1) % zones + 1))
     };
     let spec = TestnetSpec::from_view(name, view, nodes, (1..=nodes).find(zones_fit).unwrap_or(1))?;
     let added = |member: &Member| AddedNode { node: member.id, port: 0, zone: member.zone.clone() };
     let changes = MembershipChanges {
-        added: later.into_iter().map(added).collect(),
+        added: added_members.into_iter().map(added).collect(),
         gone: (1..=nodes).map(NodeId).filter(|id| view.member(*id).is_none()).collect(),
         adding: None,
     };

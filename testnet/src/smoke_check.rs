@@ -20,11 +20,11 @@ pub struct SmokeCheck {
     /// The receipt of the put.
     pub put: Receipt,
     /// The latency of the put, as seen by the client.
-    pub put_took: Duration,
+    pub put_latency: Duration,
     /// The receipt of the get.
     pub get: Receipt,
     /// The latency of the get, as seen by the client.
-    pub get_took: Duration,
+    pub get_latency: Duration,
 }
 
 /// Writes and reads a reserved key, with W=2 and R=2 if there are at least two replicas.
@@ -43,12 +43,12 @@ pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, Str
         timeout: Some(Duration::from_secs(5)),
         ..Options::default()
     };
-    let result = exchange(&client, quorum, &options).await;
+    let result = put_and_get(&client, quorum, &options).await;
     client.close().await;
     result.map_err(|error| error.to_string())
 }
 
-async fn exchange(
+async fn put_and_get(
     client: &Client,
     quorum: u8,
     options: &Options,
@@ -57,10 +57,10 @@ async fn exchange(
     let before = client.get(KEY.as_bytes(), options).await?;
     let start = Instant::now();
     let put = client.put(KEY.as_bytes(), VALUE, before.context.as_ref(), options).await?;
-    let put_took = start.elapsed();
+    let put_latency = start.elapsed();
     let start = Instant::now();
     let get = client.get(KEY.as_bytes(), options).await?;
-    let get_took = start.elapsed();
+    let get_latency = start.elapsed();
     let written = get.values.iter().find(|value| value.dot == put.dot);
     let value = match written {
         Some(value) => String::from_utf8_lossy(&value.bytes).into_owned(),
@@ -76,9 +76,9 @@ async fn exchange(
         value,
         quorum,
         put: put.receipt,
-        put_took,
+        put_latency,
         get: get.receipt,
-        get_took,
+        get_latency,
     })
 }
 

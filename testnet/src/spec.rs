@@ -120,7 +120,7 @@ pub enum SpecError {
         "--{option} {requested} conflicts with the saved settings of testnet {name}: {option} = \
          {saved}"
     )]
-    Contradiction {
+    Conflict {
         /// The testnet.
         name: String,
         /// The name of the option.
@@ -162,7 +162,7 @@ impl SpecError {
                 Some(format!("--replicas {nodes}, or --nodes {replicas}"))
             }
             SpecError::Partitions(_) => Some("--partitions 1024".into()),
-            SpecError::Contradiction { name, option, .. } => Some(format!(
+            SpecError::Conflict { name, option, .. } => Some(format!(
                 "omit --{option}, choose another --name, or remove the testnet first: atoll \
                  testnet down {name} --remove"
             )),
@@ -289,7 +289,7 @@ impl TestnetSpec {
     /// Checks that the options do not conflict with this spec.
     ///
     /// # Errors
-    /// [`SpecError::Contradiction`].
+    /// [`SpecError::Conflict`].
     pub(crate) fn check(&self, overrides: &SpecOverrides) -> Result<(), SpecError> {
         // Accept the allocated first port as well as the original base port.
         let base_port = match overrides.base_port {
@@ -303,7 +303,7 @@ impl TestnetSpec {
             ("partitions", overrides.partitions, self.partitions.count()),
             ("base-port", overrides.base_port.map(u32::from), u32::from(base_port)),
         ];
-        let contradiction = |option, requested: String, saved: String| SpecError::Contradiction {
+        let conflict = |option, requested: String, saved: String| SpecError::Conflict {
             name: self.name.clone(),
             option,
             requested,
@@ -312,17 +312,13 @@ impl TestnetSpec {
         for (option, requested, saved) in pairs {
             match requested {
                 Some(requested) if requested != saved => {
-                    return Err(contradiction(option, requested.to_string(), saved.to_string()));
+                    return Err(conflict(option, requested.to_string(), saved.to_string()));
                 }
                 Some(_) | None => {}
             }
         }
         if overrides.ephemeral && !self.ephemeral {
-            return Err(contradiction(
-                "ephemeral",
-                "true".into(),
-                "false (its data is kept)".into(),
-            ));
+            return Err(conflict("ephemeral", "true".into(), "false (its data is kept)".into()));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ use crate::{
     pid_file::ProcessCondition,
     poll,
     probe::{NodeProbe, ProbeError},
-    stop::stop_rest,
+    stop::stop_running,
     testnet::{Testnet, TestnetOpenError},
 };
 
@@ -45,9 +45,9 @@ pub struct Launcher {
     /// if the testnet allows faults.
     pub node_arguments: Vec<String>,
     /// Startup timeout of a node. Default 20 s, to allow for recovery of a large data directory.
-    pub ready_limit: Duration,
+    pub ready_timeout: Duration,
     /// Shutdown timeout, after which a node is killed. Default 10 s.
-    pub stop_limit: Duration,
+    pub stop_timeout: Duration,
 }
 
 /// An error from starting nodes.
@@ -184,7 +184,7 @@ pub async fn start(
         outcome = start_all(testnet, launcher, nodes, &mut started, on_event) => outcome.map(|_| ()),
     };
     if outcome.is_err() {
-        stop_rest(started, launcher.stop_limit, on_event).await?;
+        stop_running(started, launcher.stop_timeout, on_event).await?;
     }
     outcome
 }
@@ -194,7 +194,7 @@ pub async fn start(
 const THREADS: &str = "ATOLL_THREADS";
 
 impl Launcher {
-    /// Starts nodes with the executables that are installed beside the running one.
+    /// Returns a launcher that uses the executables installed next to the running one.
     ///
     /// # Errors
     /// `atoll` cannot be found.
@@ -204,15 +204,15 @@ impl Launcher {
             server: atoll_cli::program::locate("atolld").unwrap_or_else(|_| "atolld".into()),
             program: atoll_cli::program::locate("atoll")?,
             node_arguments: Vec::new(),
-            ready_limit: Duration::from_secs(20),
-            stop_limit: Duration::from_secs(10),
+            ready_timeout: Duration::from_secs(20),
+            stop_timeout: Duration::from_secs(10),
         })
     }
 
     /// Returns the timeout for the testnet's lock, which covers another command's start or stop.
     #[must_use]
-    pub fn lock_limit(&self) -> Duration {
-        self.ready_limit.max(self.stop_limit) + Duration::from_secs(5)
+    pub fn lock_timeout(&self) -> Duration {
+        self.ready_timeout.max(self.stop_timeout) + Duration::from_secs(5)
     }
 
     fn allows_faults(&self) -> bool {
@@ -237,14 +237,15 @@ impl Launcher {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             command.env(THREADS, (cores / testnet.nodes().len().max(1)).max(1).to_string());
         }
-        command.args(testnet.spec().unverified_start.map(|it| format!("--unverified-start={it}")));
+        command
+            .args(testnet.spec().unverified_start.map(|mode| format!("--unverified-start={mode}")));
         command.args(&self.node_arguments);
         command.current_dir(node.dir());
-        let since = Instant::now();
+        let started_at = Instant::now();
         let (child, log_from) = spawn_detached(command, &node.log())?;
         let child = child.map_err(|source| StartError::Spawn { node: node.id, source })?;
         node.process().record_child(&child)?;
-        Ok(StartingNode { node: node.clone(), child, log_from, since })
+        Ok(StartingNode { node: node.clone(), child, log_from, started_at })
     }
 }
 
@@ -261,8 +262,8 @@ pub(crate) fn spawn_detached(
     let log = OpenOptions::new().append(true).create(true).open(path);
     let log = log.map_err(FileError::context("open", path))?;
     let log_from = log.metadata().map_err(FileError::context("read", path))?.len();
-    let second = log.try_clone().map_err(FileError::context("open", path))?;
-    command.stdin(Stdio::null()).stdout(log).stderr(second).process_group(0);
+    let stderr_log = log.try_clone().map_err(FileError::context("open", path))?;
+    command.stdin(Stdio::null()).stdout(log).stderr(stderr_log).process_group(0);
     // files opened by Rust already have CLOEXEC
     close_fds::set_fds_cloexec_threadsafe(AFTER_STDERR, &[]);
     Ok((command.spawn(), log_from))
@@ -273,7 +274,7 @@ pub(crate) struct StartingNode {
     node: TestnetNode,
     child: Child,
     log_from: u64,
-    since: Instant,
+    started_at: Instant,
 }
 
 impl StartingNode {
@@ -283,7 +284,7 @@ impl StartingNode {
             status = self.child.wait() => {
                 Err(status.map_err(|source| StartError::Spawn { node: self.node.id, source })?)
             }
-            answer = probe.until_ready(&self.node, limit) => Ok(answer),
+            readiness = probe.until_ready(&self.node, limit) => Ok(readiness),
         };
         let log = self.node.log();
         let node = self.node.id;
@@ -291,12 +292,12 @@ impl StartingNode {
         match outcome {
             Ok(Ok(_)) => {
                 self.node.mark_was_ready()?;
-                Ok(WaitOutcome::Ready(self.node, Some(self.since.elapsed())))
+                Ok(WaitOutcome::Ready(self.node, Some(self.started_at.elapsed())))
             }
             Ok(Err(reason)) => {
                 Err(StartError::Timeout { node, reason, limit, last_lines: last_lines(), log })
             }
-            Err(status) if status.code() == Some(REMOVED) => {
+            Err(status) if status.code() == Some(REMOVED_EXIT_CODE) => {
                 self.node.process().forget()?;
                 Ok(WaitOutcome::Removed(node))
             }
@@ -320,7 +321,7 @@ pub(crate) async fn start_all(
 ) -> Result<usize, StartError> {
     check_formats(testnet)?;
     let probe = NodeProbe::open(testnet)?;
-    let limit = launcher.ready_limit;
+    let limit = launcher.ready_timeout;
     let mut waits = JoinSet::new();
     let (mut changed, mut removed) = (0, BTreeSet::new());
     let wanted: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
@@ -348,7 +349,7 @@ pub(crate) async fn start_all(
             WaitOutcome::Ready(node, after) => {
                 on_event(TestnetEvent::Ready { node: node.id, after })
             }
-            WaitOutcome::Ended(node) => {
+            WaitOutcome::Exited(node) => {
                 let starting = launcher.spawn(testnet, &node)?;
                 started.push(node);
                 changed += 1;
@@ -361,7 +362,7 @@ pub(crate) async fn start_all(
     }
     if changed > 0 {
         let gone =
-            grow::sync_removed_nodes(testnet, &removed, launcher.stop_limit, on_event).await?;
+            grow::sync_removed_nodes(testnet, &removed, launcher.stop_timeout, on_event).await?;
         if wanted.iter().all(|node| gone.contains(node)) {
             return Err(StartError::NoMembers { nodes: wanted });
         }
@@ -388,7 +389,7 @@ enum WaitOutcome {
     /// The node is ready. Includes the startup time if this command started it.
     Ready(TestnetNode, Option<Duration>),
     /// The node's existing process exited during the wait.
-    Ended(TestnetNode),
+    Exited(TestnetNode),
     /// The node exited because it was removed from the ring.
     Removed(NodeId),
 }
@@ -404,11 +405,11 @@ async fn wait_for_existing(
             poll::pause().await;
         }
     };
-    let answer = tokio::select! { biased;
-        answer = probe.until_ready(&node, limit) => answer,
-        () = gone => return Ok(WaitOutcome::Ended(node)),
+    let readiness = tokio::select! { biased;
+        readiness = probe.until_ready(&node, limit) => readiness,
+        () = gone => return Ok(WaitOutcome::Exited(node)),
     };
-    match answer {
+    match readiness {
         Ok(_) => {
             node.mark_was_ready()?;
             Ok(WaitOutcome::Ready(node, None))
@@ -454,7 +455,7 @@ fn nodes_with_verb(nodes: &[NodeId]) -> String {
 const AFTER_STDERR: i32 = 3;
 
 /// The exit code of a node that was removed from the ring.
-const REMOVED: i32 = 12;
+const REMOVED_EXIT_CODE: i32 = 12;
 
 /// The server flag that enables fault injection.
 const ALLOW_FAULTS: &str = "--allow-faults";

@@ -142,13 +142,13 @@ impl TestnetMonitor {
         self.testnet.reload()?;
         let mut reports = self.query_all(limit).await?;
         self.refresh_view(&reports, limit).await;
-        let gone = gone(&reports, self.view.as_deref());
+        let gone = removed_nodes(&reports, self.view.as_deref());
         reports.retain(|report| !gone.contains(&report.node.id));
         if !gone.is_empty()
             && let Ok(_lock) = self.testnet.lock(Duration::ZERO).await
         {
             self.testnet.reload()?;
-            gone.into_iter().try_for_each(|node| self.testnet.shrink(node))?;
+            gone.into_iter().try_for_each(|node| self.testnet.record_removed(node))?;
         }
         Ok(TestnetSnapshot { reports, view: self.view.clone() })
     }
@@ -178,10 +178,11 @@ impl TestnetMonitor {
     async fn refresh_view(&mut self, reports: &[NodeReport], limit: Duration) {
         let epoch = |report: &NodeReport| report.status.as_ref().map(|status| status.epoch);
         let newest = reports.iter().max_by_key(|report| epoch(report));
-        let Some((newest, their_epoch)) = newest.and_then(|one| Some((one, epoch(one)?))) else {
+        let Some((newest, newest_epoch)) = newest.and_then(|report| Some((report, epoch(report)?)))
+        else {
             return;
         };
-        let is_newer = |view: &Arc<View>| their_epoch > view.epoch().0;
+        let is_newer = |view: &Arc<View>| newest_epoch > view.epoch().0;
         if self.view.as_ref().is_none_or(is_newer)
             && let Some(connection) = self.links.get(&newest.node.id)
             && let Ok(Ok(view)) = timeout(limit, probe::view(&connection.link)).await
@@ -192,10 +193,10 @@ impl TestnetMonitor {
 }
 
 /// Returns the nodes that are not running and have been removed from the ring.
-fn gone(reports: &[NodeReport], view: Option<&View>) -> Vec<NodeId> {
+fn removed_nodes(reports: &[NodeReport], view: Option<&View>) -> Vec<NodeId> {
     let is_gone = |report: &&NodeReport| {
         matches!(report.state, TestnetNodeState::Stopped | TestnetNodeState::Dead)
-            && view.is_some_and(|view| view.removed_since(report.node.id).is_some())
+            && view.is_some_and(|view| view.removal_epoch(report.node.id).is_some())
     };
     reports.iter().filter(is_gone).map(|report| report.node.id).collect()
 }

@@ -52,7 +52,7 @@ impl Outage {
     ) -> Result<(), FileError> {
         match self {
             Outage::Kill => kill(nodes, on_event).await?,
-            Outage::Stop => stop(nodes.to_vec(), launcher.stop_limit, on_event).await?,
+            Outage::Stop => stop(nodes.to_vec(), launcher.stop_timeout, on_event).await?,
             Outage::Wipe => {
                 kill_running(nodes, on_event).await?;
                 for node in nodes {
@@ -117,7 +117,7 @@ pub async fn stop(
 }
 
 /// Like [`stop`], but emits no event for nodes that are not running.
-pub(crate) async fn stop_rest(
+pub(crate) async fn stop_running(
     nodes: Vec<TestnetNode>,
     limit: Duration,
     on_event: EventSink<'_>,
@@ -132,7 +132,7 @@ pub(crate) async fn stop_rest(
 async fn stop_one(node: TestnetNode, limit: Duration) -> Result<TestnetEvent, FileError> {
     Ok(match node.process().terminate(limit).await? {
         StopOutcome::NotRunning => TestnetEvent::NotRunning { node: node.id },
-        StopOutcome::Ended(after) => TestnetEvent::Stopped { node: node.id, after },
+        StopOutcome::Exited(after) => TestnetEvent::Stopped { node: node.id, after },
         StopOutcome::Killed => TestnetEvent::KilledAfterStop { node: node.id, after: limit },
     })
 }

@@ -101,7 +101,7 @@ impl Testnet {
     }
 
     /// Records an added node. Idempotent.
-    pub(crate) fn grow(&mut self, added: AddedNode) -> Result<(), TestnetOpenError> {
+    pub(crate) fn record_added(&mut self, added: AddedNode) -> Result<(), TestnetOpenError> {
         if !self.changes.was_added(added.node) {
             self.changes.added.push(added);
         }
@@ -115,7 +115,7 @@ impl Testnet {
     }
 
     /// Records a removed node.
-    pub(crate) fn shrink(&mut self, node: NodeId) -> Result<(), TestnetOpenError> {
+    pub(crate) fn record_removed(&mut self, node: NodeId) -> Result<(), TestnetOpenError> {
         self.changes.gone.insert(node);
         Ok(self.changes.save(&self.dir)?)
     }
@@ -245,7 +245,10 @@ impl Testnet {
             files::remove(node.dir())?;
         }
         for file in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            if RECORD_PREFIXES.iter().any(|it| file.file_name().to_string_lossy().starts_with(it)) {
+            if RECORD_PREFIXES
+                .iter()
+                .any(|prefix| file.file_name().to_string_lossy().starts_with(prefix))
+            {
                 files::remove(&file.path())?;
             }
         }
@@ -265,7 +268,7 @@ impl Testnet {
 }
 
 /// Prefixes of the files that `cluster revoke`, `ungrant` and `restore` leave in the directory.
-const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "revision-floor-"];
+const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "min-revision-"];
 
 /// The other files of a testnet, apart from the node directories.
 const FILES: [&str; 13] = [
@@ -310,7 +313,7 @@ impl TestnetLock {
             Err(error) => Some(Err(FileError::context("lock", &path)(error))),
         };
         match poll::until(limit, attempt).await {
-            Some(taken) => Ok(taken?),
+            Some(lock) => Ok(lock?),
             None => Err(TestnetOpenError::Busy { dir: dir.to_owned() }),
         }
     }
@@ -323,9 +326,10 @@ impl TestnetLock {
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
         // The previous holder may have removed the testnet, including this file.
-        let held = file.metadata()?;
-        let is_same_file =
-            fs::metadata(path).is_ok_and(|now| (now.dev(), now.ino()) == (held.dev(), held.ino()));
+        let locked_metadata = file.metadata()?;
+        let is_same_file = fs::metadata(path).is_ok_and(|current| {
+            (current.dev(), current.ino()) == (locked_metadata.dev(), locked_metadata.ino())
+        });
         Ok(is_same_file.then_some(TestnetLock { file }))
     }
 }

@@ -135,7 +135,7 @@ pub async fn up(
         outcome = bring_up => outcome,
     };
     if outcome.is_err() {
-        stop::stop_rest(started, launcher.stop_limit, on_event).await?;
+        stop::stop_running(started, launcher.stop_timeout, on_event).await?;
         if is_new {
             // The testnet was never usable, so it holds no user data. Keep the logs.
             testnet.nodes().iter().try_for_each(TestnetNode::reset_data)?;
@@ -176,14 +176,14 @@ async fn open_or_create(
             files::remove(node.dir())?;
         }
         remove_cluster_files(&testnet)?;
-    } else if holds_nodes(&dir)? {
+    } else if contains_node_data(&dir)? {
         return Err(UpError::MissingSpec { dir });
     }
     let (mut spec, warnings) = overrides.resolve(cluster)?;
     for warning in warnings {
         on_event(TestnetEvent::Warning(warning));
     }
-    let taken = taken_by_others(state_dir, name)?;
+    let taken = ports_of_other_testnets(state_dir, name)?;
     spec.first_port = ports::first_free(spec.base_port, spec.nodes, &taken, ports::is_unused)?;
     let testnet = create(Testnet::new(dir, spec), on_event)?;
     Ok((testnet, lock, true))
@@ -211,7 +211,7 @@ async fn bring_up(
     started: &mut Vec<TestnetNode>,
     on_event: EventSink<'_>,
 ) -> Result<(bool, Option<SmokeCheck>), UpError> {
-    let mut moves_left = if is_new { PORT_MOVES_MAX } else { 0 };
+    let mut retries_left = if is_new { MAX_PORT_RETRIES } else { 0 };
     loop {
         let failed = match start_all(testnet, launcher, testnet.nodes(), started, on_event).await {
             Ok(0) => return Ok((true, None)),
@@ -222,9 +222,9 @@ async fn bring_up(
             Err(error) => error,
         };
         let node = failed.node().and_then(|id| testnet.nodes().into_iter().find(|n| n.id == id));
-        let Some(node) = node.filter(|_| moves_left > 0) else { return Err(failed.into()) };
-        moves_left -= 1;
-        stop::stop_rest(started.clone(), launcher.stop_limit, &mut |_| {}).await?;
+        let Some(node) = node.filter(|_| retries_left > 0) else { return Err(failed.into()) };
+        retries_left -= 1;
+        stop::stop_running(started.clone(), launcher.stop_timeout, &mut |_| {}).await?;
         if ports::is_free(node.address.port()) {
             return Err(failed.into());
         }
@@ -254,7 +254,7 @@ fn with_next_ports(
     }
     remove_cluster_files(testnet)?;
     let mut spec = testnet.spec().clone();
-    let taken = taken_by_others(state_dir, testnet.name())?;
+    let taken = ports_of_other_testnets(state_dir, testnet.name())?;
     let stride = u16::try_from(ports::stride(spec.nodes)).expect("a small constant");
     let base_port = spec.first_port.saturating_add(stride);
     spec.first_port = ports::first_free(base_port, spec.nodes, &taken, ports::is_unused)?;
@@ -271,7 +271,7 @@ fn remove_cluster_files(testnet: &Testnet) -> Result<(), FileError> {
 
 /// Returns true if the directory contains node data, which must never be treated as left over from
 /// a failed attempt.
-fn holds_nodes(dir: &Path) -> Result<bool, FileError> {
+fn contains_node_data(dir: &Path) -> Result<bool, FileError> {
     let entries = fs::read_dir(dir).map_err(FileError::context("read", dir))?;
     Ok(entries.flatten().any(|entry| entry.path().join("data").is_dir()))
 }
@@ -284,7 +284,7 @@ fn check_ports(testnet: &Testnet) -> Result<(), UpError> {
     }
 }
 
-pub(crate) fn taken_by_others(
+pub(crate) fn ports_of_other_testnets(
     state_dir: &StateDir,
     name: &str,
 ) -> Result<Vec<Range<u32>>, UpError> {
@@ -302,4 +302,4 @@ pub(crate) fn taken_by_others(
 
 /// The maximum number of retries with other ports. Races for ports are rare, so more failures have
 /// another cause.
-const PORT_MOVES_MAX: u32 = 5;
+const MAX_PORT_RETRIES: u32 = 5;

@@ -1,9 +1,10 @@
 //! Encodes and compares Merkle tree cells.
 //!
 //! ```text
-//!   width  1 byte, 4 or 8: the number of low-order bytes sent per cell
-//!   cell   delta-encoded path; bit mask of the non-zero children
-//!          (u16, lowest bit first); those children, `width` bytes each                 repeated
+//!   width      1 byte, 4 or 8: the number of low-order bytes sent per hash
+//!   per cell   delta-encoded path
+//!              bit mask of the non-zero children (u16, lowest bit first)
+//!              the hashes of those children, `width` bytes each
 //! ```
 //!
 //! Four bytes are almost always enough: they miss a difference with a probability of one in four
@@ -92,7 +93,7 @@ impl CellBatch {
             .into_iter()
             .map(|(path, hashes)| ChildHashes {
                 path,
-                present: bits(|index| hashes[index] != 0),
+                present: bit_mask(|index| hashes[index] != 0),
                 hashes: hashes.map(|hash| width.truncate(hash)),
             })
             .collect();
@@ -127,7 +128,7 @@ impl CellBatch {
             if cells.len() == CELLS_MAX {
                 return Err(DecodeError::TooMany);
             }
-            let path = path_after(cells.last().map(|cell| cell.path), &mut reader)?;
+            let path = read_delta_encoded(cells.last().map(|cell| cell.path), &mut reader)?;
             let present = u16::from_le_bytes([reader.byte()?, reader.byte()?]);
             let mut hashes = [0; 16];
             for index in set_bits(present) {
@@ -141,10 +142,10 @@ impl CellBatch {
 
 impl ChildHashes {
     /// Returns a bit mask of the children that differ from the local ones, lowest bit first.
-    pub fn differing(&self, width: HashWidth, ours: &[u64; 16]) -> u16 {
-        bits(|index| {
+    pub fn differing(&self, width: HashWidth, local: &[u64; 16]) -> u16 {
+        bit_mask(|index| {
             let present = self.present >> index & 1 == 1;
-            present != (ours[index] != 0) || self.hashes[index] != width.truncate(ours[index])
+            present != (local[index] != 0) || self.hashes[index] != width.truncate(local[index])
         })
     }
 }
@@ -196,7 +197,10 @@ impl DifferingCells {
 }
 
 /// Reads a path that is delta-encoded relative to `last`.
-pub(super) fn path_after(last: Option<u32>, reader: &mut ByteReader) -> Result<u32, DecodeError> {
+pub(super) fn read_delta_encoded(
+    last: Option<u32>,
+    reader: &mut ByteReader,
+) -> Result<u32, DecodeError> {
     let distance = reader.varint_u32()?;
     match last {
         None => Ok(distance),
@@ -207,7 +211,7 @@ pub(super) fn path_after(last: Option<u32>, reader: &mut ByteReader) -> Result<u
     }
 }
 
-fn bits(is_set: impl Fn(usize) -> bool) -> u16 {
+fn bit_mask(is_set: impl Fn(usize) -> bool) -> u16 {
     (0..16).filter(|index| is_set(*index)).fold(0, |bits, index| bits | 1 << index)
 }
 

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::cells::{CELLS_MAX, HashWidth, path_after};
+use super::cells::{CELLS_MAX, HashWidth, read_delta_encoded};
 use crate::codec::{ByteReader, DecodeError, write_bytes, write_varint};
 
 /// The maximum number of keys in one response, which bounds the receiver's work.
@@ -79,7 +79,8 @@ impl LeafFingerprints {
             if entries.cells.len() == CELLS_MAX {
                 return Err(DecodeError::TooMany);
             }
-            let path = path_after(entries.cells.last().map(|(path, _)| *path), &mut reader)?;
+            let path =
+                read_delta_encoded(entries.cells.last().map(|(path, _)| *path), &mut reader)?;
             let count = reader.count(entries.width.bytes())?;
             for _ in 0..count {
                 let fingerprint = entries.width.read_hash(&mut reader)?;
@@ -93,21 +94,21 @@ impl LeafFingerprints {
 
 /// Returns the indices of the fingerprints in each list that have no match in the other. Duplicates
 /// are matched one to one.
-pub fn unmatched(width: HashWidth, theirs: &[u64], ours: &[u64]) -> (Vec<usize>, Vec<usize>) {
-    let mut waiting: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
-    for (index, fingerprint) in ours.iter().enumerate() {
-        waiting.entry(width.truncate(*fingerprint)).or_default().push(index);
+pub fn unmatched(width: HashWidth, remote: &[u64], local: &[u64]) -> (Vec<usize>, Vec<usize>) {
+    let mut candidates: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+    for (index, fingerprint) in local.iter().enumerate() {
+        candidates.entry(width.truncate(*fingerprint)).or_default().push(index);
     }
-    let mut missing = Vec::new();
-    for (index, fingerprint) in theirs.iter().enumerate() {
-        let equal = waiting.get_mut(&width.truncate(*fingerprint)).and_then(Vec::pop);
+    let mut remote_only = Vec::new();
+    for (index, fingerprint) in remote.iter().enumerate() {
+        let equal = candidates.get_mut(&width.truncate(*fingerprint)).and_then(Vec::pop);
         if equal.is_none() {
-            missing.push(index);
+            remote_only.push(index);
         }
     }
-    let mut left: Vec<usize> = waiting.into_values().flatten().collect();
-    left.sort_unstable();
-    (missing, left)
+    let mut local_only: Vec<usize> = candidates.into_values().flatten().collect();
+    local_only.sort_unstable();
+    (remote_only, local_only)
 }
 
 /// The keys that differ between two replicas.
@@ -176,13 +177,13 @@ impl UnmatchedKeys {
             1 => true,
             _ => return Err(DecodeError::Number),
         };
-        let mut answer = UnmatchedKeys { truncated, ..UnmatchedKeys::default() };
+        let mut response = UnmatchedKeys { truncated, ..UnmatchedKeys::default() };
         for _ in 0..reader.count(1)? {
-            let index = path_after(answer.missing.last().copied(), &mut reader)?;
+            let index = read_delta_encoded(response.missing.last().copied(), &mut reader)?;
             if index as usize >= fingerprints {
                 return Err(DecodeError::Number);
             }
-            answer.missing.push(index);
+            response.missing.push(index);
         }
         let mut buckets = vec![*bucket];
         for _ in 0..reader.count(16)? {
@@ -195,9 +196,9 @@ impl UnmatchedKeys {
         for _ in 0..count {
             let number = reader.varint_u32()? as usize;
             let bucket = *buckets.get(number).ok_or(DecodeError::Number)?;
-            answer.keys.push((bucket, reader.bytes()?));
+            response.keys.push((bucket, reader.bytes()?));
         }
         reader.finish()?;
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -17,8 +17,8 @@ fn check(input: &Bytes) {
     if let Ok(operation) = Operation::decode(input) {
         assert_eq!(operation.encode(), *input, "{operation:?}");
     }
-    if let Ok(reading) = ReadValue::decode(input) {
-        assert_eq!(reading.encode(), *input, "{reading:?}");
+    if let Ok(value) = ReadValue::decode(input) {
+        assert_eq!(value.encode(), *input, "{value:?}");
     }
     if let Ok(context) = CausalContext::decode(input) {
         assert_eq!(context.encode(), *input, "{context}");
@@ -60,8 +60,8 @@ fn golden(kind: Kind) -> (CrdtState, Operation) {
         // Both register values share an operation ID, so a state with the first would reject the
         // second.
         let unknown = CrdtState::unknown(kind);
-        let known = if kind == Kind::Register { &unknown } else { &state };
-        let delta = known.change(&operation, Some(&other_context()), &stamp(event)).unwrap();
+        let base = if kind == Kind::Register { &unknown } else { &state };
+        let delta = base.change(&operation, Some(&other_context()), &stamp(event)).unwrap();
         state.join(delta);
         last = Some(operation);
     }
@@ -100,7 +100,7 @@ fn golden_operations(kind: Kind) -> Vec<Operation> {
             };
             let removal = (field(Kind::Lww), FieldChange::Remove);
             vec![
-                Operation::Update(Kind::MERGED.into_iter().map(change).collect()),
+                Operation::Update(Kind::MERGEABLE.into_iter().map(change).collect()),
                 Operation::Update(vec![removal]),
             ]
         }
@@ -111,14 +111,14 @@ fn other_context() -> CausalContext {
     DotEvent { actor: Actor::new(9, 0), after: 0, counter: 2 }.context()
 }
 
-fn valid() -> Vec<Bytes> {
+fn valid_encodings() -> Vec<Bytes> {
     let note = DotNote { actor: Actor::new(1, 2), last: 3, unclean_starts: 4, role_changes: 5 };
     let mut valid: Vec<Bytes> = vec![
         golden_context().encode().into(),
         golden_token().as_bytes().clone(),
         Bytes::copy_from_slice(&note.encode()),
     ];
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let (state, operation) = golden(kind);
         valid.push(state.encode().into());
         valid.push(operation.encode().into());
@@ -130,7 +130,7 @@ fn valid() -> Vec<Bytes> {
 /// Tries every single-byte change and every truncation of each valid encoding.
 #[test]
 fn single_byte_changes_are_rejected_or_canonical() {
-    for valid in valid() {
+    for valid in valid_encodings() {
         check(&valid);
         for at in 0..valid.len() {
             check(&valid.slice(..at));
@@ -171,7 +171,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
         insert in any::<bool>(),
     ) {
-        let mut bytes = which.get(&valid()).to_vec();
+        let mut bytes = which.get(&valid_encodings()).to_vec();
         for (at, byte) in changes {
             let at = at.index(bytes.len());
             bytes[at] = byte;
@@ -260,7 +260,7 @@ fn hex(bytes: &[u8]) -> String {
 fn encodings_match_golden_bytes() {
     assert_eq!(hex(&golden_context().encode()), "02010002000402a6020203010901");
     let mut all = String::new();
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let (state, operation) = golden(kind);
         for (label, bytes) in [
             ("state", state.encode()),

@@ -5,10 +5,15 @@ use atoll_antientropy::{
 };
 use bytes::Bytes;
 
-fn put(own: &CrdtState, seen: Option<&CausalContext>, actor: u32, operation: u128) -> CrdtState {
+fn put(
+    state: &CrdtState,
+    observed: Option<&CausalContext>,
+    actor: u32,
+    operation: u128,
+) -> CrdtState {
     let event = DotEvent::single(Actor::new(actor, 0), u64::from(actor));
     let stamp = WriteStamp { event, at: HybridTimestamp::new(9, 0), wall_ms: 9, operation };
-    own.change(&value(), seen, &stamp).expect("valid for registers")
+    state.change(&value(), observed, &stamp).expect("valid for registers")
 }
 
 fn value() -> Operation {
@@ -20,14 +25,14 @@ fn value() -> Operation {
 fn causal_part_suffices_when_all_values_are_replaced() {
     let state = put(&CrdtState::unknown(Kind::Register), None, 1, 7);
     let part = || state.causal_part().expect("a register has one");
-    let seen = state.context();
-    assert!(part().for_change(&value(), Some(seen), 8).is_some());
+    let observed = state.context();
+    assert!(part().for_change(&value(), Some(observed), 8).is_some());
     assert!(part().for_change(&value(), None, 8).is_none(), "both values stay");
-    assert!(part().for_change(&value(), Some(seen), 7).is_none(), "this may be a retry");
+    assert!(part().for_change(&value(), Some(observed), 7).is_none(), "this may be a retry");
 
-    let (later, beside) = (put(&state, Some(seen), 2, 8), put(&state, None, 3, 9));
+    let (later, concurrent) = (put(&state, Some(observed), 2, 8), put(&state, None, 3, 9));
     assert!(part().for_join(&later).is_some());
-    assert!(part().for_join(&beside).is_none(), "both values stay");
+    assert!(part().for_join(&concurrent).is_none(), "both values stay");
     let newer = later.causal_part().expect("a register has one");
     assert!(newer.for_join(&state).is_some_and(|newer| newer.covers(&state)));
     assert!(part().for_join(&state).is_none(), "the payload may exist on only one side");

@@ -36,22 +36,30 @@ fn context(mask: u32) -> CausalContext {
 #[test]
 fn a_context_is_a_set_of_events() {
     let all: Vec<CausalContext> = (0..128).map(context).collect();
-    for (mask, own) in (0u32..).zip(&all) {
+    for (mask, subject) in (0u32..).zip(&all) {
         for (index, event) in EVENTS.into_iter().enumerate() {
-            assert_eq!(own.contains(&dot(event)), mask & (1 << index) != 0, "{event:?} in {own}");
+            assert_eq!(
+                subject.contains(&dot(event)),
+                mask & (1 << index) != 0,
+                "{event:?} in {subject}"
+            );
         }
         for absent in [(1, 0), (1, 5), (2, 1), (2, 4), (3, 8), (3, 10), (0, 1), (4, 1)] {
-            assert!(!own.contains(&dot(absent)), "{absent:?} in {own}");
+            assert!(!subject.contains(&dot(absent)), "{absent:?} in {subject}");
         }
         for (other_mask, other) in (0u32..).zip(&all) {
-            let mut joined = own.clone();
+            let mut joined = subject.clone();
             joined.join(other);
-            assert_eq!(joined, all[(mask | other_mask) as usize], "{own} with {other}");
-            let rest = own.without(other);
-            assert_eq!(rest, all[(mask & !other_mask) as usize], "{own} without {other}");
-            assert_eq!(own.covers(other), mask & other_mask == other_mask, "{own} over {other}");
+            assert_eq!(joined, all[(mask | other_mask) as usize], "{subject} with {other}");
+            let rest = subject.without(other);
+            assert_eq!(rest, all[(mask & !other_mask) as usize], "{subject} without {other}");
+            assert_eq!(
+                subject.covers(other),
+                mask & other_mask == other_mask,
+                "{subject} over {other}"
+            );
         }
-        assert_eq!(CausalContext::decode(&own.encode().into()).as_ref(), Ok(own));
+        assert_eq!(CausalContext::decode(&subject.encode().into()).as_ref(), Ok(subject));
     }
 }
 

@@ -49,8 +49,8 @@ fn state(kind: Kind, operations: impl IntoIterator<Item = Operation>) -> CrdtSta
 
 fn stamp(state: &CrdtState, node: u32) -> WriteStamp {
     let actor = Actor::new(node, 0);
-    let last = state.context().iter().filter(|own| own.actor == actor).last();
-    let after = last.map_or(0, |own| own.hi);
+    let last = state.context().iter().filter(|interval| interval.actor == actor).last();
+    let after = last.map_or(0, |interval| interval.hi);
     let event = DotEvent { actor, after, counter: after + 1 };
     let operation = ((u128::from(node) + 1) << 64) | u128::from(event.counter);
     WriteStamp { event, at: HybridTimestamp::new(1, 0), wall_ms: 1, operation }
@@ -120,14 +120,16 @@ fn measure(rounds: usize) {
         let mut delta_bytes = 0;
         let record = Bytes::from(state.encode());
         for round in 0..rounds {
-            let own = timed(&mut times[4], || CrdtState::decode(&record)).unwrap();
-            let (operation, stamp) = (change(round), stamp(&own, 1));
-            let seen = operation.removes_observed(own.kind()).then(|| own.context().clone());
+            let decoded = timed(&mut times[4], || CrdtState::decode(&record)).unwrap();
+            let (operation, stamp) = (change(round), stamp(&decoded, 1));
+            let observed =
+                operation.removes_observed(decoded.kind()).then(|| decoded.context().clone());
             let delta =
-                timed(&mut times[0], || own.change(&operation, seen.as_ref(), &stamp)).unwrap();
+                timed(&mut times[0], || decoded.change(&operation, observed.as_ref(), &stamp))
+                    .unwrap();
             let on_wire = delta.encode();
             delta_bytes = delta_bytes.max(on_wire.len());
-            let mut record = own;
+            let mut record = decoded;
             timed(&mut times[1], || record.join(delta));
             timed(&mut times[2], || record.encode());
             timed(&mut times[3], || record.digest());

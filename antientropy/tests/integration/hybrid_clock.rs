@@ -4,8 +4,8 @@ use atoll_antientropy::HybridTimestamp;
 
 #[test]
 fn next_timestamp_follows_both_clock_and_previous() {
-    let check = |seen: HybridTimestamp, now_ms: u64, expected: HybridTimestamp| {
-        assert_eq!(seen.next_after(now_ms), expected);
+    let check = |previous: HybridTimestamp, now_ms: u64, expected: HybridTimestamp| {
+        assert_eq!(previous.next_after(now_ms), expected);
     };
     check(HybridTimestamp::new(5, 9), 7, HybridTimestamp::new(7, 0));
     check(HybridTimestamp::new(5, 9), 5, HybridTimestamp::new(5, 10));

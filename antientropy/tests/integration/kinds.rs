@@ -26,17 +26,17 @@ impl TestReplica {
     }
 
     /// Applies an operation locally and returns the delta.
-    fn apply(&mut self, operation: &Operation, seen: Option<&CausalContext>) -> CrdtState {
+    fn apply(&mut self, operation: &Operation, observed: Option<&CausalContext>) -> CrdtState {
         let stamp = self.stamp(5000 + self.counter, 0);
-        let delta = self.state.change(operation, seen, &stamp).unwrap();
+        let delta = self.state.change(operation, observed, &stamp).unwrap();
         self.state.join(delta.clone());
         delta
     }
 
     /// Applies an operation with the context of a read from this replica.
     fn apply_with_context(&mut self, operation: &Operation) -> CrdtState {
-        let seen = self.state.context().clone();
-        self.apply(operation, Some(&seen))
+        let observed = self.state.context().clone();
+        self.apply(operation, Some(&observed))
     }
 
     fn rejection(&mut self, operation: &Operation) -> ChangeError {
@@ -53,7 +53,7 @@ impl TestReplica {
     }
 }
 
-fn two(kind: Kind) -> (TestReplica, TestReplica) {
+fn replica_pair(kind: Kind) -> (TestReplica, TestReplica) {
     (TestReplica::new(1, kind), TestReplica::new(2, kind))
 }
 
@@ -85,7 +85,7 @@ fn change(name: &str, kind: Kind, operation: Operation) -> (MapField, FieldChang
     (MapField { name: text(name), kind }, FieldChange::Change(operation))
 }
 
-fn without(name: &str, kind: Kind) -> Operation {
+fn remove_field(name: &str, kind: Kind) -> Operation {
     Operation::Update(vec![(MapField { name: text(name), kind }, FieldChange::Remove)])
 }
 
@@ -93,8 +93,8 @@ fn update(name: &str, kind: Kind, operation: Operation) -> Operation {
     Operation::Update(vec![change(name, kind, operation)])
 }
 
-fn values(reading: &ReadValue) -> Vec<&[u8]> {
-    let ReadValue::Register(siblings) = reading else { panic!("{reading:?} is not a register") };
+fn values(value: &ReadValue) -> Vec<&[u8]> {
+    let ReadValue::Register(siblings) = value else { panic!("{value:?} is not a register") };
     siblings.iter().map(|sibling| &sibling.value[..]).collect()
 }
 
@@ -106,15 +106,15 @@ fn elements(node: &TestReplica) -> Vec<Bytes> {
 /// Returns the visible value of a map field.
 fn field_value(node: &TestReplica, name: &str, kind: Kind) -> Option<ReadValue> {
     let ReadValue::Map(fields) = node.read() else { unreachable!() };
-    let wanted = MapField { name: text(name), kind };
-    fields.into_iter().find(|(field, _)| *field == wanted).map(|(_, reading)| reading)
+    let expected = MapField { name: text(name), kind };
+    fields.into_iter().find(|(field, _)| *field == expected).map(|(_, value)| value)
 }
 
 // --- Registers and lww ---------------------------------------------------------------------------
 
 #[test]
 fn concurrent_puts_are_siblings_until_overwritten_with_context() {
-    let (mut a, mut b) = two(Kind::Register);
+    let (mut a, mut b) = replica_pair(Kind::Register);
     let tea = a.apply(&put("tea"), None);
     b.apply(&put("milk"), None);
     b.receive(&tea);
@@ -139,7 +139,7 @@ fn delete_is_an_event_and_removes_only_observed_values() {
 /// A client retries a put after a timeout, and both attempts are applied.
 #[test]
 fn retried_put_is_returned_once() {
-    let (mut a, mut b) = two(Kind::Register);
+    let (mut a, mut b) = replica_pair(Kind::Register);
     for node in [&mut a, &mut b] {
         let stamp = node.stamp(5000, 77);
         let delta = node.state.change(&put("tea"), None, &stamp).unwrap();
@@ -157,7 +157,7 @@ fn retried_put_is_returned_once() {
 /// returned. A coordinator that has one of them rejects the other.
 #[test]
 fn different_values_with_one_operation_id_are_not_deduplicated() {
-    let (mut a, mut b) = two(Kind::Register);
+    let (mut a, mut b) = replica_pair(Kind::Register);
     for (node, value) in [(&mut a, "tea"), (&mut b, "milk")] {
         let stamp = node.stamp(5000, 77);
         let delta = node.state.change(&put(value), None, &stamp).unwrap();
@@ -179,7 +179,7 @@ fn different_values_with_one_operation_id_are_not_deduplicated() {
 /// An expired value is hidden from reads but still takes part in causality.
 #[test]
 fn expiry_filters_reads_only() {
-    let (mut a, mut b) = two(Kind::Register);
+    let (mut a, mut b) = replica_pair(Kind::Register);
     let short = Operation::Put { value: text("tea"), expires_ms: Some(6001) };
     let tea = a.apply(&short, None);
     assert_eq!(values(&a.state.read(6000)), [b"tea"]);
@@ -201,7 +201,7 @@ fn expiry_filters_reads_only() {
 
 #[test]
 fn latest_lww_put_or_delete_wins() {
-    let (mut a, mut b) = two(Kind::Lww);
+    let (mut a, mut b) = replica_pair(Kind::Lww);
     let tea = a.apply(&put("tea"), None); // at 5000
     b.apply(&put("rice"), None);
     b.apply(&put("milk"), None); // at 5001
@@ -218,7 +218,7 @@ fn latest_lww_put_or_delete_wins() {
 
 #[test]
 fn a_repeated_session_increment_counts_once_anywhere_and_late() {
-    let (mut a, mut b) = two(Kind::Counter);
+    let (mut a, mut b) = replica_pair(Kind::Counter);
     a.apply(&session(1, 1, 5), None);
     b.apply(&session(1, 1, 5), None); // repeated elsewhere
     let late = b.apply(&session(1, 2, 12), None);
@@ -233,7 +233,7 @@ fn a_repeated_session_increment_counts_once_anywhere_and_late() {
 /// A replica that receives the reset first does not go negative, and concurrent increments survive.
 #[test]
 fn reset_removes_only_observed_increments() {
-    let (mut a, mut b) = two(Kind::Counter);
+    let (mut a, mut b) = replica_pair(Kind::Counter);
     let first = a.apply(&session(1, 1, 5), None);
     b.apply(&session(1, 2, 7), None);
     let reset = a.apply(&Operation::Clear, None);
@@ -251,15 +251,15 @@ fn reset_removes_only_observed_increments() {
 /// The second reset changes nothing at its coordinator, but another replica missed the first.
 #[test]
 fn repeated_reset_reaches_replica_that_missed_the_first() {
-    let (mut a, mut b) = two(Kind::Counter);
+    let (mut a, mut b) = replica_pair(Kind::Counter);
     b.receive(&a.apply(&session(1, 1, 5), None));
     a.apply(&Operation::Clear, None);
     b.receive(&a.apply(&Operation::Clear, None));
     assert_eq!(b.read(), ReadValue::Counter(0));
-    let (mut a, mut b) = two(Kind::Map);
+    let (mut a, mut b) = replica_pair(Kind::Map);
     b.receive(&a.apply(&update("mood", Kind::Lww, put("good")), None));
-    a.apply(&without("mood", Kind::Lww), None);
-    b.receive(&a.apply(&without("mood", Kind::Lww), None));
+    a.apply(&remove_field("mood", Kind::Lww), None);
+    b.receive(&a.apply(&remove_field("mood", Kind::Lww), None));
     assert!(b.read().is_absent());
 }
 
@@ -281,23 +281,23 @@ fn increments_without_a_session_form_one_chain_per_coordinator() {
 /// count after a merge.
 #[test]
 fn chain_is_not_extended_after_data_loss() {
-    let (mut a, mut b) = two(Kind::Counter);
+    let (mut a, mut b) = replica_pair(Kind::Counter);
     b.receive(&a.apply(&once(1), None));
     b.receive(&a.apply(&once(2), None));
     a.state = CrdtState::unknown(Kind::Counter);
     let stamp = a.stamp(5000, 0);
-    let alone = WriteStamp { event: DotEvent::single(a.actor, a.counter), ..stamp };
-    let delta = a.state.change(&once(4), None, &alone).unwrap();
+    let single_dot = WriteStamp { event: DotEvent::single(a.actor, a.counter), ..stamp };
+    let delta = a.state.change(&once(4), None, &single_dot).unwrap();
     b.receive(&delta);
     assert_eq!(b.read(), ReadValue::Counter(7));
     // The node regains the first link but not the second, and must not extend the chain.
     let mut c = TestReplica::new(3, Kind::Counter);
     c.receive(&b.state);
-    let mut again = TestReplica { counter: 9, ..TestReplica::new(1, Kind::Counter) };
+    let mut recovered = TestReplica { counter: 9, ..TestReplica::new(1, Kind::Counter) };
     let first = TestReplica::new(1, Kind::Counter).apply(&once(1), None);
-    again.receive(&first);
-    let alone = WriteStamp { event: DotEvent::single(again.actor, 10), ..alone };
-    let delta = again.state.change(&once(8), None, &alone).unwrap();
+    recovered.receive(&first);
+    let single_dot = WriteStamp { event: DotEvent::single(recovered.actor, 10), ..single_dot };
+    let delta = recovered.state.change(&once(8), None, &single_dot).unwrap();
     c.receive(&delta);
     assert_eq!(c.read(), ReadValue::Counter(15));
 }
@@ -324,7 +324,7 @@ fn a_counter_never_wraps() {
 
 #[test]
 fn a_max_keeps_its_greatest_value() {
-    let (mut a, mut b) = two(Kind::Max);
+    let (mut a, mut b) = replica_pair(Kind::Max);
     assert!(a.read().is_absent());
     a.apply(&Operation::Raise(-7), None);
     b.apply(&Operation::Raise(-9), None);
@@ -337,7 +337,7 @@ fn a_max_keeps_its_greatest_value() {
 
 #[test]
 fn enabling_wins_over_a_concurrent_disabling() {
-    let (mut a, mut b) = two(Kind::Flag);
+    let (mut a, mut b) = replica_pair(Kind::Flag);
     let on = a.apply(&Operation::Enable, None);
     b.receive(&on);
     let off = b.apply_with_context(&Operation::Disable);
@@ -353,13 +353,13 @@ fn enabling_wins_over_a_concurrent_disabling() {
 /// Other elements are unaffected, even those added by the same event.
 #[test]
 fn removing_an_element_spares_a_concurrent_addition_of_it() {
-    let (mut a, mut b) = two(Kind::Set);
+    let (mut a, mut b) = replica_pair(Kind::Set);
     b.receive(&a.apply(&add(&["tea", "milk", "tea"]), None));
-    let gone = b.apply_with_context(&remove(&["tea", "rice"]));
+    let removal = b.apply_with_context(&remove(&["tea", "rice"]));
     assert_eq!(elements(&b), ["milk"]);
     let again = a.apply(&add(&["tea"]), None);
     b.receive(&again);
-    a.receive(&gone);
+    a.receive(&removal);
     assert_eq!((elements(&a), elements(&b)), (vec![text("milk"), text("tea")], elements(&a)));
     assert_eq!(a.state, b.state);
 }
@@ -369,7 +369,7 @@ fn removing_an_element_spares_a_concurrent_addition_of_it() {
 /// on the other replicas, although the client had seen it and they acknowledged the removal.
 #[test]
 fn removal_also_covers_replaced_dots() {
-    let (mut a, mut b) = two(Kind::Set);
+    let (mut a, mut b) = replica_pair(Kind::Set);
     b.receive(&a.apply(&add(&["tea", "milk"]), None));
     let lost = a.apply(&add(&["tea"]), None);
     b.receive(&a.apply_with_context(&remove(&["tea"])));
@@ -384,7 +384,7 @@ fn removal_also_covers_replaced_dots() {
 /// The other element of the late addition is still added.
 #[test]
 fn removal_may_arrive_before_the_addition() {
-    let (mut a, mut b) = two(Kind::Set);
+    let (mut a, mut b) = replica_pair(Kind::Set);
     let added = a.apply(&add(&["tea", "milk"]), None);
     let removed = a.apply(&remove(&["tea"]), None);
     b.receive(&removed);
@@ -396,11 +396,11 @@ fn removal_may_arrive_before_the_addition() {
 
 #[test]
 fn clearing_a_set_removes_only_observed_elements() {
-    let (mut a, mut b) = two(Kind::Set);
+    let (mut a, mut b) = replica_pair(Kind::Set);
     a.apply(&add(&["tea"]), None);
-    let seen = a.state.context().clone();
+    let observed = a.state.context().clone();
     a.apply(&add(&["milk"]), None);
-    let clear = a.apply(&Operation::Clear, Some(&seen));
+    let clear = a.apply(&Operation::Clear, Some(&observed));
     assert_eq!(elements(&a), ["milk"]);
     b.apply(&add(&["rice"]), None);
     b.receive(&clear);
@@ -432,7 +432,7 @@ fn a_change_of_a_large_set_is_small() {
 /// Reset-remove semantics: observed updates are removed and concurrent ones survive.
 #[test]
 fn removing_a_field_spares_concurrent_updates_of_it() {
-    let (mut a, mut b) = two(Kind::Map);
+    let (mut a, mut b) = replica_pair(Kind::Map);
     let everything = Operation::Update(vec![
         change("name", Kind::Register, put("Ann")),
         change("mood", Kind::Lww, put("good")),
@@ -451,7 +451,7 @@ fn removing_a_field_spares_concurrent_updates_of_it() {
         ("deep", Kind::Map),
     ];
     let removals: Vec<CrdtState> =
-        names.iter().map(|(name, kind)| a.apply_with_context(&without(name, *kind))).collect();
+        names.iter().map(|(name, kind)| a.apply_with_context(&remove_field(name, *kind))).collect();
     assert!(a.read().is_absent() && a.state.is_tombstone());
 
     // Concurrent updates on the other replica.
@@ -480,7 +480,7 @@ fn removing_a_field_spares_concurrent_updates_of_it() {
 /// still updated, and the context does not claim the event before it arrives.
 #[test]
 fn field_removal_may_arrive_before_a_multi_field_update() {
-    let (mut a, mut b) = two(Kind::Map);
+    let (mut a, mut b) = replica_pair(Kind::Map);
     let both = a.apply(
         &Operation::Update(vec![
             change("tags", Kind::Set, add(&["x"])),
@@ -488,7 +488,7 @@ fn field_removal_may_arrive_before_a_multi_field_update() {
         ]),
         None,
     );
-    let removal = a.apply_with_context(&without("tags", Kind::Set));
+    let removal = a.apply_with_context(&remove_field("tags", Kind::Set));
     b.receive(&removal);
     assert!(!b.state.context().covers(both.context()));
     b.receive(&both);
@@ -499,17 +499,17 @@ fn field_removal_may_arrive_before_a_multi_field_update() {
 
 #[test]
 fn put_to_register_field_replaces_only_observed_values() {
-    let (mut a, mut b) = two(Kind::Map);
+    let (mut a, mut b) = replica_pair(Kind::Map);
     let name = |value| update("name", Kind::Register, put(value));
     b.receive(&a.apply(&name("Ann"), None));
     a.apply_with_context(&name("Bob"));
     b.apply(&name("Cid"), None); // no context: replaces the coordinator's values
     b.receive(&a.state);
     assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()), [b"Bob", b"Cid"]);
-    let (seen, nothing) = (b.state.context().clone(), CausalContext::new());
+    let (observed, nothing) = (b.state.context().clone(), CausalContext::new());
     b.apply(&name("Dan"), Some(&nothing));
     assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()).len(), 3);
-    b.apply(&name("Eve"), Some(&seen));
+    b.apply(&name("Eve"), Some(&observed));
     assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()), [b"Dan", b"Eve"]);
 }
 
@@ -517,11 +517,11 @@ fn put_to_register_field_replaces_only_observed_values() {
 fn removing_an_lww_field_keeps_an_unobserved_value() {
     let mut a = TestReplica::new(1, Kind::Map);
     a.apply(&update("mood", Kind::Lww, put("good")), None);
-    let seen = a.state.context().clone();
+    let observed = a.state.context().clone();
     a.apply(&update("mood", Kind::Lww, put("better")), None);
-    a.apply(&without("mood", Kind::Lww), Some(&seen));
+    a.apply(&remove_field("mood", Kind::Lww), Some(&observed));
     assert!(field_value(&a, "mood", Kind::Lww).is_some());
-    a.apply_with_context(&without("mood", Kind::Lww));
+    a.apply_with_context(&remove_field("mood", Kind::Lww));
     assert_eq!(field_value(&a, "mood", Kind::Lww), None);
 }
 
@@ -536,19 +536,19 @@ fn same_name_with_two_kinds_is_two_fields() {
 
 #[test]
 fn clearing_a_map_removes_observed_updates_at_every_depth() {
-    let (mut a, mut b) = two(Kind::Map);
+    let (mut a, mut b) = replica_pair(Kind::Map);
     let deep = |operation| update("deep", Kind::Map, operation);
     b.receive(&a.apply(&deep(update("tags", Kind::Set, add(&["x"]))), None));
     b.receive(&a.apply(&update("hits", Kind::Counter, once(5)), None));
-    let gone = b.apply_with_context(&without("deep", Kind::Map)); // not delivered to a yet
+    let removal = b.apply_with_context(&remove_field("deep", Kind::Map)); // not delivered to a yet
     let clear = b.apply_with_context(&Operation::Clear);
     a.apply(&deep(update("tags", Kind::Set, add(&["y"]))), None);
     a.receive(&clear);
     assert_eq!(field_value(&a, "hits", Kind::Counter), None);
     let tags = MapField { name: text("tags"), kind: Kind::Set };
-    let left = ReadValue::Map(vec![(tags, ReadValue::Set(vec![text("y")]))]);
-    assert_eq!(field_value(&a, "deep", Kind::Map), Some(left));
-    a.receive(&gone);
+    let remaining = ReadValue::Map(vec![(tags, ReadValue::Set(vec![text("y")]))]);
+    assert_eq!(field_value(&a, "deep", Kind::Map), Some(remaining));
+    a.receive(&removal);
     b.receive(&a.state);
     assert_eq!(a.state, b.state);
 }
@@ -560,8 +560,8 @@ fn a_max_in_a_map_cannot_be_removed() {
     a.apply(&update("deep", Kind::Map, update("best", Kind::Max, Operation::Raise(3))), None);
     for operation in [
         Operation::Clear,
-        without("deep", Kind::Map),
-        update("deep", Kind::Map, without("best", Kind::Max)),
+        remove_field("deep", Kind::Map),
+        update("deep", Kind::Map, remove_field("best", Kind::Max)),
         update("deep", Kind::Map, update("best", Kind::Max, Operation::Clear)),
     ] {
         assert_eq!(a.rejection(&operation), ChangeError::MaxNotRemovable);

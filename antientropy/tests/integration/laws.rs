@@ -13,22 +13,22 @@ use world::{LawModel, LawStep, check_associative, check_pair, joined, operations
 
 // --- All short histories -------------------------------------------------------------------------
 
-/// Explores all histories of `left` more steps, and checks each new state against all others in its
-/// history.
-fn explore(world: &LawModel, steps: &[LawStep], left: usize) -> u64 {
-    if left == 0 {
+/// Explores all histories of `depth` more steps, and checks each new state against all others in
+/// its history.
+fn explore(model: &LawModel, steps: &[LawStep], depth: usize) -> u64 {
+    if depth == 0 {
         // Without data loss, the join of all deltas equals the join of all replicas.
-        let kind = world.records[0].kind();
+        let kind = model.records[0].kind();
         let all = |states: &[CrdtState]| {
             states.iter().fold(CrdtState::unknown(kind), |a, b| joined(&a, b))
         };
-        assert_eq!(all(&world.deltas), all(&world.records), "{:?}", world.deltas);
+        assert_eq!(all(&model.deltas), all(&model.records), "{:?}", model.deltas);
         return 1;
     }
     let mut histories = 0;
     for step in steps {
-        let mut next = world.clone();
-        let new = next.take(step);
+        let mut next = model.clone();
+        let new = next.apply(step);
         for a in &new {
             for b in next.states() {
                 check_pair(a, b);
@@ -37,7 +37,7 @@ fn explore(world: &LawModel, steps: &[LawStep], left: usize) -> u64 {
                 }
             }
         }
-        histories += explore(&next, steps, left - 1);
+        histories += explore(&next, steps, depth - 1);
     }
     histories
 }
@@ -47,14 +47,14 @@ fn check_all_short_histories(kind: Kind, steps_left: usize) {
     for operation in operations(kind) {
         for at in 0..2 {
             // Where contexts matter, write both with and without one.
-            let seen: &[Option<usize>] = match kind {
+            let context_from: &[Option<usize>] = match kind {
                 Kind::Counter | Kind::Lww | Kind::Max => &[None],
                 Kind::Register | Kind::Set | Kind::Flag | Kind::Map => &[None, Some(at)],
                 Kind::Strong => panic!("strong keys change only through consensus"),
             };
-            for &seen in seen {
+            for &context_from in context_from {
                 let operation = operation.clone();
-                steps.push(LawStep::Change { at, seen, extends: at == 0, operation });
+                steps.push(LawStep::Change { at, context_from, extends: at == 0, operation });
             }
         }
     }
@@ -102,16 +102,24 @@ fn join_laws_hold_in_all_short_map_histories() {
 fn steps(kind: Kind) -> impl Strategy<Value = Vec<LawStep>> {
     let operation = prop::sample::select(operations(kind));
     let change = (0..3usize, prop::option::of(0..3usize), any::<bool>(), operation).prop_map(
-        |(at, seen, extends, operation)| LawStep::Change { at, seen, extends, operation },
+        |(at, context_from, extends, operation)| LawStep::Change {
+            at,
+            context_from,
+            extends,
+            operation,
+        },
     );
     let repair = (0..3usize, 0..3usize).prop_map(|(from, to)| LawStep::Repair { from, to });
     let deliver = (0..99usize, 0..3usize).prop_map(|(delta, to)| LawStep::Deliver { delta, to });
-    let forget = (0..3usize).prop_map(|at| LawStep::Forget { at });
-    prop::collection::vec(prop_oneof![5 => change, 2 => repair, 4 => deliver, 1 => forget], 1..30)
+    let lose_record = (0..3usize).prop_map(|at| LawStep::LoseRecord { at });
+    prop::collection::vec(
+        prop_oneof![5 => change, 2 => repair, 4 => deliver, 1 => lose_record],
+        1..30,
+    )
 }
 
 fn any_kind() -> impl Strategy<Value = (Kind, Vec<LawStep>)> {
-    prop::sample::select(Kind::MERGED.to_vec())
+    prop::sample::select(Kind::MERGEABLE.to_vec())
         .prop_flat_map(|kind| steps(kind).prop_map(move |steps| (kind, steps)))
 }
 
@@ -127,8 +135,8 @@ proptest! {
         (kind, steps) in any_kind(),
         three in prop::collection::vec(any::<[prop::sample::Index; 3]>(), 20),
     ) {
-        let mut world = LawModel::new(kind, 3);
-        let mut states: Vec<CrdtState> = steps.iter().flat_map(|step| world.take(step)).collect();
+        let mut model = LawModel::new(kind, 3);
+        let mut states: Vec<CrdtState> = steps.iter().flat_map(|step| model.apply(step)).collect();
         states.push(CrdtState::unknown(kind));
         for [a, b, c] in three {
             let [a, b, c] = [a, b, c].map(|index| index.get(&states));
@@ -143,13 +151,13 @@ proptest! {
 #[test]
 fn cvrdt_merge_equals_join() {
     use crdts::CvRDT;
-    for kind in Kind::MERGED {
-        let mut world = LawModel::new(kind, 2);
+    for kind in Kind::MERGEABLE {
+        let mut model = LawModel::new(kind, 2);
         for at in 0..2 {
             let operation = operations(kind).remove(0);
-            world.take(&LawStep::Change { at, seen: None, extends: false, operation });
+            model.apply(&LawStep::Change { at, context_from: None, extends: false, operation });
         }
-        let [a, b] = &world.records[..] else { unreachable!() };
+        let [a, b] = &model.records[..] else { unreachable!() };
         assert!(a.validate_merge(b).is_ok());
         let mut merged = a.clone();
         merged.merge(b.clone());

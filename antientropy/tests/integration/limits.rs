@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 /// Applies an operation at one node without a client context.
 fn apply(state: &mut CrdtState, node: u32, operation: &Operation) -> Result<(), ChangeError> {
-    let before = state.context().iter().filter(|own| own.actor.node == node).last();
-    let after = before.map_or(0, |own| own.hi);
+    let before = state.context().iter().filter(|interval| interval.actor.node == node).last();
+    let after = before.map_or(0, |interval| interval.hi);
     let event = DotEvent { actor: Actor::new(node, 0), after, counter: after + 1 };
     let stamp = WriteStamp { event, at: HybridTimestamp::new(1, 0), wall_ms: 1, operation: 0 };
     let delta = state.change(operation, None, &stamp)?;
@@ -58,9 +58,9 @@ fn a_map_has_a_thousand_fields_per_level_at_most() {
     assert_eq!(apply(&mut map, 1, &on(0..FIELDS_MAX)), Ok(()));
     assert_eq!(apply(&mut map, 1, &on(FIELDS_MAX..FIELDS_MAX + 1)), refused(1001));
     // One update removes a field and adds another.
-    let gone = (MapField { name: names(3..4).remove(0), kind: Kind::Flag }, FieldChange::Remove);
+    let removal = (MapField { name: names(3..4).remove(0), kind: Kind::Flag }, FieldChange::Remove);
     let Operation::Update(mut swap) = on(FIELDS_MAX..FIELDS_MAX + 1) else { unreachable!() };
-    swap.push(gone);
+    swap.push(removal);
     assert_eq!(apply(&mut map, 1, &Operation::Update(swap)), Ok(()));
     // The limit also applies to nested maps.
     let inner = fields(0..1, Kind::Map, &on(0..FIELDS_MAX + 1));
@@ -87,8 +87,8 @@ fn maps_nest_eight_deep() {
     let refused = Err(ChangeError::TooDeep { depth_max: DEPTH_MAX });
     assert_eq!(apply(&mut map, 1, &nested(DEPTH_MAX + 1)), refused);
     assert_eq!(CrdtState::decode(&map.encode().into()).as_ref(), Ok(&map));
-    let reading = map.read(0);
-    assert_eq!(ReadValue::decode(&reading.encode().into()), Ok(reading));
+    let value = map.read(0);
+    assert_eq!(ReadValue::decode(&value.encode().into()), Ok(value));
     for (depth, expected) in [(DEPTH_MAX, None), (DEPTH_MAX + 1, Some(DecodeError::TooDeep))] {
         let decoded = Operation::decode(&nested(depth).encode().into());
         assert_eq!(decoded.err(), expected, "{depth}");
@@ -105,16 +105,16 @@ fn maps_nest_eight_deep() {
 #[test]
 fn counter_session_limit_does_not_block_sessionless_increments() {
     let mut counter = CrdtState::unknown(Kind::Counter);
-    let by = |session: usize, sequence| {
+    let increment = |session: usize, sequence| {
         let total = sequence as i64;
         Operation::Increment(Increment::Session { session: session as u128, sequence, total })
     };
     for session in 0..SESSIONS_MAX {
-        apply(&mut counter, 1, &by(session, 1)).unwrap();
+        apply(&mut counter, 1, &increment(session, 1)).unwrap();
     }
     let refused = Err(ChangeError::TooManySessions { sessions_max: SESSIONS_MAX });
-    assert_eq!(apply(&mut counter, 1, &by(SESSIONS_MAX, 1)), refused);
-    assert_eq!(apply(&mut counter, 1, &by(7, 2)), Ok(()), "an existing session continues");
+    assert_eq!(apply(&mut counter, 1, &increment(SESSIONS_MAX, 1)), refused);
+    assert_eq!(apply(&mut counter, 1, &increment(7, 2)), Ok(()), "an existing session continues");
     assert_eq!(counter.read(0), ReadValue::Counter(10_001));
     let once = Operation::Increment(Increment::Once(1));
     for node in 1..=SESSIONS_MAX as u32 {
@@ -125,7 +125,11 @@ fn counter_session_limit_does_not_block_sessionless_increments() {
     assert_eq!(counter.read(0), ReadValue::Counter(20_002));
     assert_eq!(apply(&mut counter, 1, &Operation::Clear), Ok(()));
     assert_eq!(counter.read(0), ReadValue::Counter(0));
-    assert_eq!(apply(&mut counter, 1, &by(SESSIONS_MAX, 1)), refused, "reset sessions still count");
+    assert_eq!(
+        apply(&mut counter, 1, &increment(SESSIONS_MAX, 1)),
+        refused,
+        "reset sessions still count"
+    );
 }
 
 #[test]
@@ -164,17 +168,17 @@ fn an_operation_for_another_kind_is_refused() {
         (Operation::Clear, "clear", &[Register, Lww, Counter, Set, Flag, Map]),
     ];
     for (operation, name, kinds) in table {
-        for kind in Kind::MERGED {
-            let suits = kinds.contains(&kind);
-            let expected = match (suits, &operation) {
+        for kind in Kind::MERGEABLE {
+            let is_valid = kinds.contains(&kind);
+            let expected = match (is_valid, &operation) {
                 (true, _) => Ok(()),
                 (false, Operation::Clear) => Err(ChangeError::MaxNotRemovable),
                 (false, _) => Err(ChangeError::WrongKind { operation: name, kind }),
             };
-            assert_eq!(operation.is_valid_for(kind), suits, "{name} {kind}");
+            assert_eq!(operation.is_valid_for(kind), is_valid, "{name} {kind}");
             assert_eq!(apply(&mut CrdtState::unknown(kind), 1, &operation), expected);
             let inside = fields(0..1, kind, &operation);
-            assert_eq!(inside.is_valid_for(Kind::Map), suits, "{name} {kind}");
+            assert_eq!(inside.is_valid_for(Kind::Map), is_valid, "{name} {kind}");
             assert_eq!(apply(&mut CrdtState::unknown(Kind::Map), 1, &inside), expected);
             assert_eq!(Operation::decode(&inside.encode().into()), Ok(inside));
         }

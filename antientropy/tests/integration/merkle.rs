@@ -6,7 +6,7 @@ use atoll_antientropy::{
     ClusterSecret, Digest,
     merkle::{
         CellBatch, CellId, DEPTH_MAX, DifferingCells, FingerprintKey, HashWidth, LeafFingerprints,
-        MerkleTree, UnmatchedKeys, labelled, unmatched,
+        MerkleTree, UnmatchedKeys, partition_hash, unmatched,
     },
 };
 use bytes::Bytes;
@@ -61,22 +61,23 @@ fn compare(
             let mut request = Vec::new();
             CellBatch::new(width, requested).encode_into(&mut request);
             let decoded = CellBatch::decode(&request.clone().into()).expect("just encoded");
-            let children = decoded.cells.iter().map(|theirs| {
-                let ours = responder.children(CellId { level, path: theirs.path });
-                theirs.differing(decoded.width, &ours)
+            let children = decoded.cells.iter().map(|remote| {
+                let local = responder.children(CellId { level, path: remote.path });
+                remote.differing(decoded.width, &local)
             });
-            let answer =
+            let response =
                 DifferingCells { children: children.collect(), depths: Vec::new() }.encode();
-            let answer_bytes = answer.len();
-            let answer = DifferingCells::decode(&answer, chunk.len(), false).expect("just encoded");
-            for (path, children) in chunk.iter().zip(answer.children) {
+            let response_bytes = response.len();
+            let response =
+                DifferingCells::decode(&response, chunk.len(), false).expect("just encoded");
+            for (path, children) in chunk.iter().zip(response.children) {
                 next.extend(DifferingCells::indices(children).map(|nibble| path << 4 | nibble));
             }
-            bytes += request.len() + answer_bytes;
+            bytes += request.len() + response_bytes;
         }
         paths = next;
     }
-    let mut found = BTreeSet::new();
+    let mut differing_keys = BTreeSet::new();
     for chunk in paths.chunks(64) {
         let mut request = LeafFingerprints::new(width);
         let mut sent = Vec::new();
@@ -87,31 +88,31 @@ fn compare(
         }
         let request = request.encode();
         let decoded = LeafFingerprints::decode(&request).expect("just encoded");
-        let mut answer = UnmatchedKeys::default();
+        let mut response = UnmatchedKeys::default();
         let mut at = 0;
         for (path, count) in decoded.cells {
-            let ours = responder.below(CellId { level: depth, path });
-            let hashes: Vec<u64> = ours.iter().map(|(_, hash)| *hash).collect();
-            let (missing, left) =
+            let local = responder.below(CellId { level: depth, path });
+            let hashes: Vec<u64> = local.iter().map(|(_, hash)| *hash).collect();
+            let (missing, responder_only) =
                 unmatched(decoded.width, &decoded.fingerprints[at..at + count], &hashes);
-            answer.missing.extend(missing.iter().map(|index| (at + index) as u32));
-            let name = |index: &usize| Bytes::copy_from_slice(&ours[*index].0.to_be_bytes());
-            answer.keys.extend(left.iter().map(|index| (BUCKET, name(index))));
+            response.missing.extend(missing.iter().map(|index| (at + index) as u32));
+            let name = |index: &usize| Bytes::copy_from_slice(&local[*index].0.to_be_bytes());
+            response.keys.extend(responder_only.iter().map(|index| (BUCKET, name(index))));
             at += count;
         }
-        let reply = answer.encode(&BUCKET, 1 << 20);
-        assert_eq!(UnmatchedKeys::decode(&reply, &BUCKET, sent.len()), Ok(answer.clone()));
-        found.extend(answer.missing.iter().map(|index| sent[*index as usize].0));
+        let reply = response.encode(&BUCKET, 1 << 20);
+        assert_eq!(UnmatchedKeys::decode(&reply, &BUCKET, sent.len()), Ok(response.clone()));
+        differing_keys.extend(response.missing.iter().map(|index| sent[*index as usize].0));
         let token = |name: &Bytes| u64::from_be_bytes(name[..].try_into().expect("a token"));
-        found.extend(answer.keys.iter().map(|(_, name)| token(name)));
+        differing_keys.extend(response.keys.iter().map(|(_, name)| token(name)));
         bytes += request.len() + reply.len();
     }
-    (found, bytes)
+    (differing_keys, bytes)
 }
 
 /// Returns `count` evenly distributed keys with distinct hashes.
 fn keys(count: u64) -> BTreeMap<u64, u64> {
-    (0..count).map(|number| (labelled(1, number), labelled(2, number).max(1))).collect()
+    (0..count).map(|number| (partition_hash(1, number), partition_hash(2, number).max(1))).collect()
 }
 
 /// Covers missing, extra and changed keys on either side, with trees of various depths.
@@ -121,7 +122,7 @@ fn any_single_difference_is_found_and_nothing_else() {
     for (capacity, other_capacity) in [(700, 700), (0, 700), (700, 0), (700, 100_000), (0, 0)] {
         let full = MerkleReplica::new(all.clone(), capacity);
         for number in (0..700).step_by(23) {
-            let token = labelled(1, number);
+            let token = partition_hash(1, number);
             let mut missing = all.clone();
             missing.remove(&token);
             let mut changed = all.clone();
@@ -168,7 +169,7 @@ fn many_differences_are_all_found() {
 #[test]
 fn full_width_finds_difference_hidden_by_short_hash_collision() {
     let mut other = keys(700);
-    let token = labelled(1, 5);
+    let token = partition_hash(1, 5);
     *other.get_mut(&token).expect("it is there") ^= 1 << 40;
     let [full, other] = [keys(700), other].map(|keys| MerkleReplica::new(keys, 700));
     assert_ne!(full.tree.root(), other.tree.root());
@@ -204,13 +205,13 @@ fn trees_need_under_8_mib_per_million_keys() {
 fn oversized_response_is_truncated_and_flagged() {
     let keys: Vec<_> =
         (0..1000u32).map(|n| ([(n % 3) as u8; 16], Bytes::from(vec![7; 50]))).collect();
-    let answer = UnmatchedKeys { truncated: false, missing: vec![0, 5, 6], keys };
-    let bytes = answer.encode(&[0; 16], 4000);
+    let response = UnmatchedKeys { truncated: false, missing: vec![0, 5, 6], keys };
+    let bytes = response.encode(&[0; 16], 4000);
     assert!(bytes.len() <= 4000, "{}", bytes.len());
     let decoded = UnmatchedKeys::decode(&bytes, &[0; 16], 7).expect("just encoded");
-    assert!(decoded.truncated && decoded.missing == answer.missing);
+    assert!(decoded.truncated && decoded.missing == response.missing);
     assert!(
-        decoded.keys.len() > 60 && answer.keys.starts_with(&decoded.keys),
+        decoded.keys.len() > 60 && response.keys.starts_with(&decoded.keys),
         "{}",
         decoded.keys.len()
     );
@@ -229,7 +230,7 @@ proptest! {
         bits in 0u32..=16,
     ) {
         let key = FingerprintKey::derive(&ClusterSecret([4; 32]));
-        let start = labelled(7, 7) & !(u64::MAX >> bits).min(u64::MAX - 1);
+        let start = partition_hash(7, 7) & !(u64::MAX >> bits).min(u64::MAX - 1);
         let start = if bits == 0 { 0 } else { start };
         let mut tree = MerkleTree::new(bits);
         let mut data: BTreeMap<u64, u8> = BTreeMap::new();
@@ -238,7 +239,7 @@ proptest! {
             data.iter().for_each(|(token, state)| tree.update(*token, None, Some(hash(*token, *state))));
         };
         for (number, state) in steps {
-            let token = start | (labelled(3, number) >> bits);
+            let token = start | (partition_hash(3, number) >> bits);
             let before = data.get(&token).map(|old| hash(token, *old));
             let after = (state > 0).then(|| hash(token, state));
             tree.update(token, before, after);
@@ -262,7 +263,7 @@ proptest! {
 
     /// Decoders never panic and accept only canonical encodings.
     #[test]
-    fn decoders_are_total(bytes in prop::collection::vec(any::<u8>(), 0..200), width in 0u8..3) {
+    fn decoders_never_panic_and_accept_only_canonical_input(bytes in prop::collection::vec(any::<u8>(), 0..200), width in 0u8..3) {
         let mut bytes = bytes;
         if let Some(first) = bytes.first_mut() {
             *first = [*first, 4, 8][usize::from(width)];
@@ -272,8 +273,8 @@ proptest! {
             let mut again = Vec::new();
             cells.encode_into(&mut again);
             prop_assert_eq!(&again[..], &input[..]);
-            for cell_id in &cells.cells {
-                cell_id.differing(cells.width, &[0; 16]);
+            for cell in &cells.cells {
+                cell.differing(cells.width, &[0; 16]);
             }
         }
         if let Ok(entries) = LeafFingerprints::decode(&input) {

@@ -2,7 +2,7 @@
 
 use atoll_antientropy::{
     ClusterSecret, Digest,
-    merkle::{CellId, FingerprintKey, MerkleTree, labelled},
+    merkle::{CellId, FingerprintKey, MerkleTree, partition_hash},
 };
 
 /// Each level splits its parent's tokens into 16 ordered, contiguous ranges.
@@ -38,27 +38,27 @@ fn from_leaves_stores_each_value_at_its_index() {
 }
 
 #[test]
-fn labelled_roots_differ_by_partition_and_root() {
-    let mut seen = std::collections::BTreeSet::new();
+fn partition_hashes_differ_by_partition_and_root() {
+    let mut hashes = std::collections::BTreeSet::new();
     for partition in [0, 1, 2, 1023, u16::MAX] {
         for root in [0, 1, 2, u64::MAX, 1 << 63] {
-            assert!(seen.insert(labelled(partition, root)), "{partition} {root}");
+            assert!(hashes.insert(partition_hash(partition, root)), "{partition} {root}");
         }
     }
 }
 
 #[test]
 fn fingerprints_depend_on_secret_name_and_digest() {
-    let [ours, theirs] = [1, 2].map(|byte| FingerprintKey::derive(&ClusterSecret([byte; 32])));
+    let [key, other_key] = [1, 2].map(|byte| FingerprintKey::derive(&ClusterSecret([byte; 32])));
     let [old, new] = [1, 2].map(|byte| Digest([byte; 16]));
     let all = [
-        ours.fingerprint(b"a", &old),
-        ours.fingerprint(b"a", &new),
-        ours.fingerprint(b"b", &old),
-        theirs.fingerprint(b"a", &old),
+        key.fingerprint(b"a", &old),
+        key.fingerprint(b"a", &new),
+        key.fingerprint(b"b", &old),
+        other_key.fingerprint(b"a", &old),
     ];
     for (index, fingerprint) in all.iter().enumerate() {
         assert!(!all[..index].contains(fingerprint), "{index}");
     }
-    assert_eq!(ours.fingerprint(b"a", &old), all[0]);
+    assert_eq!(key.fingerprint(b"a", &old), all[0]);
 }

@@ -46,14 +46,14 @@ fn failure_counts<S: CausalityScheme>(scheme: &S, name: &str) -> FailureCounts {
     let mut counts = FailureCounts::default();
     let histories = from_environment("ATOLL_HISTORIES").unwrap_or(HISTORIES);
     for seed in 0..histories {
-        let found = run(scheme, seed);
-        match found {
+        let result = run(scheme, seed);
+        match result {
             HistoryResult::Passed => {}
             HistoryResult::Lost => counts.lost += 1,
             HistoryResult::Resurrected => counts.resurrected += 1,
             HistoryResult::Misclaimed => counts.misclaimed += 1,
         }
-        counts.first_seed = counts.first_seed.or((found != HistoryResult::Passed).then_some(seed));
+        counts.first_seed = counts.first_seed.or((result != HistoryResult::Passed).then_some(seed));
     }
     println!("{name:<58} of {histories} histories: {counts:?}");
     counts
@@ -62,7 +62,10 @@ fn failure_counts<S: CausalityScheme>(scheme: &S, name: &str) -> FailureCounts {
 /// No value is lost or resurrected, and every context is exact.
 #[test]
 fn exact_contexts_lose_nothing() {
-    assert_eq!(failure_counts(&ExactScheme::with_all_rules(), "ours").first_seed, None);
+    assert_eq!(
+        failure_counts(&ExactScheme::with_all_rules(), "Atoll's exact contexts").first_seed,
+        None
+    );
 }
 
 /// Runs one history, to debug a failing seed: `ATOLL_SEED=7`.
@@ -78,30 +81,30 @@ fn from_environment(name: &str) -> Option<u64> {
 
 #[test]
 fn registers_lose_nothing() {
-    assert_eq!(of_kind(Kind::Register).first_seed, None);
+    assert_eq!(failure_counts_for_kind(Kind::Register).first_seed, None);
 }
 
 /// No acknowledged addition is lost, and no removed element returns.
 #[test]
 fn sets_lose_nothing() {
-    assert_eq!(of_kind(Kind::Set).first_seed, None);
+    assert_eq!(failure_counts_for_kind(Kind::Set).first_seed, None);
 }
 
 #[test]
 fn flags_lose_nothing() {
-    assert_eq!(of_kind(Kind::Flag).first_seed, None);
+    assert_eq!(failure_counts_for_kind(Kind::Flag).first_seed, None);
 }
 
 /// Covers increments with and without sessions, and resets.
 #[test]
 fn counters_lose_nothing_and_count_nothing_twice() {
-    assert_eq!(of_kind(Kind::Counter).first_seed, None);
+    assert_eq!(failure_counts_for_kind(Kind::Counter).first_seed, None);
 }
 
 /// Covers fields of several kinds in nested maps, changed and removed together.
 #[test]
 fn maps_lose_nothing() {
-    assert_eq!(of_kind(Kind::Map).first_seed, None);
+    assert_eq!(failure_counts_for_kind(Kind::Map).first_seed, None);
 }
 
 /// The rules that protect contexts also protect counter chains. Without the role rule, these short
@@ -117,10 +120,10 @@ fn counters_need_the_same_rules() {
             "counters, dots issued before their reservation is synced",
         ),
     ] {
-        let found = failure_counts(&KindScheme::without(Kind::Counter, rule), name);
-        let miscounted = found.lost + found.resurrected;
+        let result = failure_counts(&KindScheme::without(Kind::Counter, rule), name);
+        let miscounted = result.lost + result.resurrected;
         assert!(miscounted > 0 || rule == CausalityRule::RoleChanges, "{name}");
-        assert!(miscounted + found.misclaimed > 0, "{name}");
+        assert!(miscounted + result.misclaimed > 0, "{name}");
     }
 }
 
@@ -132,7 +135,7 @@ fn single_history_of_a_kind_passes() {
     assert_eq!(run(&KindScheme::with_all_rules(kind), seed), HistoryResult::Passed);
 }
 
-fn of_kind(kind: Kind) -> FailureCounts {
+fn failure_counts_for_kind(kind: Kind) -> FailureCounts {
     failure_counts(&KindScheme::with_all_rules(kind), kind.as_str())
 }
 
@@ -156,7 +159,12 @@ fn a_plain_version_vector_loses_writes() {
 #[test]
 fn extending_from_the_record_loses_writes() {
     assert!(
-        without(CausalityRule::NoteNotRecord, "extending from what the record contains").lost > 0
+        failure_counts_without(
+            CausalityRule::NoteNotRecord,
+            "extending from what the record contains"
+        )
+        .lost
+            > 0
     );
 }
 
@@ -164,7 +172,11 @@ fn extending_from_the_record_loses_writes() {
 #[test]
 fn trusting_notes_from_before_a_crash_loses_writes() {
     assert!(
-        without(CausalityRule::UncleanStarts, "trusting notes from before an unclean start").lost
+        failure_counts_without(
+            CausalityRule::UncleanStarts,
+            "trusting notes from before an unclean start"
+        )
+        .lost
             > 0
     );
 }
@@ -172,7 +184,10 @@ fn trusting_notes_from_before_a_crash_loses_writes() {
 /// In another role, the node issued events that this note does not reflect.
 #[test]
 fn trusting_notes_from_another_role_loses_writes() {
-    assert!(without(CausalityRule::RoleChanges, "trusting notes from another role").lost > 0);
+    assert!(
+        failure_counts_without(CausalityRule::RoleChanges, "trusting notes from another role").lost
+            > 0
+    );
 }
 
 /// If a put returns the context of the whole record, the client's next write removes values that it
@@ -180,7 +195,11 @@ fn trusting_notes_from_another_role_loses_writes() {
 #[test]
 fn replies_that_cover_the_record_lose_writes() {
     assert!(
-        without(CausalityRule::ReplyCoversOwn, "replies to puts that cover the whole record").lost
+        failure_counts_without(
+            CausalityRule::ReplyCoversOwn,
+            "replies to puts that cover the whole record"
+        )
+        .lost
             > 0
     );
 }
@@ -189,7 +208,7 @@ fn replies_that_cover_the_record_lose_writes() {
 #[test]
 fn unsynced_counter_reservations_lose_writes() {
     assert!(
-        without(
+        failure_counts_without(
             CausalityRule::ReservationFirst,
             "counters issued before their reservation is synced"
         )
@@ -201,16 +220,23 @@ fn unsynced_counter_reservations_lose_writes() {
 /// If a tombstone is dropped while a message is in flight, the deleted value returns.
 #[test]
 fn dropping_tombstones_resurrects_values() {
-    assert!(without(CausalityRule::TombstonesStay, "tombstones forgotten").resurrected > 0);
+    assert!(
+        failure_counts_without(CausalityRule::TombstonesStay, "dropping tombstones").resurrected
+            > 0
+    );
 }
 
 /// A delete without its own event loses no value, but a session cannot check whether it was
 /// applied.
 #[test]
 fn deletes_without_an_event_make_contexts_inexact() {
-    assert!(without(CausalityRule::DeletesAreEvents, "deletes without events").misclaimed > 0);
+    assert!(
+        failure_counts_without(CausalityRule::DeletesAreEvents, "deletes without events")
+            .misclaimed
+            > 0
+    );
 }
 
-fn without(rule: CausalityRule, name: &str) -> FailureCounts {
+fn failure_counts_without(rule: CausalityRule, name: &str) -> FailureCounts {
     failure_counts(&ExactScheme::without(rule), name)
 }

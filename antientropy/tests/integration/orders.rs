@@ -51,7 +51,7 @@ impl DeliveryModel {
     fn write(&mut self, plan: &WritePlan) {
         let number = self.deltas.len();
         let at = plan.coordinator[number];
-        let (seen, truly_seen) = match plan.reads_first[number] {
+        let (context, observed) = match plan.reads_first[number] {
             true => (self.records[at].context().clone(), self.truth[at]),
             false => (CausalContext::new(), 0),
         };
@@ -60,18 +60,18 @@ impl DeliveryModel {
         let counter = 10 * (number as u64 + 1); // other keys used the counters in between
         let (event, note) = actor_state.event(self.notes[at].as_ref(), counter);
         let delta = match plan.puts[number] {
-            true => CrdtState::put(&seen, event, Bytes::from(VALUES[number])),
-            false => CrdtState::delete(&seen, event),
+            true => CrdtState::put(&context, event, Bytes::from(VALUES[number])),
+            false => CrdtState::delete(&context, event),
         };
         self.notes[at] = Some(note);
-        self.deltas.push((delta, truly_seen));
+        self.deltas.push((delta, observed));
         self.deliver(number, at, plan);
     }
 
     fn deliver(&mut self, number: usize, to: usize, plan: &WritePlan) {
-        let (delta, truly_seen) = self.deltas[number].clone();
+        let (delta, observed) = self.deltas[number].clone();
         self.records[to].join(delta);
-        self.truth[to] |= truly_seen | 1 << number;
+        self.truth[to] |= observed | 1 << number;
         self.delivered |= 1 << (number * REPLICAS + to);
         self.compare(to, plan);
     }
@@ -79,11 +79,11 @@ impl DeliveryModel {
     /// Asserts that a replica's values match the oracle.
     fn compare(&self, at: usize, plan: &WritePlan) {
         let known = |number: &usize| self.truth[at] & (1 << number) != 0;
-        let had_seen = |number: usize| self.deltas[number].1;
-        let seen =
-            (0..self.deltas.len()).filter(known).fold(0, |all, number| all | had_seen(number));
+        let observed_by = |number: usize| self.deltas[number].1;
+        let replaced =
+            (0..self.deltas.len()).filter(known).fold(0, |all, number| all | observed_by(number));
         let expected = (0..self.deltas.len())
-            .filter(|number| known(number) && plan.puts[*number] && seen & (1 << number) == 0)
+            .filter(|number| known(number) && plan.puts[*number] && replaced & (1 << number) == 0)
             .map(|number| VALUES[number].as_bytes());
         let mut values: Vec<&[u8]> =
             self.records[at].values().map(|(_, value)| &value[..]).collect();
@@ -93,26 +93,26 @@ impl DeliveryModel {
 
     /// Explores every possible next write or delivery. Returns the number of executions.
     fn explore(&self, plan: &WritePlan) -> u64 {
-        let mut ways = 0;
+        let mut executions = 0;
         if self.deltas.len() < WRITES {
             let mut next = self.clone();
             next.write(plan);
-            ways += next.explore(plan);
+            executions += next.explore(plan);
         }
         for number in 0..self.deltas.len() {
             for to in 0..REPLICAS {
                 if self.delivered & (1 << (number * REPLICAS + to)) == 0 {
                     let mut next = self.clone();
                     next.deliver(number, to, plan);
-                    ways += next.explore(plan);
+                    executions += next.explore(plan);
                 }
             }
         }
-        if ways == 0 {
+        if executions == 0 {
             self.clone().check_convergence(plan);
             return 1;
         }
-        ways
+        executions
     }
 
     /// Asserts that all replicas are equal, and that redelivering deltas or full records changes
@@ -161,16 +161,16 @@ fn all_orders_with_duplicates_end_equal() {
         reads_first: [false, true, false],
         puts: [true; WRITES],
     };
-    let mut made = DeliveryModel::default();
-    (0..WRITES).for_each(|_| made.write(&plan));
+    let mut written = DeliveryModel::default();
+    (0..WRITES).for_each(|_| written.write(&plan));
     for deliveries in WRITES as u32..=5 {
         for order in 0..WRITES.pow(deliveries) {
             let order = (0..deliveries).map(|step| order / WRITES.pow(step) % WRITES);
-            let mut world = made.clone();
-            order.for_each(|number| world.deliver(number, 2, &plan));
-            if world.truth[2] == 0b111 {
+            let mut model = written.clone();
+            order.for_each(|number| model.deliver(number, 2, &plan));
+            if model.truth[2] == 0b111 {
                 let values: Vec<&Bytes> =
-                    world.records[2].values().map(|(_, value)| value).collect();
+                    model.records[2].values().map(|(_, value)| value).collect();
                 assert_eq!(values, ["second", "third"]);
             }
         }

@@ -55,8 +55,8 @@ fn paxos_record_encoding_matches_golden_bytes() {
         for length in 0..bytes.len() {
             assert!(CrdtState::decode(&bytes.slice(..length)).is_err());
         }
-        let reading = state.read(0);
-        assert_eq!(ReadValue::decode(&reading.encode().into()), Ok(reading));
+        let value = state.read(0);
+        assert_eq!(ReadValue::decode(&value.encode().into()), Ok(value));
     }
     let with_context = Bytes::from_static(&[0x28, 1, 1, 0, 1, 0, 1, 0]);
     assert!(CrdtState::decode(&with_context).is_err(), "a strong key has no context");

@@ -50,23 +50,25 @@ impl GcModel {
         self.now += 1;
         let earlier = self.past[random / 64 % self.past.len()].clone();
         let event = DotEvent::single(Actor::new(at as u32, 0), self.now);
-        let own = &self.owners[at].state;
+        let state = &self.owners[at].state;
         match step {
             GcModelStep::Change | GcModelStep::Delete => {
                 let operation = match step {
-                    GcModelStep::Change => operation(own.kind(), random / 16, self.now),
+                    GcModelStep::Change => operation(state.kind(), random / 16, self.now),
                     _ => Operation::Clear,
                 };
-                let seen = [None, Some(own.context()), Some(earlier.state.context())][random % 3];
-                let seen =
-                    seen.map(|seen| self.owners[at].watermark.without_collected(seen.clone(), own));
-                let delta = own
-                    .change(&operation, seen.as_ref(), &stamp(event))
+                let observed =
+                    [None, Some(state.context()), Some(earlier.state.context())][random % 3];
+                let observed = observed.map(|observed| {
+                    self.owners[at].watermark.without_collected(observed.clone(), state)
+                });
+                let delta = state
+                    .change(&operation, observed.as_ref(), &stamp(event))
                     .expect("valid for the kind");
                 self.send(at, delta, random);
             }
             GcModelStep::Expire => {
-                if let Some(delta) = own.expire(self.now, &event) {
+                if let Some(delta) = state.expire(self.now, &event) {
                     self.send(at, delta, random);
                 }
             }
@@ -86,8 +88,8 @@ impl GcModel {
     }
 
     /// Delivers a delta to its coordinator and to the owners whose bits are set in `to`.
-    fn send(&mut self, by: usize, delta: CrdtState, to: usize) {
-        for at in (0..3).filter(|at| *at == by || to >> at & 1 == 1) {
+    fn send(&mut self, coordinator: usize, delta: CrdtState, to: usize) {
+        for at in (0..3).filter(|at| *at == coordinator || to >> at & 1 == 1) {
             self.receive(at, delta.clone().into());
         }
         self.oracle.join(delta.clone());
@@ -187,14 +189,14 @@ proptest! {
 
     #[test]
     fn watermarks_are_equivalent_to_keeping_tombstones(kind in select(&KINDS[..]), steps in steps()) {
-        let mut world = GcModel::new(kind);
+        let mut model = GcModel::new(kind);
         for (step, at, random) in steps {
-            world.step(step, at, random);
+            model.step(step, at, random);
         }
-        world.round(usize::MAX);
-        for owner in &world.owners {
-            prop_assert_eq!(owner.state.read(0), world.oracle.read(0));
-            prop_assert!(owner.knows(world.oracle.context()));
+        model.round(usize::MAX);
+        for owner in &model.owners {
+            prop_assert_eq!(owner.state.read(0), model.oracle.read(0));
+            prop_assert!(owner.covers_events(model.oracle.context()));
             prop_assert_ne!(owner.state.lifetime(), Lifetime::Tombstone);
         }
     }

@@ -22,7 +22,8 @@ const PRELOAD_ATTEMPTS: u32 = 10;
 const PRELOAD_BACKOFF: Duration = Duration::from_millis(200);
 /// The pause after a failure, so that immediate errors do not become the load.
 const BACKOFF: Duration = Duration::from_millis(10);
-/// Messages that include a key or a time all differ. Beyond this many, they are counted together.
+/// The maximum number of distinct error messages. Messages that include a key or a time all differ,
+/// so any further ones are counted together.
 const ERROR_MESSAGES_MAX: usize = 16;
 
 /// The results of all rounds for one store.

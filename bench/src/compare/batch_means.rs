@@ -38,7 +38,7 @@ impl Mean {
     fn from_batches(batches: &[f64]) -> Mean {
         let count = batches.len() as f64;
         let value = batches.iter().sum::<f64>() / count;
-        let square = |it: &f64| (it - value).powi(2);
+        let square = |batch: &f64| (batch - value).powi(2);
         let squares: f64 = batches.iter().map(square).sum();
         let neighbours = batches.windows(2).map(|pair| (pair[0] - value) * (pair[1] - value));
         // Adding 1/count corrects the bias from using the sample mean.
@@ -59,7 +59,7 @@ impl Mean {
 /// one less, and so on, keeping them monotonic. (S. Holm, A Simple Sequentially Rejective Multiple
 /// Test Procedure, Scand. J. Statist. 6, 1979.)
 pub fn holm(p_values: &mut [&mut f64]) {
-    p_values.sort_by(|one, other| one.total_cmp(other));
+    p_values.sort_by(|left, right| left.total_cmp(right));
     let (count, mut last) = (p_values.len(), 0.0);
     for (index, p) in p_values.iter_mut().enumerate() {
         last = f64::max(last, (**p * (count - index) as f64).min(1.0));
@@ -76,7 +76,8 @@ fn two_sided(t: f64, degrees_of_freedom: f64) -> f64 {
         let step = to / f64::from(STEPS);
         let at =
             |index: i32| (f64::from(index) * step).cos().max(0.0).powf(degrees_of_freedom - 1.0);
-        let inner = (1..STEPS).map(|it| at(it) * if it % 2 == 1 { 4.0 } else { 2.0 }).sum::<f64>();
+        let inner =
+            (1..STEPS).map(|index| at(index) * if index % 2 == 1 { 4.0 } else { 2.0 }).sum::<f64>();
         (at(0) + inner + at(STEPS)) * step / 3.0
     };
     let angle = (t.abs() / degrees_of_freedom.sqrt()).atan();
@@ -122,21 +123,25 @@ mod tests {
     }
 
     /// Returns the batch means of 60 seconds of an AR(1) process with the given autocorrelation.
-    fn minute(rng: &mut SmallRng, correlation: f64, mean: f64) -> Vec<f64> {
+    fn simulated_minute(rng: &mut SmallRng, correlation: f64, mean: f64) -> Vec<f64> {
         let mut state = normal(rng);
         let mut second = || {
             state = correlation * state + (1.0 - correlation * correlation).sqrt() * normal(rng);
             state + mean
         };
         let seconds: Vec<f64> = (0..60).map(|_| second()).collect();
-        seconds.chunks(60 / BATCHES).map(|it| it.iter().sum::<f64>() / it.len() as f64).collect()
+        seconds
+            .chunks(60 / BATCHES)
+            .map(|batch| batch.iter().sum::<f64>() / batch.len() as f64)
+            .collect()
     }
 
     /// Returns the fraction of 2000 simulated pairs of runs that differ at the 5 % level.
     fn rejection_rate(correlation: f64, difference: f64) -> f64 {
         let mut rng = SmallRng::seed_from_u64(7);
         let differ = |_: &u32| {
-            let [before, after] = [0.0, difference].map(|mean| minute(&mut rng, correlation, mean));
+            let [before, after] =
+                [0.0, difference].map(|mean| simulated_minute(&mut rng, correlation, mean));
             p_value(&before, &after).unwrap() < 0.05
         };
         (0..2000).filter(differ).count() as f64 / 2000.0
@@ -147,9 +152,9 @@ mod tests {
     /// errors are 1.5 percentage points.)
     #[test]
     fn autocorrelated_noise_is_rarely_significant() {
-        for (correlation, most) in [(0.0, 0.065), (0.3, 0.065), (0.5, 0.065), (0.8, 0.085)] {
+        for (correlation, max_rate) in [(0.0, 0.065), (0.3, 0.065), (0.5, 0.065), (0.8, 0.085)] {
             let false_positives = rejection_rate(correlation, 0.0);
-            assert!(false_positives < most, "correlation {correlation}: {false_positives}");
+            assert!(false_positives < max_rate, "correlation {correlation}: {false_positives}");
         }
     }
 
@@ -157,10 +162,11 @@ mod tests {
     /// larger one.
     #[test]
     fn shifted_mean_is_detected() {
-        for (correlation, difference, least) in [(0.0, 1.0, 0.95), (0.5, 1.5, 0.9), (0.8, 3.0, 0.9)]
+        for (correlation, difference, min_rate) in
+            [(0.0, 1.0, 0.95), (0.5, 1.5, 0.9), (0.8, 3.0, 0.9)]
         {
-            let found = rejection_rate(correlation, difference);
-            assert!(found > least, "correlation {correlation}, shift {difference}: {found}");
+            let rate = rejection_rate(correlation, difference);
+            assert!(rate > min_rate, "correlation {correlation}, shift {difference}: {rate}");
         }
     }
 }

@@ -133,19 +133,26 @@ impl Diff {
         let spans = [before, after].map(batches);
         let mut metrics: Vec<MetricComparison> =
             METRICS.iter().filter_map(|metric| metric.compare([before, after], &spans)).collect();
-        holm(&mut metrics.iter_mut().filter_map(|it| it.p_value.as_mut()).collect::<Vec<_>>());
-        metrics.iter_mut().for_each(|it| it.finding = it.classify());
-        Diff { schema: DIFF_SCHEMA, settings: settings(before, after), metrics }
+        holm(
+            &mut metrics
+                .iter_mut()
+                .filter_map(|comparison| comparison.p_value.as_mut())
+                .collect::<Vec<_>>(),
+        );
+        metrics.iter_mut().for_each(|comparison| comparison.finding = comparison.classify());
+        Diff { schema: DIFF_SCHEMA, settings: differing_settings(before, after), metrics }
     }
 
     /// Returns the metrics whose change exceeds a limit and is significant. If a run was too short
     /// for a significance test, only the limit is applied.
     pub fn exceeded<'a>(&'a self, limits: &'a [Limit]) -> Vec<(&'a Limit, &'a MetricComparison)> {
-        let pairs = limits.iter().flat_map(|limit| self.metrics.iter().map(move |it| (limit, it)));
-        let is_beyond = |(limit, it): &(&Limit, &MetricComparison)| {
-            limit.applies_to(it.metric)
-                && limit.is_exceeded(it.before, it.after)
-                && it.p_value.is_none_or(|p| p < P_VALUE_MAX)
+        let pairs = limits
+            .iter()
+            .flat_map(|limit| self.metrics.iter().map(move |comparison| (limit, comparison)));
+        let is_beyond = |(limit, comparison): &(&Limit, &MetricComparison)| {
+            limit.applies_to(comparison.metric)
+                && limit.is_exceeded(comparison.before, comparison.after)
+                && comparison.p_value.is_none_or(|p| p < P_VALUE_MAX)
         };
         pairs.filter(is_beyond).collect()
     }
@@ -182,13 +189,13 @@ impl MetricDefinition {
         spans: &[Vec<TimelineSpan>; 2],
     ) -> Option<MetricComparison> {
         let [before, after] = reports.map(self.for_run);
-        let [one, other] = spans.each_ref().map(|spans| self.samples(spans));
+        let [before_samples, after_samples] = spans.each_ref().map(|spans| self.samples(spans));
         Some(MetricComparison {
             metric: self.name,
             unit: self.unit,
             before: before?,
             after: after?,
-            p_value: p_value(&one, &other),
+            p_value: p_value(&before_samples, &after_samples),
             finding: Finding::Same,
         })
     }
@@ -222,7 +229,7 @@ impl MetricComparison {
 }
 
 /// Describes the settings that differ between two reports.
-fn settings(before: &BenchReport, after: &BenchReport) -> Vec<String> {
+fn differing_settings(before: &BenchReport, after: &BenchReport) -> Vec<String> {
     let (before, after) = (report_settings(before), report_settings(after));
     let value_in =
         |all: &BTreeMap<String, String>, name: &str| all.get(name).cloned().unwrap_or_default();

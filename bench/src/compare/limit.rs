@@ -29,7 +29,7 @@ impl Limit {
     /// Returns true if the limit applies to the metric.
     pub fn applies_to(&self, metric: &str) -> bool {
         metric == self.metric
-            || metric.strip_suffix(&self.metric).is_some_and(|it| it.ends_with('.'))
+            || metric.strip_suffix(&self.metric).is_some_and(|prefix| prefix.ends_with('.'))
     }
 
     /// Returns true if the change from `before` to `after` exceeds the limit.
@@ -57,14 +57,17 @@ impl FromStr for Limit {
         let (metric, amount) = (text[..at].trim(), text[at + 1..].trim());
         let sign = if text[at..].starts_with('>') { '+' } else { '-' };
         let amount = amount.strip_prefix(sign).ok_or_else(invalid)?;
-        let digits = amount.trim_end_matches(|it: char| it == '%' || it.is_ascii_alphabetic());
+        let digits = amount.trim_end_matches(|character: char| {
+            character == '%' || character.is_ascii_alphabetic()
+        });
         let change = match &amount[digits.len()..] {
             "%" => LimitAmount::Percent,
             "pp" => LimitAmount::Points,
             "ms" => LimitAmount::Milliseconds,
             _ => return Err(invalid()),
         };
-        let number = digits.trim().parse::<f64>().ok().filter(|it| it.is_finite() && *it >= 0.0);
+        let number =
+            digits.trim().parse::<f64>().ok().filter(|value| value.is_finite() && *value >= 0.0);
         let number = number.ok_or_else(invalid)?;
         let number = if sign == '-' { -number } else { number };
         Ok(Limit { metric: metric.to_owned(), change: change(number) })

@@ -45,7 +45,7 @@ impl Trend {
                 .collect(),
             metrics: METRICS
                 .iter()
-                .filter_map(|it| Some((it.name, (it.for_run)(&report)?)))
+                .filter_map(|metric| Some((metric.name, (metric.for_run)(&report)?)))
                 .collect(),
             version: report.version,
         };

@@ -15,7 +15,7 @@ use std::{
 use tokio::{sync::oneshot, time::Instant};
 
 /// A high-resolution timer thread. It exits when this value is dropped.
-pub(crate) struct Alarm {
+pub(crate) struct PreciseTimer {
     sender: Option<Sender<WakeRequest>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -25,20 +25,20 @@ struct WakeRequest {
     wake: oneshot::Sender<()>,
 }
 
-impl Alarm {
+impl PreciseTimer {
     /// Starts the thread.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub fn start() -> io::Result<Alarm> {
+    pub fn start() -> io::Result<PreciseTimer> {
         let (sender, requests) = channel();
         let thread =
             thread::Builder::new().name("alarm".into()).spawn(move || run_timer(&requests))?;
-        Ok(Alarm { sender: Some(sender), thread: Some(thread) })
+        Ok(PreciseTimer { sender: Some(sender), thread: Some(thread) })
     }
 
     /// Waits until `at`. Returns immediately if that time has passed.
-    pub async fn until(&self, at: Instant) {
+    pub async fn sleep_until(&self, at: Instant) {
         if at <= Instant::now() {
             return;
         }
@@ -71,7 +71,7 @@ fn run_timer(requests: &Receiver<WakeRequest>) {
     }
 }
 
-impl Drop for Alarm {
+impl Drop for PreciseTimer {
     fn drop(&mut self) {
         self.sender = None;
         if let Some(thread) = self.thread.take() {
@@ -89,16 +89,16 @@ mod tests {
     /// Deadlines are requested in any order, and a canceled wait does not affect the others.
     #[tokio::test]
     async fn all_waiters_are_woken_and_none_early() {
-        let alarm = Alarm::start().unwrap();
+        let timer = PreciseTimer::start().unwrap();
         let zero = Instant::now();
         let wait = async |ms| {
             let at = zero + Duration::from_millis(ms);
-            alarm.until(at).await;
+            timer.sleep_until(at).await;
             assert!(Instant::now() >= at, "{ms} ms");
         };
         let canceled = async {
             tokio::select! { biased;
-                () = alarm.until(zero + Duration::from_secs(3600)) => unreachable!("the wait is canceled first"),
+                () = timer.sleep_until(zero + Duration::from_secs(3600)) => unreachable!("the wait is canceled first"),
                 () = async {} => {}
             }
         };
@@ -108,11 +108,11 @@ mod tests {
     /// This test hangs if the thread does not exit.
     #[tokio::test]
     async fn drop_stops_the_thread_during_a_long_wait() {
-        let alarm = Alarm::start().unwrap();
+        let timer = PreciseTimer::start().unwrap();
         tokio::select! { biased;
-            () = alarm.until(Instant::now() + Duration::from_secs(3600)) => panic!("the timer fired an hour early"),
+            () = timer.sleep_until(Instant::now() + Duration::from_secs(3600)) => panic!("the timer fired an hour early"),
             () = tokio::task::yield_now() => {}
         }
-        drop(alarm);
+        drop(timer);
     }
 }

@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn uniform_arrivals_are_equally_far_apart() {
-        let moments: Vec<Duration> = plan(1000, Arrivals::Uniform, 1).take(4).collect();
-        assert_eq!(moments, [0, 1, 2, 3].map(Duration::from_millis));
+        let times: Vec<Duration> = plan(1000, Arrivals::Uniform, 1).take(4).collect();
+        assert_eq!(times, [0, 1, 2, 3].map(Duration::from_millis));
         let third = plan(3, Arrivals::Uniform, 1).nth(3_000_000).unwrap();
         assert_eq!(third, Duration::from_secs(1_000_000), "rounding errors must not accumulate");
     }
@@ -88,9 +88,9 @@ mod tests {
 
     #[test]
     fn same_seed_gives_the_same_schedule() {
-        let moments = |seed| plan(50, Arrivals::Poisson, seed).take(100).collect::<Vec<_>>();
-        assert_eq!(moments(1), moments(1));
-        assert_ne!(moments(1), moments(2));
-        assert!(moments(1).is_sorted());
+        let times = |seed| plan(50, Arrivals::Poisson, seed).take(100).collect::<Vec<_>>();
+        assert_eq!(times(1), times(1));
+        assert_ne!(times(1), times(2));
+        assert!(times(1).is_sorted());
     }
 }

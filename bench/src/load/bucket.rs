@@ -47,9 +47,10 @@ impl BenchBucket {
                 )
             }
             Some(name) => {
-                let (id, found) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
-                let is_strong = found.kind == Kind::Strong;
-                (BenchBucket { id, copies: found.n, is_strong }, run.for_bucket(&found)?)
+                let (id, definition) =
+                    client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
+                let is_strong = definition.kind == Kind::Strong;
+                (BenchBucket { id, copies: definition.n, is_strong }, run.for_bucket(&definition)?)
             }
         };
         Quorum::new(&run.quorum, bucket.copies).map_err(BenchError::Quorum)?;
@@ -68,12 +69,12 @@ impl RunSettings {
         }
         match bucket.kind {
             Kind::Strong => {
-                let chosen = [
+                let unsupported = [
                     (self.quorum != QuorumRequest::default(), STRONG_QUORUM_ERROR),
                     (self.probing.is_some(), STRONG_PROBES_ERROR),
                     (self.history.is_some(), STRONG_HISTORY_ERROR),
                 ];
-                match chosen.into_iter().find(|(is_chosen, _)| *is_chosen) {
+                match unsupported.into_iter().find(|(is_chosen, _)| *is_chosen) {
                     Some((_, reason)) => Err(SettingsError::Strong { reason }),
                     None => Ok(RunSettings { shared_keys: true, ..self.clone() }),
                 }

@@ -46,7 +46,7 @@ impl LoadWorker {
         result
     }
 
-    /// Reads a key and replaces what was found.
+    /// Reads a key and overwrites the values that the read returned.
     pub async fn read_modify_write(
         &mut self,
         operation: ReadModifyWriteOp,
@@ -59,15 +59,20 @@ impl LoadWorker {
         // two.
         let ticket = self.load.contexts.borrow_mut()[key as usize].begin();
         let result = match self.read(session, key, via, scheduled, measured_at).await {
-            Ok(found) => {
+            Ok(context) => {
                 let own = self.load.contexts.borrow()[key as usize].token.clone();
-                let found_token = found.as_ref().map(|found| &found.token);
+                let read_token = context.as_ref().map(|context| &context.token);
                 let ticket = match own {
-                    Some(own) if !covers(found_token, &own.token) => ticket.as_sibling(),
+                    Some(own) if !covers(read_token, &own.token) => ticket.as_sibling(),
                     Some(_) | None => ticket,
                 };
-                let write =
-                    LoadWrite { session, key, value, replaces: WriteContext::Read(found), ticket };
+                let write = LoadWrite {
+                    session,
+                    key,
+                    value,
+                    replaces: WriteContext::Read(context),
+                    ticket,
+                };
                 self.write(write, ScheduledStart::Immediate, measured_at).await
             }
             Err(error) => {
@@ -76,12 +81,12 @@ impl LoadWorker {
             }
         };
         if measured_at.is_some() {
-            let rewrites = &mut self.load.measure.borrow_mut().rewrites;
+            let stats = &mut self.load.stats.borrow_mut().read_modify_writes;
             let elapsed = started_at.elapsed();
             match &result {
-                Ok(()) => rewrites.succeeded(scheduled.latency(elapsed), elapsed),
+                Ok(()) => stats.succeeded(scheduled.latency(elapsed), elapsed),
                 Err(error) if is_conflict(error) => {} // counted as a conflict
-                Err(error) => rewrites.failed(error),
+                Err(error) => stats.failed(error),
             }
         }
         result

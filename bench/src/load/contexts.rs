@@ -29,11 +29,11 @@ pub(crate) struct SourcedContext {
 
 /// A writer's context for one key.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KnownContexts {
+pub(crate) struct WriterContext {
     /// A context that covers the last acknowledged put.
     pub token: Option<SourcedContext>,
     /// True if that put was also the latest one and did not overlap another.
-    pub certain: bool,
+    pub is_current: bool,
     /// The number of puts started.
     started: u32,
     /// The number of puts in flight.
@@ -69,7 +69,7 @@ pub(crate) fn write_dot_and_context(reply: &WriteReply) -> (Dot, CausalContext) 
 
 /// Returns the revision in a receipt for a strong key.
 pub(crate) fn revision(receipt: &Receipt) -> Option<u64> {
-    receipt.consensus.as_ref().map(|agreed| agreed.revision)
+    receipt.consensus.as_ref().map(|commit| commit.revision)
 }
 
 fn revision_dot(revision: u64) -> Dot {
@@ -106,7 +106,7 @@ impl PutTicket {
     }
 }
 
-impl KnownContexts {
+impl WriterContext {
     /// Records the start of a put.
     pub fn begin(&mut self) -> PutTicket {
         self.started = self.started.wrapping_add(1);
@@ -118,13 +118,14 @@ impl KnownContexts {
     pub fn acknowledged(&mut self, ticket: PutTicket, token: SourcedContext) {
         self.in_flight -= 1;
         self.token = Some(token);
-        self.certain = ticket.started_alone && ticket.replaces_own && ticket.number == self.started;
+        self.is_current =
+            ticket.started_alone && ticket.replaces_own && ticket.number == self.started;
     }
 
     /// Records that a put failed.
     pub fn failed(&mut self, effect: &WriteEffect) {
         self.in_flight -= 1;
-        self.certain &= *effect == WriteEffect::NotApplied;
+        self.is_current &= *effect == WriteEffect::NotApplied;
     }
 }
 
@@ -140,21 +141,21 @@ mod tests {
     fn writer_reads_first_after_overlapping_or_unknown_puts() {
         let token =
             SourcedContext { token: ContextToken::from(Bytes::new()), from: 0, revision: None };
-        let check = |script: &str, certain: bool| {
-            let (mut known, mut in_flight) = (KnownContexts::default(), Vec::new());
+        let check = |script: &str, is_current: bool| {
+            let (mut context, mut in_flight) = (WriterContext::default(), Vec::new());
             for step in script.chars() {
                 if step == 'b' {
-                    in_flight.push(known.begin());
+                    in_flight.push(context.begin());
                     continue;
                 }
                 let ticket = in_flight.remove(0);
                 match step {
-                    'a' => known.acknowledged(ticket, token.clone()),
-                    'n' => known.failed(&WriteEffect::NotApplied),
-                    _ => known.failed(&WriteEffect::Unknown),
+                    'a' => context.acknowledged(ticket, token.clone()),
+                    'n' => context.failed(&WriteEffect::NotApplied),
+                    _ => context.failed(&WriteEffect::Unknown),
                 }
             }
-            assert_eq!(known.certain, certain, "{script}");
+            assert_eq!(context.is_current, is_current, "{script}");
         };
         check("", false);
         check("ba", true);
@@ -168,9 +169,9 @@ mod tests {
         check("bbna", false);
         check("bababba", false);
 
-        let mut known = KnownContexts::default();
-        let ticket = known.begin().as_sibling();
-        known.acknowledged(ticket, token.clone());
-        assert!(!known.certain, "the context does not cover the sibling");
+        let mut context = WriterContext::default();
+        let ticket = context.begin().as_sibling();
+        context.acknowledged(ticket, token.clone());
+        assert!(!context.is_current, "the context does not cover the sibling");
     }
 }

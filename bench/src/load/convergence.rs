@@ -129,7 +129,7 @@ impl ConvergenceMonitor {
     async fn put(&self, key: u32) -> Result<(), RequestError> {
         let (load, mut name) = (&self.load, KeyName::for_convergence());
         let (name, client) = (name.get(key), load.client(key));
-        let context = client.get(name, &load.options(&load.first_read)).await?.context;
+        let context = client.get(name, &load.options(&load.context_read_quorum)).await?.context;
         let options = load.options(&load.run.quorum);
         client.put(name, Bytes::from_static(b"heal"), context.as_ref(), &options).await.map(drop)
     }
@@ -158,8 +158,9 @@ impl ConvergenceMonitor {
     }
 
     async fn replicas_match(&self, key: u32) -> bool {
-        let answer = self.load.get_from_all_owners(key, KeyName::for_convergence().get(key)).await;
-        answer.is_ok_and(|reply| {
+        let response =
+            self.load.get_from_all_owners(key, KeyName::for_convergence().get(key)).await;
+        response.is_ok_and(|reply| {
             reply.receipt.replicas.iter().all(|replica| replica.outcome == ReplicaOutcome::Current)
         })
     }

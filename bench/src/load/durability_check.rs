@@ -36,11 +36,11 @@ pub(crate) async fn run(load: &Rc<LoadState>) -> DurabilityCheckResult {
         (result.lost, result.resurrected, result.unread) = (0, 0, 0);
         let mut still_pending = Vec::new();
         for batch in pending.chunks(MAX_CONCURRENT_READS) {
-            let mut reading = JoinSet::new();
+            let mut reads = JoinSet::new();
             for key in batch {
-                reading.spawn_local(read(load.clone(), *key));
+                reads.spawn_local(read(load.clone(), *key));
             }
-            while let Some(read) = reading.join_next().await {
+            while let Some(read) = reads.join_next().await {
                 let (key, observed) = read.expect("reading does not panic");
                 let outcome = observed.map(|(observed, values)| {
                     load.history.borrow().durability(key, &observed, &values)
@@ -69,9 +69,9 @@ pub(crate) async fn run(load: &Rc<LoadState>) -> DurabilityCheckResult {
 /// Returns the joined context and the values of a key on all owners, or `None` if one does not
 /// respond.
 async fn read(load: Rc<LoadState>, key: u32) -> (u32, Option<(CausalContext, Vec<Dot>)>) {
-    let answer = load.get_from_all_owners(key, load.names().get(key)).await;
+    let response = load.get_from_all_owners(key, load.names().get(key)).await;
     let observed =
-        answer.ok().and_then(|reply| Some((reply_context(&reply)?, returned_dots(&reply))));
+        response.ok().and_then(|reply| Some((reply_context(&reply)?, returned_dots(&reply))));
     (key, observed)
 }
 

@@ -64,7 +64,7 @@ impl<Injector: AsyncFnMut(usize, FaultEdge) -> Result<(), String>> BenchFaultPla
         mut self,
         begin: Instant,
         injected: &RefCell<Vec<FaultBand>>,
-        record: Option<&HistoryWriter>,
+        history_writer: Option<&HistoryWriter>,
     ) -> String {
         let mut bands = vec![0; self.plan.len()];
         for (at, edge, index) in transitions(self.plan) {
@@ -92,7 +92,7 @@ impl<Injector: AsyncFnMut(usize, FaultEdge) -> Result<(), String>> BenchFaultPla
                     (None, format!("{description}: healed"))
                 }
             };
-            if let Some(record) = record {
+            if let Some(record) = history_writer {
                 record.fault(kind, text);
             }
         }
@@ -149,11 +149,16 @@ mod tests {
             Ok(())
         };
         let all = BenchFaultPlan { plan: &plan, injector }.execute(begin, &injected, None);
-        timeout(Duration::from_secs(10), all).await.expect_err("it never ends by itself");
+        timeout(Duration::from_secs(10), all)
+            .await
+            .expect_err("the schedule completes only on an error");
         let (on, off) = (FaultEdge::Begin, FaultEdge::End);
         assert_eq!(calls, [(1, 1, on), (2, 0, on), (3, 1, off), (5, 0, off), (6, 2, on)]);
-        let bands: Vec<_> =
-            injected.take().into_iter().map(|it| (it.description, it.from_s, it.to_s)).collect();
+        let bands: Vec<_> = injected
+            .take()
+            .into_iter()
+            .map(|band| (band.description, band.from_s, band.to_s))
+            .collect();
         let expected =
             [("pause n2", 1.0, Some(3.0)), ("kill n1", 2.0, Some(6.0)), ("slow 1ms", 6.0, None)];
         assert_eq!(

@@ -115,21 +115,29 @@ impl KeyChooser {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyNames {
     shared: KeyName,
-    own: KeyName,
+    run_specific: KeyName,
     /// The first index that has a run-specific name.
-    own_from: u32,
+    run_specific_from: u32,
 }
 
 impl KeyNames {
-    /// Creates the names for run `number`. Keys from `own_from` on are specific to the run; 0 means
-    /// all.
-    pub fn new(number: u32, own_from: u32) -> KeyNames {
-        KeyNames { shared: KeyName::new(), own: KeyName::for_run(number), own_from }
+    /// Creates the names for run `number`. Keys from index `run_specific_from` on are specific to
+    /// the run; 0 means all.
+    pub fn new(number: u32, run_specific_from: u32) -> KeyNames {
+        KeyNames {
+            shared: KeyName::new(),
+            run_specific: KeyName::for_run(number),
+            run_specific_from,
+        }
     }
 
     /// Returns the name of a key, valid until the next call.
     pub fn get(&mut self, index: u32) -> &[u8] {
-        if index < self.own_from { self.shared.get(index) } else { self.own.get(index) }
+        if index < self.run_specific_from {
+            self.shared.get(index)
+        } else {
+            self.run_specific.get(index)
+        }
     }
 }
 
@@ -268,9 +276,11 @@ mod tests {
                     *observed += u32::from(is_match);
                 }
             }
-            let [is_first, is_last, is_fifth] =
+            let [first_share, last_share, fifth_share] =
                 observed.map(|observed| f64::from(observed) / 2000.0);
-            for (share, expected) in [(is_first, first), (is_last, last), (is_fifth, fifth)] {
+            for (share, expected) in
+                [(first_share, first), (last_share, last), (fifth_share, fifth)]
+            {
                 assert!((share - expected).abs() < 0.5, "{distribution:?}: {share} for {expected}");
             }
         };

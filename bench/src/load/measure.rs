@@ -20,8 +20,8 @@ pub(crate) struct LoadStats {
     pub reads: OperationStats,
     pub writes: OperationStats,
     /// Complete read-modify-writes. Their reads and writes are also counted individually.
-    pub rewrites: OperationStats,
-    /// Reads and writes by the second.
+    pub read_modify_writes: OperationStats,
+    /// Reads and writes for each second of the run.
     pub time_line: TimelineRecorder,
     /// Open loop: arrivals within the measured time, sent or not.
     pub arrivals: u64,
@@ -39,7 +39,7 @@ pub(crate) struct LoadStats {
     pub effects: BTreeMap<&'static str, u64>,
     /// Reads without a value.
     pub missing: u64,
-    /// Reads by how many values they returned, if any.
+    /// The number of reads that returned a value, by sibling count.
     pub siblings: BTreeMap<u64, u64>,
     /// Reads of keys on which nothing had been acknowledged.
     pub unwritten: u64,
@@ -91,7 +91,7 @@ impl LoadStats {
         LoadStats {
             reads: OperationStats::new(),
             writes: OperationStats::new(),
-            rewrites: OperationStats::new(),
+            read_modify_writes: OperationStats::new(),
             time_line: TimelineRecorder::new(),
             arrivals: 0,
             skipped: 0,

@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     OpenLoop,
     load::{
-        alarm::Alarm,
+        alarm::PreciseTimer,
         arrivals::ArrivalSchedule,
         operation::OperationGenerator,
         shared::LoadState,
@@ -32,10 +32,10 @@ use crate::{
 pub(crate) struct OpenLoopRunner {
     load: Rc<LoadState>,
     settings: OpenLoop,
-    alarm: Alarm,
+    timer: PreciseTimer,
     plan: ArrivalSchedule,
     /// One generator per session. Arrivals are assigned round-robin.
-    session_rngs: Vec<OperationGenerator>,
+    generators: Vec<OperationGenerator>,
 }
 
 impl OpenLoopRunner {
@@ -46,37 +46,37 @@ impl OpenLoopRunner {
     pub fn new(
         load: &Rc<LoadState>,
         settings: OpenLoop,
-        session_rngs: Vec<OperationGenerator>,
+        generators: Vec<OperationGenerator>,
         rng: &mut SmallRng,
     ) -> io::Result<OpenLoopRunner> {
         let plan = ArrivalSchedule::new(settings.rate, settings.arrivals, SmallRng::from_rng(rng));
         Ok(OpenLoopRunner {
             load: load.clone(),
             settings,
-            alarm: Alarm::start()?,
+            timer: PreciseTimer::start()?,
             plan,
-            session_rngs,
+            generators,
         })
     }
 
     /// Sends the arrivals from `start` until the window closes, then waits for outstanding
     /// operations.
     pub async fn run(self, start: Instant, window: Rc<MeasurementWindow>) {
-        let OpenLoopRunner { load, settings, alarm, plan, mut session_rngs } = self;
+        let OpenLoopRunner { load, settings, timer, plan, mut generators } = self;
         let idle = Rc::<RefCell<Vec<LoadWorker>>>::default();
-        let mut sessions = (0..session_rngs.len()).cycle();
+        let mut sessions = (0..generators.len()).cycle();
         let open = window.clone();
         let arrivals = plan.map(|after| start + after).take_while(|at| *at < open.end.get());
         let arrive = |intended: Instant, outstanding: usize| {
             let session = sessions.next().expect("there are sessions");
-            // also when skipped, to stay deterministic
-            let operation = session_rngs[session].draw(&load);
+            // Draw even if the arrival is skipped, to keep the sequence deterministic.
+            let operation = generators[session].draw(&load);
             let measured_at = window.admit(intended);
             let sent = outstanding < settings.outstanding_max as usize;
             if let Some(at) = measured_at {
-                let mut measure = load.measure.borrow_mut();
-                measure.record_arrival(outstanding, sent);
-                measure.time_line.at(at).skipped += u64::from(!sent);
+                let mut stats = load.stats.borrow_mut();
+                stats.record_arrival(outstanding, sent);
+                stats.time_line.at(at).skipped += u64::from(!sent);
             }
             let (load, idle) = (load.clone(), idle.clone());
             sent.then_some(async move {
@@ -87,7 +87,7 @@ impl OpenLoopRunner {
                 idle.borrow_mut().push(worker);
             })
         };
-        send_on_time(arrivals, async |at| alarm.until(at).await, arrive).await;
+        send_on_time(arrivals, async |at| timer.sleep_until(at).await, arrive).await;
     }
 }
 
@@ -148,10 +148,10 @@ mod tests {
         Sender,
     }
 
-    /// 1000 arrivals per second for three seconds of virtual time, each answered 2 ms after it was
-    /// sent.
+    /// Simulates 1000 arrivals per second for three seconds of virtual time. Each gets its response
+    /// 2 ms after it was sent.
     fn run(stalled: Stalled, outstanding_max: usize) -> LoadStats {
-        let measure = Rc::new(RefCell::new(LoadStats::new()));
+        let stats = Rc::new(RefCell::new(LoadStats::new()));
         let scenario = async {
             let start = Instant::now();
             let at = |ms| start + Duration::from_millis(ms);
@@ -160,12 +160,12 @@ mod tests {
             let (end_of_stall, has_stalled) = (at(2000), Rc::new(Cell::new(false)));
             let arrive = |intended: Instant, outstanding: usize| {
                 let sent = outstanding < outstanding_max;
-                measure.borrow_mut().record_arrival(outstanding, sent);
-                let (measure, has_stalled) = (measure.clone(), has_stalled.clone());
+                stats.borrow_mut().record_arrival(outstanding, sent);
+                let (stats, has_stalled) = (stats.clone(), has_stalled.clone());
                 let during = (at(1000)..end_of_stall).contains(&intended);
                 sent.then_some(async move {
                     let started_at = Instant::now();
-                    measure.borrow_mut().record_slip(started_at - intended);
+                    stats.borrow_mut().record_slip(started_at - intended);
                     match stalled {
                         Stalled::Cluster if during => sleep_until(end_of_stall).await,
                         Stalled::Sender if during && !has_stalled.replace(true) => {
@@ -174,14 +174,14 @@ mod tests {
                         Stalled::Nothing | Stalled::Cluster | Stalled::Sender => {}
                     }
                     sleep(Duration::from_millis(2)).await;
-                    measure.borrow_mut().reads.succeeded(intended.elapsed(), started_at.elapsed());
+                    stats.borrow_mut().reads.succeeded(intended.elapsed(), started_at.elapsed());
                 })
             };
             LocalSet::new().run_until(send_on_time(arrivals, sleep_until, arrive)).await;
         };
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(scenario);
-        Rc::into_inner(measure).expect("all have ended").into_inner()
+        Rc::into_inner(stats).expect("all have ended").into_inner()
     }
 
     fn above(histogram: &hdrhistogram::Histogram<u64>, ms: u64) -> u64 {

@@ -87,7 +87,7 @@ impl OperationGenerator {
     }
 
     fn coordinator(&mut self, load: &LoadState) -> Option<NodeId> {
-        match load.run.through {
+        match load.run.read_coordinator {
             ReadCoordinator::Owners => None,
             ReadCoordinator::Any => {
                 Some(load.members[self.rng.random_range(0..load.members.len())])

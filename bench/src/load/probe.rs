@@ -5,8 +5,8 @@
 //! 2012, section 5.2):
 //!
 //! ```text
-//!   put ──► acknowledged ── t ──► get          fresh, if the context that comes back covers the put's dot
-//!           through one coordinator  through another, drawn at random: it may be the same
+//!   put ──► acknowledged ── t ──► get     fresh if the returned context covers the put's dot
+//!           (the get uses a random coordinator, which may be that of the put)
 //! ```
 //!
 //! Probes use dedicated keys (`bench-probe:0000000042`) with one probe at a time, so no other write
@@ -29,7 +29,7 @@ use tokio::{task::JoinSet, time::Instant};
 use crate::{
     KeyName, ProbeDelayStats, ProbeSample, Probes, ReadCoordinator,
     load::{
-        alarm::Alarm,
+        alarm::PreciseTimer,
         contexts::reply_context,
         measure::{micros, record},
         shared::LoadState,
@@ -75,7 +75,7 @@ pub const OPERATIONS_PER_PROBE: u32 = 750;
 pub(crate) struct Prober {
     load: Rc<LoadState>,
     settings: Probing,
-    alarm: Alarm,
+    timer: PreciseTimer,
     rng: RefCell<SmallRng>,
     /// The keys not in use, least recently used first.
     idle: RefCell<VecDeque<FreshnessProbeKey>>,
@@ -127,7 +127,7 @@ impl Prober {
         Ok(Prober {
             load: load.clone(),
             settings: settings.clone(),
-            alarm: Alarm::start()?,
+            timer: PreciseTimer::start()?,
             rng: RefCell::new(SmallRng::from_rng(rng)),
             idle: RefCell::new((0..KEYS_MIN).map(FreshnessProbeKey::new).collect()),
             tally: RefCell::new(ProbeTally {
@@ -147,7 +147,7 @@ impl Prober {
         let mut delay_indexes = (0..self.settings.after.len()).cycle();
         let mut next = window.begin;
         loop {
-            self.alarm.until(next).await;
+            self.timer.sleep_until(next).await;
             while let Some(ended) = in_flight.try_join_next() {
                 ended.expect("probes do not panic");
             }
@@ -200,8 +200,8 @@ impl Prober {
             (Some(rate), _) => rate,
             (None, true) => PROBE_RATE_ALONE,
             (None, false) => {
-                let measure = self.load.measure.borrow();
-                let done = measure.reads.latency.len() + measure.writes.latency.len();
+                let stats = self.load.stats.borrow();
+                let done = stats.reads.latency.len() + stats.writes.latency.len();
                 let probes = done as f64 / f64::from(OPERATIONS_PER_PROBE);
                 let gap = elapsed.as_secs_f64() / probes.max(f64::MIN_POSITIVE);
                 return Duration::from_secs_f64(gap.clamp(GAP_S_MIN, GAP_S_MAX));
@@ -254,7 +254,7 @@ impl Prober {
             return ProbeOutcome::Failed;
         };
         let acknowledged = Instant::now();
-        self.alarm.until(acknowledged + after).await;
+        self.timer.sleep_until(acknowledged + after).await;
         let sent = Instant::now();
         if sent >= window.end.get() {
             return ProbeOutcome::CutOff;
@@ -282,7 +282,7 @@ impl Prober {
         let (load, client) = (&self.load, self.load.client(key.number));
         let context = match key.context.take() {
             Some(context) => Some(context),
-            None => client.get(name, &load.options(&load.first_read)).await?.context,
+            None => client.get(name, &load.options(&load.context_read_quorum)).await?.context,
         };
         let value = load.value_pool.value(load.run.value_bytes, &mut self.rng.borrow_mut());
         let options = load.options(&load.run.quorum);
@@ -307,7 +307,7 @@ impl Prober {
     /// node, which is often the one that has just acknowledged the write.
     fn coordinator(&self, name: &[u8]) -> NodeId {
         let view = self.load.client(0).view();
-        let candidates = match self.load.run.through {
+        let candidates = match self.load.run.read_coordinator {
             ReadCoordinator::Any => self.load.members.clone(),
             ReadCoordinator::Owners => {
                 let bucket = self.load.bucket;

@@ -24,7 +24,7 @@ pub(crate) const REDRAW: Duration = Duration::from_millis(250);
 impl LoadProgress {
     /// Creates the progress line for the preload.
     pub fn preload(keys: u32) -> LoadProgress {
-        LoadProgress::with(
+        LoadProgress::with_template(
             keys.into(),
             None,
             "preloading keys {bar:30} {human_pos}/{human_len} ({eta})",
@@ -38,12 +38,13 @@ impl LoadProgress {
             LoadPace::Closed(_) => None,
             LoadPace::Open(open) => Some(open.rate),
         };
-        let mut progress = LoadProgress::with(run.ops.unwrap_or(length_ms), rate, "{bar:20} {msg}");
+        let mut progress =
+            LoadProgress::with_template(run.ops.unwrap_or(length_ms), rate, "{bar:20} {msg}");
         progress.counts_ops = run.ops.is_some();
         progress
     }
 
-    fn with(length: u64, rate: Option<u32>, template: &str) -> LoadProgress {
+    fn with_template(length: u64, rate: Option<u32>, template: &str) -> LoadProgress {
         let bar = ProgressBar::new(length); // draws on stderr, and only if that is a terminal
         bar.set_style(ProgressStyle::with_template(template).expect("constant template"));
         LoadProgress { bar, done: 0, at: Duration::ZERO, rate, counts_ops: false }
@@ -60,11 +61,11 @@ impl LoadProgress {
     }
 
     /// Redraws the line with the throughput since the last call.
-    pub fn show(&mut self, at: Duration, measure: &LoadStats) {
+    pub fn show(&mut self, at: Duration, stats: &LoadStats) {
         if self.bar.is_hidden() {
             return;
         }
-        let (reads, writes) = (measure.reads.latency.len(), measure.writes.latency.len());
+        let (reads, writes) = (stats.reads.latency.len(), stats.writes.latency.len());
         let seconds = (at - self.at).as_secs_f64().max(0.001);
         let p99 = |latency: &hdrhistogram::Histogram<u64>| {
             latency.value_at_quantile(0.99) as f64 / 1000.0 // since the start
@@ -80,13 +81,13 @@ impl LoadProgress {
         }
         message += &format!(
             "/s · p99 reads {:.1} writes {:.1} ms · stale {} · errors {}",
-            p99(&measure.reads.latency),
-            p99(&measure.writes.latency),
-            measure.stale(),
-            measure.reads.failures() + measure.writes.failures(),
+            p99(&stats.reads.latency),
+            p99(&stats.writes.latency),
+            stats.stale(),
+            stats.reads.failures() + stats.writes.failures(),
         );
-        if measure.skipped > 0 {
-            message += &format!(" · skipped {}", measure.skipped);
+        if stats.skipped > 0 {
+            message += &format!(" · skipped {}", stats.skipped);
         }
         self.bar.set_message(message);
         (self.at, self.done) = (at, reads + writes);

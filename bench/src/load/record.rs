@@ -31,10 +31,10 @@ use tokio::{sync::oneshot, time::Instant};
 
 /// Records the requests and responses of all workers.
 pub(crate) struct HistoryWriter {
-    lines: RefCell<Option<SyncSender<HistoryEvent>>>,
+    sender: RefCell<Option<SyncSender<HistoryEvent>>>,
     thread: Cell<Option<JoinHandle<io::Result<()>>>>,
-    zero: Instant,
-    last: Cell<Op>,
+    started_at: Instant,
+    last_op: Cell<Op>,
 }
 
 impl HistoryWriter {
@@ -44,18 +44,18 @@ impl HistoryWriter {
     /// Fails if the file already exists or cannot be created.
     pub fn create(path: &Path) -> io::Result<(HistoryWriter, oneshot::Receiver<io::Error>)> {
         let file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
-        let (lines, events) = sync_channel(LINES_MAX);
+        let (sender, events) = sync_channel(EVENT_QUEUE_CAPACITY);
         let (error_channel, error_rx) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("history".into())
             .spawn(move || write_all(file, &events, error_channel))?;
-        let record = HistoryWriter {
-            lines: RefCell::new(Some(lines)),
+        let writer = HistoryWriter {
+            sender: RefCell::new(Some(sender)),
             thread: Cell::new(Some(thread)),
-            zero: Instant::now(),
-            last: Cell::new(0),
+            started_at: Instant::now(),
+            last_op: Cell::new(0),
         };
-        Ok((record, error_rx))
+        Ok((writer, error_rx))
     }
 
     /// Records the start of a register operation and returns its ID.
@@ -64,8 +64,8 @@ impl HistoryWriter {
         session: u32,
         key: &[u8],
         op_kind: RegisterOperation,
-        seen: Option<Op>,
-        with: Levels,
+        context_from: Option<Op>,
+        levels: Levels,
     ) -> Op {
         let op = self.next_op();
         let key = String::from_utf8_lossy(key).into_owned();
@@ -75,23 +75,23 @@ impl HistoryWriter {
             session,
             key,
             operation: op_kind,
-            context_from: seen,
-            levels: with,
+            context_from: context_from,
+            levels: levels,
         });
         op
     }
 
     pub fn end_read(&self, op: Op, response: &Result<GetReply, RequestError>) {
         let reply = match response {
-            Ok(found) => RegisterReply::Found {
-                values: found
+            Ok(read) => RegisterReply::Found {
+                values: read
                     .values
                     .iter()
                     .map(|value| (ValueCodec::decode(&value.bytes), convert::dot(&value.dot)))
                     .collect(),
-                context: found.context.is_some(),
+                context: read.context.is_some(),
             },
-            Err(error) => failed(error),
+            Err(error) => register_failure(error),
         };
         self.write(HistoryEvent::End { op, at_us: self.now(), reply });
     }
@@ -104,21 +104,21 @@ impl HistoryWriter {
                 context: true,
                 receipt_error: stored.receipt.write_violation(quorum).map(str::to_owned),
             },
-            Err(error) => failed(error),
+            Err(error) => register_failure(error),
         };
         self.write(HistoryEvent::End { op, at_us: self.now(), reply });
     }
 
     /// Allocates an operation ID, which is also embedded in the written value.
     pub fn next_op(&self) -> Op {
-        let op = self.last.get() + 1;
-        self.last.set(op);
+        let op = self.last_op.get() + 1;
+        self.last_op.set(op);
         op
     }
 
     /// Returns the number of operations started.
     pub fn operation_count(&self) -> Op {
-        self.last.get()
+        self.last_op.get()
     }
 
     /// Records the format version of the following events.
@@ -153,12 +153,12 @@ impl HistoryWriter {
     /// Records the result of a read of a non-register value.
     pub fn end_typed_read(&self, op: Op, response: &Result<ReadReply, RequestError>) {
         let reply = match response {
-            Ok(found) => {
+            Ok(read) => {
                 // No token means that the key was never written.
-                let context = found.context.as_ref().and_then(|token| token.peek().ok());
+                let context = read.context.as_ref().and_then(|token| token.peek().ok());
                 let context = convert::to_ranges(&context.unwrap_or_default());
                 CrdtReply::Found {
-                    fields: convert::to_fields(&found.reading, ValueCodec::decode),
+                    fields: convert::to_fields(&read.value, ValueCodec::decode),
                     context,
                 }
             }
@@ -188,9 +188,9 @@ impl HistoryWriter {
         session: u32,
         strong_ops: &[(String, StrongOperation)],
     ) -> Vec<Op> {
-        let first = self.last.get() + 1;
+        let first = self.last_op.get() + 1;
         let begin_part = |(key, strong_op): &(String, StrongOperation)| {
-            let (op, at_us, with) = (self.next_op(), self.now(), Some(first));
+            let (op, at_us, transaction) = (self.next_op(), self.now(), Some(first));
             let (key, strong_op) = (key.clone(), *strong_op);
             self.write(HistoryEvent::StrongBegin(StrongInvocation {
                 op,
@@ -198,7 +198,7 @@ impl HistoryWriter {
                 session,
                 key,
                 operation: strong_op,
-                transaction: with,
+                transaction: transaction,
                 token: None,
             }));
             op
@@ -238,7 +238,7 @@ impl HistoryWriter {
     /// # Errors
     /// Returns the write error, if there was one.
     pub fn finish(&self) -> io::Result<()> {
-        self.lines.borrow_mut().take();
+        self.sender.borrow_mut().take();
         match self.thread.take() {
             Some(thread) => thread.join().expect("writing does not panic"),
             None => Ok(()),
@@ -246,12 +246,12 @@ impl HistoryWriter {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.zero.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     fn write(&self, event: HistoryEvent) {
-        if let Some(lines) = &*self.lines.borrow() {
-            let _ = lines.send(event); // write errors are reported through the error channel
+        if let Some(sender) = &*self.sender.borrow() {
+            let _ = sender.send(event); // write errors are reported through the error channel
         }
     }
 }
@@ -275,10 +275,10 @@ pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
 
 fn write_all(
     mut file: BufWriter<File>,
-    lines: &Receiver<HistoryEvent>,
+    events: &Receiver<HistoryEvent>,
     error_channel: oneshot::Sender<io::Error>,
 ) -> io::Result<()> {
-    let written = lines.iter().try_for_each(|event| write_event(&mut file, &event));
+    let written = events.iter().try_for_each(|event| write_event(&mut file, &event));
     written.and_then(|()| file.flush()).map_err(|error| {
         let copy = io::Error::new(error.kind(), error.to_string());
         let _ = error_channel.send(error); // if the run has ended, `finish` reports it
@@ -286,7 +286,7 @@ fn write_all(
     })
 }
 
-fn failed(error: &RequestError) -> RegisterReply {
+fn register_failure(error: &RequestError) -> RegisterReply {
     match error {
         RequestError::TimedOut { .. } | RequestError::Lost { .. } => RegisterReply::NoResponse,
         _ => RegisterReply::Failed { effect: effect(error), code: error.label().into() },
@@ -309,7 +309,7 @@ fn effect(error: &RequestError) -> FailureEffect {
 }
 
 /// The capacity of the event queue, a few MiB. Workers block when it is full.
-const LINES_MAX: usize = 16_384;
+const EVENT_QUEUE_CAPACITY: usize = 16_384;
 
 /// The size of the file's write buffer.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -347,9 +347,9 @@ mod tests {
     #[test]
     fn a_full_disk_is_reported() {
         let (error_channel, mut error_rx) = oneshot::channel();
-        let (lines, events) = sync_channel(10);
-        lines.send(HistoryEvent::Converged { at_us: 1 }).unwrap();
-        drop(lines);
+        let (sender, events) = sync_channel(10);
+        sender.send(HistoryEvent::Converged { at_us: 1 }).unwrap();
+        drop(sender);
         let full = File::options().write(true).open("/dev/full").unwrap();
         assert!(write_all(BufWriter::new(full), &events, error_channel).is_err());
         assert_eq!(error_rx.try_recv().unwrap().kind(), io::ErrorKind::StorageFull);

@@ -59,7 +59,7 @@ pub struct RunSettings {
     /// QUIC connections to each node. Default 1, as an application would have.
     pub connections: u32,
     /// The coordinator of reads. Default an owner of the key.
-    pub through: ReadCoordinator,
+    pub read_coordinator: ReadCoordinator,
     /// A new file for the history of the run, for `atoll-check`. Default none. If set, the run uses
     /// its own keys, and each value starts with the ID of the operation that wrote it.
     pub history: Option<PathBuf>,
@@ -69,7 +69,7 @@ pub struct RunSettings {
     /// Default no.
     pub durability_check: bool,
     /// Whether to disable client-side throttling under overload. Default no.
-    pub insist: bool,
+    pub bypass_throttle: bool,
 }
 
 /// The pacing of operations.
@@ -159,11 +159,11 @@ impl Default for RunSettings {
             shared_keys: false,
             seed: 1,
             connections: 1,
-            through: ReadCoordinator::default(),
+            read_coordinator: ReadCoordinator::default(),
             history: None,
             probing: None,
             durability_check: false,
-            insist: false,
+            bypass_throttle: false,
         }
     }
 }
@@ -239,7 +239,7 @@ impl RunSettings {
             return Err(SettingsError::Mix);
         }
         if self.length.is_zero() || self.ops == Some(0) {
-            return Err(SettingsError::NoTime);
+            return Err(SettingsError::ZeroLength);
         }
         if self.timeout.is_zero() || self.timeout.as_millis() > u128::from(TIMEOUT_MS_MAX) {
             return Err(SettingsError::Timeout { max_ms: TIMEOUT_MS_MAX });
@@ -288,7 +288,7 @@ impl RunSettings {
     /// Returns the quorum for a read that obtains a context before a write: the run's read quorum,
     /// but at least a majority. It keeps the run's strictness and `pr`, so that fallbacks are used
     /// no more than in other reads.
-    pub(crate) fn first_read(&self, replicas: u8) -> Result<QuorumRequest, QuorumError> {
+    pub(crate) fn context_read_quorum(&self, replicas: u8) -> Result<QuorumRequest, QuorumError> {
         let quorum = Quorum::new(&self.quorum, replicas)?;
         let majority = quorum.n() / 2 + 1;
         Ok(QuorumRequest {
@@ -339,7 +339,8 @@ pub enum SettingsError {
     ReadRatio(f64),
     /// An operation ratio is out of range, or the ratios add up to more than 1.
     #[error(
-        "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum at most 1"
+        "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum at \
+             most 1"
     )]
     Mix,
     /// The minimum value size exceeds the maximum.
@@ -352,7 +353,7 @@ pub enum SettingsError {
     },
     /// The duration or the operation count is zero.
     #[error("the duration and the operation count must be greater than zero")]
-    NoTime,
+    ZeroLength,
     /// No probe delay fits within the run, or one is too long.
     #[error(
         "invalid probe delays: at least one must be shorter than the run, and none may exceed \
@@ -528,7 +529,7 @@ mod tests {
     fn context_read_keeps_the_run_strictness_and_uses_a_majority() {
         let check = |label: &str, quorum: QuorumRequest, expected: (u8, u8, bool)| {
             let run = RunSettings { quorum, ..RunSettings::default() };
-            let first = Quorum::new(&run.first_read(3).unwrap(), 3).unwrap();
+            let first = Quorum::new(&run.context_read_quorum(3).unwrap(), 3).unwrap();
             assert_eq!((first.r(), first.pr(), first.sloppy()), expected, "{label}");
         };
         let default = QuorumRequest::default();

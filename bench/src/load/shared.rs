@@ -15,7 +15,7 @@ use crate::{
     AckHistory, KeyChooser, RunSettings, Transfers,
     load::{
         bucket::BenchBucket,
-        contexts::KnownContexts,
+        contexts::WriterContext,
         keys::KeyNames,
         measure::LoadStats,
         record::{self, HistoryWriter},
@@ -29,7 +29,7 @@ pub(crate) struct LoadState {
     pub bucket: BenchBucket,
     pub keys: RefCell<KeyChooser>,
     pub history: RefCell<AckHistory>,
-    pub measure: RefCell<LoadStats>,
+    pub stats: RefCell<LoadStats>,
     /// The nodes that can coordinate requests.
     pub members: Vec<NodeId>,
     /// The clients, shared evenly among the sessions.
@@ -37,23 +37,23 @@ pub(crate) struct LoadState {
     /// The sessions, by number.
     pub sessions: RefCell<Vec<SessionHistory>>,
     /// The origin of acknowledgment and read times.
-    pub zero: Instant,
+    pub started_at: Instant,
     /// The writer's context for each key. Unused when keys are shared.
-    pub contexts: RefCell<Vec<KnownContexts>>,
-    pub first_read: QuorumRequest,
+    pub contexts: RefCell<Vec<WriterContext>>,
+    pub context_read_quorum: QuorumRequest,
     /// The running counts of the transfers workload.
     pub transfers: RefCell<Transfers>,
     pub value_pool: ValuePool,
     /// A random ID that appears in run-specific key names.
     run_id: u32,
-    pub record: Option<Recording>,
+    pub recording: Option<Recording>,
 }
 
 /// The history writer of a run and the quorum levels of its operations.
 pub(crate) struct Recording {
     writer: Rc<HistoryWriter>,
     pub read: Levels,
-    pub first_read: Levels,
+    pub context_read: Levels,
     pub write: Levels,
     /// The quorum that write receipts must satisfy.
     quorum: Quorum,
@@ -65,7 +65,7 @@ impl LoadState {
         run: RunSettings,
         bucket: BenchBucket,
         clients: &[Arc<Client>],
-        record: Option<Rc<HistoryWriter>>,
+        history_writer: Option<Rc<HistoryWriter>>,
         rng: &mut SmallRng,
     ) -> LoadState {
         let value_pool = ValuePool::new(run.largest_value_bytes(), rng);
@@ -74,28 +74,28 @@ impl LoadState {
             let quorum = Quorum::new(request, bucket.copies);
             quorum.expect("the run was checked")
         };
-        let first_read = run.first_read(bucket.copies).expect("the run was checked");
-        let record = record.map(|writer| {
+        let first_read = run.context_read_quorum(bucket.copies).expect("the run was checked");
+        let recording = history_writer.map(|writer| {
             let (first_read, quorum) = (quorum(&first_read), quorum(&run.quorum));
             let ((read, write), (first_read, _)) =
                 (record::levels(&quorum), record::levels(&first_read));
-            Recording { writer, read, first_read, write, quorum }
+            Recording { writer, read, context_read: first_read, write, quorum }
         });
         let sessions = (0..run.sessions()).map(|_| SessionHistory::new(keys_remembered));
         LoadState {
             keys: RefCell::new(KeyChooser::new(run.keys, run.sessions(), run.distribution)),
             history: RefCell::new(AckHistory::new(run.keys)),
-            measure: RefCell::new(LoadStats::new()),
+            stats: RefCell::new(LoadStats::new()),
             members: clients[0].view().members().iter().map(|member| member.id).collect(),
             clients: clients.to_vec(),
             sessions: RefCell::new(sessions.collect()),
-            zero: Instant::now(),
-            contexts: RefCell::new(vec![KnownContexts::default(); run.keys as usize]),
-            first_read,
+            started_at: Instant::now(),
+            contexts: RefCell::new(vec![WriterContext::default(); run.keys as usize]),
+            context_read_quorum: first_read,
             value_pool,
             run_id: rand::random(),
             transfers: RefCell::default(),
-            record,
+            recording,
             run,
             bucket,
         }
@@ -103,7 +103,7 @@ impl LoadState {
 
     /// Returns a formatter for key names.
     pub fn names(&self) -> KeyNames {
-        KeyNames::new(self.run_id, if self.record.is_some() { 0 } else { self.run.keys })
+        KeyNames::new(self.run_id, if self.recording.is_some() { 0 } else { self.run.keys })
     }
 
     /// Returns the client that a session uses.
@@ -148,7 +148,7 @@ impl LoadState {
         let mut keys = self.keys.borrow_mut();
         let key = keys.insert();
         self.history.borrow_mut().grow(keys.allocated());
-        self.contexts.borrow_mut().resize_with(keys.allocated() as usize, KnownContexts::default);
+        self.contexts.borrow_mut().resize_with(keys.allocated() as usize, WriterContext::default);
         (keys.writer_of(key), key)
     }
 
@@ -159,18 +159,19 @@ impl LoadState {
         session: u32,
         name: &[u8],
         op_kind: RegisterOperation,
-        seen: Option<Op>,
+        context_from: Option<Op>,
         levels: impl FnOnce(&Recording) -> Levels,
     ) -> Op {
-        let begin =
-            |record: &Recording| record.writer.begin(session, name, op_kind, seen, levels(record));
-        self.record.as_ref().map_or(0, begin)
+        let begin = |recording: &Recording| {
+            recording.writer.begin(session, name, op_kind, context_from, levels(recording))
+        };
+        self.recording.as_ref().map_or(0, begin)
     }
 
     /// Calls `write` to record a response, if a history is recorded.
-    pub fn recorded(&self, write: impl FnOnce(&HistoryWriter, &Quorum)) {
-        if let Some(record) = &self.record {
-            write(&record.writer, &record.quorum);
+    pub fn record_response(&self, write: impl FnOnce(&HistoryWriter, &Quorum)) {
+        if let Some(recording) = &self.recording {
+            write(&recording.writer, &recording.quorum);
         }
     }
 }

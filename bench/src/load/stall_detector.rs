@@ -16,9 +16,9 @@ pub(crate) struct Outcomes {
 
 impl Outcomes {
     /// Sums the outcomes of the load and the probes.
-    pub fn from_stats(measure: &LoadStats, prober: Option<&Prober>) -> Outcomes {
+    pub fn from_stats(stats: &LoadStats, prober: Option<&Prober>) -> Outcomes {
         let probes = prober.map(Prober::outcomes).unwrap_or_default();
-        let LoadStats { reads, writes, .. } = measure;
+        let LoadStats { reads, writes, .. } = stats;
         Outcomes {
             successes: reads.latency.len() + writes.latency.len() + probes.successes,
             failures: reads.failures() + writes.failures() + probes.failures,
@@ -32,14 +32,14 @@ pub(crate) struct StallDetector {
     /// The time of the last success, relative to the start of the measurement.
     last: Duration,
     /// The counts at that time.
-    counted: Outcomes,
+    outcomes: Outcomes,
 }
 
 impl StallDetector {
     /// Records whether any operation has succeeded since the last call.
-    pub fn observe(&mut self, now: Duration, counted: Outcomes) {
-        if counted.successes > self.counted.successes {
-            *self = StallDetector { last: now, counted };
+    pub fn observe(&mut self, now: Duration, outcomes: Outcomes) {
+        if outcomes.successes > self.outcomes.successes {
+            *self = StallDetector { last: now, outcomes };
         }
     }
 
@@ -49,9 +49,9 @@ impl StallDetector {
         &self,
         now: Duration,
         limit: Duration,
-        counted: Outcomes,
+        outcomes: Outcomes,
     ) -> Option<Duration> {
-        let has_failed = counted.failures > self.counted.failures;
+        let has_failed = outcomes.failures > self.outcomes.failures;
         (has_failed && now.saturating_sub(self.last) >= limit).then_some(self.last)
     }
 }
@@ -72,19 +72,19 @@ mod tests {
     #[test]
     fn stall_requires_failures_and_no_success() {
         let check = |script: &str, expected: Option<u64>| {
-            let (mut detector, mut counted) = (StallDetector::default(), Outcomes::default());
+            let (mut detector, mut outcomes) = (StallDetector::default(), Outcomes::default());
             let second = Duration::from_secs(1);
             let mut now = Duration::ZERO;
             for step in script.chars() {
                 now += second;
                 match step {
-                    's' => counted.successes += 1,
-                    'f' => counted.failures += 1,
+                    's' => outcomes.successes += 1,
+                    'f' => outcomes.failures += 1,
                     _ => {}
                 }
-                detector.observe(now, counted);
+                detector.observe(now, outcomes);
             }
-            let since = detector.stalled_since(now, 2 * second, counted);
+            let since = detector.stalled_since(now, 2 * second, outcomes);
             assert_eq!(since.map(|since| since.as_secs()), expected, "{script}");
         };
         check("", None);

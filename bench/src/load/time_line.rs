@@ -52,7 +52,8 @@ impl TimelineRecorder {
             index = self.index(started_at);
         }
         if index >= self.rows.len() {
-            self.rows.resize_with(index + 1, StepCounts::new); // some steps may have had no operations
+            // some steps may have had no operations
+            self.rows.resize_with(index + 1, StepCounts::new);
         }
         &mut self.rows[index]
     }

@@ -157,7 +157,7 @@ async fn total(load: &LoadState, keys: Range<u32>, options: &Options) -> Result<
     let client = load.client(keys.start / GROUP);
     let names: Vec<Bytes> = keys.map(|key| key_name(load, key)).collect();
     let replies = client.snapshot(&names, options).await?;
-    let values = replies.iter().filter_map(|reply| match &reply.reading {
+    let values = replies.iter().filter_map(|reply| match &reply.value {
         ReadValue::Strong { value: Some(value), .. } => {
             str::from_utf8(value).ok()?.parse::<i64>().ok()
         }

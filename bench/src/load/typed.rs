@@ -128,22 +128,22 @@ impl LoadWorker {
         let outcome = self.execute(session, request, client_session).await;
         let elapsed = started_at.elapsed();
         if let Some(at) = measured_at {
-            let measure = &mut *self.load.measure.borrow_mut();
-            let row = measure.time_line.at(at);
-            let (total, second) = match is_read {
-                true => (&mut measure.reads, &mut row.reads),
-                false => (&mut measure.writes, &mut row.writes),
+            let stats = &mut *self.load.stats.borrow_mut();
+            let row = stats.time_line.at(at);
+            let (total, step) = match is_read {
+                true => (&mut stats.reads, &mut row.reads),
+                false => (&mut stats.writes, &mut row.writes),
             };
             match &outcome {
                 Ok(()) => {
                     total.succeeded(scheduled.latency(elapsed), elapsed);
-                    second.succeeded(scheduled.latency(elapsed));
+                    step.succeeded(scheduled.latency(elapsed));
                 }
                 Err(error) => {
-                    second.failed();
+                    step.failed();
                     match is_read {
                         true => total.failed(error),
-                        false => measure.write_failed(error, &error.effect()),
+                        false => stats.write_failed(error, &error.effect()),
                     }
                 }
             }

@@ -45,21 +45,21 @@ pub(crate) struct LoadWorker {
     required_writes: AckSnapshot,
     expected: RequiredDots,
     pub options: Options,
-    first_read_options: Options,
+    context_read_options: Options,
 }
 
 impl LoadWorker {
     /// Creates a worker.
     pub fn new(load: Rc<LoadState>) -> LoadWorker {
-        let insist = load.run.insist;
+        let bypass_throttle = load.run.bypass_throttle;
         LoadWorker {
             name: load.names(),
             required_writes: AckSnapshot::default(),
             expected: RequiredDots::default(),
-            options: Options { bypass_throttle: insist, ..load.options(&load.run.quorum) },
-            first_read_options: Options {
-                bypass_throttle: insist,
-                ..load.options(&load.first_read)
+            options: Options { bypass_throttle: bypass_throttle, ..load.options(&load.run.quorum) },
+            context_read_options: Options {
+                bypass_throttle: bypass_throttle,
+                ..load.options(&load.context_read_quorum)
             },
             load,
         }
@@ -83,7 +83,7 @@ impl LoadWorker {
                 }
                 operation => self.perform(operation, ScheduledStart::Immediate, measured_at).await,
             };
-            result.err().filter(|error| !is_conflict(error)).map(|error| pause(&error))
+            result.err().filter(|error| !is_conflict(error)).map(|error| backoff(&error))
         };
         window.closed_loop(operation).await;
     }
@@ -98,7 +98,7 @@ impl LoadWorker {
         written: impl Fn(),
     ) -> Result<(), (String, RequestError)> {
         self.options.timeout = self.options.timeout.max(Some(PRELOAD_TIMEOUT));
-        self.first_read_options.timeout = self.options.timeout;
+        self.context_read_options.timeout = self.options.timeout;
         for key in generator.own_keys(&self.load) {
             let mut attempts = 1;
             while let Err(error) = self
@@ -129,7 +129,7 @@ impl LoadWorker {
         measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
         if let (Some(_), ScheduledStart::At(intended)) = (measured_at, scheduled) {
-            self.load.measure.borrow_mut().record_slip(intended.elapsed());
+            self.load.stats.borrow_mut().record_slip(intended.elapsed());
         }
         let LoadOperation { session, action } = operation;
         match action {
@@ -138,13 +138,7 @@ impl LoadWorker {
             }
             LoadAction::Update(key, value) => {
                 let ticket = self.load.contexts.borrow_mut()[key as usize].begin();
-                let write = LoadWrite {
-                    session,
-                    key,
-                    value,
-                    replaces: WriteContext::KnownContexts,
-                    ticket,
-                };
+                let write = LoadWrite { session, key, value, replaces: WriteContext::Own, ticket };
                 self.write(write, scheduled, measured_at).await
             }
             // Boxed to keep this future small for gets and puts.
@@ -182,19 +176,19 @@ impl LoadWorker {
             .ok()
             .and_then(|reply| self.check_read(session, key, started_at, reply));
         if let Some(started_at) = measured_at {
-            let mut measure = self.load.measure.borrow_mut();
+            let mut stats = self.load.stats.borrow_mut();
             match &response {
                 Ok(reply) => {
                     let latency = scheduled.latency(elapsed);
-                    measure.reads.succeeded(latency, elapsed);
-                    let row = measure.time_line.at(started_at);
+                    stats.reads.succeeded(latency, elapsed);
+                    let row = stats.time_line.at(started_at);
                     row.reads.succeeded(latency);
                     row.record_verdict(check.as_ref().map(|check| check.verdict));
-                    measure.record_read(reply, check);
+                    stats.record_read(reply, check);
                 }
                 Err(error) => {
-                    measure.reads.failed(error);
-                    measure.time_line.at(started_at).reads.failed();
+                    stats.reads.failed(error);
+                    stats.time_line.at(started_at).reads.failed();
                 }
             }
         }
@@ -216,7 +210,8 @@ impl LoadWorker {
         let context = reply_context(reply)?;
         let values = returned_dots(reply);
         self.load.sessions.borrow_mut()[session as usize].read(key, &context, values.into_iter());
-        let (verdict, sent) = (self.required_writes.check(&context), started_at - self.load.zero);
+        let (verdict, sent) =
+            (self.required_writes.check(&context), started_at - self.load.started_at);
         Some(ReadCheck {
             key,
             verdict,
@@ -240,34 +235,33 @@ impl LoadWorker {
         self.load.sessions.borrow()[session as usize].snapshot(key, &mut self.expected);
         let response = self.put(session, key, value, replaces).await;
         let session_check = match &response {
-            Ok(put) => Some(self.acknowledged(session, key, ticket, put)),
+            Ok(put) => Some(self.record_ack(session, key, ticket, put)),
             Err(failed) => {
                 self.load.contexts.borrow_mut()[key as usize].failed(&failed.effect());
                 None
             }
         };
         if let Some(started_at) = measured_at {
-            let mut measure = self.load.measure.borrow_mut();
+            let mut stats = self.load.stats.borrow_mut();
             match &response {
                 Ok(put) => {
                     if let Some(session_check) = session_check.filter(|_| ticket.started_alone()) {
-                        measure.monotonic_writes.add(session_check.own_write);
-                        measure.writes_follow_reads.add(session_check.earlier_reads);
+                        stats.monotonic_writes.add(session_check.own_write);
+                        stats.writes_follow_reads.add(session_check.earlier_reads);
                     }
                     let latency = scheduled.latency(put.elapsed);
-                    measure.writes.succeeded(latency, put.elapsed);
-                    measure.time_line.at(started_at).writes.succeeded(latency);
-                    measure.context_reads += u64::from(put.read_first);
-                    measure.conflicts.record_write(&put.reply.receipt);
+                    stats.writes.succeeded(latency, put.elapsed);
+                    stats.time_line.at(started_at).writes.succeeded(latency);
+                    stats.context_reads += u64::from(put.read_first);
+                    stats.conflicts.record_write(&put.reply.receipt);
                 }
                 Err(failed) if is_conflict(failed.error()) => {
-                    measure.conflicts.conditions_not_met += 1;
+                    stats.conflicts.conditions_not_met += 1;
                 }
                 Err(failed) => {
-                    measure.context_reads +=
-                        u64::from(matches!(failed, PutFailure::ContextRead(_)));
-                    measure.write_failed(failed.error(), &failed.effect());
-                    measure.time_line.at(started_at).writes.failed();
+                    stats.context_reads += u64::from(matches!(failed, PutFailure::ContextRead(_)));
+                    stats.write_failed(failed.error(), &failed.effect());
+                    stats.time_line.at(started_at).writes.failed();
                 }
             }
         }
@@ -292,7 +286,7 @@ impl LoadWorker {
             }
             (response, _) => response,
         };
-        self.load.recorded(|writer, _| writer.end_read(op, &response));
+        self.load.record_response(|writer, _| writer.end_read(op, &response));
         (op, response)
     }
 
@@ -305,16 +299,17 @@ impl LoadWorker {
         replaces: WriteContext,
     ) -> Result<AcknowledgedPut, PutFailure> {
         let (context, read_first) = match replaces {
-            WriteContext::KnownContexts => {
+            WriteContext::Own => {
                 self.context(session, key).await.map_err(PutFailure::ContextRead)?
             }
             WriteContext::Read(context) => (context, false),
         };
         let (client, name) = (self.load.client(session), self.name.get(key));
-        let seen = context.as_ref().map(|context| context.from);
-        let op =
-            self.load.begin(session, name, RegisterOperation::Put, seen, |levels| levels.write);
-        if self.load.record.is_some() {
+        let context_from = context.as_ref().map(|context| context.from);
+        let op = self
+            .load
+            .begin(session, name, RegisterOperation::Put, context_from, |levels| levels.write);
+        if self.load.recording.is_some() {
             value = ValueCodec::encode(op, &value).into();
         }
         let revision = context.as_ref().and_then(|context| context.revision);
@@ -322,7 +317,7 @@ impl LoadWorker {
         let context = context.map(|context| context.token);
         let started_at = Instant::now();
         let response = client.put(name, value, context.as_ref(), &self.options).await;
-        self.load.recorded(|writer, quorum| writer.end_write(op, &response, quorum));
+        self.load.record_response(|writer, quorum| writer.end_write(op, &response, quorum));
         match response {
             Ok(reply) => {
                 Ok(AcknowledgedPut { op, reply, elapsed: started_at.elapsed(), read_first })
@@ -333,7 +328,7 @@ impl LoadWorker {
 
     /// Records an acknowledged write. Returns whether it supersedes what its session had written
     /// and read.
-    fn acknowledged(
+    fn record_ack(
         &self,
         session: u32,
         key: u32,
@@ -343,11 +338,11 @@ impl LoadWorker {
         let reply = &put.reply;
         let (dot, covered) = write_dot_and_context(reply); // an undecodable token covers nothing
         self.load.sessions.borrow_mut()[session as usize].acked(key, dot.clone());
-        let now = self.load.zero.elapsed();
+        let now = self.load.started_at.elapsed();
         self.load.history.borrow_mut().ack(key, dot, &covered, now);
-        let mut known = self.load.contexts.borrow_mut();
+        let mut contexts = self.load.contexts.borrow_mut();
         let token = SourcedContext { token: reply.context.clone(), from: put.op, revision: None };
-        known[key as usize].acknowledged(ticket, token);
+        contexts[key as usize].acknowledged(ticket, token);
         self.expected.check(&covered)
     }
 
@@ -363,15 +358,15 @@ impl LoadWorker {
         }
         let token = match (&self.load.contexts.borrow()[key as usize], self.load.run.shared_keys) {
             (_, true) => None, // it would not cover other workers' writes
-            (known, false) if known.certain => return Ok((known.token.clone(), false)),
-            (known, false) => known.token.clone(),
+            (writer, false) if writer.is_current => return Ok((writer.token.clone(), false)),
+            (writer, false) => writer.token.clone(),
         };
         let (client, name) = (self.load.client(session), self.name.get(key));
         let from = self
             .load
-            .begin(session, name, RegisterOperation::Get, None, |levels| levels.first_read);
-        let response = client.get(name, &self.first_read_options).await;
-        self.load.recorded(|writer, _| writer.end_read(from, &response));
+            .begin(session, name, RegisterOperation::Get, None, |levels| levels.context_read);
+        let response = client.get(name, &self.context_read_options).await;
+        self.load.record_response(|writer, _| writer.end_read(from, &response));
         let read = |reply: GetReply| {
             reply.context.map(|token| SourcedContext { token, from, revision: None })
         };
@@ -397,7 +392,7 @@ pub(crate) struct LoadWrite {
 /// The source of a write's context.
 pub(crate) enum WriteContext {
     /// The writer's own context for the key, or a read if it has none.
-    KnownContexts,
+    Own,
     /// The context of a preceding read, if any.
     Read(Option<SourcedContext>),
 }
@@ -450,7 +445,7 @@ pub(crate) fn covers(read: Option<&ContextToken>, own: &ContextToken) -> bool {
 
 /// Returns the backoff after an error: the delay that the cluster requested, but at least enough
 /// that immediate errors do not dominate the load.
-fn pause(error: &RequestError) -> Duration {
+fn backoff(error: &RequestError) -> Duration {
     let retry_after = match error {
         RequestError::Failed(failure) => Duration::from_millis(failure.retry_after_ms.into()),
         RequestError::Throttled => PAUSE_THROTTLED,

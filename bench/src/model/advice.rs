@@ -43,7 +43,7 @@ pub enum TuningTarget {
 /// A setting and its predicted behavior.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QuorumCandidate {
-    /// Answers that a read waits for.
+    /// The number of responses that a read waits for.
     pub r: u8,
     /// Acknowledgements that a write waits for.
     pub w: u8,
@@ -80,23 +80,23 @@ pub fn candidates(
         .filter_map(|(r, w)| Some((QuorumSetting { r, w, strategy }, may_fail(r, w)?)))
         .collect();
     let settings: Vec<QuorumSetting> = possible.iter().map(|(setting, _)| *setting).collect();
-    let expected = predict(model, &settings, TRIALS, rng);
+    let predictions = predict(model, &settings, TRIALS, rng);
     let candidate =
-        |((setting, may_fail), expected): (&(QuorumSetting, u8), &super::ModelPrediction)| {
+        |((setting, may_fail), prediction): (&(QuorumSetting, u8), &super::ModelPrediction)| {
             let mut candidate = QuorumCandidate {
                 r: setting.r,
                 w: setting.w,
-                fresh: expected.fresh.share_up_to(targets.within_ms),
-                fresh_after_ms: expected.fresh.quantile(targets.fresh),
-                read_p99_ms: expected.read.quantile(0.99),
-                write_p99_ms: expected.write.quantile(0.99),
+                fresh: prediction.fresh.share_up_to(targets.within_ms),
+                fresh_after_ms: prediction.fresh.quantile(targets.fresh),
+                read_p99_ms: prediction.read.quantile(0.99),
+                write_p99_ms: prediction.write.quantile(0.99),
                 may_fail: *may_fail,
                 unmet: Vec::new(),
             };
             candidate.unmet = targets.unmet_by(&candidate);
             candidate
         };
-    possible.iter().zip(&expected).map(candidate).collect()
+    possible.iter().zip(&predictions).map(candidate).collect()
 }
 
 impl TuningTargets {
@@ -116,7 +116,7 @@ impl TuningTargets {
 pub fn relaxations(candidates: &[QuorumCandidate]) -> Vec<(TuningTarget, &QuorumCandidate)> {
     let closest_candidate = |target: TuningTarget| {
         let alone = candidates.iter().filter(move |candidate| candidate.unmet == [target]);
-        let least = alone.min_by(|one, other| {
+        let closest = alone.min_by(|one, other| {
             let distance = |candidate: &QuorumCandidate| match target {
                 TuningTarget::Fresh => candidate.fresh_after_ms,
                 TuningTarget::ReadP99 => candidate.read_p99_ms,
@@ -125,7 +125,7 @@ pub fn relaxations(candidates: &[QuorumCandidate]) -> Vec<(TuningTarget, &Quorum
             };
             distance(one).total_cmp(&distance(other))
         });
-        least.map(|candidate| (target, candidate))
+        closest.map(|candidate| (target, candidate))
     };
     let targets =
         [TuningTarget::Fresh, TuningTarget::ReadP99, TuningTarget::WriteP99, TuningTarget::Survive];

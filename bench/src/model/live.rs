@@ -5,9 +5,9 @@
 //! measures itself.
 //!
 //! ```text
-//!   coordinator's measurement of a replica   ├──there──┤├──────commit──────┤├──back──┤     D
-//!   the replica's own commit time                    ├──────commit──────┤               C
-//!   a change is seen by reads when it arrives, before the commit:   W = there,  A = commit + back
+//!   round trip seen by the coordinator   ├──out──┤├──────commit──────┤├──back──┤   D
+//!   commit time seen by the replica               ├──────commit──────┤             C
+//!   reads see a write when it arrives, before the commit:   W = out,  A = commit + back
 //! ```
 //!
 //! D and C are sampled at the same quantile, so their difference is stable if only the disk varies.
@@ -48,9 +48,9 @@ pub enum ModelReader {
 /// The point at which a replica acknowledges a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModelAckLevel {
-    /// Until the write is visible to reads (dw = 0).
+    /// When the write is visible to reads (dw = 0).
     Written,
-    /// Until it is fsynced.
+    /// When the write is fsynced.
     Durable,
 }
 
@@ -151,7 +151,7 @@ impl LatencyModel for MeasuredLatencies {
 
     /// Picks a partition, an owner to coordinate the write, and a coordinator for the read. The
     /// read uses its local replica first, then the nearest ones.
-    fn draw(&self, rng: &mut impl Rng, drawn: &mut ModelTrial) {
+    fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
         let owners = &self.owners[rng.random_range(0..self.owners.len())];
         let writer = owners[rng.random_range(0..owners.len())];
         let reader = match self.reader {
@@ -165,12 +165,12 @@ impl LatencyModel for MeasuredLatencies {
         }
         let order = &mut order[..owners.len()];
         order.sort_unstable_by(|one, two| one.0.total_cmp(&two.0));
-        for (hops, (_, owner)) in drawn.hops.iter_mut().zip(order) {
+        for (hops, (_, owner)) in trial.hops.iter_mut().zip(order) {
             let [write, ack] = self.path(&self.writes, writer, *owner).draw(rng);
-            let [read, answer] = self.path(&self.reads, reader, *owner).draw(rng);
-            *hops = WarsLatencies { write, ack, read, answer };
+            let [read, response] = self.path(&self.reads, reader, *owner).draw(rng);
+            *hops = WarsLatencies { write, ack, read, response };
         }
-        drawn.client_ms = self.client_ms[rng.random_range(0..self.client_ms.len())];
+        trial.client_ms = self.client_ms[rng.random_range(0..self.client_ms.len())];
     }
 }
 
@@ -322,15 +322,15 @@ mod tests {
                     .expect("samples exist");
             let setting = QuorumSetting { r, w, strategy: ReadStrategy::Fewest };
             let mut rng = SmallRng::seed_from_u64(1);
-            let expected = &predict(&measured, &[setting], 20_000, &mut rng)[0];
-            let is_close = |found: f64, exact: f64| (found - exact).abs() < 0.015;
-            let shares = [expected.fresh.share_up_to(0.0), expected.fresh.share_up_to(18.0)];
+            let prediction = &predict(&measured, &[setting], 20_000, &mut rng)[0];
+            let is_close = |actual: f64, exact: f64| (actual - exact).abs() < 0.015;
+            let shares = [prediction.fresh.share_up_to(0.0), prediction.fresh.share_up_to(18.0)];
             assert!(
                 is_close(shares[0], immediate) && is_close(shares[1], later),
                 "{nodes} {r} {w} {shares:?}"
             );
-            let near = |found: f64, exact: f64| (found - exact).abs() <= exact * 0.25;
-            let medians = [expected.read.quantile(0.5), expected.write.quantile(0.5)];
+            let near = |actual: f64, exact: f64| (actual - exact).abs() <= exact * 0.25;
+            let medians = [prediction.read.quantile(0.5), prediction.write.quantile(0.5)];
             assert!(near(medians[0], read) && near(medians[1], write), "{r} {w} {medians:?}");
         };
         // Of three owners, the writer has the value immediately. The others read their local

@@ -29,15 +29,15 @@ pub(super) struct OneWaySplitter {
 
 impl OneWaySplitter {
     /// Fits the distribution to round-trip times, which must be sorted and not empty.
-    pub fn fit(both: &[f64]) -> OneWaySplitter {
+    pub fn fit(round_trips: &[f64]) -> OneWaySplitter {
         // Exclude the slowest 2 %, so that outliers do not use up the bins.
-        let (minimum, maximum) = (both[0], both[both.len() * 49 / 50]);
+        let (minimum, maximum) = (round_trips[0], round_trips[round_trips.len() * 49 / 50]);
         let width = (maximum - minimum) / BINS as f64;
         if width <= 0.0 {
             return OneWaySplitter { minimum, width: 0.0, firsts: Vec::new() };
         }
         let mut counts = [0.0; BINS];
-        for time in both.iter().filter(|time| **time <= maximum) {
+        for time in round_trips.iter().filter(|time| **time <= maximum) {
             counts[(((time - minimum) / width) as usize).min(BINS - 1)] += 1.0;
         }
         let all: f64 = counts.iter().sum();
@@ -65,10 +65,10 @@ impl OneWaySplitter {
     }
 
     /// Samples the time of one direction, given the round-trip time.
-    pub fn split(&self, both: f64, rng: &mut impl Rng) -> f64 {
-        let excess = both - self.minimum;
+    pub fn split(&self, round_trip: f64, rng: &mut impl Rng) -> f64 {
+        let excess = round_trip - self.minimum;
         if excess <= 0.0 || self.width == 0.0 {
-            return both / 2.0;
+            return round_trip / 2.0;
         }
         let part = (excess / self.width) as usize;
         let uniform: f64 = rng.random();
@@ -105,20 +105,23 @@ mod tests {
         let bell = |rng: &mut SmallRng| 10.0 + (0..12).map(|_| rng.random::<f64>()).sum::<f64>();
         let kinds: [&dyn Fn(&mut SmallRng) -> f64; 3] = [&even, &exponential, &bell];
         for (kind, draw) in kinds.iter().enumerate() {
-            let mut one: Vec<f64> = (0..20_000).map(|_| draw(&mut rng)).collect();
-            let mut both: Vec<f64> = one.iter().map(|first| first + draw(&mut rng)).collect();
-            both.sort_unstable_by(f64::total_cmp);
-            let splitter = OneWaySplitter::fit(&both);
-            let mut found: Vec<f64> =
-                both.iter().map(|both| splitter.split(*both, &mut rng)).collect();
-            for times in [&mut one, &mut found] {
+            let mut one_way: Vec<f64> = (0..20_000).map(|_| draw(&mut rng)).collect();
+            let mut round_trips: Vec<f64> =
+                one_way.iter().map(|first| first + draw(&mut rng)).collect();
+            round_trips.sort_unstable_by(f64::total_cmp);
+            let splitter = OneWaySplitter::fit(&round_trips);
+            let mut estimated: Vec<f64> = round_trips
+                .iter()
+                .map(|round_trip| splitter.split(*round_trip, &mut rng))
+                .collect();
+            for times in [&mut one_way, &mut estimated] {
                 times.sort_unstable_by(f64::total_cmp);
             }
-            let range = one[18_000] - one[2_000];
+            let range = one_way[18_000] - one_way[2_000];
             for tenth in 1..10 {
-                let (drawn, found) = (one[tenth * 2_000], found[tenth * 2_000]);
-                let off = (found - drawn) / range;
-                assert!(off.abs() < 0.05, "kind {kind}, decile {tenth}: {drawn} {found}");
+                let (actual, estimate) = (one_way[tenth * 2_000], estimated[tenth * 2_000]);
+                let off = (estimate - actual) / range;
+                assert!(off.abs() < 0.05, "kind {kind}, decile {tenth}: {actual} {estimate}");
             }
         }
     }

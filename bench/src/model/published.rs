@@ -73,7 +73,7 @@ impl LatencySet {
     }
 
     /// Returns the additional latency of a message between two data centers.
-    pub fn apart_ms(self) -> f64 {
+    pub fn inter_dc_ms(self) -> f64 {
         match self {
             LatencySet::LnkdSsd | LatencySet::LnkdDisk | LatencySet::Ymmr => 0.0,
             LatencySet::Wan => WAN_MS,
@@ -121,10 +121,10 @@ impl LatencyModel for PublishedLatencies {
                 write: write.draw(rng),
                 ack: other.draw(rng),
                 read: other.draw(rng),
-                answer: other.draw(rng),
+                response: other.draw(rng),
             };
         }
-        let wan_ms = self.set.apart_ms();
+        let wan_ms = self.set.inter_dc_ms();
         if wan_ms > 0.0 {
             let [writer, reader] = [(); 2].map(|()| rng.random_range(0..hops.len()));
             for (site, replica) in hops.iter_mut().enumerate() {
@@ -133,7 +133,7 @@ impl LatencyModel for PublishedLatencies {
                 replica.write += to_writer;
                 replica.ack += to_writer;
                 replica.read += to_reader;
-                replica.answer += to_reader;
+                replica.response += to_reader;
             }
             hops.swap(0, reader);
         }

@@ -70,8 +70,8 @@ impl Axis {
                 let all = |digits: &'static [f64]| -> Vec<f64> {
                     let decades = from.floor() as i32..=to.ceil() as i32;
                     let decades = decades.filter(|decade| decade % every == 0);
-                    let values =
-                        decades.flat_map(|it| digits.iter().map(move |d| d * 10f64.powi(it)));
+                    let values = decades
+                        .flat_map(|decade| digits.iter().map(move |d| d * 10f64.powi(decade)));
                     values.filter(|value| self.contains(*value)).collect()
                 };
                 let finer: [&[f64]; 2] = [&[1.0, 2.0, 5.0], &[1.0, 3.0]];

@@ -19,22 +19,22 @@ struct LagGroup {
 
 /// Returns the chart, or `None` if no read was stale.
 pub fn figure(report: &BenchReport) -> Option<PageFigure> {
-    let found = &report.staleness;
-    if found.stale == 0 || found.behind.is_empty() {
+    let staleness = &report.staleness;
+    if staleness.stale == 0 || staleness.behind.is_empty() {
         return None;
     }
-    let groups = groups(found.behind.iter().map(|(behind, reads)| (*behind, *reads)));
-    let share = |reads: u64| percent(reads as f64 / found.checked.max(1) as f64);
+    let groups = groups(staleness.behind.iter().map(|(behind, reads)| (*behind, *reads)));
+    let share = |reads: u64| percent(reads as f64 / staleness.checked.max(1) as f64);
     let row = |group: &LagGroup| [group.name.clone(), grouped(group.reads), share(group.reads)];
     let mut caption = format!(
         "Of {} checked reads, {} were stale. Fresh reads are omitted to keep the bars visible.",
-        grouped(found.checked),
-        grouped(found.stale)
+        grouped(staleness.checked),
+        grouped(staleness.stale)
     );
-    if found.behind_at_least {
+    if staleness.behind_at_least {
         caption += &format!(
             " Only {} versions per key are tracked, so the last bar means \"or more\".",
-            found.remembered
+            staleness.remembered
         );
     }
     Some(PageFigure {
@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn many_versions_share_a_bar() {
         let behind = [(1, 100), (2, 10), (4, 3), (5, 1), (8, 1), (9, 1), (16, 1), (17, 1), (64, 1)];
-        let found: Vec<_> =
-            groups(behind.into_iter()).into_iter().map(|it| (it.name, it.reads)).collect();
+        let actual: Vec<_> =
+            groups(behind.into_iter()).into_iter().map(|group| (group.name, group.reads)).collect();
         let expected = [
             ("1", 100),
             ("2", 10),
@@ -107,6 +107,6 @@ mod tests {
             ("17 to 32", 1),
             ("33 to 64", 1),
         ];
-        assert_eq!(found, expected.map(|(name, reads)| (name.to_owned(), reads)));
+        assert_eq!(actual, expected.map(|(name, reads)| (name.to_owned(), reads)));
     }
 }

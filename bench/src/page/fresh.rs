@@ -33,7 +33,7 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         .iter()
         .flat_map(|probes| &probes.after)
         .copied()
-        .filter(|it| it.reads > 0)
+        .filter(|point| point.reads > 0)
         .collect();
     let load_reads: Vec<ProbeDelayStats> =
         FreshAfter::merge_pairs(&report.staleness.by_time_since_ack)
@@ -41,8 +41,8 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
             .filter(|bucket| bucket.reads >= READS_MIN)
             .map(bucket)
             .collect();
-    let predicted: Vec<(f64, f64)> = (report.prediction.iter().flat_map(|it| &it.after))
-        .map(|it| (it.t_us as f64, it.fresh))
+    let predicted: Vec<(f64, f64)> = (report.prediction.iter().flat_map(|point| &point.after))
+        .map(|point| (point.t_us as f64, point.fresh))
         .collect();
     let measured = if probed.is_empty() { &load_reads } else { &probed };
     if measured.is_empty() {
@@ -155,7 +155,7 @@ impl FreshnessChart<'_> {
         self.axes(&mut drawing, &area, layout);
         self.ceiling(&mut drawing, &area);
         // End the line where it leaves the plot, instead of flattening it along the top.
-        let inside = self.predicted.iter().take_while(|it| area.y.at(it.1) > area.top);
+        let inside = self.predicted.iter().take_while(|point| area.y.at(point.1) > area.top);
         let expected: Vec<SvgPoint> =
             inside.map(|(t_us, fresh)| area.point(*t_us, *fresh)).collect();
         drawing.path("line predicted", &expected);
@@ -166,7 +166,7 @@ impl FreshnessChart<'_> {
         }
         for (series, samples) in [(LOAD_READS, self.load_reads), (PROBED, self.probed)] {
             let class = series.class;
-            let at = |it: &ProbeDelayStats| area.point(sent_us(it), plotted_share(it));
+            let at = |point: &ProbeDelayStats| area.point(sent_us(point), plotted_share(point));
             for pair in samples.windows(2).filter(|pair| !pair.iter().all(is_all_fresh)) {
                 drawing.line(&format!("line {class}"), at(&pair[0]), at(&pair[1]));
             }
@@ -186,7 +186,7 @@ impl FreshnessChart<'_> {
     fn plot_area(&self, layout: ChartLayout, height: f64) -> PlotArea {
         let (left, right, top, bottom) = (58.0, layout.width() - 14.0, 14.0, height - 44.0);
         let all = || self.probed.iter().chain(self.load_reads);
-        let times = || all().map(sent_us).chain(self.predicted.iter().map(|it| it.0));
+        let times = || all().map(sent_us).chain(self.predicted.iter().map(|point| point.0));
         let positive = || times().filter(|t_us| *t_us > 0.0);
         let (first, last) = (positive().fold(1e9, f64::min), positive().fold(1.0, f64::max));
         let has_zero = times().any(|t_us| t_us == 0.0);
@@ -221,7 +221,7 @@ impl FreshnessChart<'_> {
 
     /// Shades the region that the sample size cannot establish.
     fn ceiling(&self, drawing: &mut SvgDrawing, area: &PlotArea) {
-        let reads = |samples: &[ProbeDelayStats]| samples.iter().map(|it| it.reads).max();
+        let reads = |samples: &[ProbeDelayStats]| samples.iter().map(|point| point.reads).max();
         let samples =
             if reads(self.load_reads) > reads(self.probed) { self.load_reads } else { self.probed };
         let edge: Vec<SvgPoint> =

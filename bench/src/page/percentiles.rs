@@ -23,7 +23,9 @@ pub fn figure(report: &BenchReport, is_half: bool) -> Option<PageFigure> {
         return None;
     }
     let predicted: Vec<(&str, f64)> = (report.prediction.iter())
-        .flat_map(|it| [("reads", it.read_p99_ms), ("writes", it.write_p99_ms)])
+        .flat_map(|prediction| {
+            [("reads", prediction.read_p99_ms), ("writes", prediction.write_p99_ms)]
+        })
         .filter(|(_, ms)| *ms > 0.0)
         .collect();
     let mut series: Vec<Series> = curves.iter().map(|(series, _)| *series).collect();

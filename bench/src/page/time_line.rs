@@ -153,7 +153,7 @@ fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
 impl Panel {
     /// Returns true if all values are zero.
     fn is_flat(&self, rows: &[TimelineSpan]) -> bool {
-        self.lines.iter().all(|(_, value)| rows.iter().filter_map(value).all(|it| it == 0.0))
+        self.lines.iter().all(|(_, value)| rows.iter().filter_map(value).all(|point| point == 0.0))
     }
 
     fn draw(
@@ -179,7 +179,8 @@ impl Panel {
         drawing.text("title", (left, top - 6.0), TextAnchor::Start, self.title);
         let middle = |span: &TimelineSpan| x.at(span.from_s + span.seconds / 2.0);
         for (class, value) in self.lines {
-            let pieces = spans.chunk_by(|one, next| value(one).is_some() == value(next).is_some());
+            let pieces =
+                spans.chunk_by(|span, next| value(span).is_some() == value(next).is_some());
             for piece in pieces.filter(|piece| value(&piece[0]).is_some()) {
                 let line: Vec<SvgPoint> = (piece.iter())
                     .filter_map(|span| Some((middle(span), y.at(value(span)?))))
@@ -205,7 +206,9 @@ fn band(spans: &[TimelineSpan], rows: &[TimelineSpan], value: SpanMetric) -> [Ve
             row.from_s >= span.from_s && row.from_s < span.from_s + span.seconds
         };
         let values = rows.iter().filter(within).filter_map(value);
-        values.fold((0.0, f64::MAX), |(high, low), it| (f64::max(high, it), f64::min(low, it)))
+        values.fold((0.0, f64::MAX), |(high, low), point| {
+            (f64::max(high, point), f64::min(low, point))
+        })
     };
     let (highest, lowest) = spans.iter().map(range_of).unzip();
     [highest, lowest]

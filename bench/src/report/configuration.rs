@@ -142,7 +142,7 @@ impl Configuration {
             timeout_ms: run.timeout.as_secs_f64() * 1000.0,
             preload: run.preload,
             shared_keys: run.shared_keys,
-            through: run.through,
+            through: run.read_coordinator,
             seed: run.seed,
         }
     }

@@ -35,7 +35,7 @@ impl Conflicts {
 
 /// Returns the number of Paxos round trips, or 0 if the key is not strong.
 fn round_trips(receipt: &Receipt) -> u8 {
-    receipt.consensus.as_ref().map_or(0, |agreed| agreed.round_trips)
+    receipt.consensus.as_ref().map_or(0, |commit| commit.round_trips)
 }
 
 /// The most round trips of an uncontended write: one to prepare, for a new proposer, and one to

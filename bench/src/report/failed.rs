@@ -19,28 +19,30 @@ impl BenchReport {
         let ended = self.ended_early.as_ref();
         let ended =
             ended.map(|reason| format!("ended early, after {:.1} s: {reason}", self.seconds));
-        let silent = self.stalled_since_s.map(|since| {
+        let stall = self.stalled_since_s.map(|since| {
             format!(
                 "no operation succeeded after {since:.1} s; all rates are averaged over the entire \
                  run, including the stall"
             )
         });
-        let plan = self.schedule.iter().flat_map(|schedule| schedule.warnings.clone());
+        let schedule_warnings = self.schedule.iter().flat_map(|schedule| schedule.warnings.clone());
         let slow = [("reads", &self.reads), ("writes", &self.writes)];
-        let slow = slow.into_iter().filter(|(_, it)| it.beyond_scale > 0).map(|(label, it)| {
-            format!(
-                "{} {label} took longer than two minutes and are recorded as two minutes",
-                grouped(it.beyond_scale)
-            )
-        });
-        let unreported = self.nodes.silent.iter().map(|(node, reason)| {
+        let slow = slow.into_iter().filter(|(_, operations)| operations.beyond_scale > 0).map(
+            |(label, operations)| {
+                format!(
+                    "{} {label} took longer than two minutes and are recorded as two minutes",
+                    grouped(operations.beyond_scale)
+                )
+            },
+        );
+        let unreported = self.nodes.unreachable.iter().map(|(node, reason)| {
             format!(
                 "{node} did not report its resource usage and is excluded from the node \
                  statistics: {reason}"
             )
         });
         let generator = self.load_generator.warning.clone();
-        let first = ended.into_iter().chain(silent).chain(plan).chain(slow);
+        let first = ended.into_iter().chain(stall).chain(schedule_warnings).chain(slow);
         first.chain(unreported).chain(generator).collect()
     }
 
@@ -50,8 +52,8 @@ impl BenchReport {
             return Some(stall_message("no operation", self.seconds - since, self.seconds));
         }
         let kinds: [(&str, &Operations, SelectOperations); 2] = [
-            ("no read", &self.reads, |second| &second.reads),
-            ("no write", &self.writes, |second| &second.writes),
+            ("no read", &self.reads, |row| &row.reads),
+            ("no write", &self.writes, |row| &row.writes),
         ];
         let check_kind = |(label, operations, select): (&str, &Operations, SelectOperations)| {
             if operations.count == 0 && operations.failed > 0 {
@@ -62,8 +64,8 @@ impl BenchReport {
                 .then(|| stall_message(label, stall_s, self.seconds))
         };
         let check_durability = || {
-            let found = self.durability_check.filter(|found| found.settled_s.is_none())?;
-            let (lost, resurrected, unread) = (found.lost, found.resurrected, found.unread);
+            let result = self.durability_check.filter(|result| result.settled_s.is_none())?;
+            let (lost, resurrected, unread) = (result.lost, result.resurrected, result.unread);
             Some(format!(
                 "durability check failed: {lost} acknowledged writes were lost, {resurrected} \
                  overwritten values were resurrected, and {unread} keys could not be read"
@@ -78,12 +80,12 @@ fn stall_message(label: &str, stall_s: f64, seconds: f64) -> String {
 }
 
 /// Returns the duration of the final period with failures and no successes, in seconds.
-fn trailing_stall_s(seconds: &[TimelineRow], select: SelectOperations) -> f64 {
-    let silent = seconds.iter().rev().take_while(|second| select(second).latencies_us.total() == 0);
+fn trailing_stall_s(rows: &[TimelineRow], select: SelectOperations) -> f64 {
+    let without_success = rows.iter().rev().take_while(|row| select(row).latencies_us.total() == 0);
     let (mut duration, mut failed) = (0.0, 0);
-    for second in silent {
-        duration += second.duration_s;
-        failed += select(second).failed;
+    for row in without_success {
+        duration += row.duration_s;
+        failed += select(row).failed;
     }
     if failed > 0 { duration } else { 0.0 }
 }

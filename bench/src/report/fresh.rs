@@ -29,7 +29,7 @@ const PROBES_LOGGED: usize = 1000;
 pub struct ProbeSample {
     /// When the write was acknowledged, in microseconds since the measured time began.
     pub acked_us: u64,
-    /// From then to the sending of the read, in microseconds.
+    /// The delay from the acknowledgment to the sending of the read, in microseconds.
     pub after_us: u64,
     /// The node that coordinated the write.
     pub written_by: u32,
@@ -116,7 +116,7 @@ impl Probes {
     /// reached.
     #[must_use]
     pub fn fresh_from(&self, share: f64) -> Option<FreshFrom> {
-        let (mut reads, mut fresh, mut found) = (0, 0, None);
+        let (mut reads, mut fresh, mut earliest) = (0, 0, None);
         for probed in self.after.iter().rev().filter(|probed| probed.reads > 0) {
             // Many fresh reads at one delay must not mask stale reads at a longer delay.
             if probed.fresh < probed.reads && probed.share() < Some(share) {
@@ -130,9 +130,9 @@ impl Probes {
                 true => ceiling(reads) >= share,
                 false => ConfidenceInterval::wilson(fresh, reads).low >= share,
             };
-            found = Some(FreshFrom { t_us: probed.t_us, reads, certain });
+            earliest = Some(FreshFrom { t_us: probed.t_us, reads, certain });
         }
-        found
+        earliest
     }
 }
 
@@ -185,7 +185,7 @@ pub struct Prediction {
 /// The predicted freshness at one delay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PredictedFreshness {
-    /// From the acknowledgement to the sending of the read, in microseconds.
+    /// The delay from the acknowledgment to the sending of the read, in microseconds.
     pub t_us: u64,
     /// The fraction of reads that return the write, from 0 to 1.
     pub fresh: f64,

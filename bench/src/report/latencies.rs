@@ -25,8 +25,9 @@ impl Latencies {
     /// Converts a histogram of microseconds.
     pub fn from_histogram<C: Counter>(micros: &Histogram<C>) -> Latencies {
         let recorded = micros.iter_recorded();
-        let counts =
-            recorded.map(|it| (it.value_iterated_to(), it.count_at_value().as_u64())).collect();
+        let counts = recorded
+            .map(|bucket| (bucket.value_iterated_to(), bucket.count_at_value().as_u64()))
+            .collect();
         Latencies { counts }
     }
 

@@ -25,7 +25,7 @@ pub struct NodesUsage {
     /// The nodes that reported their counters both times.
     pub each: Vec<NodeUse>,
     /// The remaining nodes, each with the reason. Their usage is not included.
-    pub silent: BTreeMap<String, String>,
+    pub unreachable: BTreeMap<String, String>,
 }
 
 /// The resource usage and activity of one node.
@@ -70,12 +70,12 @@ pub(crate) async fn fetch_statuses(
     for node in nodes {
         let client = client.clone();
         requests.spawn(async move {
-            let answer = match timeout(time_limit, client.status(node, time_limit)).await {
+            let sample = match timeout(time_limit, client.status(node, time_limit)).await {
                 Ok(Ok(status)) => Ok((Instant::now(), status)),
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err(format!("no response within {} ms", time_limit.as_millis())),
             };
-            (node, answer)
+            (node, sample)
         });
     }
     requests.join_all().await.into_iter().collect()
@@ -91,37 +91,37 @@ impl NodesUsage {
         after: &StatusSamples,
         ops_per_s: f64,
     ) -> NodesUsage {
-        let (mut each, mut silent) = (Vec::new(), BTreeMap::new());
+        let (mut each, mut unreachable) = (Vec::new(), BTreeMap::new());
         for (node, start_sample) in before {
-            let ended = after.get(node).expect("the same nodes are sampled twice");
-            let used = match (start_sample, ended) {
-                (Ok(start_sample), Ok(ended)) => {
-                    NodeUse::between(*node, start_sample, ended, ops_per_s)
+            let end_sample = after.get(node).expect("the same nodes are sampled twice");
+            let usage = match (start_sample, end_sample) {
+                (Ok(start_sample), Ok(end_sample)) => {
+                    NodeUse::between(*node, start_sample, end_sample, ops_per_s)
                 }
                 (Err(reason), _) | (_, Err(reason)) => Err(reason.clone()),
             };
-            match used {
-                Ok(used) => each.push(used),
-                Err(reason) => drop(silent.insert(node.to_string(), reason)),
+            match usage {
+                Ok(usage) => each.push(usage),
+                Err(reason) => drop(unreachable.insert(node.to_string(), reason)),
             }
         }
-        let reported: Vec<f64> = each.iter().filter_map(|used| used.cpu_us_per_op).collect();
+        let reported: Vec<f64> = each.iter().filter_map(|usage| usage.cpu_us_per_op).collect();
         let cpu_us_per_op = (!reported.is_empty()).then(|| round(reported.iter().sum(), 1));
-        NodesUsage { cpu_us_per_op, each, silent }
+        NodesUsage { cpu_us_per_op, each, unreachable }
     }
 }
 
 impl NodeUse {
     fn between(
         node: NodeId,
-        (start_sample, before): &(Instant, NodeStatus),
-        (ended, after): &(Instant, NodeStatus),
+        (started_at, before): &(Instant, NodeStatus),
+        (ended_at, after): &(Instant, NodeStatus),
         ops_per_s: f64,
     ) -> Result<NodeUse, String> {
         if after.uptime_ms < before.uptime_ms {
             return Err("restarted during the run, which reset its counters".into());
         }
-        let seconds = ended.duration_since(*start_sample).as_secs_f64();
+        let seconds = ended_at.duration_since(*started_at).as_secs_f64();
         let cpu = after.cpu_micros.saturating_sub(before.cpu_micros) as f64;
         let cpu_per_s = (after.cpu_micros > 0 && seconds > 0.0).then(|| cpu / seconds);
         let delta = |count: fn(&NodeStatus) -> u64| count(after).saturating_sub(count(before));
@@ -146,8 +146,8 @@ impl NodeUse {
 mod tests {
     use super::*;
 
-    fn answers<const N: usize>(samples: [(u32, StatusSample); N]) -> StatusSamples {
-        samples.into_iter().map(|(node, answer)| (NodeId(node), answer)).collect()
+    fn status_samples<const N: usize>(samples: [(u32, StatusSample); N]) -> StatusSamples {
+        samples.into_iter().map(|(node, sample)| (NodeId(node), sample)).collect()
     }
 
     fn status(uptime_ms: u64, cpu_micros: u64, hedges: u64, hints: u64) -> NodeStatus {
@@ -160,59 +160,62 @@ mod tests {
     fn cpu_rate_uses_the_time_between_responses() {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
-        let before = answers([
+        let before = status_samples([
             (1, Ok((at(0), status(1000, 500_000, 7, 5)))),
             (2, Ok((at(0), status(1000, 0, 0, 0)))),
         ]);
-        let after = answers([
+        let after = status_samples([
             (1, Ok((at(10), status(11_000, 600_000, 10, 2)))),
             (2, Ok((at(12), status(13_000, 360_000, 0, 40)))),
         ]);
-        let used = NodesUsage::between(&before, &after, 1000.0);
-        assert_eq!(used.cpu_us_per_op, Some(40.0));
-        assert_eq!(used.each[0].cpu_us_per_op, Some(10.0));
-        assert_eq!(used.each[0].cpu_cores, Some(0.01));
-        assert_eq!(used.each[1].cpu_us_per_op, Some(30.0));
-        assert_eq!((used.each[0].hedges, used.each[0].hints), (3, -3));
-        assert_eq!((used.each[1].hedges, used.each[1].hints), (0, 40));
-        assert!(used.silent.is_empty());
+        let usage = NodesUsage::between(&before, &after, 1000.0);
+        assert_eq!(usage.cpu_us_per_op, Some(40.0));
+        assert_eq!(usage.each[0].cpu_us_per_op, Some(10.0));
+        assert_eq!(usage.each[0].cpu_cores, Some(0.01));
+        assert_eq!(usage.each[1].cpu_us_per_op, Some(30.0));
+        assert_eq!((usage.each[0].hedges, usage.each[0].hints), (3, -3));
+        assert_eq!((usage.each[1].hedges, usage.each[1].hints), (0, 40));
+        assert!(usage.unreachable.is_empty());
     }
 
     #[test]
     fn unreachable_or_restarted_node_is_excluded_with_a_reason() {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
-        let before = answers([
+        let before = status_samples([
             (1, Ok((at(0), status(1000, 500_000, 0, 0)))),
             (2, Err("no answer".into())),
             (3, Ok((at(0), status(1000, 500_000, 0, 0)))),
             (4, Ok((at(0), status(9000, 500_000, 0, 0)))),
         ]);
-        let after = answers([
+        let after = status_samples([
             (1, Ok((at(10), status(11_000, 600_000, 0, 0)))),
             (2, Ok((at(10), status(11_000, 600_000, 0, 0)))),
             (3, Err("gone".into())),
             (4, Ok((at(10), status(2000, 100_000, 0, 0)))),
         ]);
-        let used = NodesUsage::between(&before, &after, 1000.0);
-        assert_eq!(used.cpu_us_per_op, Some(10.0));
-        let silent: Vec<(&str, &str)> =
-            used.silent.iter().map(|(node, reason)| (node.as_str(), reason.as_str())).collect();
-        assert_eq!(silent[..2], [("n2", "no answer"), ("n3", "gone")]);
-        assert!(silent[2].0 == "n4" && silent[2].1.starts_with("restarted"));
+        let usage = NodesUsage::between(&before, &after, 1000.0);
+        assert_eq!(usage.cpu_us_per_op, Some(10.0));
+        let unreachable: Vec<(&str, &str)> = usage
+            .unreachable
+            .iter()
+            .map(|(node, reason)| (node.as_str(), reason.as_str()))
+            .collect();
+        assert_eq!(unreachable[..2], [("n2", "no answer"), ("n3", "gone")]);
+        assert!(unreachable[2].0 == "n4" && unreachable[2].1.starts_with("restarted"));
     }
 
     #[test]
     fn cpu_per_operation_is_none_without_operations_or_cpu_time() {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
-        let before = answers([(1, Ok((at(0), status(0, 500, 0, 0))))]);
-        let after = answers([(1, Ok((at(1), status(1000, 1500, 0, 0))))]);
+        let before = status_samples([(1, Ok((at(0), status(0, 500, 0, 0))))]);
+        let after = status_samples([(1, Ok((at(1), status(1000, 1500, 0, 0))))]);
         assert_eq!(NodesUsage::between(&before, &after, 0.0).cpu_us_per_op, None);
-        let before = answers([(1, Ok((at(0), status(0, 0, 0, 0))))]);
-        let after = answers([(1, Ok((at(1), status(1000, 0, 3, 0))))]);
-        let used = NodesUsage::between(&before, &after, 10.0);
-        assert_eq!((used.cpu_us_per_op, used.each[0].cpu_cores), (None, None));
-        assert_eq!(used.each[0].hedges, 3);
+        let before = status_samples([(1, Ok((at(0), status(0, 0, 0, 0))))]);
+        let after = status_samples([(1, Ok((at(1), status(1000, 0, 3, 0))))]);
+        let usage = NodesUsage::between(&before, &after, 10.0);
+        assert_eq!((usage.cpu_us_per_op, usage.each[0].cpu_cores), (None, None));
+        assert_eq!(usage.each[0].hedges, 3);
     }
 }

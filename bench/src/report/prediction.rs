@@ -26,32 +26,33 @@ impl Prediction {
         run: &Configuration,
         probes: Option<&Probes>,
     ) -> Option<Prediction> {
-        let safety = if run.dw == 0 { ModelAckLevel::Written } else { ModelAckLevel::Durable };
+        let ack_level = if run.dw == 0 { ModelAckLevel::Written } else { ModelAckLevel::Durable };
         let reader = match run.through {
             ReadCoordinator::Owners => ModelReader::Owner,
             ReadCoordinator::Any => ModelReader::AnyNode,
         };
-        let world = hop_samples.latency_model(view, run.n, safety, reader).ok()?;
+        let model = hop_samples.latency_model(view, run.n, ack_level, reader).ok()?;
         let mut rng = SmallRng::seed_from_u64(run.seed);
-        let strategy = ReadStrategy::Hedged(default_hedge_delay(&world, &mut rng));
+        let strategy = ReadStrategy::Hedged(default_hedge_delay(&model, &mut rng));
         let setting = QuorumSetting { r: run.r, w: run.w, strategy };
-        let expected = predict(&world, &[setting], TRIALS, &mut rng).pop()?;
+        let predicted = predict(&model, &[setting], TRIALS, &mut rng).pop()?;
         let source = format!("measured by {} nodes", hop_samples.nodes());
-        Some(Prediction::from_expected(&expected, source, probes))
+        Some(Prediction::from_model(&predicted, source, probes))
     }
 
-    fn from_expected(
-        expected: &ModelPrediction,
+    fn from_model(
+        predicted: &ModelPrediction,
         source: String,
         probes: Option<&Probes>,
     ) -> Prediction {
         let at = |t_us: u64, sent_us: u64| {
-            let fresh = expected.fresh.share_up_to(sent_us as f64 / 1e3);
+            let fresh = predicted.fresh.share_up_to(sent_us as f64 / 1e3);
             PredictedFreshness { t_us, fresh: round(fresh, 6) }
         };
         // If no probe was sent, use the scheduled delay.
-        let sent =
-            |it: &ProbeDelayStats| at(it.t_us, if it.reads == 0 { it.t_us } else { it.sent_us });
+        let sent = |probed: &ProbeDelayStats| {
+            at(probed.t_us, if probed.reads == 0 { probed.t_us } else { probed.sent_us })
+        };
         let probed = probes.map_or(&[][..], |probes| &probes.after);
         let after: Vec<PredictedFreshness> = match probed {
             [] => grid().map(|t_us| at(t_us, t_us)).collect(),
@@ -65,8 +66,8 @@ impl Prediction {
             errors.fold((0.0, 0.0), |(count, sum), error| (count + 1.0, sum + error * error));
         Prediction {
             source,
-            read_p99_ms: round(expected.read.quantile(0.99), 3),
-            write_p99_ms: round(expected.write.quantile(0.99), 3),
+            read_p99_ms: round(predicted.read.quantile(0.99), 3),
+            write_p99_ms: round(predicted.write.quantile(0.99), 3),
             after,
             rms_error_points: (count > 0.0).then(|| round(f64::sqrt(squares / count), 3)),
         }
@@ -89,11 +90,11 @@ mod tests {
     /// compared at the actual send times, and only for delays that have reads.
     #[test]
     fn prediction_error_is_computed_at_the_actual_probe_delays() {
-        let mut expected = ModelPrediction::default();
+        let mut predicted = ModelPrediction::default();
         for index in 0..1000 {
-            expected.fresh.add(if index < 500 { 0.0 } else { 10.0 });
-            expected.read.add(1.0);
-            expected.write.add(2.0);
+            predicted.fresh.add(if index < 500 { 0.0 } else { 10.0 });
+            predicted.read.add(1.0);
+            predicted.write.add(2.0);
         }
         let after = vec![
             ProbeDelayStats::new(0, 3, 100, 54),          // 4 points more
@@ -101,11 +102,12 @@ mod tests {
             ProbeDelayStats::new(20_000, 0, 0, 0),
         ];
         let probes = Probes { after, ..Probes::default() };
-        let found = Prediction::from_expected(&expected, String::new(), Some(&probes));
-        let shares: Vec<(u64, f64)> = found.after.iter().map(|it| (it.t_us, it.fresh)).collect();
+        let prediction = Prediction::from_model(&predicted, String::new(), Some(&probes));
+        let shares: Vec<(u64, f64)> =
+            prediction.after.iter().map(|it| (it.t_us, it.fresh)).collect();
         assert_eq!(shares, [(0, 0.5), (10_000, 1.0), (20_000, 1.0)]);
-        assert_eq!(found.rms_error_points, Some(2.828)); // the root of (16 + 0) / 2
-        let alone = Prediction::from_expected(&expected, String::new(), None);
+        assert_eq!(prediction.rms_error_points, Some(2.828)); // the root of (16 + 0) / 2
+        let alone = Prediction::from_model(&predicted, String::new(), None);
         assert_eq!((alone.rms_error_points, alone.after.len()), (None, 14));
     }
 }

@@ -27,9 +27,9 @@ pub struct ScheduleStats {
 pub const SLIP_P99_MS_MAX: f64 = 1.0;
 
 impl ScheduleStats {
-    pub(crate) fn new(settings: OpenLoop, measure: &LoadStats) -> ScheduleStats {
-        let LoadStats { arrivals, skipped, outstanding_max, .. } = *measure;
-        let slip_ms = Latency::from_histogram(&measure.slip);
+    pub(crate) fn new(settings: OpenLoop, stats: &LoadStats) -> ScheduleStats {
+        let LoadStats { arrivals, skipped, outstanding_max, .. } = *stats;
+        let slip_ms = Latency::from_histogram(&stats.slip);
         let slipped = slip_ms.is_some_and(|slip| slip.p99 > SLIP_P99_MS_MAX);
         let mut warnings = Vec::new();
         if skipped > 0 {

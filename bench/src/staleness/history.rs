@@ -6,7 +6,7 @@
 //! ```text
 //!   ack of a write   -> ack(key, dot, context, now)    must be visible from now on
 //!   before a read    -> snapshot(key, &mut snapshot)   excludes later acks
-//!   answer of a read -> snapshot.check(context)        fresh, or k writes behind
+//!   read's response  -> snapshot.check(context)        fresh, or k writes behind
 //! ```
 //!
 //! The verdict does not depend on clocks; acknowledgment times are stored only to report ages. A
@@ -221,16 +221,16 @@ mod tests {
         for line in script.split(';').map(str::trim) {
             let tokens: Vec<&str> = line.split(' ').collect();
             match tokens[..] {
-                ["put", new, "over", ref seen @ ..] => {
-                    let mut context = context(seen);
+                ["put", new, "over", ref observed @ ..] => {
+                    let mut context = context(observed);
                     context.add(&event(new));
                     history.ack(0, event(new).dot(), &context, Duration::ZERO);
                 }
                 ["begin"] => history.snapshot(0, &mut snapshot),
-                ["end", ref seen @ ..] => verdicts.push(snapshot.check(&context(seen))),
-                ["read", ref seen @ ..] => {
+                ["end", ref observed @ ..] => verdicts.push(snapshot.check(&context(observed))),
+                ["read", ref observed @ ..] => {
                     history.snapshot(0, &mut snapshot);
-                    verdicts.push(snapshot.check(&context(seen)));
+                    verdicts.push(snapshot.check(&context(observed)));
                 }
                 _ => panic!("no such step: {line}"),
             }
@@ -368,16 +368,16 @@ mod tests {
     #[test]
     fn lost_and_resurrected_writes_are_distinguished() {
         let mut history = AckHistory::new(2);
-        for (new, seen) in [("a1", &["a1"][..]), ("a2", &["a1", "a2"]), ("b1", &["b1"])] {
-            history.ack(1, event(new).dot(), &context(seen), Duration::ZERO);
+        for (new, observed) in [("a1", &["a1"][..]), ("a2", &["a1", "a2"]), ("b1", &["b1"])] {
+            history.ack(1, event(new).dot(), &context(observed), Duration::ZERO);
         }
         assert_eq!(history.written(), [1]);
-        let check = |seen: &[&str], values: &[&str], expected: KeyDurability| {
+        let check = |observed: &[&str], values: &[&str], expected: KeyDurability| {
             let values: Vec<Dot> = values.iter().map(|name| event(name).dot()).collect();
             assert_eq!(
-                history.durability(1, &context(seen), &values),
+                history.durability(1, &context(observed), &values),
                 expected,
-                "{seen:?} {values:?}"
+                "{observed:?} {values:?}"
             );
         };
         check(&["a1", "a2", "b1"], &["a2", "b1"], KeyDurability::Intact);
@@ -408,11 +408,11 @@ mod tests {
             let mut store: Vec<DotEvent> = Vec::new();
             for counter in 1..=40 {
                 // The writer has seen a random prefix of the history, which creates siblings.
-                let mut seen = context_of(&store[..rng.random_range(0..=store.len())]);
+                let mut observed = context_of(&store[..rng.random_range(0..=store.len())]);
                 let event = DotEvent::single(Actor::new(rng.random_range(1..=3), 0), counter);
-                seen.add(&event);
+                observed.add(&event);
                 store.push(event);
-                history.ack(0, event.dot(), &seen, Duration::ZERO);
+                history.ack(0, event.dot(), &observed, Duration::ZERO);
                 history.snapshot(0, &mut snapshot);
                 assert_eq!(snapshot.check(&context_of(&store)), Fresh);
 
@@ -439,10 +439,10 @@ mod tests {
             for counter in 1..=400 {
                 // Readers and writers see the store as it was a little while ago.
                 let lag = rng.random_range(0..10).min(before.len() - 1);
-                let mut seen = before[before.len() - 1 - lag].clone();
+                let mut observed = before[before.len() - 1 - lag].clone();
                 history.snapshot(0, &mut snapshot);
-                let missed = acked.iter().filter(|event| !seen.contains(&event.dot())).count();
-                match snapshot.check(&seen) {
+                let missed = acked.iter().filter(|event| !observed.contains(&event.dot())).count();
+                match snapshot.check(&observed) {
                     Unwritten => assert!(acked.is_empty()),
                     Fresh => assert_eq!(missed, 0),
                     Stale(behind) => {
@@ -454,9 +454,9 @@ mod tests {
                 let mut known = before[before.len() - 1].clone();
                 known.add(&event);
                 before.push(known);
-                seen.add(&event);
+                observed.add(&event);
                 acked.push(event);
-                history.ack(0, event.dot(), &seen, Duration::ZERO);
+                history.ack(0, event.dot(), &observed, Duration::ZERO);
             }
             assert_eq!(history.overflowed(), 0);
         }

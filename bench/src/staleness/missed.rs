@@ -6,7 +6,7 @@
 //!   ack of w1 ───────── ack of w2 ────── read, misses both
 //!       ├── out of date for ───────────────┤      the age of the oldest missed write
 //!                                                 (a lower bound on replication lag)
-//!   ack of w ──── missed ─── missed ─── shown
+//!   ack of w ──── missed ─── missed ─── returned
 //!       ├── window of w ────────┤                 from the ack to the last read that missed it
 //! ```
 //!

@@ -188,14 +188,14 @@ mod tests {
     ///
     /// ```text
     ///   acked a1           an own write is acknowledged
-    ///   read a1 b1         a read returns the value a1, and its context knows a1 and b1; `-` is none
+    ///   read a1 b1         a read returns a1, and its context covers a1 and b1; `-` is none
     ///   begin / end a1     the same in two steps
     /// ```
     ///
     /// Expected: (read your writes, monotonic reads) of each read.
     fn check(script: &str, expected: &[(GuaranteeOutcome, GuaranteeOutcome)]) {
         let (mut session, mut required) = (SessionHistory::new(4), RequiredDots::default());
-        let mut found = Vec::new();
+        let mut actual = Vec::new();
         for line in script.split(';').map(str::trim) {
             let tokens: Vec<&str> = line.split(' ').collect();
             if matches!(tokens[0], "read" | "begin") {
@@ -207,17 +207,17 @@ mod tests {
                 ["read" | "end", values, ref more @ ..] => {
                     let values: Vec<DotEvent> =
                         values.split('+').filter(|name| *name != "-").map(event).collect();
-                    let mut seen = CausalContext::new();
-                    values.iter().for_each(|event| seen.add(event));
-                    more.iter().for_each(|name| seen.add(&event(name)));
-                    let result = required.check(&seen);
-                    found.push((result.own_write, result.earlier_reads));
-                    session.read(0, &seen, values.iter().map(DotEvent::dot));
+                    let mut context = CausalContext::new();
+                    values.iter().for_each(|event| context.add(event));
+                    more.iter().for_each(|name| context.add(&event(name)));
+                    let result = required.check(&context);
+                    actual.push((result.own_write, result.earlier_reads));
+                    session.read(0, &context, values.iter().map(DotEvent::dot));
                 }
                 _ => panic!("no such step: {line}"),
             }
         }
-        assert_eq!(found, expected, "{script}");
+        assert_eq!(actual, expected, "{script}");
     }
 
     fn event(name: &str) -> DotEvent {
@@ -288,9 +288,9 @@ mod tests {
         old.add(&event("a1"));
         new.add(&event("a1"));
         new.add(&event("a2"));
-        for (expected, seen, value) in [(second, &new, "a2"), (first, &old, "a1")] {
-            assert_eq!(expected.check(seen).earlier_reads, NotApplicable);
-            session.read(0, seen, [event(value).dot()].into_iter());
+        for (expected, context, value) in [(second, &new, "a2"), (first, &old, "a1")] {
+            assert_eq!(expected.check(context).earlier_reads, NotApplicable);
+            session.read(0, context, [event(value).dot()].into_iter());
         }
         let mut third = RequiredDots::default();
         session.snapshot(0, &mut third);

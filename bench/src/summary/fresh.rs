@@ -10,14 +10,14 @@ use crate::{
 pub fn blocks(report: &BenchReport) -> Vec<SummaryBlock> {
     let expected = report.prediction.as_ref();
     let mut blocks = Vec::new();
-    if let Some(found) = &report.probes {
+    if let Some(probes) = &report.probes {
         let headings = ["delay after ack", "reads", "fresh %", "95 % interval", "predicted %"];
         let columns = if expected.is_some() { 5 } else { 4 };
         let table = SummaryTable {
             headings: headings.into_iter().take(columns).map(str::to_owned).collect(),
-            rows: rows(&found.after, expected.map_or(&[], |expected| &expected.after)),
+            rows: rows(&probes.after, expected.map_or(&[], |expected| &expected.after)),
         };
-        blocks.extend([SummaryBlock::Text(verdict(found)), SummaryBlock::SummaryTable(table)]);
+        blocks.extend([SummaryBlock::Text(describe_probes(probes)), SummaryBlock::Table(table)]);
     }
     blocks.extend(expected.map(prediction).map(SummaryBlock::Text));
     blocks
@@ -46,8 +46,8 @@ fn prediction(expected: &Prediction) -> String {
 }
 
 /// Describes the result of the durability check.
-pub fn durability_check(found: &DurabilityCheckResult) -> String {
-    let DurabilityCheckResult { keys, lost, resurrected, unread, settled_s } = *found;
+pub fn durability_check(result: &DurabilityCheckResult) -> String {
+    let DurabilityCheckResult { keys, lost, resurrected, unread, settled_s } = *result;
     if let Some(settled_s) = settled_s {
         return format!(
             "durability check: no lost or resurrected writes in {} keys (converged {settled_s:.1} \
@@ -65,9 +65,9 @@ pub fn durability_check(found: &DurabilityCheckResult) -> String {
     )
 }
 
-fn verdict(found: &Probes) -> String {
-    let stale: u64 = found.after.iter().map(|probed| probed.reads - probed.fresh).sum();
-    let mut text = match (found.writes, stale) {
+fn describe_probes(probes: &Probes) -> String {
+    let stale: u64 = probes.after.iter().map(|probed| probed.reads - probed.fresh).sum();
+    let mut text = match (probes.writes, stale) {
         (0, _) => "probes: none completed".to_owned(),
         (writes, 0) => {
             return format!(
@@ -75,7 +75,7 @@ fn verdict(found: &Probes) -> String {
                  are fresh with 95 % confidence{}",
                 grouped(writes),
                 ProbeDelayStats::new(0, 0, writes, writes).ceiling() * 100.0,
-                unanswered(found),
+                describe_incomplete(probes),
             );
         }
         (writes, stale) => format!(
@@ -84,7 +84,7 @@ fn verdict(found: &Probes) -> String {
             grouped(writes)
         ),
     };
-    match found.fresh_from(0.999) {
+    match probes.fresh_from(0.999) {
         Some(from) if from.certain => {
             text += &format!("; 99.9 % are fresh after {}", time(from.t_us));
         }
@@ -95,14 +95,14 @@ fn verdict(found: &Probes) -> String {
                 grouped(from.reads),
             );
         }
-        None if found.writes > 0 => text += "; 99.9 % freshness was not reached at any delay",
+        None if probes.writes > 0 => text += "; 99.9 % freshness was not reached at any delay",
         None => {}
     }
-    text + &unanswered(found)
+    text + &describe_incomplete(probes)
 }
 
-fn unanswered(found: &Probes) -> String {
-    let text = [(found.failed, "failed"), (found.skipped, "skipped")]
+fn describe_incomplete(probes: &Probes) -> String {
+    let text = [(probes.failed, "failed"), (probes.skipped, "skipped")]
         .into_iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, label)| format!("; {} {label}", grouped(count)));
@@ -142,7 +142,7 @@ fn rows(after: &[ProbeDelayStats], expected: &[PredictedFreshness]) -> Vec<Vec<S
 mod tests {
     use super::*;
 
-    fn found(probes: &[(u64, u64, u64)]) -> Probes {
+    fn probe_results(probes: &[(u64, u64, u64)]) -> Probes {
         let after =
             probes.iter().map(|(t, reads, fresh)| ProbeDelayStats::new(*t, *t, *reads, *fresh));
         let writes = probes.iter().map(|(_, reads, _)| reads).sum();
@@ -174,9 +174,9 @@ mod tests {
     #[test]
     fn probe_summary_claims_only_what_was_measured() {
         let check = |probes: &[(u64, u64, u64)], text: &str, table: usize| {
-            let found = found(probes);
-            assert_eq!(verdict(&found), text);
-            assert_eq!(rows(&found.after, &[]).len(), table, "{text}");
+            let results = probe_results(probes);
+            assert_eq!(describe_probes(&results), text);
+            assert_eq!(rows(&results.after, &[]).len(), table, "{text}");
         };
         check(&[], "probes: none completed", 0);
         check(

@@ -36,15 +36,15 @@ impl ReportSummary {
 }
 
 fn headline(report: &BenchReport) -> String {
-    let found = &report.staleness;
+    let staleness = &report.staleness;
     let (checked, stale) = match &report.probes {
         // A run may consist only of probes.
-        Some(probes) if found.checked == 0 => {
+        Some(probes) if staleness.checked == 0 => {
             let sum =
                 |select: fn(&ProbeDelayStats) -> u64| probes.after.iter().map(select).sum::<u64>();
-            (sum(|it| it.reads), sum(|it| it.reads - it.fresh))
+            (sum(|probed| probed.reads), sum(|probed| probed.reads - probed.fresh))
         }
-        _ => (found.checked, found.stale),
+        _ => (staleness.checked, staleness.stale),
     };
     if report.reads.count + report.writes.count + checked == 0 {
         return "No operation succeeded".into();
@@ -64,7 +64,7 @@ fn headline(report: &BenchReport) -> String {
 
 fn key_metrics(report: &BenchReport) -> Vec<(&'static str, String)> {
     let p99 = |operations: &Operations| {
-        operations.latency_ms.map(|it| format!("{} ms", milliseconds(it.p99)))
+        operations.latency_ms.map(|latency| format!("{} ms", milliseconds(latency.p99)))
     };
     let metrics = [
         ("operations per second", (report.ops_per_s > 0.0).then(|| grouped_rate(report.ops_per_s))),
@@ -97,7 +97,7 @@ fn warnings(report: &BenchReport) -> Vec<String> {
         report
             .durability_check
             .iter()
-            .filter(|it| it.settled_s.is_none())
+            .filter(|result| result.settled_s.is_none())
             .map(fresh::durability_check),
     );
     warnings
@@ -244,9 +244,9 @@ fn throughput(report: &BenchReport) -> Vec<SummaryBlock> {
     if run.load == "probes" {
         return Vec::new();
     }
-    let arrived = run.rate.map(|rate| format!(" (target {})", grouped(rate.into())));
+    let target = run.rate.map(|rate| format!(" (target {})", grouped(rate.into())));
     let rate = grouped_rate(report.ops_per_s);
-    let mut lines = vec![format!("{rate} operations per second{}", arrived.unwrap_or_default())];
+    let mut lines = vec![format!("{rate} operations per second{}", target.unwrap_or_default())];
     if let Some(schedule) = &report.schedule {
         lines.push(format!(
             "schedule: send delay p99 {} ms, at most {} outstanding, {} of {} arrivals skipped",
@@ -270,8 +270,7 @@ fn throughput(report: &BenchReport) -> Vec<SummaryBlock> {
     for (label, counts) in failures.into_iter().filter(|(_, counts)| !counts.is_empty()) {
         lines.push(format!("{label}: {}", list(counts)));
     }
-    let table =
-        SummaryBlock::SummaryTable(SummaryTable::new(OPERATION_HEADINGS, operations(report)));
+    let table = SummaryBlock::Table(SummaryTable::new(OPERATION_HEADINGS, operations(report)));
     [table].into_iter().chain(lines.into_iter().map(SummaryBlock::Text)).collect()
 }
 
@@ -291,17 +290,28 @@ fn operations(report: &BenchReport) -> Vec<[String; 9]> {
     let row = |[name, per_s, count, failed]: [String; 4], latency: Option<Latency>| {
         let [p50, p90, p99, p99_9, max] = match latency {
             None => [(); 5].map(|()| "-".to_owned()),
-            Some(it) => [it.p50, it.p90, it.p99, it.p99_9, it.max].map(milliseconds),
+            Some(stats) => {
+                [stats.p50, stats.p90, stats.p99, stats.p99_9, stats.max].map(milliseconds)
+            }
         };
         [name, per_s, count, failed, p50, p90, p99, p99_9, max]
     };
-    let rows = |(name, it): (&str, &Operations)| {
-        let counts = [name.into(), grouped_rate(it.per_s), grouped(it.count), grouped(it.failed)];
+    let rows = |(name, operations): (&str, &Operations)| {
+        let counts = [
+            name.into(),
+            grouped_rate(operations.per_s),
+            grouped(operations.count),
+            grouped(operations.failed),
+        ];
         let service_label = ["  service time", "", "", ""].map(str::to_owned);
-        let service = it.service_ms.map(|service| row(service_label, Some(service)));
-        [Some(row(counts, it.latency_ms)), service].into_iter().flatten()
+        let service = operations.service_ms.map(|service| row(service_label, Some(service)));
+        [Some(row(counts, operations.latency_ms)), service].into_iter().flatten()
     };
-    kinds.into_iter().filter_map(|(name, it)| Some((name, it?))).flat_map(rows).collect()
+    kinds
+        .into_iter()
+        .filter_map(|(name, operations)| Some((name, operations?)))
+        .flat_map(rows)
+        .collect()
 }
 
 fn list(counts: &BTreeMap<String, u64>) -> String {
@@ -323,7 +333,8 @@ fn consistency(report: &BenchReport) -> Vec<SummaryBlock> {
     }
     if report.siblings.reads > 0 {
         lines.push(format!(
-            "siblings: {} reads returned several values; mean {:.2} values per non-empty read ({})",
+            "siblings: {} reads returned several values; mean {:.2} values per non-empty \
+                 read ({})",
             grouped(report.siblings.reads),
             report.siblings.values_mean.unwrap_or_default(),
             siblings(&report.siblings.reads_by_values),
@@ -333,16 +344,16 @@ fn consistency(report: &BenchReport) -> Vec<SummaryBlock> {
         report
             .durability_check
             .iter()
-            .filter(|it| it.settled_s.is_some())
+            .filter(|result| result.settled_s.is_some())
             .map(fresh::durability_check),
     );
     let headings = ["time since last ack", "reads", "stale", "fresh %"];
-    let table = SummaryBlock::SummaryTable(SummaryTable::new(headings, ages(&report.staleness)));
+    let table = SummaryBlock::Table(SummaryTable::new(headings, freshness_rows(&report.staleness)));
     lines.into_iter().map(SummaryBlock::Text).chain([table]).collect()
 }
 
-fn transfers(found: &Transfers) -> [String; 3] {
-    let Transfers { acknowledged, unknown, counted, snapshots, wrong, sum, expected } = found;
+fn transfers(result: &Transfers) -> [String; 3] {
+    let Transfers { acknowledged, unknown, counted, snapshots, wrong, sum, expected } = result;
     [
         format!(
             "transfers: {acknowledged} acknowledged, {unknown} with unknown outcome, {counted} \
@@ -363,7 +374,7 @@ fn siblings(reads_by_values: &BTreeMap<u64, u64>) -> String {
 
 /// Describes the session guarantees. Omits the read guarantees if none was checked, and the write
 /// guarantees unless one was violated.
-fn sessions(found: &Sessions) -> impl Iterator<Item = String> {
+fn sessions(stats: &Sessions) -> impl Iterator<Item = String> {
     let describe = |label, violations: Violations| match violations.checked {
         0 => "not exercised".to_owned(),
         checked => format!(
@@ -373,7 +384,7 @@ fn sessions(found: &Sessions) -> impl Iterator<Item = String> {
             percent(violations.violated as f64 / checked as f64),
         ),
     };
-    let Sessions { count, keys_remembered: _, read_your_writes, monotonic_reads, .. } = *found;
+    let Sessions { count, keys_remembered: _, read_your_writes, monotonic_reads, .. } = *stats;
     let reads = (read_your_writes.checked + monotonic_reads.checked > 0).then(|| {
         format!(
             "{} sessions: read your writes {}, monotonic reads {}",
@@ -382,7 +393,7 @@ fn sessions(found: &Sessions) -> impl Iterator<Item = String> {
             describe("reads", monotonic_reads),
         )
     });
-    let Sessions { monotonic_writes, writes_follow_reads, .. } = *found;
+    let Sessions { monotonic_writes, writes_follow_reads, .. } = *stats;
     let writes = (monotonic_writes.violated + writes_follow_reads.violated > 0).then(|| {
         format!(
             "{} sessions: monotonic writes {}, writes follow reads {}; values that were not \
@@ -397,8 +408,8 @@ fn sessions(found: &Sessions) -> impl Iterator<Item = String> {
 
 /// Returns P(fresh | time since the latest ack) in four rows per decade, with one row for
 /// everything after the last stale read. Returns no rows if no read was stale.
-fn ages(found: &Staleness) -> Vec<[String; 4]> {
-    let mut buckets = FreshAfter::merge_pairs(&found.by_time_since_ack);
+fn freshness_rows(staleness: &Staleness) -> Vec<[String; 4]> {
+    let mut buckets = FreshAfter::merge_pairs(&staleness.by_time_since_ack);
     let Some(last_stale) = buckets.iter().rposition(|bucket| bucket.fresh < bucket.reads) else {
         return Vec::new();
     };
@@ -409,10 +420,10 @@ fn ages(found: &Staleness) -> Vec<[String; 4]> {
         fresh: first.fresh + next.fresh,
         ..first
     }));
-    buckets.into_iter().map(|bucket| age(&bucket)).collect()
+    buckets.into_iter().map(|bucket| freshness_row(&bucket)).collect()
 }
 
-fn age(bucket: &FreshAfter) -> [String; 4] {
+fn freshness_row(bucket: &FreshAfter) -> [String; 4] {
     let FreshAfter { t_from_us, t_to_us, reads, fresh } = *bucket;
     let span = match t_to_us {
         Some(to) => format!("{} to {}", time(t_from_us), time(to)),
@@ -421,70 +432,73 @@ fn age(bucket: &FreshAfter) -> [String; 4] {
     [span, grouped(reads), grouped(reads - fresh), fresh_percent(reads, fresh)]
 }
 
-fn stale_reads(found: &Staleness) -> String {
-    let Some(share) = found.share else {
+fn stale_reads(staleness: &Staleness) -> String {
+    let Some(share) = staleness.share else {
         return "staleness: no read could be checked".to_owned();
     };
     let mut text = format!(
         "staleness: {} of {} reads missed an acknowledged write ({} %)",
-        grouped(found.stale),
-        grouped(found.checked),
+        grouped(staleness.stale),
+        grouped(staleness.checked),
         percent(share),
     );
-    if let (0, Some(first)) = (found.stale, found.by_time_since_ack.first()) {
+    if let (0, Some(first)) = (staleness.stale, staleness.by_time_since_ack.first()) {
         text += &format!(
             "; the earliest read was sent within {} of the ack",
             first.t_to_us.map_or("an unbounded time".to_owned(), time)
         );
     }
-    if let Some(mean) = found.behind_mean {
-        text +=
-            &format!("; missed writes per stale read: mean {mean:.2}, max {}", found.behind_max);
+    if let Some(mean) = staleness.behind_mean {
+        text += &format!(
+            "; missed writes per stale read: mean {mean:.2}, max {}",
+            staleness.behind_max
+        );
     }
-    if let Some((age, window)) = found.out_of_date_ms.zip(found.window_ms) {
+    if let Some((age, window)) = staleness.out_of_date_ms.zip(staleness.window_ms) {
         text += &format!(
             "; age of stale data: p50 {} ms, max {} ms; inconsistency window of {} missed writes: \
              p50 {} ms",
             milliseconds(age.p50),
             milliseconds(age.max),
-            grouped(found.writes_missed),
+            grouped(staleness.writes_missed),
             milliseconds(window.p50),
         );
     }
-    if found.behind_at_least {
+    if staleness.behind_at_least {
         text += &format!(
             " (missed counts are lower bounds: only {} writes per key are tracked)",
-            found.remembered
+            staleness.remembered
         );
     }
-    if !found.exact {
+    if !staleness.exact {
         text += "; there may be more stale reads, because too many writes were concurrent to track";
     }
-    if found.unchecked > 0 {
-        text += &format!("; {} reads could not be checked", grouped(found.unchecked));
+    if staleness.unchecked > 0 {
+        text += &format!("; {} reads could not be checked", grouped(staleness.unchecked));
     }
     text
 }
 
 /// Describes the contention in a strong bucket. Returns `None` for other buckets.
 fn conflicts(report: &BenchReport) -> Option<String> {
-    let found = report.conflicts?;
-    let rewrites = report.read_modify_writes.as_ref();
-    let rewrites = rewrites.map_or(0, |it| it.count + it.failed + found.conditions_not_met);
+    let counts = report.conflicts?;
+    let read_modify_writes = report.read_modify_writes.as_ref();
+    let read_modify_writes =
+        read_modify_writes.map_or(0, |it| it.count + it.failed + counts.conditions_not_met);
     let kinds = [
         (
             "read-modify-writes had no effect because the key changed after their read",
-            found.conditions_not_met,
-            rewrites,
+            counts.conditions_not_met,
+            read_modify_writes,
         ),
         (
             "writes were retried because of a competing coordinator",
-            found.writes_retried,
+            counts.writes_retried,
             report.writes.count,
         ),
         (
             "reads needed an extra round trip because a write was in progress",
-            found.reads_prolonged,
+            counts.reads_prolonged,
             report.reads.count,
         ),
     ];
@@ -524,16 +538,16 @@ fn resources(report: &BenchReport) -> Vec<SummaryBlock> {
 }
 
 /// Describes the resource usage of the nodes.
-fn nodes(used: &NodesUsage) -> Vec<String> {
+fn nodes(usage: &NodesUsage) -> Vec<String> {
     let mut text = Vec::new();
-    if let Some(all) = used.cpu_us_per_op {
-        let each: Vec<String> = (used.each.iter())
+    if let Some(all) = usage.cpu_us_per_op {
+        let each: Vec<String> = (usage.each.iter())
             .filter_map(|node| Some(format!("{} {:.0}", node.node, node.cpu_us_per_op?)))
             .collect();
         text.push(format!("nodes: {all:.0} µs CPU per operation ({})", each.join(", ")));
     }
-    let sum = |count: fn(&NodeUse) -> u64| used.each.iter().map(count).sum::<u64>();
-    let hints: i64 = used.each.iter().map(|node| node.hints).sum();
+    let sum = |count: fn(&NodeUse) -> u64| usage.each.iter().map(count).sum::<u64>();
+    let hints: i64 = usage.each.iter().map(|node| node.hints).sum();
     let done: Vec<String> = [
         (sum(|node| node.hedges), "hedges"),
         (sum(|node| node.repaired), "read repairs"),

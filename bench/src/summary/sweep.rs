@@ -12,7 +12,7 @@ impl ReportSummary {
         let SweepReport { rows, work, .. } = report;
         let front: Vec<String> =
             rows.iter().filter(|row| row.on_front).map(SweepRow::name).collect();
-        let mut knees = vec![SummaryBlock::SummaryTable(SummaryTable::new(
+        let mut knees = vec![SummaryBlock::Table(SummaryTable::new(
             SWEEP_HEADINGS,
             rows.iter().map(sweep_row).collect(),
         ))];
@@ -123,7 +123,9 @@ fn overload(row: &SweepRow) -> [SummaryBlock; 2] {
     let cells = |step: &OverloadStep| {
         let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".into());
         let latency = |latency: Option<Latency>| {
-            or_dash(latency.map(|it| format!("{}, {}", milliseconds(it.p50), milliseconds(it.p99))))
+            or_dash(latency.map(|latency| {
+                format!("{}, {}", milliseconds(latency.p50), milliseconds(latency.p99))
+            }))
         };
         let failed = step.failed_per_s.iter().map(|(error, rate)| format!("{rate} {error}"));
         [
@@ -137,7 +139,9 @@ fn overload(row: &SweepRow) -> [SummaryBlock; 2] {
             latency(step.writes_ms),
             or_dash(step.node_cores.map(|cores| format!("{cores:.2}"))),
             or_dash(step.resident_bytes.map(|bytes| format!("{} MiB", bytes >> 20))),
-            or_dash(step.read_back.and_then(|it| it.settled_s).map(|s| format!("{s:.1} s"))),
+            or_dash(
+                step.read_back.and_then(|result| result.settled_s).map(|s| format!("{s:.1} s")),
+            ),
         ]
     };
     let headings = [
@@ -154,5 +158,5 @@ fn overload(row: &SweepRow) -> [SummaryBlock; 2] {
         "read back in",
     ];
     let table = SummaryTable::new(headings, row.overload.iter().map(cells).collect());
-    [SummaryBlock::Text(format!("overload with {}", row.name())), SummaryBlock::SummaryTable(table)]
+    [SummaryBlock::Text(format!("overload with {}", row.name())), SummaryBlock::Table(table)]
 }

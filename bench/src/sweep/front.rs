@@ -20,9 +20,10 @@ pub(crate) fn mark(rows: &mut [SweepRow]) {
     }
 }
 
-/// Returns true if `one` is at least as good as `other` on every metric and better on at least one.
-fn dominates(one: &SweepRow, other: &SweepRow) -> bool {
-    let compared = compare(one, other);
+/// Returns true if `first` is at least as good as `second` on every metric and better on at least
+/// one.
+fn dominates(first: &SweepRow, second: &SweepRow) -> bool {
+    let compared = compare(first, second);
     compared.iter().all(|it| *it != MetricOrder::Worse) && compared.contains(&MetricOrder::Better)
 }
 
@@ -33,21 +34,21 @@ enum MetricOrder {
     Worse,
 }
 
-fn compare(one: &SweepRow, other: &SweepRow) -> [MetricOrder; 7] {
-    let (left, right) = (&one.may_fail, &other.may_fail);
+fn compare(first: &SweepRow, second: &SweepRow) -> [MetricOrder; 7] {
+    let (left, right) = (&first.may_fail, &second.may_fail);
     [
-        compare_higher(one.knee.ops_per_s, other.knee.ops_per_s),
-        compare_lower(one.knee.read_p99_ms, other.knee.read_p99_ms),
-        compare_lower(one.knee.write_p99_ms, other.knee.write_p99_ms),
-        compare_freshness(one, other),
+        compare_higher(first.knee.ops_per_s, second.knee.ops_per_s),
+        compare_lower(first.knee.read_p99_ms, second.knee.read_p99_ms),
+        compare_lower(first.knee.write_p99_ms, second.knee.write_p99_ms),
+        compare_freshness(first, second),
         compare_count(left.read, right.read),
         compare_count(left.write, right.write),
         compare_count(left.without_loss, right.without_loss),
     ]
 }
 
-fn compare_higher(one: f64, other: f64) -> MetricOrder {
-    match (one > other * (1.0 + NOISE), other > one * (1.0 + NOISE)) {
+fn compare_higher(first: f64, second: f64) -> MetricOrder {
+    match (first > second * (1.0 + NOISE), second > first * (1.0 + NOISE)) {
         (true, _) => MetricOrder::Better,
         (_, true) => MetricOrder::Worse,
         (false, false) => MetricOrder::Equal,
@@ -55,23 +56,23 @@ fn compare_higher(one: f64, other: f64) -> MetricOrder {
 }
 
 /// Compares latencies. They count as equal if one was not measured.
-fn compare_lower(one: Option<f64>, other: Option<f64>) -> MetricOrder {
-    one.zip(other).map_or(MetricOrder::Equal, |(one, other)| compare_higher(other, one))
+fn compare_lower(first: Option<f64>, second: Option<f64>) -> MetricOrder {
+    first.zip(second).map_or(MetricOrder::Equal, |(first, second)| compare_higher(second, first))
 }
 
 /// Compares freshness. A strict setting is always fresh, regardless of the probe results.
-fn compare_freshness(one: &SweepRow, other: &SweepRow) -> MetricOrder {
+fn compare_freshness(first: &SweepRow, second: &SweepRow) -> MetricOrder {
     let strict = |row: &SweepRow| row.consistency == "strict";
-    match (strict(one), strict(other), one.fresh_at_0.zip(other.fresh_at_0)) {
+    match (strict(first), strict(second), first.fresh_at_0.zip(second.fresh_at_0)) {
         (true, false, _) => MetricOrder::Better,
         (false, true, _) => MetricOrder::Worse,
-        (false, false, Some((one, other)))
-            if one.confidence_interval.low > other.confidence_interval.high =>
+        (false, false, Some((first, second)))
+            if first.confidence_interval.low > second.confidence_interval.high =>
         {
             MetricOrder::Better
         }
-        (false, false, Some((one, other)))
-            if one.confidence_interval.high < other.confidence_interval.low =>
+        (false, false, Some((first, second)))
+            if first.confidence_interval.high < second.confidence_interval.low =>
         {
             MetricOrder::Worse
         }
@@ -79,8 +80,8 @@ fn compare_freshness(one: &SweepRow, other: &SweepRow) -> MetricOrder {
     }
 }
 
-fn compare_count<T: Ord>(one: T, other: T) -> MetricOrder {
-    match one.cmp(&other) {
+fn compare_count<T: Ord>(first: T, second: T) -> MetricOrder {
+    match first.cmp(&second) {
         std::cmp::Ordering::Greater => MetricOrder::Better,
         std::cmp::Ordering::Equal => MetricOrder::Equal,
         std::cmp::Ordering::Less => MetricOrder::Worse,

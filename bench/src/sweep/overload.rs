@@ -47,7 +47,7 @@ impl OverloadStep {
         for (error, count) in &report.writes.errors {
             *failed.entry(error.clone()).or_default() += count;
         }
-        let nodes = report.nodes.silent.is_empty().then_some(&report.nodes.each);
+        let nodes = report.nodes.unreachable.is_empty().then_some(&report.nodes.each);
         OverloadStep {
             arriving_per_s: report.configuration.rate.unwrap_or_default(),
             sent_per_s: per_s(schedule.map_or(0, |it| it.arrivals - it.skipped)),

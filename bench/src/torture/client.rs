@@ -34,7 +34,7 @@ use crate::{
 /// Runs one client after another until the load ends. Every second client uses a session.
 pub(super) async fn run_clients(shared: Rc<TortureState>, index: u32, mut rng: SmallRng) {
     let client = shared.clients[index as usize % shared.clients.len()].clone();
-    while !shared.is_over.get() {
+    while !shared.is_finished.get() {
         let mut torture_client = TortureClient::new(&shared, &client, index % 2 == 1);
         for _ in 0..OPERATIONS_PER_CLIENT {
             let pause = match rng.random_bool(0.2) {
@@ -42,7 +42,7 @@ pub(super) async fn run_clients(shared: Rc<TortureState>, index: u32, mut rng: S
                 false => shared.pause_max().mul_f64(rng.random()),
             };
             sleep(pause).await;
-            if shared.is_over.get() {
+            if shared.is_finished.get() {
                 break;
             }
             torture_client.send_next(&mut rng).await;
@@ -56,9 +56,9 @@ struct TortureClient<'a> {
     client: &'a Client,
     number: u32,
     session: Option<Session<'a>>,
-    /// By key: the newest token, and the operation whose answer brought it.
+    /// The newest token of each key, with the operation that returned it.
     contexts: BTreeMap<String, (Op, ContextToken)>,
-    counted: SessionCounters,
+    session_counters: SessionCounters,
     /// The last observed state of each strong key.
     strong_state: BTreeMap<String, ObservedState>,
 }
@@ -67,12 +67,12 @@ impl<'a> TortureClient<'a> {
     fn new(shared: &'a TortureState, client: &'a Client, in_session: bool) -> Self {
         let number = shared.next_session();
         if in_session {
-            shared.record.in_session(number);
+            shared.history_writer.in_session(number);
         }
         let session = in_session.then(|| client.session());
-        let (contexts, counted, strong_state) =
+        let (contexts, session_counters, strong_state) =
             (BTreeMap::new(), SessionCounters::new(), BTreeMap::new());
-        TortureClient { shared, client, number, session, contexts, counted, strong_state }
+        TortureClient { shared, client, number, session, contexts, session_counters, strong_state }
     }
 
     async fn send_next(&mut self, rng: &mut SmallRng) {
@@ -120,14 +120,14 @@ impl<'a> TortureClient<'a> {
                 ReadRepairMode::None,
             ],
         );
-        let quorum = draw::reads(rng, self.copies(key), self.session.is_some());
+        let quorum = draw::read_quorum(rng, self.copies(key), self.session.is_some());
         let options = Options { repair: Some(repair), ..self.options(key, quorum, rng) };
-        let (mut with, _) = record::levels(&self.quorum(key, &options));
-        with.blocking = repair == ReadRepairMode::Blocking;
+        let (mut levels, _) = record::levels(&self.quorum(key, &options));
+        levels.blocking = repair == ReadRepairMode::Blocking;
         let mut required_writes = AckSnapshot::default();
         self.shared.acked(key, |acked, index| acked.snapshot(index, &mut required_writes));
-        let (record, name) = (&self.shared.record, key.name.as_bytes());
-        let op = record.begin(self.number, name, RegisterOperation::Get, None, with);
+        let (record, name) = (&self.shared.history_writer, key.name.as_bytes());
+        let op = record.begin(self.number, name, RegisterOperation::Get, None, levels);
         let response = self.send_read(key, &options).await.and_then(ReadReply::into_values);
         record.end_read(op, &response);
         let reply = response?;
@@ -148,17 +148,17 @@ impl<'a> TortureClient<'a> {
             true => RegisterOperation::Delete,
             false => RegisterOperation::Put,
         };
-        let quorum = self.writes(key, rng);
+        let quorum = self.write_quorum(key, rng);
         let options = self.options(key, quorum, rng);
         let quorum = self.quorum(key, &options);
-        let (_, with) = record::levels(&quorum);
-        let record = &self.shared.record;
+        let (_, levels) = record::levels(&quorum);
+        let record = &self.shared.history_writer;
         let op = record.begin(
             self.number,
             key.name.as_bytes(),
             op_kind,
             source.as_ref().map(|(op, _)| *op),
-            with,
+            levels,
         );
         let operation = match op_kind {
             RegisterOperation::Put => {
@@ -175,7 +175,7 @@ impl<'a> TortureClient<'a> {
             return Ok(());
         }
         let WriteReply { context, dot, .. } = response?;
-        let now = self.shared.zero.elapsed();
+        let now = self.shared.started_at.elapsed();
         let covered = context.peek().unwrap_or_default();
         self.shared.acked(key, |acked, index| acked.ack(index, dot, &covered, now));
         self.remember(key, op, context);
@@ -183,12 +183,12 @@ impl<'a> TortureClient<'a> {
     }
 
     async fn read(&mut self, key: &TortureKey, rng: &mut SmallRng) -> Result<(), RequestError> {
-        let quorum = draw::reads(rng, self.copies(key), self.session.is_some());
+        let quorum = draw::read_quorum(rng, self.copies(key), self.session.is_some());
         let options = self.options(key, quorum, rng);
-        let op = self.shared.record.next_op();
+        let op = self.shared.history_writer.next_op();
         self.record_begin(op, key, None, None, &options);
         let response = self.send_read(key, &options).await;
-        self.shared.record.end_typed_read(op, &response);
+        self.shared.history_writer.end_typed_read(op, &response);
         if let Some(token) = response?.context {
             self.remember(key, op, token);
         }
@@ -196,17 +196,17 @@ impl<'a> TortureClient<'a> {
     }
 
     async fn change(&mut self, key: &TortureKey, rng: &mut SmallRng) -> Result<(), RequestError> {
-        let before = self.counted.get(&key.name).copied().unwrap_or_default();
-        let op = self.shared.record.next_op();
+        let before = self.session_counters.get(&key.name).copied().unwrap_or_default();
+        let op = self.shared.history_writer.next_op();
         let operation = self.draw(key, op, rng);
         let is_session_increment =
             matches!(operation, Operation::Increment(Increment::Session { .. }));
-        let quorum = self.writes(key, rng);
+        let quorum = self.write_quorum(key, rng);
         let options = self.options(key, quorum, rng);
         let context = self.context(key, rng).map(|(_, token)| token);
         let mut outcome = self.send_as(op, key, &operation, context.as_ref(), &options).await;
         if is_session_increment && rng.random_bool(0.6) && is_unknown(&outcome) {
-            let op = self.shared.record.next_op();
+            let op = self.shared.history_writer.next_op();
             let retry = self.send_as(op, key, &operation, context.as_ref(), &options).await;
             // Even if the retry fails, the first attempt may have been applied.
             outcome = if retry.is_ok() { retry } else { outcome };
@@ -215,7 +215,7 @@ impl<'a> TortureClient<'a> {
             outcome.as_ref().is_err_and(|error| error.effect() == WriteEffect::NotApplied);
         if is_session_increment && not_applied {
             // the sequence number is not reused
-            self.counted.entry(key.name.clone()).or_default().1 = before.1;
+            self.session_counters.entry(key.name.clone()).or_default().1 = before.1;
         }
         outcome
     }
@@ -244,7 +244,7 @@ impl<'a> TortureClient<'a> {
     ) -> Result<(), RequestError> {
         self.record_begin(op, key, Some(operation), context, options);
         let response = self.send_change(key, operation, context, options).await;
-        self.shared.record.end_typed_write(op, &response);
+        self.shared.history_writer.end_typed_write(op, &response);
         self.remember(key, op, response?.context);
         Ok(())
     }
@@ -260,7 +260,7 @@ impl<'a> TortureClient<'a> {
     ) {
         let (reads, writes) = record::levels(&self.quorum(key, options));
         let context = context.and_then(|token| token.peek().ok());
-        self.shared.record.begin_typed(CrdtRequest {
+        self.shared.history_writer.begin_typed(CrdtRequest {
             op,
             at_us: 0,
             session: self.number,
@@ -331,9 +331,9 @@ impl<'a> TortureClient<'a> {
         }
     }
 
-    fn writes(&self, key: &TortureKey, rng: &mut SmallRng) -> QuorumRequest {
+    fn write_quorum(&self, key: &TortureKey, rng: &mut SmallRng) -> QuorumRequest {
         let durable_min = self.shared.run.durable_min;
-        draw::writes(rng, self.copies(key), self.session.is_some(), durable_min)
+        draw::write_quorum(rng, self.copies(key), self.session.is_some(), durable_min)
     }
 
     fn quorum(&self, key: &TortureKey, options: &Options) -> Quorum {
@@ -371,7 +371,7 @@ impl generator::WorkloadClient for ChangeSource<'_, '_> {
     }
 
     fn session_counters(&mut self) -> (u32, &mut SessionCounters) {
-        (self.torture_client.number, &mut self.torture_client.counted)
+        (self.torture_client.number, &mut self.torture_client.session_counters)
     }
 }
 

@@ -9,13 +9,13 @@ pub(super) fn choose<T: Clone>(rng: &mut SmallRng, choices: &[T]) -> T {
 }
 
 /// Returns a random read quorum.
-pub(super) fn reads(rng: &mut SmallRng, copies: u8, in_session: bool) -> QuorumRequest {
+pub(super) fn read_quorum(rng: &mut SmallRng, copies: u8, in_session: bool) -> QuorumRequest {
     let (request, required, owners) = base_quorum(rng, copies, in_session, 0);
     QuorumRequest { r: level(required), pr: owners, ..request }
 }
 
 /// Returns a random write quorum that requires at least `durable_min` fsyncs.
-pub(super) fn writes(
+pub(super) fn write_quorum(
     rng: &mut SmallRng,
     copies: u8,
     in_session: bool,

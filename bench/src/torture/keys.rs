@@ -34,15 +34,15 @@ pub(super) const BUCKETS: [(&str, Kind, Option<u8>); 8] = [
 
 const STRONG: &str = "torture-strong";
 
-/// The number of registers per generation. The last `REGISTERS_OF_TWO` are in the two-replica
+/// The number of registers per generation. The last `TWO_REPLICA_REGISTERS` are in the two-replica
 /// bucket.
 pub(super) const REGISTERS: u32 = 40;
-const REGISTERS_OF_TWO: u32 = 6;
+const TWO_REPLICA_REGISTERS: u32 = 6;
 
 /// The number of keys of each other kind per generation. The first counter receives only positive
 /// increments, which allows stricter checks on its reads. The second map has only fields that can
 /// be cleared.
-const OTHERS: u32 = 2;
+const KEYS_PER_OTHER_KIND: u32 = 2;
 
 impl TortureKey {
     /// Picks a random key, usually from the newest generation and sometimes the hot key.
@@ -58,16 +58,25 @@ impl TortureKey {
                 true => 0,
                 false => rng.random_range(0..REGISTERS),
             };
-            let bucket = (index >= REGISTERS - REGISTERS_OF_TWO).then_some("torture-two");
+            let bucket = (index >= REGISTERS - TWO_REPLICA_REGISTERS).then_some("torture-two");
             TortureKey::new(shared, bucket, Kind::Register, generation, index)
         } else {
             let (bucket, kind, _) = BUCKETS[rng.random_range(1..BUCKETS.len())];
-            TortureKey::new(shared, Some(bucket), kind, generation, rng.random_range(0..OTHERS))
+            TortureKey::new(
+                shared,
+                Some(bucket),
+                kind,
+                generation,
+                rng.random_range(0..KEYS_PER_OTHER_KIND),
+            )
         }
     }
 
     /// Returns the strong keys of a generation.
-    pub fn strong(shared: &TortureState, generation: u64) -> [TortureKey; OTHERS as usize] {
+    pub fn strong(
+        shared: &TortureState,
+        generation: u64,
+    ) -> [TortureKey; KEYS_PER_OTHER_KIND as usize] {
         std::array::from_fn(|index| {
             TortureKey::new(shared, Some(STRONG), Kind::Strong, generation, index as u32)
         })
@@ -80,7 +89,7 @@ impl TortureKey {
         generation: u64,
         index: u32,
     ) -> TortureKey {
-        let bytes = format!("{:08x}-{}-{generation}-{index}", shared.number, kind.as_str());
+        let bytes = format!("{:08x}-{}-{generation}-{index}", shared.run_id, kind.as_str());
         let name = match bucket {
             Some(bucket) => format!("{bucket}/{bytes}"),
             None => bytes.clone(),

@@ -44,19 +44,19 @@ async fn send(
     strong_op: StrongOperation,
     options: Options,
 ) -> Result<Option<ObservedState>, RequestError> {
-    let (record, bytes) = (&shared.record, key.bytes.as_bytes());
+    let (record, bytes) = (&shared.history_writer, key.bytes.as_bytes());
     let op = record.begin_strong(session, &key.name, strong_op);
-    let response = match generator::change(op.cast_signed(), strong_op) {
-        None => client.read(bytes, &options).await.map(|found| read_result(&found.reading)),
+    let response = match generator::to_operation(op.cast_signed(), strong_op) {
+        None => client.read(bytes, &options).await.map(|reply| read_result(&reply.value)),
         Some(operation) => {
-            let options = Options { only_if: generator::condition(strong_op), ..options };
+            let options = Options { only_if: generator::to_condition(strong_op), ..options };
             let stored = client.change(bytes, &operation, None, &options).await;
             stored.map(|stored| {
-                let agreed = stored.receipt.consensus.expect("the key is strong");
+                let commit = stored.receipt.consensus.expect("the key is strong");
                 StrongResult::Done {
-                    revision: agreed.revision,
-                    before: agreed.previous_revision.expect("a write has a previous revision"),
-                    sum: agreed.sum,
+                    revision: commit.revision,
+                    before: commit.previous_revision.expect("a write has a previous revision"),
+                    sum: commit.sum,
                 }
             })
         }
@@ -88,36 +88,37 @@ pub(super) async fn send_transaction(
         ..Options::default()
     };
     let named = keys.iter().map(|key| key.name.clone()).zip(strong_ops.iter().copied());
-    let ops = shared.record.begin_transaction(session, &named.collect::<Vec<_>>());
+    let ops = shared.history_writer.begin_transaction(session, &named.collect::<Vec<_>>());
     let results: Result<Vec<StrongResult>, RequestError> = match reads {
         true => {
             let keys: Vec<Bytes> = keys.iter().map(|key| key.bytes.clone().into()).collect();
-            let found = client.snapshot(&keys, &options).await;
-            found.map(|all| all.iter().map(|found| read_result(&found.reading)).collect())
+            let replies = client.snapshot(&keys, &options).await;
+            replies.map(|all| all.iter().map(|reply| read_result(&reply.value)).collect())
         }
         false => {
             let mut transaction = client.transaction();
             for ((key, strong_op), op) in keys.iter().zip(&strong_ops).zip(&ops) {
-                let (bytes, condition) = (key.bytes.as_bytes(), generator::condition(*strong_op));
-                transaction = match generator::change(op.cast_signed(), *strong_op) {
+                let (bytes, condition) =
+                    (key.bytes.as_bytes(), generator::to_condition(*strong_op));
+                transaction = match generator::to_operation(op.cast_signed(), *strong_op) {
                     Some(change) => transaction.change(bytes, &change).only_if(condition),
                     None => transaction.check(bytes, condition),
                 };
             }
-            let agreed = transaction.commit(&options).await;
-            agreed.map(|all| all.into_iter().map(commit_result).collect())
+            let commits = transaction.commit(&options).await;
+            commits.map(|all| all.into_iter().map(commit_result).collect())
         }
     };
     for (index, op) in ops.into_iter().enumerate() {
         let result = results.as_ref().map(|results| results[index].clone()).map_err(Clone::clone);
-        shared.record.end_transaction_part(op, &result);
+        shared.history_writer.end_transaction_part(op, &result);
     }
     results.map(drop)
 }
 
 /// Returns the result for one key of a committed transaction.
-fn commit_result(agreed: Option<ConsensusResult>) -> StrongResult {
-    match agreed {
+fn commit_result(commit: Option<ConsensusResult>) -> StrongResult {
+    match commit {
         None => StrongResult::Failed {
             effect: FailureEffect::Unknown,
             code: "result no longer available".into(),
@@ -129,11 +130,14 @@ fn commit_result(agreed: Option<ConsensusResult>) -> StrongResult {
     }
 }
 
-fn read_result(reading: &ReadValue) -> StrongResult {
-    let ReadValue::Strong { revision, value } = reading else {
-        panic!("unexpected value for a strong key: {reading:?}")
+fn read_result(read_value: &ReadValue) -> StrongResult {
+    let ReadValue::Strong { revision, value } = read_value else {
+        panic!("unexpected value for a strong key: {read_value:?}")
     };
-    StrongResult::Found { revision: *revision, value: value.as_deref().map(generator::number) }
+    StrongResult::Found {
+        revision: *revision,
+        value: value.as_deref().map(generator::decode_number),
+    }
 }
 
 /// Reads each strong key after all faults are healed, to check keys that have not been read since

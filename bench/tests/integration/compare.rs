@@ -6,8 +6,8 @@ use crate::example::SyntheticRun;
 
 fn findings(before: SyntheticRun, after: SyntheticRun) -> Vec<(&'static str, Finding)> {
     let diff = Diff::new(&before.report(), &after.report());
-    let changed = diff.metrics.iter().filter(|it| it.finding != Finding::Same);
-    changed.map(|it| (it.metric, it.finding)).collect()
+    let changed = diff.metrics.iter().filter(|comparison| comparison.finding != Finding::Same);
+    changed.map(|comparison| (comparison.metric, comparison.finding)).collect()
 }
 
 const RUN: SyntheticRun = SyntheticRun {
@@ -48,10 +48,11 @@ fn replication_lag_changes_only_staleness() {
 fn short_runs_have_no_p_value_and_limits_still_apply() {
     let short = SyntheticRun { seconds: 3, ..RUN };
     let diff = Diff::new(&short.report(), &SyntheticRun { added_ms: 5.0, ..short }.report());
-    assert!(diff.metrics.iter().all(|it| it.p_value.is_none()));
+    assert!(diff.metrics.iter().all(|comparison| comparison.p_value.is_none()));
     assert_eq!(diff.metrics[2].finding, Finding::Unknown);
     let limits = ["p99>+5%", "stale>+0.1pp"].map(|limit| limit.parse().unwrap());
-    let beyond: Vec<_> = diff.exceeded(&limits).iter().map(|(_, it)| it.metric).collect();
+    let beyond: Vec<_> =
+        diff.exceeded(&limits).iter().map(|(_, comparison)| comparison.metric).collect();
     assert_eq!(beyond, ["reads.p99", "writes.p99"]);
 }
 

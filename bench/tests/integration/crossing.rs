@@ -62,7 +62,7 @@ fn first_crossing_matches_a_simulated_search() {
         curve.add(-((f64::from(index) + 0.5) / 1e6).ln() / rate);
     }
     let mut rng = SmallRng::seed_from_u64(1);
-    let mut found: Vec<f64> = (0..21)
+    let mut searched: Vec<f64> = (0..21)
         .map(|_| {
             // at 62 ms only 99.8 % are fresh, too few to stop
             let steps = (124..).map(|step| f64::from(step) * 0.5);
@@ -73,8 +73,8 @@ fn first_crossing_matches_a_simulated_search() {
             search.next().expect("the steps are unbounded")
         })
         .collect();
-    found.sort_unstable_by(f64::total_cmp);
+    searched.sort_unstable_by(f64::total_cmp);
     let computed = first_crossing(&curve, 0.5);
-    assert!((computed - found[10]).abs() <= 1.0, "{computed} {found:?}");
+    assert!((computed - searched[10]).abs() <= 1.0, "{computed} {searched:?}");
     assert!(computed < curve.quantile(0.999), "{computed}");
 }

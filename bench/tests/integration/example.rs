@@ -64,8 +64,8 @@ impl SyntheticRun {
             for _ in 0..(f64::from(self.per_s) * (1.0 + 0.02 * load_factor)) as u32 {
                 let is_read = rng.random_bool(0.5);
                 if faulty && rng.random_bool(if is_read { 0.01 } else { 0.05 }) {
-                    let moment = if is_read { &mut second.reads } else { &mut second.writes };
-                    moment.failed += 1;
+                    let operations = if is_read { &mut second.reads } else { &mut second.writes };
+                    operations.failed += 1;
                     continue;
                 }
                 let slower = if is_read { 1.0 } else { 1.8 } * if faulty { 2.5 } else { 1.0 };
@@ -129,13 +129,14 @@ impl SyntheticRun {
         ages: Vec<FreshAfter>,
         behind: BTreeMap<u32, u64>,
     ) {
-        let found = &mut report.staleness;
-        found.checked = ages.iter().map(|bucket| bucket.reads).sum();
-        found.stale = found.checked - ages.iter().map(|bucket| bucket.fresh).sum::<u64>();
-        found.share = (found.checked > 0).then(|| found.stale as f64 / found.checked as f64);
-        found.behind_max = behind.keys().last().copied().unwrap_or_default();
-        found.behind_mean = None;
-        (found.by_time_since_ack, found.behind) = (ages, behind);
+        let staleness = &mut report.staleness;
+        staleness.checked = ages.iter().map(|bucket| bucket.reads).sum();
+        staleness.stale = staleness.checked - ages.iter().map(|bucket| bucket.fresh).sum::<u64>();
+        staleness.share =
+            (staleness.checked > 0).then(|| staleness.stale as f64 / staleness.checked as f64);
+        staleness.behind_max = behind.keys().last().copied().unwrap_or_default();
+        staleness.behind_mean = None;
+        (staleness.by_time_since_ack, staleness.behind) = (ages, behind);
     }
 
     /// Adds probes at twelve delays and a nearly correct prediction.

@@ -138,7 +138,7 @@ fn bind(authority: &Authority, id: NodeId, at: &dyn Fn(&str) -> std::path::PathB
 }
 
 struct FakeRecord {
-    now: CrdtState,
+    current: CrdtState,
     /// The state after the first write.
     first: CrdtState,
     /// The states since [`LAG`] ago, each with its start time.
@@ -148,7 +148,7 @@ struct FakeRecord {
 impl Default for FakeRecord {
     fn default() -> Self {
         let empty = || CrdtState::unknown(Kind::Register);
-        FakeRecord { now: empty(), first: empty(), versions: VecDeque::new() }
+        FakeRecord { current: empty(), first: empty(), versions: VecDeque::new() }
     }
 }
 
@@ -238,7 +238,7 @@ impl Handler for FakeClusterNode {
 
 impl FakeClusterNode {
     fn write(&self, write: WriteRequest) -> Reply {
-        let mut seen = match write.context.is_empty() {
+        let mut observed = match write.context.is_empty() {
             true => CausalContext::new(),
             false => open(&write.key, write.context),
         };
@@ -246,29 +246,29 @@ impl FakeClusterNode {
         let event = DotEvent::single(Actor::new(self.id.0, 0), number);
         let mut records = self.records.lock().unwrap();
         let record = records.entry(write.key.clone()).or_default();
-        let first = record.now.is_unknown();
+        let first = record.current.is_unknown();
         let operation = Operation::decode(&write.operation).unwrap();
         // Two writes with the same operation ID would be treated as a retry.
         let id = (u128::from(self.id.0) << 64) | u128::from(number);
         let stamp = WriteStamp { event, at: HybridTimestamp(0), wall_ms: 0, operation: id };
-        let delta = record.now.change(&operation, Some(&seen), &stamp).unwrap();
-        record.now.join(delta);
+        let delta = record.current.change(&operation, Some(&observed), &stamp).unwrap();
+        record.current.join(delta);
         if self.fault == FakeFault::OneLagsBehind {
             record.lagged();
-            record.versions.push_back((Instant::now(), record.now.clone()));
+            record.versions.push_back((Instant::now(), record.current.clone()));
         }
-        self.siblings_max.fetch_max(record.now.siblings() as u64, Ordering::Relaxed);
+        self.siblings_max.fetch_max(record.current.siblings() as u64, Ordering::Relaxed);
         if first {
-            record.first = record.now.clone();
+            record.first = record.current.clone();
         }
         if self.fault == FakeFault::LostWriteAcks && number.is_multiple_of(7) {
             let mut failure = Failure::refused(ErrorCode::WriteQuorumNotMet, "injected fault");
             failure.effect = WriteEffect::Unknown;
             return Reply::Failed(Box::new(failure));
         }
-        seen.add(&event);
+        observed.add(&event);
         let dot = (event.actor.node, event.actor.incarnation, event.counter);
-        let (context, session) = (seal(&write.key, &seen), Bytes::new());
+        let (context, session) = (seal(&write.key, &observed), Bytes::new());
         Reply::Written(WriteResponse {
             context,
             session,
@@ -289,7 +289,7 @@ impl FakeClusterNode {
             (Some(record), FakeFault::OneLagsBehind) if self.id == NodeId(3) => {
                 record.lagged().unwrap_or(&empty)
             }
-            (Some(record), _) => &record.now,
+            (Some(record), _) => &record.current,
         };
         let context = match visible.is_unknown() {
             true => Bytes::new(),
@@ -340,9 +340,9 @@ impl FakeClusterNode {
 
     fn strong_receipt(&self, revision: u64, round_trips: u8) -> Receipt {
         let ballot = Default::default();
-        let agreed =
+        let commit =
             ConsensusResult { revision, previous_revision: None, sum: None, ballot, round_trips };
-        Receipt { consensus: Some(Box::new(agreed)), ..self.receipt() }
+        Receipt { consensus: Some(Box::new(commit)), ..self.receipt() }
     }
 
     /// Reports 50 µs of CPU time per request and one hedge per read.

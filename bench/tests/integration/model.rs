@@ -12,8 +12,8 @@ impl LatencyModel for FixedLatencies {
     }
 
     fn draw(&self, _: &mut impl Rng, trial: &mut ModelTrial) {
-        for (hops, [write, ack, read, answer]) in trial.hops.iter_mut().zip(&self.0) {
-            *hops = WarsLatencies { write: *write, ack: *ack, read: *read, answer: *answer };
+        for (hops, [write, ack, read, response]) in trial.hops.iter_mut().zip(&self.0) {
+            *hops = WarsLatencies { write: *write, ack: *ack, read: *read, response: *response };
         }
         trial.client_ms = self.1;
     }
@@ -28,7 +28,7 @@ fn fixed_latencies_give_the_hand_calculated_results() {
         let setting = QuorumSetting { r, w, strategy };
         let mut rng = SmallRng::seed_from_u64(1);
         let expected = &predict(&model, &[setting], 10, &mut rng)[0];
-        let near = |found: f64, exact: f64| (found - exact).abs() <= exact * 0.005;
+        let near = |actual: f64, exact: f64| (actual - exact).abs() <= exact * 0.005;
         assert!(near(expected.fresh.quantile(0.5), fresh), "{setting:?} {:?}", expected.fresh);
         assert!(near(expected.read.quantile(0.5), read), "{setting:?} {:?}", expected.read);
         assert!(near(expected.write.quantile(0.5), write), "{setting:?} {:?}", expected.write);

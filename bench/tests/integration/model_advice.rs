@@ -21,8 +21,8 @@ fn cheapest_setting_that_meets_all_targets_is_recommended() {
             let may_fail = |r: u8, w: u8| Some((3 - r).min(3 - w).min(w - 1));
             let mut rng = SmallRng::seed_from_u64(1);
             let all = candidates(&model, &targets, may_fail, &mut rng);
-            let found = all.iter().find(|candidate| candidate.unmet.is_empty());
-            assert_eq!(found.map(|it| (it.r, it.w)), best, "{targets:?}: {all:?}");
+            let recommended = all.iter().find(|candidate| candidate.unmet.is_empty());
+            assert_eq!(recommended.map(|it| (it.r, it.w)), best, "{targets:?}: {all:?}");
             if best.is_none() {
                 let all = relaxations(&all);
                 let all: Vec<_> = all.iter().map(|(target, it)| (*target, (it.r, it.w))).collect();

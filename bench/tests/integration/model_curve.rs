@@ -13,10 +13,10 @@ fn quantiles_match_a_sorted_list() {
         times.sort_unstable_by(f64::total_cmp);
         for share in [0.1, 0.3, 0.5, 0.9, 0.999, 1.0] {
             let exact = times[(share * 3000.0) as usize - 1];
-            let found = curve.quantile(share);
-            assert!((found - exact).abs() <= exact * 0.004, "{share}: {found} {exact}");
+            let actual = curve.quantile(share);
+            assert!((actual - exact).abs() <= exact * 0.004, "{share}: {actual} {exact}");
             if exact > 0.0 {
-                let back = curve.share_up_to(found);
+                let back = curve.share_up_to(actual);
                 assert!((back - share).abs() < 1e-9, "{share}: {back}");
             }
         }

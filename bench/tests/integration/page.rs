@@ -70,7 +70,7 @@ fn report_text_cannot_inject_html() {
     report.faults[0].description = evil.into();
     report.machine.os = evil.into();
     report.reads.errors.insert(evil.into(), 1);
-    report.nodes.silent.insert(evil.into(), evil.into());
+    report.nodes.unreachable.insert(evil.into(), evil.into());
     report.nodes.each[0].node = evil.into();
     report.prediction.as_mut().unwrap().source = evil.into();
     assert!(!page(&report).contains("<img"));
@@ -103,7 +103,7 @@ fn summary_lists_all_warnings() {
         (Some("the cluster stopped responding".into()), Some(12.0));
     report.configuration.length_s = 60.0;
     report.load_generator.warning = Some("generator saturated".into());
-    let marks = ReportSummary::from_run(&report).warnings.join("\n");
+    let warnings = ReportSummary::from_run(&report).warnings.join("\n");
     for expected in [
         "interrupted after 20 of 60 s",
         "the cluster stopped responding",
@@ -111,7 +111,7 @@ fn summary_lists_all_warnings() {
         "operations failed",
         "generator saturated",
     ] {
-        assert!(marks.contains(expected), "{marks}");
+        assert!(warnings.contains(expected), "{warnings}");
     }
 }
 

@@ -32,7 +32,7 @@ fn probed(fault: FakeFault, probing: Probing, reads: u64) -> (BenchReport, Probe
     (report, probes)
 }
 
-fn at(after: &[Duration], rate: u32) -> Probing {
+fn probes_at(after: &[Duration], rate: u32) -> Probing {
     Probing { after: after.into(), rate: Some(rate), alone: true }
 }
 
@@ -40,7 +40,7 @@ fn at(after: &[Duration], rate: u32) -> Probing {
 #[test]
 fn correct_cluster_is_fresh_at_every_delay() {
     let times = [0, 100, 2500].map(Duration::from_micros);
-    let (report, probes) = probed(FakeFault::None, at(&times, 1000), 1000);
+    let (report, probes) = probed(FakeFault::None, probes_at(&times, 1000), 1000);
     assert_eq!((report.reads.count, report.writes.count), (0, 0), "there was no load");
     assert_eq!((probes.failed, probes.skipped), (0, 0));
     assert_eq!(probes.after.iter().map(|probed| probed.t_us).collect::<Vec<_>>(), [0, 100, 2500]);
@@ -56,7 +56,8 @@ fn correct_cluster_is_fresh_at_every_delay() {
 /// coordinated the write. After the lag, none is stale.
 #[test]
 fn lagging_node_is_stale_only_at_delays_below_its_lag() {
-    let (_, probes) = probed(FakeFault::OneLagsBehind, at(&[Duration::ZERO, 2 * LAG], 500), 1500);
+    let (_, probes) =
+        probed(FakeFault::OneLagsBehind, probes_at(&[Duration::ZERO, 2 * LAG], 500), 1500);
     let [immediate, later] = probes.after[..] else { panic!("{probes:?}") };
     let share = immediate.share().unwrap();
     assert!((0.5..0.8).contains(&share), "{immediate:?}");
@@ -79,14 +80,14 @@ fn probes_under_load_are_rate_limited() {
     let planned = operations / u64::from(OPERATIONS_PER_PROBE) + (report.seconds * 10.0) as u64;
     assert!(
         (1..=2 * planned + 2).contains(&started),
-        "{started} beside {operations}, {planned} planned"
+        "{started} probes for {operations} operations, {planned} planned"
     );
     assert_eq!(report.staleness.checked, report.reads.count);
 }
 
 #[test]
 fn writes_that_never_become_visible_have_no_freshness_delay() {
-    let (_, probes) = probed(FakeFault::EmptyReads, at(&[Duration::ZERO], 1000), 300);
+    let (_, probes) = probed(FakeFault::EmptyReads, probes_at(&[Duration::ZERO], 1000), 300);
     assert!(probes.writes > 0 && probes.after[0].fresh == 0);
     assert_eq!(probes.fresh_from(0.5), None);
 }

@@ -39,9 +39,9 @@ fn a_small_run_agrees_with_the_reference() {
         for (row, expected) in rows(set).zip(one_pass(set, TRIALS, 7)) {
             let (_, [metrics, _]) = reference.iter().find(|(it, _)| *it == row).expect("a row");
             let [read, write, immediate, fresh] = *metrics;
-            let check = |label: &str, found: f64, exact: f64| {
+            let check = |label: &str, actual: f64, exact: f64| {
                 let error = (exact * (1.0 - exact) / TRIALS as f64).sqrt();
-                assert!((found - exact).abs() <= 5.0 * error, "{row:?} {label}: {found} {exact}");
+                assert!((actual - exact).abs() <= 5.0 * error, "{row:?} {label}: {actual} {exact}");
             };
             check("reads", expected.read.share_up_to(read), 0.999);
             check("writes", expected.write.share_up_to(write), 0.999);
@@ -61,20 +61,20 @@ fn ten_million_trials_give_the_published_table() {
     let reference = reference();
     for set in LatencySet::ALL {
         for (row, expected) in rows(set).zip(one_pass(set, 10_000_000, 1)) {
-            let near = |label: &str, found: f64, exact: f64, percent: f64| {
-                println!("{set} r={} w={} {label}: {found:.3} for {exact:.3}", row.r, row.w);
-                let off = (found - exact).abs() / exact.max(1e-9) * 100.0;
-                assert!(found == exact || off <= percent, "{row:?} {label}: {found} {exact}");
+            let near = |label: &str, actual: f64, exact: f64, percent: f64| {
+                println!("{set} r={} w={} {label}: {actual:.3} for {exact:.3}", row.r, row.w);
+                let off = (actual - exact).abs() / exact.max(1e-9) * 100.0;
+                assert!(actual == exact || off <= percent, "{row:?} {label}: {actual} {exact}");
             };
-            let found = metrics(&expected);
+            let actual = metrics(&expected);
             let (_, both) = reference.iter().find(|(it, _)| *it == row).expect("a row");
             for exact in both {
-                near("reads", found[0], exact[0], 3.0);
-                near("writes", found[1], exact[1], 3.0);
-                near("fresh", found[3], exact[3], 3.0);
+                near("reads", actual[0], exact[0], 3.0);
+                near("writes", actual[1], exact[1], 3.0);
+                near("fresh", actual[3], exact[3], 3.0);
             }
-            near("reads as printed", found[0], row.read_ms, 5.0);
-            near("writes as printed", found[1], row.write_ms, 5.0);
+            near("reads as printed", actual[0], row.read_ms, 5.0);
+            near("writes as printed", actual[1], row.write_ms, 5.0);
             if (set, row.r, row.w) != (LatencySet::Ymmr, 2, 1) {
                 let crossing = first_crossing(&expected.fresh, step_ms(set));
                 near("fresh as printed", crossing, row.fresh_ms, 5.0);
@@ -88,14 +88,14 @@ fn ten_million_trials_give_the_published_table() {
 #[test]
 #[ignore = "takes ten minutes when optimized; see the top of this file"]
 fn reference_implementations_agree() {
-    let in_both_ways = |set| {
+    let run_both_methods = |set| {
         let once: Vec<WarsMetrics> =
             one_pass(set, REFERENCE_TRIALS, 0xa7011).iter().map(metrics).collect();
         let again = sweep(set, REFERENCE_TRIALS, &once);
         (set, once, again)
     };
     let all = thread::scope(|scope| {
-        let sets = LatencySet::ALL.map(|set| scope.spawn(move || in_both_ways(set)));
+        let sets = LatencySet::ALL.map(|set| scope.spawn(move || run_both_methods(set)));
         sets.map(|set| set.join().expect("the thread does not panic"))
     });
     let mut text = String::new();
@@ -179,7 +179,7 @@ fn sweep(set: LatencySet, trials: u64, around: &[WarsMetrics]) -> Vec<WarsMetric
                 true => law.least_ms / uniform.powf(1.0 / law.alpha),
                 false => -uniform.ln() / law.rate,
             };
-            if apart { own + set.apart_ms() } else { own }
+            if apart { own + set.inter_dc_ms() } else { own }
         };
         let hops: [[f64; 4]; 3] = std::array::from_fn(|replica| {
             let (w, r) = (replica != writer, replica != reader);
@@ -236,7 +236,7 @@ fn sweep(set: LatencySet, trials: u64, around: &[WarsMetrics]) -> Vec<WarsMetric
 struct PaperRow {
     /// The latencies.
     set: LatencySet,
-    /// Answers that a read waited for.
+    /// The number of responses that a read waited for.
     r: u8,
     /// Acknowledgements that a write waited for.
     w: u8,

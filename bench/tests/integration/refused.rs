@@ -22,7 +22,7 @@ async fn count_throttled(client: &Arc<Client>, requests: usize, options: &Option
 async fn client_throttles_after_overload_errors_unless_disabled() {
     let nodes = FakeCluster::start(FakeFault::TooBusy);
     let client = Arc::new(Client::connect(&nodes.profile).await.unwrap());
-    let (plain, insists) =
+    let (plain, unthrottled) =
         (Options::default(), Options { bypass_throttle: true, ..Options::default() });
     assert_eq!(count_throttled(&client, 30, &plain).await, 0, "a few refusals change nothing");
     let mut max_throttled = 0;
@@ -33,5 +33,5 @@ async fn client_throttles_after_overload_errors_unless_disabled() {
         (500..1000).contains(&max_throttled),
         "{max_throttled}: a few are still sent, to detect recovery"
     );
-    assert_eq!(count_throttled(&client, 1000, &insists).await, 0);
+    assert_eq!(count_throttled(&client, 1000, &unthrottled).await, 0);
 }

@@ -44,15 +44,15 @@ fn invalid_report_gives_a_specific_error() {
 }
 
 /// Modifies the report of a successful 20 s run and returns its `failed_part`.
-fn failure_after(spoil: impl FnOnce(&mut BenchReport)) -> Option<String> {
+fn failure_after(modify: impl FnOnce(&mut BenchReport)) -> Option<String> {
     let mut report = SyntheticRun::default().report();
     (report.stalled_since_s, report.durability_check) = (None, None);
-    spoil(&mut report);
+    modify(&mut report);
     report.failed_part()
 }
 
-fn kill(moment: &mut IntervalOperations) {
-    *moment = IntervalOperations { failed: 7, ..IntervalOperations::default() };
+fn fail_all(operations: &mut IntervalOperations) {
+    *operations = IntervalOperations { failed: 7, ..IntervalOperations::default() };
 }
 
 /// Failures mixed with successes are valid results. A final period or an operation type without any
@@ -62,21 +62,21 @@ fn only_complete_failures_invalidate_a_run() {
     assert_eq!(failure_after(|_| {}), None);
     assert_eq!(failure_after(|report| report.writes.failed = 1000), None);
     assert_eq!(
-        failure_after(|report| kill(&mut report.time_line[19].writes)),
+        failure_after(|report| fail_all(&mut report.time_line[19].writes)),
         None,
-        "not for long"
+        "one second of failures is too short to invalidate a run"
     );
     assert_eq!(
         failure_after(|report| report.time_line[3..6]
             .iter_mut()
-            .for_each(|it| kill(&mut it.reads))),
+            .for_each(|it| fail_all(&mut it.reads))),
         None
     );
 
     let dead = failure_after(|report| report.stalled_since_s = Some(12.5));
     assert_eq!(dead.as_deref(), Some("no operation succeeded in the last 7.5 of 20.0 s"));
     let end = failure_after(|report| {
-        report.time_line[17..].iter_mut().for_each(|it| kill(&mut it.writes))
+        report.time_line[17..].iter_mut().for_each(|it| fail_all(&mut it.writes))
     });
     assert_eq!(end.as_deref(), Some("no write succeeded in the last 3.0 of 20.0 s"));
     let never = failure_after(|report| (report.reads.count, report.reads.failed) = (0, 5));

@@ -8,9 +8,9 @@ use atoll_bench::{ConfidenceInterval, ProbeDelayStats, Probes};
 #[test]
 fn wilson_intervals_match_published_examples() {
     let check = |hits, trials, low: f64, high: f64| {
-        let found = ConfidenceInterval::wilson(hits, trials);
+        let actual = ConfidenceInterval::wilson(hits, trials);
         let near = |one: f64, other: f64| (one - other).abs() < 1e-4;
-        assert!(near(found.low, low) && near(found.high, high), "{hits}/{trials}: {found:?}");
+        assert!(near(actual.low, low) && near(actual.high, high), "{hits}/{trials}: {actual:?}");
     };
     check(81, 263, 0.2553, 0.3662);
     check(15, 148, 0.0624, 0.1605);
@@ -25,8 +25,8 @@ fn wilson_intervals_match_published_examples() {
 #[test]
 fn ceiling_follows_the_rule_of_three() {
     for (reads, expected) in [(0, 0.0), (2, 0.0), (300, 0.99), (3000, 0.999)] {
-        let found = ProbeDelayStats::new(0, 0, reads, reads).ceiling();
-        assert!((found - expected).abs() < 1e-12, "{reads}: {found}");
+        let actual = ProbeDelayStats::new(0, 0, reads, reads).ceiling();
+        assert!((actual - expected).abs() < 1e-12, "{reads}: {actual}");
     }
 }
 
@@ -37,8 +37,8 @@ fn fresh_from_is_the_first_delay_that_stays_fresh() {
         let after =
             probes.iter().map(|(t, reads, fresh)| ProbeDelayStats::new(*t, *t, *reads, *fresh));
         let probes = Probes { after: after.collect(), ..Probes::default() };
-        let found = probes.fresh_from(0.99);
-        assert_eq!(found.map(|it| (it.t_us, it.reads, it.certain)), expected, "{probes:?}");
+        let actual = probes.fresh_from(0.99);
+        assert_eq!(actual.map(|it| (it.t_us, it.reads, it.certain)), expected, "{probes:?}");
     };
     check(&[], None);
     check(&[(0, 0, 0)], None);

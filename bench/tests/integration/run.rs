@@ -39,10 +39,10 @@ fn report(fault: FakeFault, settings: &RunSettings) -> BenchReport {
 
 /// Runs a fixed number of operations, so that the result does not depend on the machine's speed.
 fn report_after_ops(fault: FakeFault, settings: RunSettings, operations: u64) -> BenchReport {
-    report(fault, &until(operations, settings))
+    report(fault, &with_op_limit(operations, settings))
 }
 
-fn until(operations: u64, settings: RunSettings) -> RunSettings {
+fn with_op_limit(operations: u64, settings: RunSettings) -> RunSettings {
     RunSettings { ops: Some(operations), length: Duration::from_secs(3600), ..settings }
 }
 
@@ -94,16 +94,16 @@ fn correct_cluster_gets_a_clean_report() {
     check(&RunSettings { distribution: Distribution::Zipf, connections: 2, ..tiny() });
     check(&RunSettings { read_ratio: 0.0, ..tiny() });
     check(&RunSettings { read_ratio: 1.0, ..tiny() });
-    check(&RunSettings { read_ratio: 1.0, through: ReadCoordinator::Any, ..tiny() });
+    check(&RunSettings { read_ratio: 1.0, read_coordinator: ReadCoordinator::Any, ..tiny() });
     check(&RunSettings { preload: false, keys: 10_000, ..tiny() });
     check(&RunSettings { shared_keys: true, ..tiny() });
     check(&RunSettings { value_bytes_max: Some(4000), ..tiny() });
     for workload in [Workload::A, Workload::B, Workload::C, Workload::D, Workload::F] {
-        check(&named(workload));
+        check(&settings_for(workload));
     }
 }
 
-fn named(workload: Workload) -> RunSettings {
+fn settings_for(workload: Workload) -> RunSettings {
     let mut run = tiny();
     workload.apply(&mut run);
     run
@@ -113,7 +113,7 @@ fn named(workload: Workload) -> RunSettings {
 /// stale.
 #[test]
 fn read_that_misses_an_insert_is_stale() {
-    let run = RunSettings { read_ratio: 0.8, insert_ratio: 0.2, ..named(Workload::D) };
+    let run = RunSettings { read_ratio: 0.8, insert_ratio: 0.2, ..settings_for(Workload::D) };
     let report = report_after_ops(FakeFault::OneLagsBehind, run, 2500);
     assert!(u64::from(report.keys_inserted) >= report.writes.count && report.writes.count > 0);
     assert_eq!(report.context_reads, 0, "an insert replaces nothing");
@@ -125,17 +125,17 @@ fn read_that_misses_an_insert_is_stale() {
 /// creates a sibling, which the next one replaces, so siblings do not accumulate.
 #[test]
 fn read_modify_writes_replace_what_they_read() {
-    let honest = report(FakeFault::None, &named(Workload::F));
-    let rmw_stats = honest.read_modify_writes.expect("there were some");
-    assert!(rmw_stats.count > 0 && rmw_stats.count == honest.writes.count);
-    assert!(rmw_stats.latency_ms.unwrap().p50 >= honest.writes.latency_ms.unwrap().p50);
+    let baseline = report(FakeFault::None, &settings_for(Workload::F));
+    let rmw_stats = baseline.read_modify_writes.expect("there were some");
+    assert!(rmw_stats.count > 0 && rmw_stats.count == baseline.writes.count);
+    assert!(rmw_stats.latency_ms.unwrap().p50 >= baseline.writes.latency_ms.unwrap().p50);
 
     with_nodes(FakeFault::OneIsStuck, async |nodes| {
-        let settings = until(3000, named(Workload::F));
+        let settings = with_op_limit(3000, settings_for(Workload::F));
         let report = run(&settings, &nodes.profile, pending()).await.unwrap();
         assert!(report.siblings.reads > 0);
-        let most = nodes.siblings_max.load(Ordering::Relaxed);
-        assert!((2..20).contains(&most), "{most}");
+        let siblings_max = nodes.siblings_max.load(Ordering::Relaxed);
+        assert!((2..20).contains(&siblings_max), "{siblings_max}");
     });
 }
 
@@ -160,8 +160,11 @@ fn stuck_node_causes_session_violations() {
     let Sessions { count, keys_remembered, read_your_writes, monotonic_reads, .. } =
         report.sessions;
     assert_eq!((count, keys_remembered), (8, 1024));
-    for found in [read_your_writes, monotonic_reads] {
-        assert!(0 < found.violated && found.violated < found.checked, "{found:?}");
+    for violations in [read_your_writes, monotonic_reads] {
+        assert!(
+            0 < violations.violated && violations.violated < violations.checked,
+            "{violations:?}"
+        );
     }
     assert!(
         read_your_writes.checked < monotonic_reads.checked,
@@ -238,12 +241,12 @@ fn open_loop_sends_every_scheduled_arrival() {
         schedule.arrivals
     };
     let uniform = report(FakeFault::None, &open(Arrivals::Uniform, 640));
-    assert_eq!(sums(&uniform), 300, "of 0.3 s");
+    assert_eq!(sums(&uniform), 300, "0.3 s at 1000 arrivals per second");
     let poisson = report(FakeFault::None, &open(Arrivals::Poisson, 640));
     assert_eq!(
         sums(&poisson),
         sums(&report(FakeFault::None, &open(Arrivals::Poisson, 640))),
-        "seeded"
+        "the same seed gives the same arrivals"
     );
 
     // With one key for each of 64 writers, writes overlap. A correct cluster still gets a clean
@@ -267,8 +270,11 @@ fn open_loop_detects_stale_reads_and_session_violations() {
     let report = report_after_ops(FakeFault::OneIsStuck, settings, 7500);
     assert!(report.staleness.stale > 0);
     let Sessions { read_your_writes, monotonic_reads, .. } = report.sessions;
-    for found in [read_your_writes, monotonic_reads] {
-        assert!(0 < found.violated && found.violated < found.checked, "{found:?}");
+    for violations in [read_your_writes, monotonic_reads] {
+        assert!(
+            0 < violations.violated && violations.violated < violations.checked,
+            "{violations:?}"
+        );
     }
 }
 
@@ -277,7 +283,7 @@ fn open_loop_detects_stale_reads_and_session_violations() {
 fn report_includes_the_resource_usage_of_the_nodes() {
     let longer = RunSettings { length: Duration::from_secs(1), ..tiny() };
     let all = report(FakeFault::None, &longer).nodes;
-    assert_eq!(all.silent.len(), 0);
+    assert_eq!(all.unreachable.len(), 0);
     assert_eq!(all.each.len(), 3);
     for node in &all.each {
         assert!(node.cpu_us_per_op > Some(0.0) && node.reads > 0 && node.writes > 0, "{node:?}");
@@ -288,7 +294,7 @@ fn report_includes_the_resource_usage_of_the_nodes() {
     let two = report(FakeFault::OneHasNoStatus, &longer).nodes;
     let reporting: Vec<&str> = two.each.iter().map(|node| node.node.as_str()).collect();
     assert_eq!(reporting, ["n1", "n3"]);
-    assert!(two.silent["n2"].contains("not implemented"), "{:?}", two.silent);
+    assert!(two.unreachable["n2"].contains("not implemented"), "{:?}", two.unreachable);
     assert!(two.cpu_us_per_op > Some(0.0));
 }
 
@@ -298,7 +304,7 @@ fn report_includes_the_resource_usage_of_the_nodes() {
 fn writes_with_unknown_outcome_count_as_failed() {
     with_nodes(FakeFault::LostWriteAcks, async |nodes| {
         // A preload would end the run if one key failed repeatedly.
-        let settings = until(2000, RunSettings { preload: false, ..tiny() });
+        let settings = with_op_limit(2000, RunSettings { preload: false, ..tiny() });
         let report = run(&settings, &nodes.profile, pending()).await.unwrap();
         assert_eq!(report.writes.errors.keys().collect::<Vec<_>>(), ["write quorum not met"]);
         assert_eq!(report.failed_write_effects.keys().collect::<Vec<_>>(), ["unknown"]);
@@ -310,11 +316,11 @@ fn writes_with_unknown_outcome_count_as_failed() {
 
 #[test]
 fn durability_check_passes_on_a_correct_cluster() {
-    let found = report(FakeFault::None, &RunSettings { durability_check: true, ..tiny() })
+    let result = report(FakeFault::None, &RunSettings { durability_check: true, ..tiny() })
         .durability_check
         .unwrap();
-    assert_eq!((found.keys, found.lost, found.resurrected, found.unread), (40, 0, 0, 0));
-    assert!(found.settled_s.is_some());
+    assert_eq!((result.keys, result.lost, result.resurrected, result.unread), (40, 0, 0, 0));
+    assert!(result.settled_s.is_some());
 }
 
 #[test]
@@ -388,7 +394,7 @@ fn cluster_failure_is_reported_as_a_stall() {
         let report = ran.await.unwrap();
         assert!(report.reads.count > 0 && report.reads.failed > 0);
         assert_eq!((report.interrupted, report.ended_early, report.seconds), (false, None, 3.0));
-        let since = report.stalled_since_s.expect("it was dead");
+        let since = report.stalled_since_s.expect("the stall is reported");
         assert!((0.25..1.0).contains(&since), "{since}");
         let [band] = &report.faults[..] else { panic!("{:?}", report.faults) };
         assert_eq!((band.description.as_str(), band.to_s), ("kill all", None));

@@ -15,7 +15,7 @@ fn tiny(r: &[u8]) -> SweepSettings {
         ..RunSettings::default()
     };
     SweepSettings {
-        work,
+        workload: work,
         n: vec![3],
         r: r.into(),
         w: vec![2],

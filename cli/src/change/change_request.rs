@@ -73,15 +73,16 @@ impl NodeAlterArgs {
         match self.weight {
             Some(0) => Err(rejected(&Rejected::WeightZero { node })),
             Some(weight) => Ok(TopologyChange::Reweight { node, weight }),
-            None => {
-                Ok(TopologyChange::Rezone { node, zone: zone(self.zone.as_deref().unwrap_or(""))? })
-            }
+            None => Ok(TopologyChange::Rezone {
+                node,
+                zone: parse_zone(self.zone.as_deref().unwrap_or(""))?,
+            }),
         }
     }
 }
 
 /// Validates a zone name, which must be usable in tables and on command lines.
-pub fn zone(name: &str) -> CliResult<String> {
+pub fn parse_zone(name: &str) -> CliResult<String> {
     let is_valid = (1..=64).contains(&name.len())
         && !name.contains(|letter: char| letter.is_whitespace() || letter.is_control());
     if is_valid {

@@ -26,7 +26,7 @@ const IDLE: TransferRate = TransferRate { bytes_per_second: 20 << 20, partition_
 const SERVING: TransferRate = TransferRate { bytes_per_second: 5 << 20, partition_ms: 32 };
 
 impl TransferRate {
-    fn time(&self, partitions: u64, partition_bytes: u64) -> Duration {
+    fn duration(&self, partitions: u64, partition_bytes: u64) -> Duration {
         let copying = Duration::from_secs(partitions * partition_bytes / self.bytes_per_second);
         copying + Duration::from_millis(partitions * self.partition_ms)
     }
@@ -51,21 +51,23 @@ impl CostEstimate {
         let (mut stored_bytes, mut slots) = (0, 0);
         for (node, status) in statuses {
             let Some(status) = status else { continue };
-            let owned = view.partitions().all().filter(|at| view.owners(*at).contains(*node));
+            let owned =
+                view.partitions().all().filter(|partition| view.owners(*partition).contains(*node));
             let owned = owned.count() as u64;
             if owned > 0 {
                 stored_bytes += status.disk_bytes;
                 slots += owned;
             }
         }
-        let Some(partition) = stored_bytes.checked_div(slots) else {
+        let Some(partition_bytes) = stored_bytes.checked_div(slots) else {
             return CostEstimate::default();
         };
         let busiest =
             |count: fn(&NodeShare) -> u32| plan.nodes.iter().map(count).max().unwrap_or(0);
         let busiest = u64::from(busiest(|node| node.incoming).max(busiest(|node| node.outgoing)));
-        let time = (IDLE.time(busiest, partition), SERVING.time(busiest, partition));
-        CostEstimate { bytes: Some(plan.bytes(view, |_| partition)), time: Some(time) }
+        let time =
+            (IDLE.duration(busiest, partition_bytes), SERVING.duration(busiest, partition_bytes));
+        CostEstimate { bytes: Some(plan.bytes(view, |_| partition_bytes)), time: Some(time) }
     }
 }
 
@@ -90,7 +92,7 @@ pub fn print(
     cost: &CostEstimate,
     statuses: &[(NodeId, Option<NodeStatus>)],
 ) {
-    println!("{}", text(view, plan, cost));
+    println!("{}", summary_line(view, plan, cost));
     output::rows(OutputFormat::Table, HEADINGS, &rows(plan));
     for line in notes(view, plan, statuses) {
         println!("{line}");
@@ -104,13 +106,13 @@ pub fn print_to_stderr(
     cost: &CostEstimate,
     statuses: &[(NodeId, Option<NodeStatus>)],
 ) {
-    eprintln!("{}", text(view, plan, cost));
+    eprintln!("{}", summary_line(view, plan, cost));
     for line in notes(view, plan, statuses) {
         eprintln!("{line}");
     }
 }
 
-fn text(view: &View, plan: &RebalancePlan, cost: &CostEstimate) -> String {
+fn summary_line(view: &View, plan: &RebalancePlan, cost: &CostEstimate) -> String {
     let mut text = format!("\x1b[1m{}\x1b[0m, at epoch {}: ", plan.change, plan.base);
     if plan.moves.is_empty() {
         text.push_str("no partitions move");
@@ -119,7 +121,7 @@ fn text(view: &View, plan: &RebalancePlan, cost: &CostEstimate) -> String {
         let copies = plan.slots_moved;
         let _ = write!(text, "{moving} of {all} partitions move, {copies} copies");
         if let Some(bytes) = cost.bytes {
-            let _ = write!(text, ", about {}", self::bytes(bytes));
+            let _ = write!(text, ", about {}", self::format_bytes(bytes));
         }
         if let Some((idle, serving)) = cost.time {
             let _ = write!(
@@ -178,7 +180,7 @@ fn notes(
 
 /// Formats a size in binary units.
 #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
-pub fn bytes(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64 / 1024.0;
     let mut unit = 0;
@@ -229,15 +231,18 @@ mod tests {
         let members = (1..=3).map(member).collect();
         let partitions = Partitions::new(64).unwrap();
         let (view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).unwrap();
-        let at = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
+        let entry_at = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
         let invitation = [1; 16];
         let node = NodeId(4);
         let view = view
-            .apply(&at(2, MembershipCommand::Invite { invitation, node, expires_ms: 9 }))
+            .apply(&entry_at(2, MembershipCommand::Invite { invitation, node, expires_ms: 9 }))
             .unwrap();
         let Member { address, zone, weight, .. } = member(4);
-        view.apply(&at(3, MembershipCommand::Register { invitation, node, address, zone, weight }))
-            .unwrap()
+        view.apply(&entry_at(
+            3,
+            MembershipCommand::Register { invitation, node, address, zone, weight },
+        ))
+        .unwrap()
     }
 
     #[test]
@@ -260,7 +265,7 @@ mod tests {
         let unreachable: Vec<_> = (1..=4).map(|id| (NodeId(id), None)).collect();
         assert_eq!(CostEstimate::for_plan(&view, &plan, &unreachable), CostEstimate::default());
 
-        let summary = text(&view, &plan, &cost);
+        let summary = summary_line(&view, &plan, &cost);
         assert!(
             summary.contains("join n4") && summary.contains("48 copies, about 48 MiB"),
             "{summary}"
@@ -276,7 +281,7 @@ mod tests {
         let cases =
             [(0, "0.0 KiB"), (5 << 20, "5.0 MiB"), (48 << 20, "48 MiB"), (3 << 40, "3.0 TiB")];
         for (number, text) in cases {
-            assert_eq!(bytes(number), text);
+            assert_eq!(format_bytes(number), text);
         }
         assert_eq!(approximate_duration(Duration::from_secs(91)), "2 min");
         assert_eq!(approximate_duration(Duration::ZERO), "a second");

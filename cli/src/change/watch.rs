@@ -53,7 +53,12 @@ pub async fn until_complete(
 
 /// Returns the number of partitions that are moving or waiting to move.
 pub fn remaining_moves(view: &View) -> usize {
-    view.moves().len() + view.wanted().keys().filter(|at| !view.moves().contains_key(at)).count()
+    view.moves().len()
+        + view
+            .scheduled_moves()
+            .keys()
+            .filter(|partition| !view.moves().contains_key(partition))
+            .count()
 }
 
 /// Formats the progress as one line.
@@ -72,11 +77,12 @@ pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<Nod
     if keys > 0 {
         line.push_str(&format!(", {keys} keys copied"));
     }
-    let mut waits: Vec<u32> = moves.iter().filter_map(|entry| entry.waits_for).collect();
-    waits.sort_unstable();
-    waits.dedup();
-    if !waits.is_empty() {
-        let names: Vec<String> = waits.iter().map(|node| NodeId(*node).to_string()).collect();
+    let mut awaited_nodes: Vec<u32> = moves.iter().filter_map(|entry| entry.waits_for).collect();
+    awaited_nodes.sort_unstable();
+    awaited_nodes.dedup();
+    if !awaited_nodes.is_empty() {
+        let names: Vec<String> =
+            awaited_nodes.iter().map(|node| NodeId(*node).to_string()).collect();
         line.push_str(&format!(", waiting for {}", names.join(", ")));
     }
     if let Some(reason) = frozen(reports) {

@@ -98,7 +98,7 @@ pub struct UsersArgs {
 fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
     let invalid =
         |reason: String| CliError::refused(reason).hint("see `atoll cluster grant --help`");
-    let grant = |granted| Grant { grantee: args.principal.clone(), privilege: granted };
+    let grant = |privilege| Grant { grantee: args.principal.clone(), privilege };
     let (first, rest) = args.privileges.split_first().expect("clap requires at least one value");
     if first.starts_with('@') {
         let roles = args.privileges.iter().map(|role| role.parse().map(Privilege::Role).map(grant));
@@ -137,14 +137,14 @@ pub async fn grant(args: GrantArgs, cluster: Option<&str>, format: OutputFormat)
         }
     }
     let access = registry.access();
-    let (principal, known) = (args.principal.as_str(), access.grantees());
-    if !known.iter().any(|known| known == principal)
-        && let Some(other) = known.iter().find(|known| is_likely_typo(known, principal))
+    let (principal, grantees) = (args.principal.as_str(), access.grantees());
+    if !grantees.iter().any(|grantee| grantee == principal)
+        && let Some(other) = grantees.iter().find(|grantee| is_likely_typo(grantee, principal))
     {
         output::warn(format!("{principal} had no previous grants; did you mean {other}?"));
     }
     let changes = grants.into_iter().map(AccessChange::Grant);
-    let result = change(&client, &profile, changes.collect(), format).await.map(drop);
+    let result = apply_changes(&client, &profile, changes.collect(), format).await.map(drop);
     client.close().await;
     result
 }
@@ -159,7 +159,7 @@ pub async fn ungrant(
     let profile = profile(cluster)?;
     let client = connect_as(&profile).await?;
     let changes = grants.iter().cloned().map(AccessChange::Ungrant).collect();
-    let missing = match change(&client, &profile, changes, format).await {
+    let missing = match apply_changes(&client, &profile, changes, format).await {
         Ok(missing) => missing,
         Err(failed) => {
             client.close().await;
@@ -192,9 +192,10 @@ pub async fn revoke(
 ) -> CliResult<()> {
     let RevokeArgs { subject: certificates_to_revoke, force } = args;
     let profile = profile(cluster)?;
-    let register = removals::cluster_dir(&profile.certificate).map(|it| it.join(REGISTER));
-    let issued =
-        register.and_then(|register| IssuedCertificate::all(&register).ok()).unwrap_or_default();
+    let register_path = removals::cluster_dir(&profile.certificate).map(|dir| dir.join(REGISTER));
+    let issued = register_path
+        .and_then(|register| IssuedCertificate::all(&register).ok())
+        .unwrap_or_default();
     let is_issued = issued.iter().any(|issued| match &certificates_to_revoke {
         CertificateSelector::ByName(user) => issued.name == user.as_str(),
         CertificateSelector::BySerial(serial) => issued.serial == *serial,
@@ -204,8 +205,9 @@ pub async fn revoke(
     let mut nodes: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
     let subject = |node: &NodeId| {
         let name = node.to_string();
-        let has_serial = |it: &IssuedCertificate| {
-            it.name == name && CertificateSelector::BySerial(it.serial) == certificates_to_revoke
+        let has_serial = |certificate: &IssuedCertificate| {
+            certificate.name == name
+                && CertificateSelector::BySerial(certificate.serial) == certificates_to_revoke
         };
         name == certificates_to_revoke.to_string() || issued.iter().any(has_serial)
     };
@@ -218,16 +220,17 @@ pub async fn revoke(
         ..revocation.clone()
     };
     let result = async {
-        let is_plain = subject.is_none() && !first.only_if_known;
+        let can_use_any_node = subject.is_none() && !first.only_if_known;
         let first = AccessChange::Revoke(first);
-        let changed = match is_plain {
+        let change_reply = match can_use_any_node {
             true => Some(client.change_access(first, &options()).await.map_err(read_error)?),
             false => try_nodes_in_order(&client, &first, &nodes).await?,
         };
-        let mut changed = changed.ok_or_else(|| unknown(&certificates_to_revoke, &issued))?;
-        changed.missing.retain(|node| Some(NodeId(*node)) != subject);
+        let mut change_reply = change_reply
+            .ok_or_else(|| unknown_certificate_error(&certificates_to_revoke, &issued))?;
+        change_reply.missing.retain(|node| Some(NodeId(*node)) != subject);
         let change = AccessChange::Revoke(revocation);
-        let missing = finish(&client, &profile, &change, changed, format).await;
+        let missing = propagate_and_report(&client, &profile, &change, change_reply, format).await;
         check_complete(&missing.into_iter().collect())
     };
     let result = result.await;
@@ -246,7 +249,7 @@ async fn try_nodes_in_order(
     for node in nodes {
         let options = Options { via: Some(*node), ..options() };
         match client.change_access(change.clone(), &options).await {
-            Ok(changed) => return Ok(Some(changed)),
+            Ok(change_reply) => return Ok(Some(change_reply)),
             Err(RequestError::Failed(failure)) if failure.detail.contains(Revocation::UNKNOWN) => {
                 outcome = Some(Ok(None));
             }
@@ -256,7 +259,10 @@ async fn try_nodes_in_order(
     outcome.unwrap_or(Ok(None))
 }
 
-fn unknown(certificates_to_revoke: &CertificateSelector, issued: &[IssuedCertificate]) -> CliError {
+fn unknown_certificate_error(
+    certificates_to_revoke: &CertificateSelector,
+    issued: &[IssuedCertificate],
+) -> CliError {
     let mut message =
         format!("no certificate found for {certificates_to_revoke}; nothing was revoked");
     let users = issued.iter().filter(|issued| !issued.roles.contains(Role::Node));
@@ -272,7 +278,7 @@ fn unknown(certificates_to_revoke: &CertificateSelector, issued: &[IssuedCertifi
 }
 
 /// Makes the changes, and returns the nodes that have not applied all of them.
-async fn change(
+async fn apply_changes(
     client: &Client,
     profile: &Profile,
     changes: Vec<AccessChange>,
@@ -280,50 +286,53 @@ async fn change(
 ) -> CliResult<BTreeSet<String>> {
     let mut missing = BTreeSet::new();
     for change in changes {
-        let changed = client.change_access(change.clone(), &options()).await.map_err(read_error)?;
-        missing.extend(finish(client, profile, &change, changed, format).await);
+        let change_reply =
+            client.change_access(change.clone(), &options()).await.map_err(read_error)?;
+        missing.extend(propagate_and_report(client, profile, &change, change_reply, format).await);
     }
     Ok(missing)
 }
 
 /// Completes a change that one node has made: sends it to the nodes that this node could not reach,
 /// records removals, and prints the result. Returns the nodes that have not applied it.
-async fn finish(
+async fn propagate_and_report(
     client: &Client,
     profile: &Profile,
     change: &AccessChange,
-    mut changed: BucketChangeReply,
+    mut change_reply: BucketChangeReply,
     format: OutputFormat,
 ) -> Vec<String> {
-    let directly = changed.missing.iter().map(|node| async {
+    let direct_requests = change_reply.missing.iter().map(|node| async {
         let options = Options { via: Some(NodeId(*node)), ..options() };
         client.change_access(change.clone(), &options).await
     });
-    for reply in join_all(directly).await.into_iter().flatten() {
-        changed.changed |= reply.changed;
-        changed.acknowledged.extend(reply.acknowledged);
+    for reply in join_all(direct_requests).await.into_iter().flatten() {
+        change_reply.changed |= reply.changed;
+        change_reply.acknowledged.extend(reply.acknowledged);
     }
-    changed.acknowledged.sort_unstable();
-    changed.acknowledged.dedup();
-    changed.missing.retain(|node| !changed.acknowledged.contains(node));
-    let informed = changed.acknowledged.first().copied().map(NodeId);
-    match client.buckets(informed, REQUEST_TIMEOUT).await {
+    change_reply.acknowledged.sort_unstable();
+    change_reply.acknowledged.dedup();
+    change_reply.missing.retain(|node| !change_reply.acknowledged.contains(node));
+    let updated_node = change_reply.acknowledged.first().copied().map(NodeId);
+    match client.buckets(updated_node, REQUEST_TIMEOUT).await {
         Ok(registry) => removals::save(profile, registry.access()),
         Err(error) => output::warn(format!("cannot update the record of removed access: {error}")),
     }
-    let (message, propagation) = (change.to_string(), Propagation::new(client, &changed));
+    let (message, propagation) = (change.to_string(), Propagation::new(client, &change_reply));
     let document = object! {
         schema: "atoll.cluster-access/v1",
         change: &message,
-        changed: changed.changed,
+        changed: change_reply.changed,
         known_on: &propagation.applied_on,
         missing: &propagation.missing,
     };
-    let (known, missing) = (propagation.applied_on.join(", "), propagation.missing.join(", "));
-    let summary = match (missing.is_empty(), changed.changed) {
-        (true, true) => format!("done: {message}, applied on {known}"),
-        (true, false) => format!("unchanged: {message}, applied on {known}"),
-        (false, _) => format!("incomplete: {message}, applied on {known} but not on {missing}"),
+    let (applied_on, missing) = (propagation.applied_on.join(", "), propagation.missing.join(", "));
+    let summary = match (missing.is_empty(), change_reply.changed) {
+        (true, true) => format!("done: {message}, applied on {applied_on}"),
+        (true, false) => format!("unchanged: {message}, applied on {applied_on}"),
+        (false, _) => {
+            format!("incomplete: {message}, applied on {applied_on} but not on {missing}")
+        }
     };
     let plain = format!(
         "{message}\t{}\t{}",
@@ -366,14 +375,13 @@ fn check_bucket_exists(registry: &Registry, bucket: &BucketPattern) -> CliResult
 }
 
 /// Returns true if two names differ by one character.
-fn is_likely_typo(one: &str, other: &str) -> bool {
-    let common_length = |pairs: &mut dyn Iterator<Item = (char, char)>| {
-        pairs.take_while(|(one, other)| one == other).count()
-    };
-    let prefix = common_length(&mut one.chars().zip(other.chars()));
-    let suffix = common_length(&mut one.chars().rev().zip(other.chars().rev()));
-    let longest = one.len().max(other.len());
-    one != other && longest > 2 && prefix + suffix + 1 >= longest
+fn is_likely_typo(left: &str, right: &str) -> bool {
+    let common_length =
+        |pairs: &mut dyn Iterator<Item = (char, char)>| pairs.take_while(|(a, b)| a == b).count();
+    let prefix = common_length(&mut left.chars().zip(right.chars()));
+    let suffix = common_length(&mut left.chars().rev().zip(right.chars().rev()));
+    let longest = left.len().max(right.len());
+    left != right && longest > 2 && prefix + suffix + 1 >= longest
 }
 
 /// Ends the suspension of access after a restore.
@@ -383,7 +391,7 @@ pub async fn confirm(cluster: Option<&str>, format: OutputFormat) -> CliResult<(
     }
     let profile = profile(cluster)?;
     let client = connect_as(&profile).await?;
-    let result = change(&client, &profile, vec![AccessChange::ConfirmRestore], format).await;
+    let result = apply_changes(&client, &profile, vec![AccessChange::ConfirmRestore], format).await;
     client.close().await;
     result.map(drop)
 }
@@ -529,7 +537,7 @@ pub async fn fetch_access(
     let client = connect_as(Some(&profile).filter(|profile| profile.cluster == id)?).await.ok()?;
     let access = merged_access(&client).await;
     client.close().await;
-    // The authority lists the recorded revocations in the certificates that it issues next.
+    // The CA lists the recorded revocations in the certificates that it issues next.
     removals::save_in(parent_dir(&cluster_dir.authority_key()), id, &access);
     Some(access)
 }
@@ -550,11 +558,11 @@ mod tests {
 
     #[test]
     fn names_that_differ_by_one_character_are_likely_typos() {
-        for (one, other) in
+        for (left, right) in
             [("ann", "anne"), ("carla", "clara-"), ("@shop", "@shp"), ("bob", "bop")]
         {
-            let is_typo = (one, other) != ("carla", "clara-");
-            assert_eq!(is_likely_typo(one, other), is_typo, "{one} {other}");
+            let is_typo = (left, right) != ("carla", "clara-");
+            assert_eq!(is_likely_typo(left, right), is_typo, "{left} {right}");
         }
         assert!(!is_likely_typo("ann", "ann") && !is_likely_typo("ann", "bob"));
     }

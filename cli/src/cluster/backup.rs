@@ -23,7 +23,7 @@ use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    change::{self, plan::bytes},
+    change::{self, plan::format_bytes},
     exit::{CliError, CliResult, Exit},
     output::{self, OutputFormat, cells, object},
 };
@@ -68,7 +68,7 @@ pub struct BackupArgs {
 }
 
 /// The default of `--max-pause`: half of the default request timeout.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
+const DEFAULT_MAX_PAUSE: Duration = Duration::from_millis(500);
 
 fn parse_max_pause(text: &str) -> Result<Duration, String> {
     let pause = humantime::parse_duration(text).map_err(|error| error.to_string())?;
@@ -98,10 +98,10 @@ pub async fn run(args: BackupArgs, cluster: Option<&str>, format: OutputFormat) 
         eprintln!("no backup found in {}: taking a new one, then verifying it", dir.display());
     }
     let client = BackupSource(change::connect(cluster).await?);
-    let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let metadata = BackupMetadata {
         testnet: testnet_name(cluster),
-        taken: (taken, u64::try_from(since).unwrap_or(u64::MAX)),
+        taken: (taken, u64::try_from(now_ms).unwrap_or(u64::MAX)),
     };
     let manifest = back_up(&client, &dir, &args, metadata).await;
     client.0.close().await;
@@ -150,7 +150,7 @@ async fn back_up(
     let set = BackupSetWriter::create(dir, rand::random())?;
     let mut nodes = Vec::new();
     let written = async {
-        let max_pause = args.max_pause.unwrap_or(MAX_PAUSE);
+        let max_pause = args.max_pause.unwrap_or(DEFAULT_MAX_PAUSE);
         let cut = ConsistentCut::take(client, set.backup, &args.without, max_pause).await?;
         nodes.extend(cut.coverage.nodes.keys().copied());
         let progress = progress_bar("{bar:30} {human_pos} of about {human_len} rows  {eta}");
@@ -274,7 +274,7 @@ fn print_result(
     if format == OutputFormat::Plain {
         return println!("{dir}");
     }
-    let total_size = bytes(nodes.iter().map(|node| node.bytes).sum());
+    let total_size = format_bytes(nodes.iter().map(|node| node.bytes).sum());
     let mut footer = "\n".to_owned();
     if let Some(view) = view {
         footer +=
@@ -289,7 +289,7 @@ fn print_result(
         footer += &format!("\x1b[1mverified\x1b[0m {dir}, taken at {taken}: no problems found\n");
     }
     footer += &format!("To restore it, run: atoll cluster restore {dir} (see --help)");
-    let rows = nodes.iter().map(|node| cells![node.node, node.rows, bytes(node.bytes)]);
+    let rows = nodes.iter().map(|node| cells![node.node, node.rows, format_bytes(node.bytes)]);
     output::table(format, &document, &["NODE", "ROWS", "BYTES"], rows, &footer);
 }
 

@@ -59,13 +59,14 @@ pub struct CredentialsArgs {
 /// Runs the command.
 pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
     let refused = |message: String| CliError::refused(format!("{message}\n  nothing was written"));
-    let valid = ValidityDays::days(args.days)?;
+    let validity = ValidityDays::days(args.days)?;
     let cluster = ClusterDir::open(&args.dir)?;
     let set = BackupSet::open(&args.backup)?;
-    let (backup, own) = (set.manifest().cluster, cluster.view().cluster());
-    if backup != own {
+    let (backup_cluster, cluster_id) = (set.manifest().cluster, cluster.view().cluster());
+    if backup_cluster != cluster_id {
         let message = format!(
-            "the backup belongs to cluster {backup}, but {} belongs to cluster {own}",
+            "the backup belongs to cluster {backup_cluster}, but {} belongs to cluster \
+                 {cluster_id}",
             args.dir.display()
         );
         return Err(
@@ -82,13 +83,13 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
     }
     let view = view.with_addresses(|node| addresses.get(&node).copied());
     // The new certificates must list all revocations, and the new hosts must apply them.
-    let mut removed = removals::load_near(&cluster.authority_key(), own);
+    let mut removed = removals::load_near(&cluster.authority_key(), cluster_id);
     removed.join(&restore_access::in_backup(&set));
-    removals::save_in(&args.dir, own, &removed);
-    let cluster = cluster.copy_with_view(&args.out, view, valid)?;
+    removals::save_in(&args.dir, cluster_id, &removed);
+    let cluster = cluster.copy_with_view(&args.out, view, validity)?;
     let nodes = cluster.view().members().iter().map(|member| cluster.node_dir(member.id));
     for dir in nodes.chain([args.out.clone()]) {
-        removals::save_in(&dir, own, &removed);
+        removals::save_in(&dir, cluster_id, &removed);
     }
     print_result(&args.out, &cluster, format);
     Ok(())

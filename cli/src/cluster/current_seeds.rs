@@ -22,32 +22,33 @@ use crate::{
 
 /// The result of connecting with a new certificate.
 #[derive(PartialEq, Eq)]
-enum CertificateTrial {
+enum CertificateTestResult {
     Accepted,
     Rejected,
-    NoAnswer,
+    NoResponse,
 }
 
 /// Creates a user's directory with `issue`, tests the certificate and returns the directory.
 ///
-/// A certificate must list the revocations of its name. If the cluster knows one that the
-/// authority had not recorded, the certificate is issued again. A rejected one is deleted.
-pub async fn issue_and_try(
+/// A certificate must list the revocations of its name. If the cluster has a revocation that the CA
+/// had not recorded, the certificate is issued again. A rejected certificate is deleted.
+pub async fn issue_and_test(
     cluster: &ClusterDir,
     profile_name: Option<&str>,
     issue: impl Fn() -> CliResult<PathBuf>,
 ) -> CliResult<PathBuf> {
     for _ in 0..2 {
-        let user = issue()?;
+        let user_dir = issue()?;
         let issued = cluster.issued()?.pop();
-        let trial = write_seeds(cluster, &user, profile_name).await?;
-        if trial == CertificateTrial::NoAnswer {
-            return Ok(user);
+        let test_result = write_seeds(cluster, &user_dir, profile_name).await?;
+        if test_result == CertificateTestResult::NoResponse {
+            return Ok(user_dir);
         }
         let access = fetch_access(cluster, profile_name).await;
-        let is_revoked = access.zip(issued).is_some_and(|(access, it)| it.is_revoked(&access));
-        if trial == CertificateTrial::Accepted && !is_revoked {
-            return Ok(user);
+        let is_revoked =
+            access.zip(issued).is_some_and(|(access, certificate)| certificate.is_revoked(&access));
+        if test_result == CertificateTestResult::Accepted && !is_revoked {
+            return Ok(user_dir);
         }
         for file in [
             credentials::USER_CERTIFICATE,
@@ -55,7 +56,7 @@ pub async fn issue_and_try(
             credentials::PROFILE,
             credentials::CA,
         ] {
-            let _ = fs::remove_file(user.join(file));
+            let _ = fs::remove_file(user_dir.join(file));
         }
     }
     let message = "no certificate was issued: this name is revoked, and the cluster's revocations \
@@ -68,43 +69,44 @@ pub async fn issue_and_try(
 /// responds, writes all of those addresses.
 async fn write_seeds(
     cluster: &ClusterDir,
-    user: &Path,
+    user_dir: &Path,
     profile_name: Option<&str>,
-) -> CliResult<CertificateTrial> {
+) -> CliResult<CertificateTestResult> {
     let refused = |error: atoll_client::ProfileError| CliError::refused(error);
-    let new_profile = Profile::load(&user.join(credentials::PROFILE)).map_err(refused)?;
+    let new_profile = Profile::load(&user_dir.join(credentials::PROFILE)).map_err(refused)?;
     let id = new_profile.cluster;
-    let mut known = cluster.seeds()?;
+    let mut known_seeds = cluster.seeds()?;
     let other_profile =
         profile_name.and_then(|profile_name| request::profile(Some(profile_name)).ok());
-    known.extend(
+    known_seeds.extend(
         other_profile.filter(|other| other.cluster == id).into_iter().flat_map(|o| o.seeds),
     );
-    let known = known.into_iter().collect();
-    let profile = request::with_env_seeds(Profile { seeds: known, file: None, ..new_profile })?;
-    let (trial, seeds): (CertificateTrial, BTreeSet<SocketAddr>) = match Client::connect(&profile)
-        .await
-    {
-        Ok(client) => {
-            let client = Arc::new(client);
-            let view = client.refresh(NODE_TIMEOUT).await;
-            client.close().await;
-            let active = view.members().iter().filter(|member| member.state != MemberState::Dead);
-            (CertificateTrial::Accepted, active.map(|member| member.address).collect())
-        }
-        Err(ConnectError::Unreachable { cause: ConnectCause::Revoked, .. }) => {
-            return Ok(CertificateTrial::Rejected);
-        }
-        Err(_) => {
-            output::warn(
-                "no node is reachable, so the profile lists the locally known addresses; it is \
+    let known_seeds = known_seeds.into_iter().collect();
+    let profile =
+        request::with_env_seeds(Profile { seeds: known_seeds, file: None, ..new_profile })?;
+    let (test_result, seeds): (CertificateTestResult, BTreeSet<SocketAddr>) =
+        match Client::connect(&profile).await {
+            Ok(client) => {
+                let client = Arc::new(client);
+                let view = client.refresh(NODE_TIMEOUT).await;
+                client.close().await;
+                let active =
+                    view.members().iter().filter(|member| member.state != MemberState::Dead);
+                (CertificateTestResult::Accepted, active.map(|member| member.address).collect())
+            }
+            Err(ConnectError::Unreachable { cause: ConnectCause::Revoked, .. }) => {
+                return Ok(CertificateTestResult::Rejected);
+            }
+            Err(_) => {
+                output::warn(
+                    "no node is reachable, so the profile lists the locally known addresses; it is \
                  updated on first use. If this name was revoked from another host, the certificate \
                  will be rejected",
-            );
-            (CertificateTrial::NoAnswer, profile.seeds.into_iter().collect())
-        }
-    };
-    credentials::write_profile(user, id, seeds.into_iter().collect())
+                );
+                (CertificateTestResult::NoResponse, profile.seeds.into_iter().collect())
+            }
+        };
+    credentials::write_profile(user_dir, id, seeds.into_iter().collect())
         .map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
-    Ok(trial)
+    Ok(test_result)
 }

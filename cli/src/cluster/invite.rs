@@ -60,8 +60,8 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
         let message = "--valid must be greater than 0 and at most 7 days";
         return Err(CliError::refused(message).hint("for example, --valid 15m"));
     }
-    let certificate_valid = ValidityDays::days(days)?;
-    let (credentials, profile) = find(dir, cluster)?;
+    let certificate_validity = ValidityDays::days(days)?;
+    let (credentials, profile) = resolve_dir_and_profile(dir, cluster)?;
     credentials.can_invite(&out)?;
     let client = change::connect(Some(&profile)).await?;
     let view = client.view();
@@ -89,7 +89,7 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
         propose(&client, &MembershipCommand::Invite { invitation, node, expires_ms }).await?;
     let view = wait_for_view(&client, epoch).await?;
     client.close().await;
-    credentials.invite(node, invitation, expires_ms, &view, certificate_valid, &out).map_err(
+    credentials.invite(node, invitation, expires_ms, &view, certificate_validity, &out).map_err(
         |error| {
             let failed = CliError::from(error);
             let message = format!("{}\n  the invitation for {node} cannot be used", failed.message);
@@ -117,7 +117,10 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
 
 /// Returns the cluster directory and the profile to connect with. If only one is given, the other
 /// is derived from it.
-fn find(dir: Option<PathBuf>, cluster: Option<&str>) -> CliResult<(ClusterDir, String)> {
+fn resolve_dir_and_profile(
+    dir: Option<PathBuf>,
+    cluster: Option<&str>,
+) -> CliResult<(ClusterDir, String)> {
     let text = |path: &Path| path.display().to_string();
     match (dir, cluster) {
         (Some(dir), Some(profile)) => Ok((ClusterDir::open(&dir)?, profile.to_owned())),

@@ -23,7 +23,7 @@ use super::absolute;
 use crate::{
     change::{
         self, NODE_TIMEOUT,
-        change_request::{ChangeOptions, zone},
+        change_request::{ChangeOptions, parse_zone},
         proposal_error, rejected, statuses, wait_for_view,
         watch::ProgressLine,
     },
@@ -97,8 +97,8 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) ->
             args.options.apply(TopologyChange::Join { node }, cluster, format).await
         }
         (None, Some(listen), Some(dir)) => {
-            let file = JoinFile::load(path).map_err(|error| bad_file(&error))?;
-            file.check_expiry(SystemTime::now()).map_err(|error| bad_file(&error))?;
+            let file = JoinFile::load(path).map_err(|error| join_file_error(&error))?;
+            file.check_expiry(SystemTime::now()).map_err(|error| join_file_error(&error))?;
             from_file(&file, listen, dir, &args, format).await
         }
         (None, _, _) => Err(CliError::refused(
@@ -116,11 +116,11 @@ async fn from_file(
     format: OutputFormat,
 ) -> CliResult<()> {
     let (node, weight) = (file.node, args.weight.unwrap_or(1));
-    check(node, listen, weight)?;
-    let zone = zone(args.zone.as_deref().unwrap_or("z1"))?;
+    check_weight_and_address(node, listen, weight)?;
+    let zone = parse_zone(args.zone.as_deref().unwrap_or("z1"))?;
     let invitation = file.invitation;
     let register = MembershipCommand::Register { invitation, node, address: listen, zone, weight };
-    let new = file.unpack(dir)?;
+    let node_dir = file.unpack(dir)?;
     let registration = async {
         let profile = with_env_seeds(file.profile(dir))?;
         let client = Client::connect_for_node(&profile, node).await;
@@ -129,13 +129,13 @@ async fn from_file(
         Ok((client, view))
     };
     let (client, view) = match registration.await {
-        Ok(both) => both,
+        Ok(registered) => registered,
         Err(error) => {
-            new.remove(); // the registration failed, so the directory is useless
+            node_dir.remove(); // the registration failed, so the directory is useless
             return Err(error);
         }
     };
-    let config = new.finish(&view, listen).map_err(|error| {
+    let config = node_dir.finish(&view, listen).map_err(|error| {
         let message = format!("{node} is registered, but {error}");
         CliError::new(Exit::Other, message)
             .hint(format!("run `atoll cluster leave {node}` and start over"))
@@ -183,7 +183,7 @@ async fn from_file(
 }
 
 /// Validates the weight and address before anything is written.
-fn check(node: NodeId, address: SocketAddr, weight: u32) -> CliResult<()> {
+fn check_weight_and_address(node: NodeId, address: SocketAddr, weight: u32) -> CliResult<()> {
     if weight == 0 {
         let reason = Rejected::WeightZero { node };
         return Err(CliError {
@@ -255,7 +255,7 @@ async fn wait_until_reachable(client: &Arc<Client>, node: NodeId) -> CliResult<(
     }
 }
 
-fn bad_file(error: &JoinFileError) -> CliError {
+fn join_file_error(error: &JoinFileError) -> CliError {
     let failed = CliError::unchanged(error);
     match error {
         JoinFileError::Expired { .. } | JoinFileError::Malformed { .. } => failed

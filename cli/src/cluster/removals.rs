@@ -1,4 +1,5 @@
-//! Stores and finds [removal records](atoll_transport::removal_record).
+//! Stores and loads [removal records](atoll_transport::removal_record): local files that list
+//! revoked certificates and removed grants, so that a restore does not reinstate them.
 
 use std::path::{Path, PathBuf};
 
@@ -27,8 +28,8 @@ pub fn save(profile: &Profile, access: &AccessControl) {
     if !identity.is_ok_and(|identity| identity.roles().contains(Role::Operator)) {
         return;
     }
-    let beside = parent_dir(&profile.certificate).to_owned();
-    for dir in [beside].into_iter().chain(cluster_dir(&profile.certificate)) {
+    let certificate_dir = parent_dir(&profile.certificate).to_owned();
+    for dir in [certificate_dir].into_iter().chain(cluster_dir(&profile.certificate)) {
         save_in(&dir, profile.cluster, access);
     }
 }
@@ -40,8 +41,8 @@ pub fn save_in(dir: &Path, cluster: ClusterId, access: &AccessControl) {
     }
 }
 
-/// Joins the records that belong to a user's or a node's file: the one next to it, the one in the
-/// cluster directory, and that of the operator there. Warns about unreadable records.
+/// Merges the records that apply to a user's or a node's file: the one next to the file, the one in
+/// the cluster directory, and the one in the operator's directory. Warns about unreadable records.
 pub fn load_near(file: &Path, cluster: ClusterId) -> AccessControl {
     let mut dirs = vec![parent_dir(file).to_owned()];
     if let Some(dir) = cluster_dir(file) {

@@ -91,9 +91,9 @@ pub struct RestoreArgs {
     #[command(flatten)]
     pub access: AccessArgs,
 
-    /// When the whole cluster is restored, continue above this revision, log offset or fencing
-    /// token. Needed if an earlier restore left no record here and its clock may have been ahead
-    /// of this one [default: from the backup and the records of earlier restores]
+    /// For a whole-cluster restore, continue above this revision, log offset or fencing token.
+    /// Required if an earlier restore left no record on this host and ran with a clock that may
+    /// have been ahead [default: from the backup and the records of earlier restores]
     #[arg(long, value_name = "NUMBER", value_parser = parse_revision)]
     pub highest_revision: Option<u64>,
 }
@@ -118,7 +118,7 @@ pub async fn run(args: RestoreArgs, format: OutputFormat) -> CliResult<()> {
     }
 }
 
-/// The node on this host.
+/// Restores the node on this host.
 async fn restore_one_node(
     args: &RestoreArgs,
     set: &BackupSet,
@@ -128,31 +128,31 @@ async fn restore_one_node(
     let config = NodeConfig::load(path).map_err(|error| {
         refused(error.to_string()).hint("pass the node's configuration file with --config")
     })?;
-    let extent = if args.entire_cluster { RestoreScope::Cluster } else { RestoreScope::OneNode };
+    let scope = if args.entire_cluster { RestoreScope::Cluster } else { RestoreScope::OneNode };
     if args.highest_revision.is_some() && !args.entire_cluster {
         return Err(refused("--highest-revision applies only to a whole-cluster restore".into())
             .hint("omit it: a single node receives the minimum revision from the other nodes"));
     }
-    check(set, &config, extent, args.set_aside)?;
+    check(set, &config, scope, args.set_aside)?;
     let files = if args.entire_cluster { FileSelection::Present } else { FileSelection::Only };
     verify(set, files(config.node))?;
-    let peer_access = check_peers(set, &config, extent).await?;
+    let peer_access = check_peers(set, &config, scope).await?;
     let recent = AccessSinceBackup::collect(set, std::slice::from_ref(&config), &args.access)?;
-    let mut access = match extent {
+    let mut access = match scope {
         RestoreScope::OneNode => recent.access,
         RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access),
     };
     access.join(&peer_access);
     set_aside_existing_data(&config, args.set_aside)?;
     if args.entire_cluster {
-        expect_data(&config)?;
+        mark_restoring(&config)?;
     }
-    let restored = restore(set, &config, extent, args, &access).await?;
+    let restored = restore(set, &config, scope, args, &access).await?;
     let results = vec![(config, restored)];
     print_result(set, None, &results, format);
     if format == OutputFormat::Table {
         let start = format!("atolld run --config {}", path.display());
-        match extent {
+        match scope {
             RestoreScope::OneNode => println!("Start the node as usual: {start}"),
             RestoreScope::Cluster => {
                 println!("Restore the other nodes the same way, then start all of them: {start}")
@@ -167,11 +167,10 @@ async fn restore_one_node(
 async fn check_peers(
     set: &BackupSet,
     config: &NodeConfig,
-    extent: RestoreScope,
+    scope: RestoreScope,
 ) -> CliResult<AccessControl> {
     let node = config.node;
-    let plan =
-        RestorePlan::plan(set, config, extent).map_err(|error| restore_error(node, &error))?;
+    let plan = RestorePlan::new(set, config, scope).map_err(|error| restore_error(node, &error))?;
     let profile = Profile {
         cluster: set.manifest().cluster,
         seeds: plan.view().members().iter().map(|member| member.address).collect(),
@@ -183,7 +182,7 @@ async fn check_peers(
     let client = match Client::connect_for_node(&profile, node).await {
         Ok(client) => Arc::new(client),
         Err(atoll_client::ConnectError::Unreachable { .. }) => {
-            return match extent {
+            return match scope {
                 RestoreScope::Cluster => Ok(AccessControl::default()),
                 RestoreScope::OneNode => Err(refused("no other node is reachable".into()).hint(
                     "start the other nodes first; if every node is lost, restore each with \
@@ -196,7 +195,7 @@ async fn check_peers(
     let view = client.refresh(NODE_TIMEOUT).await;
     let (statuses, access) = tokio::join!(statuses(&client, &view), merged_access(&client));
     client.close().await;
-    if let Some(since) = view.removed_since(node) {
+    if let Some(since) = view.removal_epoch(node) {
         let message =
             format!("{node} was removed from the ring in epoch {since}, after the backup");
         return Err(refused(message)
@@ -207,7 +206,7 @@ async fn check_peers(
         return Err(refused(message).hint(format!("stop {node}, wait a few seconds and retry")));
     }
     let running = statuses.iter().find(|(_, status)| status.is_some()).map(|(running, _)| running);
-    match (extent, running) {
+    match (scope, running) {
         (RestoreScope::Cluster, Some(running)) => {
             let message = format!("{running} is running, so the cluster has not lost every node");
             Err(refused(message)
@@ -221,10 +220,10 @@ async fn check_peers(
 pub fn check(
     set: &BackupSet,
     config: &NodeConfig,
-    extent: RestoreScope,
+    scope: RestoreScope,
     may_set_aside: bool,
 ) -> CliResult<()> {
-    RestorePlan::plan(set, config, extent).map_err(|error| restore_error(config.node, &error))?;
+    RestorePlan::new(set, config, scope).map_err(|error| restore_error(config.node, &error))?;
     check_data(config, may_set_aside)
 }
 
@@ -279,7 +278,7 @@ pub fn set_aside_existing_data(config: &NodeConfig, may_set_aside: bool) -> CliR
 
 /// Prevents the node from starting before its restore completes, since no other node could supply
 /// the missing data.
-pub fn expect_data(config: &NodeConfig) -> CliResult<()> {
+pub fn mark_restoring(config: &NodeConfig) -> CliResult<()> {
     DataDirectory::mark_restoring(&config.data)
         .map_err(|error| refused(format!("cannot write to {}: {error}", config.data.display())))
 }
@@ -288,7 +287,7 @@ pub fn expect_data(config: &NodeConfig) -> CliResult<()> {
 pub async fn restore(
     set: &BackupSet,
     config: &NodeConfig,
-    extent: RestoreScope,
+    scope: RestoreScope,
     args: &RestoreArgs,
     access: &AccessControl,
 ) -> CliResult<RestoreResult> {
@@ -299,7 +298,7 @@ pub async fn restore(
     let progress = ProgressBar::new(rows).with_style(style.expect("valid template"));
     progress.set_message(node.to_string());
     let restored = async {
-        let plan = RestorePlan::plan(set, config, extent)?.with_access(access.clone());
+        let plan = RestorePlan::new(set, config, scope)?.with_access(access.clone());
         let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
         plan.run(|rows| progress.set_position(rows)).await
     };
@@ -325,9 +324,9 @@ pub fn print_result(
         }
     });
     let min_revisions = || results.iter().filter_map(|(_, restored)| restored.min_revision);
-    let min_revision = min_revisions().map(|raised| raised.minimum).max();
+    let min_revision = min_revisions().map(|entry| entry.minimum).max();
     if let Some(minimum) = min_revision
-        && min_revisions().any(|raised| !raised.is_recorded_in_backup)
+        && min_revisions().any(|entry| !entry.is_recorded_in_backup)
     {
         output::warn(format_args!(
             "cannot record the minimum revision in the backup directory; if you restore this \

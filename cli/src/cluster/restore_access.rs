@@ -27,7 +27,7 @@ pub struct AccessArgs {
     confirm_grants: bool,
 }
 
-/// The changes of access since a backup, as far as this host knows them.
+/// The access control changes made since a backup, as far as they are recorded on this host.
 pub struct AccessSinceBackup {
     /// The state to join into that of the backup.
     pub access: AccessControl,
@@ -71,7 +71,7 @@ impl AccessSinceBackup {
             self.access.suspend(backup);
         }
         if args.confirm_grants {
-            let confirmed = self.access.change(&AccessChange::ConfirmRestore, 0, 0);
+            let confirmed = self.access.apply_change(&AccessChange::ConfirmRestore, 0, 0);
             confirmed.expect("a confirmation is never refused");
         }
         self.access
@@ -86,7 +86,8 @@ pub struct AccessReport {
     grants: Vec<String>,
     /// Revoked names and serial numbers.
     revoked: Vec<String>,
-    /// The users with a valid certificate; `None` if the register is not on this host.
+    /// The users with a valid certificate; `None` if the CA's list of issued certificates is not on
+    /// this host.
     users: Option<BTreeSet<String>>,
 }
 
@@ -104,7 +105,9 @@ impl AccessReport {
             suspended: access.is_suspended(),
             grants: access.grants().map(ToString::to_string).collect(),
             revoked: access.revoked().map(|(certificates, _)| certificates.to_string()).collect(),
-            users: issued.map(|all| all.into_iter().filter(is_valid).map(|it| it.name).collect()),
+            users: issued.map(|all| {
+                all.into_iter().filter(is_valid).map(|certificate| certificate.name).collect()
+            }),
         }
     }
 
@@ -115,8 +118,8 @@ impl AccessReport {
             false => items.join(", "),
         };
         let mut users = "all unrevoked certificates issued by the cluster's CA".to_owned();
-        if let Some(known) = &self.users {
-            users = format!("{users}; issued here: {}", list(known.iter().cloned().collect()));
+        if let Some(names) = &self.users {
+            users = format!("{users}; issued here: {}", list(names.iter().cloned().collect()));
         }
         let (grants, revoked) = (list(self.grants.clone()), list(self.revoked.clone()));
         format!("  grants:  {grants}\n  revoked: {revoked}\n  users:   {users}")

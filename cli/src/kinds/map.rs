@@ -1,9 +1,9 @@
 //! `atoll map`: updates several fields of a map in one operation.
 //!
 //! ```text
-//!   PATH OP VALUE     visits:counter+=5     tags:set+=sea     name:register=Ann     address:map/city:lww=Kiel
-//!   PATH              name:kind; the segments of a nested path are separated by /
-//!   OP                += and -= for counters (a number) and sets (an element), = for the rest
+//! PATH OP VALUE   visits:counter+=5    tags:set+=sea    address:map/city:lww=Kiel
+//! PATH            name:kind; the segments of a nested path are separated by /
+//! OP              += and -= for counters (a number) and sets (an element), = for the rest
 //! ```
 
 use atoll_client::{FieldChange, Increment, Kind, MapField, Operation};
@@ -91,20 +91,20 @@ fn operation(changes: Vec<FieldUpdate>, remove: Vec<FieldPath>) -> Result<Operat
 }
 
 fn insert(
-    into: &mut Vec<(MapField, FieldChange)>,
+    fields: &mut Vec<(MapField, FieldChange)>,
     path: &[MapField],
     change: FieldChange,
 ) -> Result<(), String> {
     let [field, rest @ ..] = path else { return Err("the field name must not be empty".into()) };
-    let at = into.iter().position(|(existing, _)| existing == field);
+    let index = fields.iter().position(|(existing, _)| existing == field);
     let conflict = || {
         let name = ByteName::from(&field.name).in_path();
         format!("`{name}:{}` is updated twice with operations that cannot be combined", field.kind)
     };
     if rest.is_empty() {
-        return match (at.map(|at| &mut into[at].1), change) {
+        return match (index.map(|index| &mut fields[index].1), change) {
             (None, change) => {
-                into.push((field.clone(), change));
+                fields.push((field.clone(), change));
                 Ok(())
             }
             // combine several elements or increments of one field
@@ -129,18 +129,18 @@ fn insert(
             (Some(_), _) => Err(conflict()),
         };
     }
-    let at = at.unwrap_or_else(|| {
-        into.push((field.clone(), FieldChange::Change(Operation::Update(Vec::new()))));
-        into.len() - 1
+    let index = index.unwrap_or_else(|| {
+        fields.push((field.clone(), FieldChange::Change(Operation::Update(Vec::new()))));
+        fields.len() - 1
     });
-    match &mut into[at].1 {
+    match &mut fields[index].1 {
         FieldChange::Change(Operation::Update(inner)) => insert(inner, rest, change),
         FieldChange::Change(_) | FieldChange::Remove => Err(conflict()),
     }
 }
 
 fn parse_path(text: &str) -> Result<FieldPath, String> {
-    let (path, rest) = path(text)?;
+    let (path, rest) = split_path(text)?;
     match rest {
         "" => Ok(path),
         rest => Err(format!(
@@ -150,9 +150,9 @@ fn parse_path(text: &str) -> Result<FieldPath, String> {
 }
 
 fn parse_change(text: &str) -> Result<FieldUpdate, String> {
-    let (path, rest) = path(text)?;
+    let (path, rest) = split_path(text)?;
     let kind = path.0.last().expect("a path has a field").kind;
-    let operation = match (split(rest), kind) {
+    let operation = match (split_operator(rest), kind) {
         (Some(("+=", value)), Kind::Counter) => increment(number(value)?),
         (Some(("-=", value)), Kind::Counter) => {
             increment(number(value)?.checked_neg().ok_or("the number does not fit in 64 bits")?)
@@ -195,12 +195,12 @@ fn number(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("`{text}` is not a 64-bit integer"))
 }
 
-fn split(rest: &str) -> Option<(&'static str, &str)> {
+fn split_operator(rest: &str) -> Option<(&'static str, &str)> {
     ["+=", "-=", "="].into_iter().find_map(|op| Some((op, rest.strip_prefix(op)?)))
 }
 
 /// Parses the path at the start of `text` and returns it with the remaining text.
-fn path(text: &str) -> Result<(FieldPath, &str), String> {
+fn split_path(text: &str) -> Result<(FieldPath, &str), String> {
     let (mut fields, mut rest) = (Vec::new(), text);
     loop {
         let (name, tail) = rest.split_once(':').ok_or_else(|| {
@@ -209,8 +209,8 @@ fn path(text: &str) -> Result<(FieldPath, &str), String> {
         let end = tail.find(|c: char| !c.is_ascii_lowercase()).unwrap_or(tail.len());
         let (label, tail) = tail.split_at(end);
         let kind =
-            Kind::MERGED.into_iter().find(|kind| kind.as_str() == label).ok_or_else(|| {
-                let kinds = Kind::MERGED.map(Kind::as_str).join(", ");
+            Kind::MERGEABLE.into_iter().find(|kind| kind.as_str() == label).ok_or_else(|| {
+                let kinds = Kind::MERGEABLE.map(Kind::as_str).join(", ");
                 format!("unknown kind `{label}`; expected one of {kinds}")
             })?;
         if name.is_empty() {
@@ -265,8 +265,9 @@ mod tests {
 
     #[test]
     fn updates_are_combined_into_one_nested_operation() {
-        let read = |texts: &[&str]| texts.iter().map(|text| parse_change(text).unwrap()).collect();
-        let changes = read(&[
+        let parse_all =
+            |texts: &[&str]| texts.iter().map(|text| parse_change(text).unwrap()).collect();
+        let changes = parse_all(&[
             "address:map/city:lww=Kiel",
             "a:set+=x",
             "a:set+=y",
@@ -287,10 +288,10 @@ mod tests {
         assert_eq!(all[1].1, FieldChange::Change(both));
         assert_eq!(all[2].1, FieldChange::Remove);
 
-        let conflict = operation(read(&["a:flag=on", "a:flag=off"]), Vec::new());
+        let conflict = operation(parse_all(&["a:flag=on", "a:flag=off"]), Vec::new());
         assert!(conflict.expect_err("conflicting updates").contains("twice"));
-        let summed = operation(read(&["c:counter+=2", "c:counter-=5"]), Vec::new());
-        let one = (field("c", Kind::Counter), FieldChange::Change(increment(-3)));
-        assert_eq!(summed, Ok(Operation::Update(vec![one])));
+        let summed = operation(parse_all(&["c:counter+=2", "c:counter-=5"]), Vec::new());
+        let expected_change = (field("c", Kind::Counter), FieldChange::Change(increment(-3)));
+        assert_eq!(summed, Ok(Operation::Update(vec![expected_change])));
     }
 }

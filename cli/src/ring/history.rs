@@ -43,33 +43,38 @@ pub async fn run(
 ) -> Result<(), CliError> {
     let client = change::connect(cluster).await?;
     let view = client.view();
-    let now = view.epoch().0;
+    let current_epoch = view.epoch().0;
     let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
     let mut entries = Vec::new();
     match args.after {
         Some(after) => entries = longest_history(&client, &members, Epoch(after)).await?,
         None => {
             // binary search for the longest history that any node can return
-            let (mut available, mut unavailable) = (0, (args.lines as u64).min(now) + 1);
+            let (mut available, mut unavailable) = (0, (args.lines as u64).min(current_epoch) + 1);
             while available + 1 < unavailable {
                 let depth = available.midpoint(unavailable);
-                let found = longest_history(&client, &members, Epoch(now - depth)).await?;
-                if found.is_empty() {
+                let candidate =
+                    longest_history(&client, &members, Epoch(current_epoch - depth)).await?;
+                if candidate.is_empty() {
                     unavailable = depth;
                 } else {
-                    (available, entries) = (depth, found);
+                    (available, entries) = (depth, candidate);
                 }
             }
         }
     }
     client.close().await;
     entries.drain(..entries.len().saturating_sub(args.lines));
-    let missing_up_to =
-        missing_up_to(now, args.after, args.lines, entries.first().map(|entry| entry.epoch.0));
+    let missing_up_to = missing_up_to(
+        current_epoch,
+        args.after,
+        args.lines,
+        entries.first().map(|entry| entry.epoch.0),
+    );
     let document = object! {
         schema: "atoll.ring-history/v1",
         cluster: view.cluster().to_string(),
-        epoch: now,
+        epoch: current_epoch,
         // requested entries up to this epoch are no longer available
         ?missing_up_to: missing_up_to,
         entries: entries.iter().map(|entry| object! {
@@ -81,9 +86,9 @@ pub async fn run(
     };
     let footer = match (missing_up_to, entries.is_empty()) {
         (None, false) => String::new(),
-        (None, true) => format!("the ring is at epoch {now}"),
+        (None, true) => format!("the ring is at epoch {current_epoch}"),
         (Some(epoch), _) => format!(
-            "\nThe ring is at epoch {now}. Entries up to epoch {epoch} are no longer available: \
+            "\nThe ring is at epoch {current_epoch}. Entries up to epoch {epoch} are no longer available: \
              nodes return at most the last 64 changes, and none that precede a change that moves \
              many partitions."
         ),
@@ -98,9 +103,14 @@ pub async fn run(
 }
 
 /// Returns the epoch up to which requested entries are unavailable, or `None` if none are missing.
-fn missing_up_to(now: u64, after: Option<u64>, lines: usize, first: Option<u64>) -> Option<u64> {
-    let requested_after = now.saturating_sub(lines as u64).max(after.unwrap_or(0)).max(1);
-    let available_after = first.unwrap_or(now + 1) - 1;
+fn missing_up_to(
+    current_epoch: u64,
+    after: Option<u64>,
+    lines: usize,
+    first: Option<u64>,
+) -> Option<u64> {
+    let requested_after = current_epoch.saturating_sub(lines as u64).max(after.unwrap_or(0)).max(1);
+    let available_after = first.unwrap_or(current_epoch + 1) - 1;
     (available_after > requested_after).then_some(available_after)
 }
 
@@ -148,7 +158,8 @@ mod tests {
     /// missing.
     #[test]
     fn only_unavailable_requested_entries_are_reported_as_missing() {
-        let missing_up_to = |now, after, first| missing_up_to(now, after, 50, first);
+        let missing_up_to =
+            |current_epoch, after, first| missing_up_to(current_epoch, after, 50, first);
         assert_eq!(missing_up_to(1, None, None), None);
         assert_eq!(missing_up_to(9, None, Some(2)), None);
         assert_eq!(missing_up_to(9, None, Some(6)), Some(5));

@@ -94,7 +94,7 @@ fn row(entry: &MoveDocument) -> Vec<String> {
         names(&entry.from),
         names(&entry.to),
         keys,
-        plan_output::bytes(entry.bytes),
+        plan_output::format_bytes(entry.bytes),
         state
     ]
 }
@@ -146,10 +146,10 @@ async fn cancel_now(client: &Arc<Client>, yes: bool, format: OutputFormat) -> Cl
         confirm("Cancel these moves?")?;
     }
     let epoch = propose(client, &MembershipCommand::Cancel).await?;
-    let now = wait_for_view(client, epoch).await?;
+    let new_view = wait_for_view(client, epoch).await?;
     let document = object! {
         schema: "atoll.ring-cancel/v1",
-        cluster: now.cluster().to_string(),
+        cluster: new_view.cluster().to_string(),
         epoch: epoch.0,
         moving,
         waiting,
@@ -187,9 +187,12 @@ mod tests {
         let (view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).unwrap();
         let plan = RebalancePlan::new(&view, &TopologyChange::Leave { node: NodeId(2) }).unwrap();
         let first = plan.order[0];
-        let at = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
-        let view = view.apply(&at(2, plan.command())).unwrap();
-        (view.apply(&at(3, MembershipCommand::Begin { partitions: vec![first] })).unwrap(), first)
+        let entry_at = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
+        let view = view.apply(&entry_at(2, plan.command())).unwrap();
+        (
+            view.apply(&entry_at(3, MembershipCommand::Begin { partitions: vec![first] })).unwrap(),
+            first,
+        )
     }
 
     /// Reports from the leaving side and from other moves are ignored. A blocking node is listed
@@ -197,29 +200,29 @@ mod tests {
     #[test]
     fn move_progress_counts_only_the_joining_owner() {
         let (view, partition) = leaving();
-        let move_report = |joins, session, waits_for| MoveReport {
+        let move_report = |is_joining, session, waits_for| MoveReport {
             partition: partition.0,
             session,
-            is_joining: joins,
+            is_joining,
             keys: (10, 40),
             bytes: 1000,
             done: false,
             waits_for,
         };
-        let with = |moves: &[MoveReport]| {
+        let report_with = |moves: &[MoveReport]| {
             MovesReport { orphans: 2, ..Default::default() }.with_moves(moves)
         };
         let reports = BTreeMap::from([
-            (NodeId(1), with(&[move_report(true, 3, Some(2))])),
-            (NodeId(2), with(&[move_report(false, 3, Some(2))])),
-            (NodeId(3), with(&[move_report(true, 2, Some(9))])),
+            (NodeId(1), report_with(&[move_report(true, 3, Some(2))])),
+            (NodeId(2), report_with(&[move_report(false, 3, Some(2))])),
+            (NodeId(3), report_with(&[move_report(true, 2, Some(9))])),
         ]);
         let document = MovesDocument::from_reports(&view, &reports);
         let [moving] = &document.moving[..] else { panic!("one partition is moving") };
         assert_eq!((moving.keys, moving.keys_estimated, moving.bytes), (10, 40, 1000));
         assert_eq!((&moving.waits_for, moving.copied), (&vec!["n2".to_owned()], false));
         assert_eq!(moving.from, ["n2"]);
-        assert_eq!(document.waiting.len(), view.wanted().len());
+        assert_eq!(document.waiting.len(), view.scheduled_moves().len());
         assert_eq!(row(moving)[5], "waiting for n2");
         let line = summary_line(&document);
         for expected in ["1 partitions moving", "6 rows", "n4 did not respond", "epoch 3"] {

@@ -111,7 +111,7 @@ pub async fn commit(
 fn check(
     document: &PlanFile<serde::de::IgnoredAny>,
     cluster: ClusterId,
-    now: atoll_ring::Epoch,
+    current_epoch: atoll_ring::Epoch,
 ) -> CliResult<()> {
     if document.cluster != cluster {
         let message = format!(
@@ -122,10 +122,10 @@ fn check(
             CliError::unchanged(message).hint("check --cluster, or create a plan for this cluster")
         );
     }
-    if document.plan.base != now {
+    if document.plan.base != current_epoch {
         return Err(rejected(&Rejected::OtherEpoch {
             planned_for: document.plan.base,
-            current: now,
+            current: current_epoch,
         }));
     }
     Ok(())
@@ -182,10 +182,10 @@ mod tests {
         let document = read(&path).unwrap();
         assert_eq!(document.plan, plan);
         check(&document, cluster, Epoch(1)).unwrap();
-        for (cluster, now, expected) in
+        for (cluster, current_epoch, expected) in
             [(cluster, Epoch(2), "planned for epoch 1"), (ClusterId([8; 16]), Epoch(1), "0808")]
         {
-            let failed = check(&document, cluster, now).unwrap_err();
+            let failed = check(&document, cluster, current_epoch).unwrap_err();
             assert_eq!(failed.exit, Exit::Refused);
             assert!(
                 failed.message.contains(expected) && failed.message.contains("nothing was changed")

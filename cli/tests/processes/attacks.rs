@@ -27,7 +27,7 @@ const PORT: u16 = 15_100;
 const SECRET_KEY: &str = "k";
 
 /// The number of random requests that each attacker sends to each node.
-const GARBAGE: usize = 750;
+const RANDOM_REQUESTS: usize = 750;
 
 /// A peer with a certificate signed by the cluster's CA.
 struct Attacker {
@@ -35,22 +35,22 @@ struct Attacker {
     quic: Quic,
     role: Role,
     /// The node ID that the attacker claims.
-    claims: Option<NodeId>,
+    claimed_id: Option<NodeId>,
 }
 
 impl Attacker {
-    fn new(name: &'static str, pki: &Path, role: Role, claims: Option<NodeId>) -> Attacker {
+    fn new(name: &'static str, pki: &Path, role: Role, claimed_id: Option<NodeId>) -> Attacker {
         let file = |extension: &str| pki.with_extension(extension);
         let ca = pki.with_file_name("ca.pem");
         let identity =
             Identity::load(&ca, &file("pem"), &file("key")).expect("the certificate was issued");
         let quic = Quic::bind(([127, 0, 0, 1], 0).into(), &identity).expect("a port");
-        Attacker { name, quic, role, claims }
+        Attacker { name, quic, role, claimed_id }
     }
 
     async fn link(&self, node: u16) -> Link {
         let address = SocketAddr::from(([127, 0, 0, 1], PORT + node - 1));
-        let link = self.quic.dial(address, ExpectedPeer::AnyNode, self.role, self.claims).await;
+        let link = self.quic.dial(address, ExpectedPeer::AnyNode, self.role, self.claimed_id).await;
         link.unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
@@ -69,14 +69,14 @@ impl Attacker {
 /// Returns a maximally harmful instance of every request that reads, changes or stops something.
 fn malicious_requests(node: u16) -> Vec<Request> {
     let (key, quorum) = (Bytes::from_static(SECRET_KEY.as_bytes()), QuorumRequest::default());
-    let none = Bytes::new;
+    let empty = Bytes::new;
     let forged = DotEvent::single(Actor { node: u32::from(node), incarnation: 0 }, 1 << 59);
     let tombstone = CrdtState::delete(&atoll_antientropy::CausalContext::new(), forged);
     let all = Privilege::Right(Right::Manage, "*".parse().expect("all buckets"));
     let grant = Grant { grantee: "eve".parse().expect("a name"), privilege: all };
     let mut registry = Registry::new(3);
     let mut access = AccessControl::default();
-    access.change(&AccessChange::Grant(grant.clone()), 1, 0).expect("it is new");
+    access.apply_change(&AccessChange::Grant(grant.clone()), 1, 0).expect("the grant is new");
     registry.set_access(access);
     let change = |change, registry| {
         Request::BucketChange(BucketChange { change, requested_ms: 0, registry })
@@ -94,7 +94,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             repair: ReadRepairMode::None,
             newer_than: None,
         }),
-        Request::List(ListRequest { prefix: none(), page: none(), limit: 9, quorum }),
+        Request::List(ListRequest { prefix: empty(), page: empty(), limit: 9, quorum }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum }),
         Request::Replicate(ReplicateRequest {
             key: key.clone(),
@@ -112,14 +112,14 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             known_digest: None,
             ballot: None,
         }),
-        Request::Scan(ScanRequest { partition: 1, after: none(), limit: 9, through: none() }),
+        Request::Scan(ScanRequest { partition: 1, after: empty(), limit: 9, through: empty() }),
         Request::Copy(CopyRequest {
             partition: 1,
             session: 1,
             tokens: (0, u64::MAX),
-            after: none(),
+            after: empty(),
         }),
-        Request::Dump(DumpRequest { partition: 1, hints: false, after: none() }),
+        Request::Dump(DumpRequest { partition: 1, hints: false, after: empty() }),
         Request::Backup(BackupRequest { backup: 1, step: BackupStep::Prepare }),
         Request::Faults(FaultsRequest { list: None }),
         Request::RepairStatus(RepairQuery {}),
@@ -127,9 +127,9 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         Request::Moves(MovesQuery {}),
         Request::Propose(ProposeRequest { command: command.into() }),
         Request::Raft(RaftRequest { message: garbage(&mut SeededRng::from_seed(1), 64) }),
-        change(RegistryChange::Create(creation), none()),
-        change(RegistryChange::Drop(BucketId::default_bucket(3)), none()),
-        change(RegistryChange::Access(AccessChange::Grant(grant)), none()),
+        change(RegistryChange::Create(creation), empty()),
+        change(RegistryChange::Drop(BucketId::default_bucket(3)), empty()),
+        change(RegistryChange::Access(AccessChange::Grant(grant)), empty()),
         change(RegistryChange::Join, registry.encode().into()),
     ]
 }
@@ -244,8 +244,8 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     let authority = Authority::open(&dir.join("ca.pem"), &dir.join("ca.key")).expect("valid CA");
     let day = Duration::from_secs(86_400);
     let files = |name: &str| {
-        let at = pki.join(name);
-        (at.with_extension("pem"), at.with_extension("key"))
+        let base_path = pki.join(name);
+        (base_path.with_extension("pem"), base_path.with_extension("key"))
     };
     let (certificate, key) = files("invited");
     authority.issue_node(NodeId(77), day, &certificate, &key).expect("writable");
@@ -253,8 +253,8 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     let client = [Role::Client];
     authority.issue_user_named("eve", &client, day, &certificate, &key).expect("writable");
 
-    let node = |name: &'static str, claims: Option<u32>| {
-        Attacker::new(name, &pki.join(name), Role::Node, claims.map(NodeId))
+    let node = |name: &'static str, claimed_id: Option<u32>| {
+        Attacker::new(name, &pki.join(name), Role::Node, claimed_id.map(NodeId))
     };
     let outsiders = [
         node("removed", Some(4)),
@@ -288,7 +288,7 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     for attacker in outsiders.iter().chain([&member]) {
         for node in 1..NODES {
             let mut link = attacker.link(node).await;
-            for _ in 0..GARBAGE {
+            for _ in 0..RANDOM_REQUESTS {
                 if attacker.send(&link, &random_request(&mut rng)).await.is_none() {
                     link = attacker.link(node).await;
                 }

@@ -19,7 +19,7 @@ fn json(text: &str) -> Value {
 }
 
 fn path(dir: &Path) -> &str {
-    dir.to_str().expect("plain names")
+    dir.to_str().expect("the path is UTF-8")
 }
 
 /// Returns a temporary directory and the path for a backup in it.
@@ -30,10 +30,10 @@ fn backup_location() -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Asserts exit code 2, the given message fragments and a hint.
-fn assert_refused(ran: &CommandOutput, fragments: &[&str]) {
-    assert_eq!(ran.code, 2, "{ran:?}");
+fn assert_refused(output: &CommandOutput, fragments: &[&str]) {
+    assert_eq!(output.code, 2, "{output:?}");
     for fragment in fragments.iter().chain(&["hint"]) {
-        assert!(ran.stderr.contains(fragment), "no {fragment:?} in {ran:?}");
+        assert!(output.stderr.contains(fragment), "no {fragment:?} in {output:?}");
     }
 }
 
@@ -67,7 +67,9 @@ async fn removed_testnet_is_restored_from_a_backup_taken_under_load() {
     let (before, report) = tokio::task::spawn_blocking({
         let (testnet, backup) = (testnet.clone(), backup.clone());
         move || {
-            until("something is written", || acknowledged.load(Ordering::SeqCst) > 100);
+            until("more than 100 writes are acknowledged", || {
+                acknowledged.load(Ordering::SeqCst) > 100
+            });
             let before = acknowledged.load(Ordering::SeqCst);
             (before, testnet.ok(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]))
         }
@@ -153,9 +155,9 @@ fn invalid_backup_and_restore_commands_are_rejected_without_changes() {
     testnet.ok(&["testnet", "fault", "add", "wipe", "n1"]);
     let restore_cluster = [&restore[..], &["--whole-cluster"]].concat();
     until("n2 knows that n1 is gone", || {
-        let ran = testnet.run(&restore_cluster);
-        assert_refused(&ran, &["running"]);
-        ran.stderr.contains("n2 is running") && ran.stderr.contains("without --whole-cluster")
+        let output = testnet.run(&restore_cluster);
+        assert_refused(&output, &["running"]);
+        output.stderr.contains("n2 is running") && output.stderr.contains("without --whole-cluster")
     });
     assert_eq!(fs::read_dir(testnet.dir().join("n1/data")).expect("the file exists").count(), 0);
 
@@ -177,9 +179,12 @@ fn invalid_backup_and_restore_commands_are_rejected_without_changes() {
     {
         fs::write(&file, bytes).expect("writable");
         assert_refused(&testnet.run(&restore_cluster), &[fragment, "earlier backup"]);
-        let ran = testnet.run(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]);
-        assert!(ran.code == 1 && ran.stderr.contains(&format!("n1.rows {fragment}")), "{ran:?}");
-        assert_eq!(json(&ran.stdout)["verification"]["ok"], false);
+        let output = testnet.run(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]);
+        assert!(
+            output.code == 1 && output.stderr.contains(&format!("n1.rows {fragment}")),
+            "{output:?}"
+        );
+        assert_eq!(json(&output.stdout)["verification"]["ok"], false);
     }
     fs::copy(backup.join("n2.rows"), &file).expect("writable");
     assert_refused(&testnet.run(&restore_cluster), &["not the file that was written for n1"]);
@@ -200,8 +205,8 @@ fn backup_fails_unless_a_down_node_is_excluded() {
     let testnet = ProcessTestnet::up(3, 30_400);
     let (_dir, backup) = backup_location();
     testnet.ok(&["testnet", "kill", "n3"]);
-    let ran = testnet.run(&["cluster", "backup", path(&backup)]);
-    assert!(ran.code != 0 && ran.stderr.contains("--without n3"), "{ran:?}");
+    let output = testnet.run(&["cluster", "backup", path(&backup)]);
+    assert!(output.code != 0 && output.stderr.contains("--without n3"), "{output:?}");
     assert!(!backup.exists());
     let created = testnet.ok(&["cluster", "backup", path(&backup), "--without", "n3"]);
     assert!(created.contains("n3 was excluded"), "{created}");

@@ -23,8 +23,8 @@ fn bucket_is_created_altered_dropped_and_recreated() {
     testnet.ok(&["put", "k", "in default"]);
     assert!(testnet.ok(&["get", "k", "--bucket", "carts", "--raw"]) == "in carts");
     assert!(testnet.ok(&["get", "k", "--raw"]) == "in default");
-    let found = json(&testnet, &["ring", "lookup", "k", "--bucket", "carts"]);
-    assert_eq!(found["owners"].as_array().map(Vec::len), Some(2), "{found}");
+    let placement = json(&testnet, &["ring", "lookup", "k", "--bucket", "carts"]);
+    assert_eq!(placement["owners"].as_array().map(Vec::len), Some(2), "{placement}");
     let read = json(&testnet, &["get", "k", "--bucket", "carts"]);
     assert_eq!((&read["receipt"]["n"], &read["receipt"]["needed"]), (&2.into(), &2.into()));
 
@@ -56,7 +56,11 @@ fn bucket_is_created_altered_dropped_and_recreated() {
     assert_eq!(listed["buckets"].as_array().map(Vec::len), Some(2), "{listed}");
 
     testnet.ok(&["bucket", "create", "carts", "--kind", "register"]);
-    assert_eq!(testnet.run(&["get", "k", "--bucket", "carts"]).code, 3, "a new one is empty");
+    assert_eq!(
+        testnet.run(&["get", "k", "--bucket", "carts"]).code,
+        3,
+        "a recreated bucket is empty"
+    );
 }
 
 #[test]
@@ -92,10 +96,14 @@ fn invalid_bucket_commands_report_the_violated_rule() {
         (&["list", "a@12"], 2, "8 to 32 hexadecimal digits"),
     ];
     for (arguments, code, fragment) in cases {
-        let ran = testnet.run(&[&["bucket"], *arguments].concat());
-        assert_eq!(ran.code, *code, "atoll bucket {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(fragment), "{:?} does not contain {fragment}", ran.stderr);
-        assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
+        let output = testnet.run(&[&["bucket"], *arguments].concat());
+        assert_eq!(output.code, *code, "atoll bucket {}: {output:?}", arguments.join(" "));
+        assert!(
+            output.stderr.contains(fragment),
+            "{:?} does not contain {fragment}",
+            output.stderr
+        );
+        assert!(output.stdout.is_empty(), "an error belongs on stderr: {output:?}");
     }
     assert_eq!(testnet.ok(&["bucket", "list", "--all", "-o", "json"]), before);
     let read = testnet.run(&["get", "k", "--bucket", "b"]);

@@ -42,7 +42,7 @@ fn cluster_is_initialized_and_certificates_are_renewed_without_restart() {
     // with a new key, the key is copied before the certificate
     site.ok(&["cluster", "renew", &site.path_text("prod"), "n2", "--new-keys", "--days", "20"]);
     fs::copy(site.path("prod/n2/node.key"), site.path("host2/node.key"))
-        .expect("test-owned resource");
+        .expect("the file is accessible");
     site.copy_certificate("prod", 2);
     until("status warns about a certificate that expires soon", || {
         let status = site.run(&["status", "--cluster", &client]);
@@ -55,7 +55,7 @@ fn cluster_is_initialized_and_certificates_are_renewed_without_restart() {
     assert!(status["certificate_expires"].as_str().expect("a date").ends_with('Z'), "{status}");
 
     // an invalid certificate is reported, and the node keeps the old one
-    fs::write(site.path("host1/node.pem"), "garbage").expect("test-owned resource");
+    fs::write(site.path("host1/node.pem"), "garbage").expect("the file is accessible");
     until("n1 reports the invalid certificate", || {
         let status = site.run(&["status", "--cluster", &client]);
         status.code == 0 && status.stdout.contains("certificate not renewed")
@@ -63,7 +63,7 @@ fn cluster_is_initialized_and_certificates_are_renewed_without_restart() {
     site.ok(&["put", "greeting", "again", "-w", "all", "--timeout", TIMEOUT, "--cluster", &client]);
 
     for mut host in hosts {
-        let exit_status = host.process.try_wait().expect("test-owned resource");
+        let exit_status = host.process.try_wait().expect("the child process is valid");
         assert!(
             exit_status.is_none(),
             "{}: {exit_status:?}",
@@ -109,12 +109,12 @@ fn only_certificates_of_this_cluster_are_accepted() {
     assert!(document["warning"].as_str().is_some_and(|text| text.contains("8 days")), "{document}");
 
     let foreign_profile = site.profile("other", "client");
-    let ran = site.run(&["get", "k", "--cluster", &foreign_profile]);
-    assert_eq!(ran.code, 4, "{ran:?}");
+    let output = site.run(&["get", "k", "--cluster", &foreign_profile]);
+    assert_eq!(output.code, 4, "{output:?}");
     fs::copy(site.path("prod/ca.pem"), site.path("other/users/client/ca.pem"))
-        .expect("test-owned resource");
-    let ran = site.run(&["get", "k", "--cluster", &foreign_profile]);
-    assert_eq!(ran.code, 4, "{ran:?}");
+        .expect("the file is accessible");
+    let output = site.run(&["get", "k", "--cluster", &foreign_profile]);
+    assert_eq!(output.code, 4, "{output:?}");
 }
 
 /// Regression test: after all initial nodes had been replaced, no profile could reach the cluster.
@@ -123,7 +123,8 @@ fn only_certificates_of_this_cluster_are_accepted() {
 #[test]
 fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     let site = Site::new(26_350, 1);
-    let [second, late] = [0, 1].map(|at| format!("127.0.0.1:{}", Site::new(26_450, 2).ports[at]));
+    let [second, late] =
+        [0, 1].map(|index| format!("127.0.0.1:{}", Site::new(26_450, 2).ports[index]));
     site.init("prod");
     let mut host = site.start("prod", 1);
     let (operator, client) = (site.profile("prod", "operator"), site.profile("prod", "client"));
@@ -141,25 +142,26 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
         site.run(&["cluster", "join", "n3", "--yes", "--wait", "--cluster", &operator]).code == 0
     });
     site.ok(&["cluster", "leave", "n1", "--yes", "--wait", "--cluster", &operator]);
-    until("n1 ends", || host.process.try_wait().expect("test-owned resource").is_some());
+    until("n1 ends", || host.process.try_wait().expect("the child process is valid").is_some());
 
     assert_eq!(site.ok(&["get", "k", "--raw", "--cluster", &operator]), "kept");
     site.ok(&["cluster", "client-cert", &prod, "--name", "ann"]);
     let ann = site.profile("prod", "ann");
-    let text = fs::read_to_string(&ann).expect("made");
+    let text = fs::read_to_string(&ann).expect("the file exists");
     let first = format!("127.0.0.1:{}", site.ports[0]);
     assert!(text.contains(&second) && !text.contains(&first), "{text}");
     assert_eq!(site.ok(&["get", "k", "--raw", "--cluster", &ann]), "kept");
 
     // this profile has not been used since the membership changed
     let get_args = ["get", "k", "--raw", "--cluster", &client];
-    let lost = site.run(&get_args);
-    assert_eq!(lost.code, 4, "{lost:?}");
+    let unreachable = site.run(&get_args);
+    assert_eq!(unreachable.code, 4, "{unreachable:?}");
     for fragment in [&*first, "ATOLL_SEEDS=IP:PORT"] {
-        assert!(lost.stderr.contains(fragment), "{lost:?}");
+        assert!(unreachable.stderr.contains(fragment), "{unreachable:?}");
     }
-    let found = site.command(&get_args).env("ATOLL_SEEDS", &second).output().expect("it runs");
-    assert_eq!(found.stdout, b"kept");
+    let with_seed =
+        site.command(&get_args).env("ATOLL_SEEDS", &second).output().expect("the command runs");
+    assert_eq!(with_seed.stdout, b"kept");
     assert_eq!(site.ok(&get_args), "kept");
 
     // n2 registered before n3 and knows only n1, so n3 must contact it first
@@ -175,24 +177,24 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
 #[test]
 fn node_starts_at_a_new_address_only_after_it_is_committed() {
     let site = Site::new(26_750, 3);
-    let moved = format!("127.0.0.1:{}", Site::new(26_850, 1).ports[0]);
+    let new_address = format!("127.0.0.1:{}", Site::new(26_850, 1).ports[0]);
     site.init("prod");
     let mut hosts: Vec<HostProcess> = (1..=3).map(|node| site.start("prod", node)).collect();
     let operator = site.profile("prod", "operator");
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
     site.ok(&["put", "k", "kept", "-w", "all", "--timeout", TIMEOUT, "--cluster", &operator]);
     let readdress =
-        ["cluster", "alter", "n2", "--address", &moved, "--yes", "--cluster", &operator];
+        ["cluster", "alter", "n2", "--address", &new_address, "--yes", "--cluster", &operator];
     let refused = site.run(&readdress);
     assert!(refused.code == 2 && refused.stderr.contains("stop n2"), "{refused:?}");
 
     drop(hosts.remove(1)); // killed
     let settings = site.path("host2/node.toml");
-    edit(&settings, &format!("127.0.0.1:{}", site.ports[1]), &moved);
+    edit(&settings, &format!("127.0.0.1:{}", site.ports[1]), &new_address);
     let config = settings.display().to_string();
     let too_early = site.run(&["node", "run", "--config", &config]);
     assert_eq!(too_early.code, 2, "{too_early:?}");
-    let next = format!("atoll cluster alter n2 --address {moved}");
+    let next = format!("atoll cluster alter n2 --address {new_address}");
     assert!(too_early.stderr.contains(&next), "{too_early:?}");
 
     until("n2 is detected as down", || site.run(&readdress).code == 0);
@@ -209,25 +211,28 @@ fn node_starts_at_a_new_address_only_after_it_is_committed() {
 #[test]
 fn invalid_cluster_commands_exit_2_without_changes() {
     let site = Site::new(26_200, 0);
-    let (prod, nothing) = (site.path_text("prod"), site.path_text("nothing"));
+    let (prod, missing_dir) = (site.path_text("prod"), site.path_text("nothing"));
     let (n1, n2) = ("127.0.0.1:26201", "127.0.0.1:26202");
     let init = ["cluster", "init", &prod, "--node", n1, "--replicas", "1"];
     site.ok(&init);
-    let key = fs::read(site.path("prod/ca.key")).expect("made");
+    let key = fs::read(site.path("prod/ca.key")).expect("the file exists");
 
     let cases: &[(&[&str], &str)] = &[
         (&init, "not empty"),
-        (&["cluster", "init", &nothing], "--node"),
-        (&["cluster", "init", &nothing, "--node", n1], "3 replicas"),
-        (&["cluster", "init", &nothing, "--node", "127.0.0.1"], "IP:PORT"),
-        (&["cluster", "init", &nothing, "--node", n1, "--node", n1, "--replicas", "2"], n1),
+        (&["cluster", "init", &missing_dir], "--node"),
+        (&["cluster", "init", &missing_dir, "--node", n1], "3 replicas"),
+        (&["cluster", "init", &missing_dir, "--node", "127.0.0.1"], "IP:PORT"),
+        (&["cluster", "init", &missing_dir, "--node", n1, "--node", n1, "--replicas", "2"], n1),
         (
-            &["cluster", "init", &nothing, "--node", n1, "--node", &format!("n1={n2}")],
+            &["cluster", "init", &missing_dir, "--node", n1, "--node", &format!("n1={n2}")],
             "n1 is listed twice",
         ),
-        (&["cluster", "init", &nothing, "--node", n1, "--replicas", "1", "--days", "0"], "0 days"),
-        (&["cluster", "init", &nothing, "--node", n1, "--partitions", "7"], "7"),
-        (&["cluster", "renew", &nothing, "--all"], "not a cluster directory"),
+        (
+            &["cluster", "init", &missing_dir, "--node", n1, "--replicas", "1", "--days", "0"],
+            "0 days",
+        ),
+        (&["cluster", "init", &missing_dir, "--node", n1, "--partitions", "7"], "7"),
+        (&["cluster", "renew", &missing_dir, "--all"], "not a cluster directory"),
         (&["cluster", "renew", &prod], "--all"),
         (
             &["cluster", "renew", &prod, "n9"],
@@ -240,17 +245,21 @@ fn invalid_cluster_commands_exit_2_without_changes() {
         (&["cluster", "renew", &prod, "--all", "--cluster", "x"], "does not connect"),
     ];
     for (arguments, fragment) in cases {
-        let ran = site.run(arguments);
-        assert_eq!(ran.code, 2, "atoll {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
-        assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
+        let output = site.run(arguments);
+        assert_eq!(output.code, 2, "atoll {}: {output:?}", arguments.join(" "));
+        assert!(
+            output.stderr.contains(fragment),
+            "{:?} does not mention {fragment}",
+            output.stderr
+        );
+        assert!(output.stdout.is_empty(), "an error belongs on stderr: {output:?}");
     }
-    assert!(!Path::new(&nothing).exists());
-    assert_eq!(fs::read(site.path("prod/ca.key")).expect("still there"), key);
+    assert!(!Path::new(&missing_dir).exists());
+    assert_eq!(fs::read(site.path("prod/ca.key")).expect("the file still exists"), key);
 
-    fs::remove_file(site.path("prod/ca.key")).expect("test-owned resource");
-    let ran = site.run(&["cluster", "renew", &prod, "--all"]);
-    assert!(ran.code == 2 && ran.stderr.contains("copy the key back"), "{ran:?}");
+    fs::remove_file(site.path("prod/ca.key")).expect("the file is accessible");
+    let output = site.run(&["cluster", "renew", &prod, "--all"]);
+    assert!(output.code == 2 && output.stderr.contains("copy the key back"), "{output:?}");
 }
 
 #[test]
@@ -269,11 +278,11 @@ fn completions_and_man_pages_cover_all_commands() {
         let mut stdin = bash.stdin.take().expect("piped");
         std::io::Write::write_all(&mut stdin, script.as_bytes()).expect("bash reads");
         drop(stdin);
-        assert!(bash.wait().expect("test-owned resource").success(), "bash cannot read it");
+        assert!(bash.wait().expect("the child process is valid").success(), "bash cannot read it");
     }
 
-    let first = site.ok(&["man"]);
-    assert!(first.contains(".TH atoll 1") && first.contains("testnet"), "{first}");
+    let top_page = site.ok(&["man"]);
+    assert!(top_page.contains(".TH atoll 1") && top_page.contains("testnet"), "{top_page}");
     site.ok(&["man", &site.path_text("man")]);
     for page in ["atoll", "atoll-put", "atoll-cluster-renew", "atoll-testnet-up", "atoll-bench-run"]
     {
@@ -317,7 +326,7 @@ impl Site {
     }
 
     fn path_text(&self, name: &str) -> String {
-        self.path(name).to_str().expect("plain path").to_owned()
+        self.path(name).to_str().expect("the path is UTF-8").to_owned()
     }
 
     fn profile(&self, cluster: &str, user: &str) -> String {
@@ -345,18 +354,18 @@ impl Site {
     }
 
     /// Starts the node of a host for the first time.
-    fn run_node(&self, to: &str) -> HostProcess {
-        self.run_node_with(to, &["--first-start"])
+    fn run_node(&self, host: &str) -> HostProcess {
+        self.run_node_with(host, &["--first-start"])
     }
 
-    fn run_node_again(&self, to: &str) -> HostProcess {
-        self.run_node_with(to, &[])
+    fn run_node_again(&self, host: &str) -> HostProcess {
+        self.run_node_with(host, &[])
     }
 
-    fn run_node_with(&self, to: &str, options: &[&str]) -> HostProcess {
-        let log = self.path(&format!("{to}.log"));
+    fn run_node_with(&self, host: &str, options: &[&str]) -> HostProcess {
+        let log = self.path(&format!("{host}.log"));
         let process = Command::new(env!("CARGO_BIN_EXE_atoll"))
-            .args(["node", "run", "--config", &self.path_text(&format!("{to}/node.toml"))])
+            .args(["node", "run", "--config", &self.path_text(&format!("{host}/node.toml"))])
             .args(options)
             .stdin(Stdio::null())
             .stderr(File::create(&log).expect("writable"))
@@ -369,8 +378,8 @@ impl Site {
     fn copy_certificate(&self, cluster: &str, node: usize) {
         let from = self.path(&format!("{cluster}/n{node}/node.pem"));
         let (new, to) = (format!("host{node}/node.pem.new"), format!("host{node}/node.pem"));
-        fs::copy(from, self.path(&new)).expect("test-owned resource");
-        fs::rename(self.path(&new), self.path(&to)).expect("test-owned resource");
+        fs::copy(from, self.path(&new)).expect("the file is accessible");
+        fs::rename(self.path(&new), self.path(&to)).expect("the file is accessible");
     }
 
     /// Returns the `status` object of a node.
@@ -388,17 +397,17 @@ impl Site {
     }
 
     fn run(&self, arguments: &[&str]) -> CommandOutput {
-        let ran = self.command(arguments).output().expect("the program runs");
+        let output = self.command(arguments).output().expect("the program runs");
         CommandOutput {
-            code: ran.status.code().expect("not killed"),
-            stdout: String::from_utf8_lossy(&ran.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&ran.stderr).into_owned(),
+            code: output.status.code().expect("not killed"),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
 
     fn ok(&self, arguments: &[&str]) -> String {
-        let ran = self.run(arguments);
-        assert_eq!(ran.code, 0, "atoll {}: {ran:?}", arguments.join(" "));
-        ran.stdout
+        let output = self.run(arguments);
+        assert_eq!(output.code, 0, "atoll {}: {output:?}", arguments.join(" "));
+        output.stdout
     }
 }

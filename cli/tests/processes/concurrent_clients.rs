@@ -17,8 +17,8 @@ fn eighty_concurrent_clients_all_connect() {
     };
     let children: Vec<Child> = (0..80).map(put).collect();
     for child in children {
-        let exit_status = child.wait_with_output().expect("it ends");
-        assert!(exit_status.status.success(), "{}", String::from_utf8_lossy(&exit_status.stderr));
+        let output = child.wait_with_output().expect("the command can be awaited");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
     assert_eq!(testnet.ok(&["keys", "--prefix", "k", "--all"]).lines().count(), 80);
 }

@@ -33,7 +33,7 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
         let partition = record["partition"].to_string();
         let rows = json(&["debug", "dump", &partition, "--node", "n2"])["rows"].clone();
         let mut rows = rows.as_array().expect("rows").iter();
-        rows.find(|row| row["key"] == record["key"]).expect("it is there").clone()
+        rows.find(|row| row["key"] == record["key"]).expect("the row exists").clone()
     };
     for record in records {
         assert_eq!(row(record)["damaged"], true, "the record has not been read yet: {record}");

@@ -9,9 +9,9 @@ use crate::testnet::{CommandOutput, ProcessTestnet};
 const BATCH_MAGIC: &[u8] = b"ATLB";
 
 /// Returns the newest non-empty WAL file of a node.
-pub fn journal(testnet: &ProcessTestnet, node: u32) -> PathBuf {
+pub fn newest_wal(testnet: &ProcessTestnet, node: u32) -> PathBuf {
     let store = testnet.dir().join(format!("n{node}/data/store"));
-    let files = fs::read_dir(store).expect("test-owned resource").flatten();
+    let files = fs::read_dir(store).expect("the file is accessible").flatten();
     let is_log = |file: &fs::DirEntry| file.file_name().to_string_lossy().starts_with("log-");
     let is_used = |file: &fs::DirEntry| file.metadata().is_ok_and(|metadata| metadata.len() > 0);
     let logs = files.filter(|file| is_log(file) && is_used(file)).map(|file| file.path());
@@ -20,20 +20,20 @@ pub fn journal(testnet: &ProcessTestnet, node: u32) -> PathBuf {
 
 /// Returns the `status` object of a node from `atoll status`.
 fn status(testnet: &ProcessTestnet, node: usize) -> serde_json::Value {
-    let node_status = |ran: &CommandOutput| {
-        let document: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
+    let node_status = |output: &CommandOutput| {
+        let document: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
         document["nodes"][node - 1]["status"].clone()
     };
     node_status(
-        &testnet.until_output(&["status", "-o", "json"], |ran| node_status(ran).is_object()),
+        &testnet.until_output(&["status", "-o", "json"], |output| node_status(output).is_object()),
     )
 }
 
 fn incarnation(testnet: &ProcessTestnet, node: usize) -> u64 {
-    status(testnet, node)["incarnation"].as_u64().expect("it answers")
+    status(testnet, node)["incarnation"].as_u64().expect("the node responds")
 }
 
-/// Puts twenty keys on all nodes.
+/// Writes twenty keys to all nodes.
 fn fill(testnet: &ProcessTestnet) {
     testnet.until_healthy();
     for number in 0..20 {
@@ -58,15 +58,21 @@ fn wiped_node_restarts_with_a_new_incarnation_and_loses_nothing() {
         let wiped = testnet.run(&["testnet", "fault", "add", "wipe", "n2"]);
         assert_eq!(wiped.code, 0, "{wiped:?}");
         assert!(wiped.stderr.contains("atoll testnet restart n2"), "{wiped:?}");
-        assert!(testnet.dir().join("n2/node.key").exists(), "its credentials stay");
+        assert!(
+            testnet.dir().join("n2/node.key").exists(),
+            "wiping must keep the node's credentials"
+        );
         assert_eq!(
             fs::read_dir(testnet.dir().join("n2/data")).expect("the file exists").count(),
             0
         );
         testnet.ok(&["testnet", "restart", "n2"]);
-        let now = incarnation(&testnet, 2);
-        assert!(!incarnations.contains(&now), "{now} after {incarnations:?}");
-        incarnations.push(now);
+        let new_incarnation = incarnation(&testnet, 2);
+        assert!(
+            !incarnations.contains(&new_incarnation),
+            "{new_incarnation} after {incarnations:?}"
+        );
+        incarnations.push(new_incarnation);
         assert!(testnet.log(2).contains("is empty"), "{}", testnet.log(2));
         assert_all_readable_via(&testnet, "n2");
     }
@@ -82,7 +88,7 @@ fn emptied_data_directory_is_treated_as_data_loss() {
     let testnet = ProcessTestnet::up(3, 24_300);
     fill(&testnet);
     testnet.ok(&["testnet", "kill", "n2"]);
-    fs::remove_dir_all(testnet.dir().join("n2/data")).expect("test-owned resource");
+    fs::remove_dir_all(testnet.dir().join("n2/data")).expect("the file is accessible");
     testnet.ok(&["testnet", "start", "n2"]);
     assert_ne!(incarnation(&testnet, 2), 0);
     assert_all_readable_via(&testnet, "n2");
@@ -113,8 +119,8 @@ fn copied_data_directories_are_not_treated_as_data_loss() {
         let data = testnet.dir().join(node).join("data");
         let copy = testnet.dir().join(node).join("copy");
         crate::start::copy_dir(&data, &copy);
-        fs::remove_dir_all(&data).expect("test-owned resource");
-        fs::rename(&copy, &data).expect("test-owned resource");
+        fs::remove_dir_all(&data).expect("the file is accessible");
+        fs::rename(&copy, &data).expect("the file is accessible");
     }
     testnet.ok(&["testnet", "start", "--all"]);
     for node in 1..=3 {
@@ -129,15 +135,16 @@ fn corrupt_wal_header_and_manifest_lose_nothing() {
     let testnet = ProcessTestnet::up(3, 24_700);
     fill(&testnet);
     testnet.ok(&["testnet", "kill", "n2"]);
-    let path = journal(&testnet, 2);
-    let mut bytes = fs::read(&path).expect("test-owned resource");
+    let path = newest_wal(&testnet, 2);
+    let mut bytes = fs::read(&path).expect("the file is accessible");
     let windows = bytes.windows(BATCH_MAGIC.len()).enumerate();
-    let batch_offsets = windows.filter(|(_, window)| *window == BATCH_MAGIC).map(|(at, _)| at);
+    let batch_offsets =
+        windows.filter(|(_, window)| *window == BATCH_MAGIC).map(|(offset, _)| offset);
     let batch_offsets: Vec<usize> = batch_offsets.collect();
     assert!(batch_offsets.len() > 10, "unexpected WAL format");
     bytes[batch_offsets[batch_offsets.len() / 2]] ^= 0x10;
-    fs::write(&path, bytes).expect("test-owned resource");
-    fs::write(path.with_file_name("manifest"), "garbage").expect("test-owned resource");
+    fs::write(&path, bytes).expect("the file is accessible");
+    fs::write(path.with_file_name("manifest"), "garbage").expect("the file is accessible");
     testnet.ok(&["testnet", "start", "n2"]);
     assert!(!testnet.log(2).contains("data loss detected"), "{}", testnet.log(2));
     assert_all_readable_via(&testnet, "n2");
@@ -152,15 +159,15 @@ fn node_recovers_after_an_unopenable_store_is_moved_away() {
     testnet.ok(&["testnet", "kill", "n2"]);
     let data = testnet.dir().join("n2/data");
     let path = data.join("store/manifest");
-    fs::remove_file(&path).expect("test-owned resource");
-    fs::create_dir(&path).expect("test-owned resource");
+    fs::remove_file(&path).expect("the file is accessible");
+    fs::create_dir(&path).expect("the file is accessible");
     let refused = testnet.run(&["testnet", "start", "n2"]);
     assert_eq!(refused.code, 10, "{refused:?}");
     for fragment in ["n2/data/store elsewhere", "restart the node", "new incarnation"] {
         assert!(refused.stderr.contains(fragment), "{refused:?} does not mention {fragment}");
     }
     fs::rename(data.join("store"), testnet.dir().join("to-be-looked-into"))
-        .expect("test-owned resource");
+        .expect("the file is accessible");
     testnet.ok(&["testnet", "start", "n2"]);
     assert_ne!(incarnation(&testnet, 2), 0);
     assert_all_readable_via(&testnet, "n2");
@@ -178,8 +185,8 @@ fn rolled_back_data_directory_gets_a_new_incarnation() {
     testnet.ok(&["testnet", "start", "n2"]);
     fill(&testnet);
     testnet.ok(&["testnet", "stop", "n2"]);
-    fs::remove_dir_all(&data).expect("test-owned resource");
-    fs::rename(&backup, &data).expect("test-owned resource");
+    fs::remove_dir_all(&data).expect("the file is accessible");
+    fs::rename(&backup, &data).expect("the file is accessible");
     testnet.ok(&["testnet", "start", "n2"]);
     assert_ne!(incarnation(&testnet, 2), 0);
     assert!(testnet.log(2).contains("knows of a later start"), "{}", testnet.log(2));

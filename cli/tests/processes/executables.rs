@@ -1,4 +1,4 @@
-//! How `atoll` finds the server and the tools.
+//! Tests that `atoll` finds the server and tools executables.
 
 use std::{fs, path::Path, process::Command};
 
@@ -12,12 +12,13 @@ fn run_alone(directory: &Path, path: &Path, arguments: &[&str]) -> (Option<i32>,
 #[test]
 fn other_executables_are_found_in_path_or_reported_as_missing() {
     let atoll = Path::new(env!("CARGO_BIN_EXE_atoll"));
-    let built = atoll.parent().expect("a directory");
-    // A hard link, because executing a file that a concurrent test inherited for writing fails.
-    let directory = tempfile::tempdir_in(built).expect("a directory");
-    let alone = directory.path();
-    fs::hard_link(atoll, alone.join("atoll")).expect("the same file system");
-    fs::write(alone.join("atoll-tools"), "not executable").expect("writable");
+    let build_dir = atoll.parent().expect("a directory");
+    // Use a hard link: executing a copy fails if a concurrent test's child process inherited it
+    // open for writing.
+    let directory = tempfile::tempdir_in(build_dir).expect("a directory");
+    let install_dir = directory.path();
+    fs::hard_link(atoll, install_dir.join("atoll")).expect("the same file system");
+    fs::write(install_dir.join("atoll-tools"), "not executable").expect("writable");
 
     for (arguments, executable, from_executable) in [
         (&["-o", "json", "testnet", "up", "--help"][..], "atoll-tools", "Usage: atoll testnet up"),
@@ -25,26 +26,26 @@ fn other_executables_are_found_in_path_or_reported_as_missing() {
         (&["tune", "--help"], "atoll-tools", "Usage: atoll tune"),
         (&["node", "run", "--config", "/nonexistent"], "atolld", "cannot read /nonexistent"),
     ] {
-        let (code, output) = run_alone(alone, alone, arguments);
-        assert_eq!(code, Some(1), "{output}");
-        assert!(output.contains(&format!("{executable} is not installed")), "{output}");
-        let (_, output) = run_alone(alone, built, arguments);
-        assert!(output.contains(from_executable), "{arguments:?}: {output}");
+        let (code, text) = run_alone(install_dir, install_dir, arguments);
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains(&format!("{executable} is not installed")), "{text}");
+        let (_, text) = run_alone(install_dir, build_dir, arguments);
+        assert!(text.contains(from_executable), "{arguments:?}: {text}");
     }
 
     // Without the tools, completions still cover the commands of `atoll` itself.
-    let (code, script) = run_alone(alone, alone, &["completions", "fish"]);
+    let (code, script) = run_alone(install_dir, install_dir, &["completions", "fish"]);
     assert!(code == Some(0) && script.contains("-l blind"), "{script}");
 }
 
 /// Regression test: commands that only stop nodes also failed when the server was not installed.
 #[test]
 fn only_starting_nodes_needs_the_server() {
-    let built = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().expect("a directory");
-    let directory = tempfile::tempdir_in(built).expect("a directory");
+    let build_dir = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().expect("a directory");
+    let directory = tempfile::tempdir_in(build_dir).expect("a directory");
     let installed = directory.path();
     for name in ["atoll", "atoll-tools"] {
-        fs::hard_link(built.join(name), installed.join(name)).expect("the same file system");
+        fs::hard_link(build_dir.join(name), installed.join(name)).expect("the same file system");
     }
     let testnet = |arguments: &[&str]| {
         let mut command = Command::new(installed.join("atoll"));

@@ -13,18 +13,18 @@ fn json(text: &str) -> Value {
 #[test]
 fn explanation_matches_the_receipt_and_trace() {
     let testnet = ProcessTestnet::up(4, 27_300);
-    let explained = json(&testnet.ok(&["explain", "k", "--strict", "-o", "json"]));
-    assert_eq!(explained["schema"], "atoll.explain/v1");
-    assert_eq!(explained["consistency"], "strict");
-    assert_eq!(explained["may_fail"]["read"], 1);
-    let owners: Vec<&str> = explained["replicas"]
+    let explanation = json(&testnet.ok(&["explain", "k", "--strict", "-o", "json"]));
+    assert_eq!(explanation["schema"], "atoll.explain/v1");
+    assert_eq!(explanation["consistency"], "strict");
+    assert_eq!(explanation["may_fail"]["read"], 1);
+    let owners: Vec<&str> = explanation["replicas"]
         .as_array()
         .expect("a list")
         .iter()
         .filter(|replica| replica["role"].as_str().is_some_and(|role| role.starts_with("owner")))
         .map(|replica| replica["node"].as_str().expect("a name"))
         .collect();
-    assert_eq!(owners.len(), 3, "{explained}");
+    assert_eq!(owners.len(), 3, "{explanation}");
 
     let put = testnet.run(&["put", "k", "v", "--strict", "-w", "all", "-v"]);
     assert_eq!(put.code, 0, "{}", put.stderr);
@@ -39,10 +39,14 @@ fn explanation_matches_the_receipt_and_trace() {
     assert!(put.stderr.contains("overlap with any"), "{}", put.stderr);
 
     let read = json(&testnet.ok(&["get", "k", "--strict", "--trace", "-o", "json"]));
-    assert_eq!(read["receipt"]["guarantee"], explained["consistency"]);
-    let steps = read["receipt"]["trace"]["steps"].as_array().expect("it was traced");
-    let by = |step: &str| steps.iter().filter(|it| it["step"] == step).count();
-    assert_eq!((by("arrived"), by("replied"), by("decided")), (2, 2, 1), "{steps:?}");
+    assert_eq!(read["receipt"]["guarantee"], explanation["consistency"]);
+    let steps = read["receipt"]["trace"]["steps"].as_array().expect("the receipt has a trace");
+    let count_steps = |step: &str| steps.iter().filter(|entry| entry["step"] == step).count();
+    assert_eq!(
+        (count_steps("arrived"), count_steps("replied"), count_steps("decided")),
+        (2, 2, 1),
+        "{steps:?}"
+    );
     let traced = testnet.run(&["get", "k", "--trace"]);
     assert!(traced.stderr.contains("trace (microseconds"), "{}", traced.stderr);
     let plain = json(&testnet.ok(&["get", "k", "-v", "-o", "json"]));
@@ -50,14 +54,14 @@ fn explanation_matches_the_receipt_and_trace() {
 
     testnet.ok(&["testnet", "kill", owners[2]]);
     let explain_args = ["explain", "k", "--via", owners[0], "-o", "json"];
-    let is_down = |explained: &Value| {
-        let replicas = explained["replicas"].as_array().expect("a list");
-        replicas.iter().any(|it| it["node"] == owners[2] && it["state"] == "down")
+    let is_down = |explanation: &Value| {
+        let replicas = explanation["replicas"].as_array().expect("a list");
+        replicas.iter().any(|replica| replica["node"] == owners[2] && replica["state"] == "down")
     };
     until("the killed owner is detected as down", || is_down(&json(&testnet.ok(&explain_args))));
     let strict = ["explain", "k", "--strict", "--via", owners[0], "-o", "json"];
-    let explained = json(&testnet.ok(&strict));
-    assert_eq!(explained["may_fail"]["read"], 0, "{explained}");
+    let explanation = json(&testnet.ok(&strict));
+    assert_eq!(explanation["may_fail"]["read"], 0, "{explanation}");
     let refused = testnet.run(&["put", "k", "w", "--strict", "-w", "all", "--via", owners[0]]);
     assert_eq!(refused.code, 6, "{}", refused.stderr);
     let named = format!("{} is down", owners[2]);

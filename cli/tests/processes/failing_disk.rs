@@ -45,7 +45,7 @@ fn write_is_not_acknowledged_if_fsync_fails() {
         .expect("a C compiler");
     assert!(compiled.success());
 
-    let text = |path: &std::path::Path| path.to_str().expect("plain path").to_owned();
+    let text = |path: &std::path::Path| path.to_str().expect("the path is UTF-8").to_owned();
     let testnet = ProcessTestnet::up_with(
         1,
         23_200,

@@ -31,7 +31,9 @@ async fn failed_write_or_fsync_stops_the_node_without_losing_writes() {
             let mut node = ChildNode::spawn(&testnet, 2, &["--allow-faults", option, &n]);
             let started = Instant::now();
             let code = loop {
-                if let Some(status) = node.process.try_wait().expect("our child") {
+                if let Some(status) =
+                    node.process.try_wait().expect("the child process can be awaited")
+                {
                     break status.code();
                 }
                 assert!(
@@ -42,8 +44,8 @@ async fn failed_write_or_fsync_stops_the_node_without_losing_writes() {
                 put(&client, &mut keys).await;
             };
             assert_eq!(code, Some(10), "{option} {n}: {}", node.log_text());
-            let output = node.log_text();
-            let last = output.lines().last().expect("the node logs the cause");
+            let log_text = node.log_text();
+            let last = log_text.lines().last().expect("the node logs the cause");
             for fragment in [&format!("{operation} {n} failed")[..], "then restart the node"] {
                 assert!(last.contains(fragment), "{last:?} does not mention {fragment}");
             }
@@ -90,8 +92,8 @@ async fn pending_requests_get_a_response_when_the_coordinator_disk_fails() {
     while failed.is_empty() {
         let keys: Vec<String> = (0..8).map(|number| format!("key-{number}")).collect();
         let puts = keys.iter().map(|key| client.put(key.as_bytes(), "v", None, &options));
-        let answers = futures_util::future::join_all(puts).await;
-        failed = answers.into_iter().filter_map(Result::err).collect();
+        let responses = futures_util::future::join_all(puts).await;
+        failed = responses.into_iter().filter_map(Result::err).collect();
     }
     for error in failed {
         assert!(matches!(error, RequestError::Failed(_)), "no answer: {error}");
@@ -103,39 +105,43 @@ async fn pending_requests_get_a_response_when_the_coordinator_disk_fails() {
 #[test]
 fn storage_faults_require_allow_faults_and_a_restart() {
     let testnet = ProcessTestnet::up(1, 28_300);
-    let refused = |ran: CommandOutput, code: i32, fragments: &[&str]| {
-        assert_eq!(ran.code, code, "{ran:?}");
+    let assert_refused = |output: CommandOutput, code: i32, fragments: &[&str]| {
+        assert_eq!(output.code, code, "{output:?}");
         for fragment in fragments {
-            assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
+            assert!(
+                output.stderr.contains(fragment),
+                "{:?} does not mention {fragment}",
+                output.stderr
+            );
         }
     };
     let config = testnet.node_config(1);
-    let config = config.to_str().expect("plain path");
+    let config = config.to_str().expect("the path is UTF-8");
     let faulty = &["--allow-faults", "--fail-sync", "1"];
-    refused(
+    assert_refused(
         testnet.run(&["node", "run", "--config", config, "--fail-write", "7"]),
         2,
         &["--fail-write", "--allow-faults"],
     );
-    refused(
+    assert_refused(
         testnet.run(&["testnet", "restart", "n1", "--fail-sync", "7"]),
         2,
         &["--fail-sync", "--allow-faults"],
     );
-    refused(
+    assert_refused(
         testnet.run(&[&["testnet", "start", "n1"][..], faulty].concat()),
         2,
         &["n1", "restart"],
     );
     testnet.ok(&["put", "k", "the node is still running"]);
-    refused(
+    assert_refused(
         testnet.run(&[&["testnet", "restart", "n1"][..], faulty].concat()),
         10,
         &["fsync 1 failed", "restart the node"],
     );
-    fs::write(data(&testnet, 1).join("faults.toml"), "free_bites = 1")
-        .expect("test-owned resource");
-    refused(
+    fs::write(data_dir(&testnet, 1).join("faults.toml"), "free_bites = 1")
+        .expect("the file is accessible");
+    assert_refused(
         testnet.run(&["testnet", "start", "n1", "--allow-faults"]),
         2,
         &["faults.toml", "free_bites"],
@@ -152,38 +158,39 @@ fn node_with_full_disk_is_read_only_until_space_is_freed() {
     testnet.ok(&["testnet", "restart", "--all", "--allow-faults"]);
     testnet.until_healthy();
     testnet.ok(&["put", "k", "before", "-w", "3"]);
-    let full = |node: u32| {
-        fs::write(data(&testnet, node).join("faults.toml"), "free_bytes = 1_000_000")
-            .expect("test-owned resource");
+    let fill_disk = |node: u32| {
+        fs::write(data_dir(&testnet, node).join("faults.toml"), "free_bytes = 1_000_000")
+            .expect("the file is accessible");
     };
-    let free = |node: u32| {
-        fs::remove_file(data(&testnet, node).join("faults.toml")).expect("written before");
+    let free_disk = |node: u32| {
+        fs::remove_file(data_dir(&testnet, node).join("faults.toml")).expect("written before");
     };
 
-    full(2);
-    let ran = testnet
-        .until_output(&["status"], |ran| ran.stdout.contains("read-only: free space 976.6 KiB is"));
-    assert_eq!(ran.code, 5, "{ran:?}");
+    fill_disk(2);
+    let output = testnet.until_output(&["status"], |output| {
+        output.stdout.contains("read-only: free space 976.6 KiB is")
+    });
+    assert_eq!(output.code, 5, "{output:?}");
     assert!(testnet.ok(&["get", "k", "--via", "n2", "-r", "3"]).contains("before"));
     testnet.ok(&["put", "k", "after", "--via", "n1"]);
-    let ran = testnet.run(&["put", "l", "v", "-w", "3", "--via", "n1"]);
-    assert_eq!(ran.code, 6, "two of three can store it: {ran:?}");
-    assert!(ran.stderr.contains("n2 refused"), "{ran:?}");
+    let output = testnet.run(&["put", "l", "v", "-w", "3", "--via", "n1"]);
+    assert_eq!(output.code, 6, "only two of three nodes can store the write: {output:?}");
+    assert!(output.stderr.contains("n2 refused"), "{output:?}");
 
-    full(1);
-    full(3);
-    testnet.until_output(&["status"], |ran| ran.stdout.matches("read-only").count() == 3);
-    let ran = testnet.run(&["put", "m", "v"]);
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.stderr.contains("read-only: free space"), "{ran:?}");
+    fill_disk(1);
+    fill_disk(3);
+    testnet.until_output(&["status"], |output| output.stdout.matches("read-only").count() == 3);
+    let output = testnet.run(&["put", "m", "v"]);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stderr.contains("read-only: free space"), "{output:?}");
 
-    (1..=3).for_each(free);
-    testnet.until_output(&["status"], |ran| ran.code == 0);
+    (1..=3).for_each(free_disk);
+    testnet.until_output(&["status"], |output| output.code == 0);
     testnet.ok(&["put", "m", "v", "-w", "3"]);
     assert!(testnet.ok(&["get", "k", "-r", "3"]).contains("after"));
 }
 
-fn data(testnet: &ProcessTestnet, node: u32) -> PathBuf {
+fn data_dir(testnet: &ProcessTestnet, node: u32) -> PathBuf {
     testnet.dir().join(format!("n{node}/data"))
 }
 

@@ -37,7 +37,7 @@ fn invalid_files_are_rejected_with_their_name() {
     let testnet = ProcessTestnet::up(1, 27_100);
     testnet.ok(&["testnet", "kill", "--all"]);
     let config = testnet.node_config(1);
-    let run = ["node", "run", "--config", config.to_str().expect("plain path")];
+    let run = ["node", "run", "--config", config.to_str().expect("the path is UTF-8")];
     let cases: &[(&str, &[&str])] = &[
         ("n1/node.toml", &run),
         ("cluster.secret", &run),
@@ -52,40 +52,40 @@ fn invalid_files_are_rejected_with_their_name() {
         ("testnet.toml", &["testnet", "start", "n1"]),
     ];
     // a corrupt identity would be repaired from its copy
-    fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("test-owned resource");
+    fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("the file is accessible");
     for (file, arguments) in cases {
         let path = testnet.dir().join(file);
         let good = fs::read(&path).expect("a file of the testnet");
         for (description, invalid) in invalid_contents(&good) {
-            fs::write(&path, invalid).expect("test-owned resource");
+            fs::write(&path, invalid).expect("the file is accessible");
             assert_refused(&testnet, arguments, file, description);
         }
         // a sparse 100 MB file, which uses memory only if it is read
         fs::File::create(&path)
             .and_then(|file| file.set_len(100 << 20))
-            .expect("test-owned resource");
+            .expect("the file is accessible");
         assert_refused(&testnet, arguments, file, "100 MB");
-        fs::write(&path, good).expect("test-owned resource");
+        fs::write(&path, good).expect("the file is accessible");
     }
     testnet.ok(&["testnet", "start", "n1"]);
     testnet.ok(&["put", "k", "v"]);
 }
 
 fn assert_refused(testnet: &ProcessTestnet, arguments: &[&str], file: &str, description: &str) {
-    let ran = testnet.run(arguments);
-    let excerpt = ran.stderr.chars().take(300).collect::<String>();
-    assert_eq!(ran.code, 2, "{file} is {description}: {excerpt}");
+    let output = testnet.run(arguments);
+    let excerpt = output.stderr.chars().take(300).collect::<String>();
+    assert_eq!(output.code, 2, "{file} is {description}: {excerpt}");
     // the error names the data directory rather than the file in it
     let name = Path::new(file.trim_end_matches("/identity")).file_name().expect("a name");
-    let name = name.to_str().expect("plain");
+    let name = name.to_str().expect("the name is UTF-8");
     assert!(
-        ran.stderr.contains(name),
+        output.stderr.contains(name),
         "{file} is {description}, and the error does not name it: {excerpt}"
     );
-    assert!(!ran.stderr.contains("panicked"), "{file} is {description}: {excerpt}");
+    assert!(!output.stderr.contains("panicked"), "{file} is {description}: {excerpt}");
     assert!(
-        ran.stderr.len() < 3000,
+        output.stderr.len() < 3000,
         "{file} is {description}: {} bytes of error",
-        ran.stderr.len()
+        output.stderr.len()
     );
 }

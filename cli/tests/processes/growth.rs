@@ -50,10 +50,10 @@ fn keys_survive_adding_and_decommissioning_nodes() {
 
     // a removed node that is started again exits with code 12
     let config = testnet.node_config(2);
-    let config = config.to_str().expect("plain path");
-    let back = testnet.run(&["node", "run", "--config", config]);
-    assert_eq!(back.code, 12, "{back:?}");
-    let last = back.stderr.trim_end().lines().last().unwrap_or_default();
+    let config = config.to_str().expect("the path is UTF-8");
+    let restarted = testnet.run(&["node", "run", "--config", config]);
+    assert_eq!(restarted.code, 12, "{restarted:?}");
+    let last = restarted.stderr.trim_end().lines().last().unwrap_or_default();
     assert!(last.contains("n2 was removed from the ring in epoch"), "{last}");
 }
 
@@ -82,16 +82,16 @@ fn testnet_starts_after_nodes_were_removed_with_cluster_leave() {
     testnet.ok(&["put", "k", "kept", "-w", "all"]);
     testnet.ok(&["testnet", "kill", "n5"]);
     // An attempt that ends with an unknown outcome may still remove the node.
-    testnet.until_output(&["cluster", "leave", "--dead", "n5", "--yes", "--wait"], |ran| {
-        ran.code == 0 || ran.stderr.contains("n5 is not a member")
+    testnet.until_output(&["cluster", "leave", "--dead", "n5", "--yes", "--wait"], |output| {
+        output.code == 0 || output.stderr.contains("n5 is not a member")
     });
     testnet.ok(&["testnet", "down"]);
     let up = testnet.run(&["testnet", "up"]);
     assert_eq!(up.code, 0, "{up:?}");
-    let output: Vec<&str> =
+    let removal_lines: Vec<&str> =
         up.stderr.lines().filter(|line| line.contains("has left the ring")).collect();
     assert!(
-        matches!(output[..], [line] if line.contains("n5") && line.contains("files")),
+        matches!(removal_lines[..], [line] if line.contains("n5") && line.contains("files")),
         "{up:?}"
     );
     let up = testnet.run(&["testnet", "up"]);
@@ -101,8 +101,8 @@ fn testnet_starts_after_nodes_were_removed_with_cluster_leave() {
     testnet.ok(&["cluster", "leave", "n1", "--yes", "--wait"]);
     until("the remaining nodes are healthy", || {
         let status = testnet.run(&["testnet", "status", "-o", "plain"]);
-        let left: Vec<&str> = status.stdout.lines().filter_map(|line| line.get(..2)).collect();
-        status.code == 0 && left == ["n2", "n3", "n4"]
+        let remaining: Vec<&str> = status.stdout.lines().filter_map(|line| line.get(..2)).collect();
+        status.code == 0 && remaining == ["n2", "n3", "n4"]
     });
     testnet.ok(&["testnet", "restart", "all"]);
     testnet.until_healthy();
@@ -118,9 +118,9 @@ fn testnet_starts_after_nodes_were_removed_with_cluster_leave() {
 fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_500, 64);
     let dir = testnet.dir();
-    let at =
+    let path_for =
         |name: &str| dir.parent().expect("a parent directory").join(name).display().to_string();
-    let (dir, file, host) = (dir.display().to_string(), at("n4.join"), at("n4"));
+    let (dir, file, host) = (dir.display().to_string(), path_for("n4.join"), path_for("n4"));
     let invitation: Value = serde_json::from_str(
         &testnet.ok(&["cluster", "invite", &dir, "--out", &file, "-o", "json"]),
     )
@@ -131,12 +131,12 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     let n1_address = status["nodes"][0]["address"].as_str().expect("an address");
 
     let epoch = || cluster_status(&testnet)["epoch"].as_u64().expect("a number");
-    let refused = |arguments: &[&str], fragments: &[&str]| {
+    let assert_refused = |arguments: &[&str], fragments: &[&str]| {
         let before = epoch();
-        let ran = testnet.run(arguments);
-        assert_eq!(ran.code, 2, "atoll {}: {ran:?}", arguments.join(" "));
+        let output = testnet.run(arguments);
+        assert_eq!(output.code, 2, "atoll {}: {output:?}", arguments.join(" "));
         for fragment in fragments {
-            assert!(ran.stderr.contains(fragment), "no {fragment:?} in {:?}", ran.stderr);
+            assert!(output.stderr.contains(fragment), "no {fragment:?} in {:?}", output.stderr);
         }
         assert_eq!(epoch(), before, "atoll {}", arguments.join(" "));
     };
@@ -145,76 +145,82 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
             .map(str::to_owned)
             .into()
     };
-    let refused_join = |file: &str, listen: &str, fragments: &[&str]| {
-        let arguments = join(file, listen, &at("nowhere"));
-        refused(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), fragments);
-        assert!(!std::path::Path::new(&at("nowhere")).exists());
+    let assert_join_refused = |file: &str, listen: &str, fragments: &[&str]| {
+        let arguments = join(file, listen, &path_for("nowhere"));
+        assert_refused(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), fragments);
+        assert!(!std::path::Path::new(&path_for("nowhere")).exists());
     };
-    let next = "atoll cluster invite";
+    let invite_hint = "atoll cluster invite";
 
     // an address in use, a weight of 0, and a previously used ID
-    refused_join(&file, n1_address, &["already used by n1", "another"]);
-    let mut without_weight = join(&file, &address, &at("nowhere"));
+    assert_join_refused(&file, n1_address, &["already used by n1", "another"]);
+    let mut without_weight = join(&file, &address, &path_for("nowhere"));
     without_weight.extend(["--weight".into(), "0".into()]);
-    refused(
+    assert_refused(
         &without_weight.iter().map(String::as_str).collect::<Vec<_>>(),
         &["weight 0", "--weight 1"],
     );
-    refused(
-        &["cluster", "invite", &dir, "--node", "n1", "--out", &at("no")],
+    assert_refused(
+        &["cluster", "invite", &dir, "--node", "n1", "--out", &path_for("no")],
         &["cannot be reused"],
     );
-    refused(
-        &["cluster", "invite", &dir, "--node", "n4", "--out", &at("no")],
+    assert_refused(
+        &["cluster", "invite", &dir, "--node", "n4", "--out", &path_for("no")],
         &["cannot be reused"],
     );
-    refused(&["cluster", "invite", &dir, "--out", &file], &["already exists", "--out"]);
+    assert_refused(&["cluster", "invite", &dir, "--out", &file], &["already exists", "--out"]);
 
     // an invitation can be used only once
     let registered = join(&file, &address, &host);
     testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
-    refused_join(&file, &free_address(26_560), &["was already used", next]);
+    assert_join_refused(&file, &free_address(26_560), &["was already used", invite_hint]);
     // an expired invitation
-    let late = at("late.join");
+    let late = path_for("late.join");
     testnet.ok(&["cluster", "invite", &dir, "--out", &late, "--valid", "1s"]);
     let started = Instant::now();
     while started.elapsed() < Duration::from_millis(1100) {
         std::thread::sleep(Duration::from_millis(100));
     }
-    refused_join(&late, &free_address(26_560), &["expired", next]);
+    assert_join_refused(&late, &free_address(26_560), &["expired", invite_hint]);
     // nothing moves to a node that was not started
-    refused(&["cluster", "join", "n4", "--yes"], &["n4 is not responding", "atolld run"]);
+    assert_refused(&["cluster", "join", "n4", "--yes"], &["n4 is not responding", "atolld run"]);
 
     // members
-    refused(&["cluster", "alter", "n1", "--weight", "0"], &["weight 0", "atoll cluster leave n1"]);
-    refused(&["cluster", "leave", "n1", "--yes"], &["2 nodes would be left", next]);
-    refused(
+    assert_refused(
+        &["cluster", "alter", "n1", "--weight", "0"],
+        &["weight 0", "atoll cluster leave n1"],
+    );
+    assert_refused(&["cluster", "leave", "n1", "--yes"], &["2 nodes would be left", invite_hint]);
+    assert_refused(
         &["cluster", "leave", "--dead", "n1", "--yes"],
         &["n1 is responding", "atoll cluster leave n1"],
     );
-    refused(&["cluster", "leave", "n9", "--yes"], &["not a member", "atoll status"]);
+    assert_refused(&["cluster", "leave", "n9", "--yes"], &["not a member", "atoll status"]);
     let config = testnet.node_config(1).display().to_string();
     let recover = ["cluster", "recover", "--from", "n1", "--yes", "--config", &config];
-    refused(&recover, &["n1 is still running", "stop n1"]);
-    refused(&["ring", "cancel", "--yes"], &["nothing to cancel"]);
-    refused(&["cluster", "alter", "n1", "--zone", "z9"], &["confirmation required", "--yes"]);
+    assert_refused(&recover, &["n1 is still running", "stop n1"]);
+    assert_refused(&["ring", "cancel", "--yes"], &["nothing to cancel"]);
+    assert_refused(
+        &["cluster", "alter", "n1", "--zone", "z9"],
+        &["confirmation required", "--yes"],
+    );
 
     // a plan is valid for one epoch
-    let plan = at("zone.plan");
+    let plan = path_for("zone.plan");
     std::fs::write(&plan, testnet.ok(&["cluster", "alter", "n1", "--zone", "z9", "--dry-run"]))
         .expect("writable");
     testnet.ok(&["ring", "commit", &plan, "--yes"]);
-    refused(&["ring", "commit", &plan, "--yes"], &["planned for epoch", "--dry-run"]);
+    assert_refused(&["ring", "commit", &plan, "--yes"], &["planned for epoch", "--dry-run"]);
 
     // a join file of another cluster
     let other = ProcessTestnet::up_with_partitions(1, 26_600, 64);
-    let foreign = at("foreign.join");
+    let foreign = path_for("foreign.join");
     let other_dir = other.dir().display().to_string();
     other.ok(&["cluster", "invite", &other_dir, "--out", &foreign]);
     let text = std::fs::read_to_string(&foreign).expect("a file");
     let seeds = text.lines().find(|line| line.starts_with("seeds")).expect("seeds");
     crate::testnet::edit(foreign.as_ref(), seeds, &format!("seeds = [\"{n1_address}\"]"));
-    refused_join(&foreign, &free_address(26_560), &["another cluster", next]);
+    assert_join_refused(&foreign, &free_address(26_560), &["another cluster", invite_hint]);
 }
 
 /// Reads and writes continue while the ring is frozen.
@@ -234,13 +240,14 @@ fn ring_is_frozen_without_a_voter_majority_and_resumes_with_one() {
         }
     };
     let status = |testnet: &ProcessTestnet| -> (CommandOutput, Value) {
-        let ran = testnet.run(&["status", "-o", "json"]);
-        let document = serde_json::from_str(&ran.stdout).expect("JSON");
-        (ran, document)
+        let output = testnet.run(&["status", "-o", "json"]);
+        let document = serde_json::from_str(&output.stdout).expect("JSON");
+        (output, document)
     };
     until("the ring is frozen", &mut || {
-        let (ran, document) = status(&testnet);
-        ran.code == 5 && document["frozen"].as_str().is_some_and(|reason| reason.contains("1 of 3"))
+        let (output, document) = status(&testnet);
+        output.code == 5
+            && document["frozen"].as_str().is_some_and(|reason| reason.contains("1 of 3"))
     });
     assert!(testnet.ok(&["get", "k", "-r", "1"]).contains("before"));
     testnet.ok(&["put", "k", "meanwhile", "-w", "1"]);
@@ -261,8 +268,8 @@ fn ring_is_frozen_without_a_voter_majority_and_resumes_with_one() {
 }
 
 fn cluster_status(testnet: &ProcessTestnet) -> Value {
-    let ran = testnet.run(&["status", "-o", "json"]);
-    serde_json::from_str(&ran.stdout).unwrap_or_else(|_| panic!("{ran:?}"))
+    let output = testnet.run(&["status", "-o", "json"]);
+    serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
 fn nodes(status: &Value) -> Vec<&str> {

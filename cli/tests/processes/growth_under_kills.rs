@@ -21,22 +21,22 @@ fn join_completes_when_source_and_target_are_killed() {
     testnet.until_healthy();
     let dir = tempfile::tempdir().expect("a directory");
     let history = dir.path().join("run.jsonl");
-    let history = history.to_str().expect("plain path");
+    let history = history.to_str().expect("the path is UTF-8");
     let workload = ["bench", "run", "--for", "1h", "--warmup", "0s", "--keys", "500"];
     let options = ["-c", "16", "--pr", "2", "--pw", "2", "--history", history];
     let mut load = BackgroundCommand::start(&testnet, &[&workload[..], &options].concat());
-    until("the load has begun", || fs::metadata(history).is_ok_and(|file| file.len() > 0));
+    until("the load has started", || fs::metadata(history).is_ok_and(|file| file.len() > 0));
 
     let mut added = BackgroundCommand::start(&testnet, &["testnet", "add", "--allow-faults"]);
     until("n4 has its directory", || testnet.dir().join("n4/data").is_dir());
     for (step, victim) in [("page", "n1"), ("done", "n4")] {
-        hold(&testnet, step);
+        pause_at(&testnet, step);
         let line = format!("step={step}");
-        until("n4 is held", || {
-            let exit_status = added.0.try_wait().expect("our child");
+        until("n4 is paused at the step", || {
+            let exit_status = added.0.try_wait().expect("the child process can be awaited");
             assert!(
                 exit_status.is_none(),
-                "it ended before anything was held at {step}: {exit_status:?}"
+                "`testnet add` exited before n4 paused at {step}: {exit_status:?}"
             );
             let log = testnet.log(4).to_lowercase();
             log.lines().any(|log_line| {
@@ -46,13 +46,17 @@ fn join_completes_when_source_and_target_are_killed() {
         testnet.ok(&["testnet", "kill", victim]);
         testnet.ok(&["testnet", "start", victim, "--allow-faults"]);
     }
-    fs::remove_file(faults(&testnet)).expect("written before");
-    assert_eq!(added.0.wait().expect("our child").code(), Some(0), "it was added");
+    fs::remove_file(faults_file(&testnet)).expect("written before");
+    assert_eq!(
+        added.0.wait().expect("the child process can be awaited").code(),
+        Some(0),
+        "`testnet add` must succeed"
+    );
 
     let interrupt = ["-INT".to_owned(), load.0.id().to_string()];
     assert!(Command::new("kill").args(interrupt).status().expect("kill").success());
     assert_eq!(
-        load.0.wait().expect("our child").code(),
+        load.0.wait().expect("the child process can be awaited").code(),
         Some(130),
         "the load exits as interrupted"
     );
@@ -71,11 +75,11 @@ fn join_completes_when_source_and_target_are_killed() {
 }
 
 /// Makes n4 pause at this step.
-fn hold(testnet: &ProcessTestnet, step: &str) {
-    fs::write(faults(testnet), format!("hold = [\"{step}\"]")).expect("writable");
+fn pause_at(testnet: &ProcessTestnet, step: &str) {
+    fs::write(faults_file(testnet), format!("hold = [\"{step}\"]")).expect("writable");
 }
 
-fn faults(testnet: &ProcessTestnet) -> PathBuf {
+fn faults_file(testnet: &ProcessTestnet) -> PathBuf {
     testnet.dir().join("n4/data/faults.toml")
 }
 

@@ -14,8 +14,10 @@ use crate::testnet::ProcessTestnet;
 fn history_under_kills_passes_and_a_tampered_one_fails() {
     let testnet = ProcessTestnet::up(5, 23_500);
     let dir = tempfile::tempdir().expect("a directory");
-    let at = |name: &str| dir.path().join(name).to_str().expect("plain path").to_owned();
-    let (history, complete, tampered) = (at("run.jsonl"), at("whole.jsonl"), at("lied.jsonl"));
+    let path_for =
+        |name: &str| dir.path().join(name).to_str().expect("the path is UTF-8").to_owned();
+    let (history, complete, tampered) =
+        (path_for("run.jsonl"), path_for("whole.jsonl"), path_for("lied.jsonl"));
     let workload = ["bench", "run", "--for", "3s", "--warmup", "100ms", "--keys", "200"];
     let options = ["-c", "16", "--timeout", "500ms", "--strict", "--history", &history];
     let load = [&workload[..], &options].concat();
@@ -25,7 +27,7 @@ fn history_under_kills_passes_and_a_tampered_one_fails() {
             testnet.ok(&["testnet", "kill", node]);
             testnet.ok(&["testnet", "start", node]);
         }
-        load.join().expect("it was measured");
+        load.join().expect("the load succeeds");
     });
 
     let verdict = run_checker(&testnet, &[&history, "--save", &complete], 0);
@@ -63,37 +65,43 @@ fn checker_reports_invalid_histories_and_unreachable_nodes() {
     let testnet = ProcessTestnet::up(2, 23_600);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("run.jsonl");
-    let name = file.to_str().expect("plain path");
-    let refused = |fragments: &[&str]| {
-        let ran = testnet.run(&["testnet", "check", name]);
-        assert!(ran.code == 2 && ran.stdout.is_empty(), "{ran:?}");
-        assert!(fragments.iter().all(|fragment| ran.stderr.contains(fragment)), "{ran:?}");
+    let name = file.to_str().expect("the path is UTF-8");
+    let assert_refused = |fragments: &[&str]| {
+        let output = testnet.run(&["testnet", "check", name]);
+        assert!(output.code == 2 && output.stdout.is_empty(), "{output:?}");
+        assert!(fragments.iter().all(|fragment| output.stderr.contains(fragment)), "{output:?}");
     };
-    refused(&["cannot read", "bench run --history"]);
+    assert_refused(&["cannot read", "bench run --history"]);
     let begin = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","levels":{"n":1,"need":1,"owners":1,"durable":1}}}"#;
     fs::write(&file, format!("{begin}\n{{\"end\":{{\"op\":1,")).expect("writable");
-    refused(&["line 2", "interrupted"]);
+    assert_refused(&["line 2", "interrupted"]);
     fs::write(&file, format!("{begin}\n{begin}\n")).expect("writable");
-    refused(&["line 2", "IDs must increase"]);
+    assert_refused(&["line 2", "IDs must increase"]);
 
     fs::write(&file, begin).expect("writable");
     let unfinished = testnet.ok(&["testnet", "check", name, "--offline"]);
     assert!(unfinished.contains("were not checked"), "{unfinished}");
     testnet.ok(&["testnet", "check", name]);
-    let ran = testnet.run(&["bench", "run", "--for", "100ms", "--history", name]);
-    assert!(ran.code == 2 && ran.stderr.contains("evidence"), "{ran:?}");
+    let output = testnet.run(&["bench", "run", "--for", "100ms", "--history", name]);
+    assert!(output.code == 2 && output.stderr.contains("evidence"), "{output:?}");
 
     let other = testnet.dir().join("profile.toml");
-    testnet.ok(&["testnet", "check", name, "--cluster", other.to_str().expect("plain path")]);
+    testnet.ok(&[
+        "testnet",
+        "check",
+        name,
+        "--cluster",
+        other.to_str().expect("the path is UTF-8"),
+    ]);
     testnet.ok(&["testnet", "kill", "n2"]);
-    let ran = testnet.run(&["testnet", "check", name, "--wait", "1s"]);
-    assert!(ran.code == 5 && ran.stderr.contains("atoll testnet start n2"), "{ran:?}");
+    let output = testnet.run(&["testnet", "check", name, "--wait", "1s"]);
+    assert!(output.code == 5 && output.stderr.contains("atoll testnet start n2"), "{output:?}");
 }
 
 fn run_checker(testnet: &ProcessTestnet, arguments: &[&str], code: i32) -> Value {
-    let ran = testnet.run(&[&["testnet", "check", "-o", "json"], arguments].concat());
-    assert_eq!(ran.code, code, "{ran:?}");
-    serde_json::from_str(&ran.stdout).expect("a document")
+    let output = testnet.run(&[&["testnet", "check", "-o", "json"], arguments].concat());
+    assert_eq!(output.code, code, "{output:?}");
+    serde_json::from_str(&output.stdout).expect("a document")
 }
 
 /// Removes an acknowledged value that no writer had read from the final state of a history. Returns
@@ -105,7 +113,7 @@ fn drop_last_write(from: &str, to: &str) -> u64 {
     let used: Vec<u64> = events
         .iter()
         .filter_map(|event| match event {
-            HistoryEvent::Begin { context_from: seen, .. } => *seen,
+            HistoryEvent::Begin { context_from, .. } => *context_from,
             _ => None,
         })
         .collect();
@@ -127,13 +135,13 @@ fn drop_last_write(from: &str, to: &str) -> u64 {
     });
     let last = last.expect("some write is not superseded");
     for event in &mut events {
-        if let HistoryEvent::Replica(held) = event {
-            held.values.retain(|(value, _)| *value != last);
+        if let HistoryEvent::Replica(replica) = event {
+            replica.values.retain(|(value, _)| *value != last);
         }
     }
     let mut file = Vec::new();
     for event in &events {
-        write_event(&mut file, event).expect("memory");
+        write_event(&mut file, event).expect("writing to a Vec cannot fail");
     }
     fs::write(to, file).expect("writable");
     last

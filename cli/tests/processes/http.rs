@@ -80,7 +80,7 @@ fn siblings_have_urls_and_are_replaced_with_their_context() {
     }
     let both = gateway.get(&path).assert_status(300);
     let document = both.json();
-    let urls = document["values"].as_array().expect("values").iter().map(|one| &one["url"]);
+    let urls = document["values"].as_array().expect("values").iter().map(|sibling| &sibling["url"]);
     let mut values: Vec<Vec<u8>> =
         urls.map(|url| gateway.get(url.as_str().expect("a URL")).assert_status(200).body).collect();
     values.sort();
@@ -110,9 +110,9 @@ fn retried_operations_are_applied_once() {
         gateway.request("POST", &path, headers, operation.to_string().as_bytes())
     };
 
-    let number = [("Idempotency-Key", "\"9c5b94b1-35ad-49bb-b118-8e8fc24abf80\"")];
+    let idempotency_key = [("Idempotency-Key", "\"9c5b94b1-35ad-49bb-b118-8e8fc24abf80\"")];
     for _ in 0..3 {
-        post("counter", &number, json!({"increment": 5})).assert_status(200);
+        post("counter", &idempotency_key, json!({"increment": 5})).assert_status(200);
     }
     let total = json!({"increment": {"session": "1f", "sequence": 1, "total": 12}});
     for _ in 0..3 {
@@ -125,8 +125,9 @@ fn retried_operations_are_applied_once() {
     assert_eq!(returned.header("preference-applied"), "return=representation");
     assert_eq!(returned.json()["after"]["added"], 1);
     assert_eq!(returned.json()["after"]["elements"][0]["text"], "sea");
-    let counted = testnet.ok(&["counter", "incr", "b", "4", "--bucket", "counter", "-o", "table"]);
-    assert!(counted.ends_with(": now 4\n"), "{counted}");
+    let incr_output =
+        testnet.ok(&["counter", "incr", "b", "4", "--bucket", "counter", "-o", "table"]);
+    assert!(incr_output.ends_with(": now 4\n"), "{incr_output}");
 
     post("set", &[], json!({"add": ["sea", "sun"]})).assert_status(200);
     post("set", &[], json!({"remove": ["sea"]})).assert_status(200);
@@ -213,7 +214,7 @@ fn revoked_token_receives_no_further_events() {
     let reader = gateway.reader(&testnet, "reader");
     let mut stream = reader.send("GET", "/v1/buckets/rooms/watch/a", &[], b"");
     let mut status = [0; 12];
-    stream.read_exact(&mut status).expect("an answer");
+    stream.read_exact(&mut status).expect("a response");
     assert_eq!(&status, b"HTTP/1.1 200");
     testnet.ok(&["serve", "token", "revoke", "reader"]);
     until("the token is rejected", || reader.get("/v1/ring").status == 401);
@@ -254,12 +255,12 @@ fn operation_with_a_context_is_accepted_after_history_eviction() {
     let testnet = ProcessTestnet::up(1, 17_140);
     testnet.create_bucket("bank", "strong");
     let gateway = HttpTestClient::for_testnet(&testnet);
-    let transact = |number: &str, changes: &Value| {
+    let transact = |idempotency_key: &str, changes: &Value| {
         let body = json!({"changes": changes}).to_string();
         gateway.request(
             "POST",
             "/v1/buckets/bank/tx",
-            &[("Idempotency-Key", number)],
+            &[("Idempotency-Key", idempotency_key)],
             body.as_bytes(),
         )
     };
@@ -290,16 +291,19 @@ fn older_and_zero_fencing_tokens_are_rejected() {
     let testnet = ProcessTestnet::shared(1);
     testnet.create_bucket("wiki", "strong");
     let gateway = HttpTestClient::for_testnet(testnet);
-    let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
-    gateway.get(&with(5)).assert_problem(404, "no value");
-    gateway.put(&with(4), b"x").assert_problem(409, "token too old");
-    gateway.put(&with(0), b"x").assert_problem(400, "bad request");
+    let path_with_token = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
+    gateway.get(&path_with_token(5)).assert_problem(404, "no value");
+    gateway.put(&path_with_token(4), b"x").assert_problem(409, "token too old");
+    gateway.put(&path_with_token(0), b"x").assert_problem(400, "bad request");
     assert_eq!(
         testnet.run(&["put", "page", "x", "--bucket", "wiki", "--fencing-token", "0"]).code,
         2
     );
-    gateway.reader(testnet, "fence-reader").get(&with(9)).assert_problem(403, "not permitted");
-    gateway.put(&with(5), b"x").assert_status(200);
+    gateway
+        .reader(testnet, "fence-reader")
+        .get(&path_with_token(9))
+        .assert_problem(403, "not permitted");
+    gateway.put(&path_with_token(5), b"x").assert_status(200);
 }
 
 /// An invalid batch and a batch with a read-only token change nothing.
@@ -323,12 +327,13 @@ fn batch_reports_an_outcome_per_key() {
         {"key": "c", "increment": 1},
         {"key": "d", "put": "beside", "context": "none"},
     ]);
-    let done = many(&gateway, json!({"change": change, "get": ["a", "b", "c", "d"]}))
+    let response = many(&gateway, json!({"change": change, "get": ["a", "b", "c", "d"]}))
         .assert_status(200)
         .json();
-    assert_eq!(done["changed"][2]["title"], "wrong kind", "{done}");
-    let values = [0, 1, 2, 3].map(|at| done["found"][at]["values"].as_array().map(Vec::len));
-    assert_eq!(values, [1, 0, 1, 2].map(Some), "{done}");
+    assert_eq!(response["changed"][2]["title"], "wrong kind", "{response}");
+    let values =
+        [0, 1, 2, 3].map(|index| response["found"][index]["values"].as_array().map(Vec::len));
+    assert_eq!(values, [1, 0, 1, 2].map(Some), "{response}");
 
     many(&gateway, json!({"change": [put("a"), put("a")]})).assert_problem(400, "bad request");
     many(&gateway, json!({"change": [put("a")], "get": vec!["a"; 256]}))
@@ -443,15 +448,16 @@ fn openapi_document_matches_the_routes_and_parameters() {
             };
             let refused = response.assert_problem(400, "bad request").json();
             let detail = refused["detail"].as_str().expect("text");
-            let taken = detail
+            let accepted = detail
                 .split_once("accepted parameters: ")
                 .expect("the error lists the parameters")
                 .1;
-            let taken = taken.split(", ").filter(|name| !["none", "key64"].contains(name));
+            let accepted = accepted.split(", ").filter(|name| !["none", "key64"].contains(name));
             let all = described["parameters"].as_array().expect("parameters").iter();
-            let in_query = all.filter(|one| one["in"] == "query" && one["name"] != "key64");
-            let names = in_query.map(|one| one["name"].as_str().expect("a name"));
-            assert_eq!(names.collect::<Vec<_>>(), taken.collect::<Vec<_>>(), "{method} {path}");
+            let in_query =
+                all.filter(|parameter| parameter["in"] == "query" && parameter["name"] != "key64");
+            let names = in_query.map(|parameter| parameter["name"].as_str().expect("a name"));
+            assert_eq!(names.collect::<Vec<_>>(), accepted.collect::<Vec<_>>(), "{method} {path}");
         }
     }
 }
@@ -469,12 +475,13 @@ fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
         std::fs::write(&cert, created.cert.pem()).expect("writable");
         std::fs::write(&key, created.signing_key.serialize_pem()).expect("writable");
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))
-            .expect("test-owned resource");
+            .expect("the file is accessible");
     };
     write("shop.example");
     let [cert, key] = [&cert, &key].map(|path| path.to_str().expect("text"));
     let serve = ["serve", "--http", "127.0.0.1:0", "--cert", cert, "--key", key, "-o", "plain"];
-    let mut serve = testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("it runs");
+    let mut serve =
+        testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("the command runs");
     let mut url = String::new();
     let output = BufReader::new(serve.stdout.take().expect("piped")).read_line(&mut url);
     output.expect("the URL");
@@ -483,12 +490,16 @@ fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
     let curl = |host: &str, path: &str| {
         let (to, url) = (format!("::{address}"), format!("https://{host}:{port}{path}"));
         let curl = ["-s", "--cacert", cert, "--connect-to", &to, &url];
-        let ran = Command::new("curl").args(curl).output().expect("curl");
-        String::from_utf8_lossy(&ran.stdout).into_owned()
+        let output = Command::new("curl").args(curl).output().expect("curl");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     };
     assert_eq!(curl("shop.example", "/livez"), "ok\n");
     assert!(curl("shop.example", "/v1/ring").contains("no token"));
-    assert_eq!(curl("other.example", "/livez"), "", "it is not trusted");
+    assert_eq!(
+        curl("other.example", "/livez"),
+        "",
+        "the certificate must not be valid for this host"
+    );
     let plain = HttpTestClient { address: address.clone(), token: String::new() };
     let mut socket = plain.send("GET", "/livez", &[], b"");
     let mut response = Vec::new();
@@ -497,8 +508,8 @@ fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
 
     write("other.example");
     until("the new certificate is served", || curl("other.example", "/livez") == "ok\n");
-    serve.kill().expect("it runs");
-    serve.wait().expect("it has ended");
+    serve.kill().expect("the process is running");
+    serve.wait().expect("the command can be awaited");
 }
 
 /// The commands in the banner work, and the token file is private. Each testnet has its own
@@ -517,19 +528,23 @@ fn testnet_runs_its_own_http_gateway() {
     assert_eq!(mode & 0o777, 0o600);
 
     let other = ProcessTestnet::up(1, 17_200);
-    let (one, two) = (HttpTestClient::for_testnet(&testnet), HttpTestClient::for_testnet(&other));
-    assert_ne!(one.address, two.address);
-    two.get(&format!("{KEYS}a")).assert_problem(404, "no value");
+    let (first_gateway, second_gateway) =
+        (HttpTestClient::for_testnet(&testnet), HttpTestClient::for_testnet(&other));
+    assert_ne!(first_gateway.address, second_gateway.address);
+    second_gateway.get(&format!("{KEYS}a")).assert_problem(404, "no value");
     other.ok(&["testnet", "down"]);
-    assert!(TcpStream::connect(&two.address).is_err(), "it has ended");
-    one.get(&format!("{KEYS}a")).assert_status(200);
+    assert!(
+        TcpStream::connect(&second_gateway.address).is_err(),
+        "the gateway must stop with its testnet"
+    );
+    first_gateway.get(&format!("{KEYS}a")).assert_status(200);
 
-    let taken = std::net::TcpListener::bind(&two.address).expect("it is free");
+    let taken = std::net::TcpListener::bind(&second_gateway.address).expect("the port is free");
     let up = other.run(&["testnet", "up"]);
     assert!(up.code == 0 && up.stderr.contains("is in use by another program"), "{up:?}");
     drop(taken);
     other.ok(&["testnet", "up"]);
-    two.get(&format!("{KEYS}a")).assert_problem(404, "no value");
+    second_gateway.get(&format!("{KEYS}a")).assert_problem(404, "no value");
 }
 
 /// The session cookie is accepted only from the gateway's own origin.
@@ -537,24 +552,24 @@ fn testnet_runs_its_own_http_gateway() {
 fn console_link_is_exchanged_once_for_a_session_cookie() {
     let testnet = ProcessTestnet::up(3, 17_090);
     let gateway = HttpTestClient::for_testnet(&testnet);
-    let outside = [("Authorization", "")];
-    let page = gateway.request("GET", "/ui/", &outside, b"").assert_status(200);
+    let anonymous = [("Authorization", "")];
+    let page = gateway.request("GET", "/ui/", &anonymous, b"").assert_status(200);
     assert!(page.header("content-security-policy").starts_with("default-src 'self'"), "{page:?}");
-    gateway.request("GET", "/ui/events", &outside, b"").assert_problem(401, "no token");
+    gateway.request("GET", "/ui/events", &anonymous, b"").assert_problem(401, "no token");
 
     let link = testnet.ok(&["console", "--print"]);
     let link = link.trim().strip_prefix(&format!("http://{}", gateway.address)).expect("its URL");
-    let entered = gateway.request("GET", link, &outside, b"").assert_status(303);
+    let entered = gateway.request("GET", link, &anonymous, b"").assert_status(303);
     let cookie = entered.header("set-cookie");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     assert_eq!(
-        gateway.request("GET", link, &outside, b"").assert_status(303).header("set-cookie"),
+        gateway.request("GET", link, &anonymous, b"").assert_status(303).header("set-cookie"),
         ""
     );
     let cookie = cookie.split(';').next().expect("a cookie");
 
-    let inside = [("Authorization", ""), ("Cookie", cookie)];
-    gateway.request("PUT", &format!("{KEYS}a"), &inside, b"1").assert_status(200);
+    let with_cookie = [("Authorization", ""), ("Cookie", cookie)];
+    gateway.request("PUT", &format!("{KEYS}a"), &with_cookie, b"1").assert_status(200);
     let foreign = [("Authorization", ""), ("Cookie", cookie), ("Origin", "http://localhost:3000")];
     gateway
         .request("PUT", &format!("{KEYS}a"), &foreign, b"2")
@@ -562,18 +577,20 @@ fn console_link_is_exchanged_once_for_a_session_cookie() {
     let event = gateway.events("/ui/events")();
     assert_eq!(event["status"]["nodes"].as_array().map(Vec::len), Some(3), "{event}");
     assert!(event["cut"].is_null(), "fault injection is disabled: {event}");
-    gateway.request("PUT", "/ui/cut/n1", &inside, b"").assert_problem(403, "faults not allowed");
+    gateway
+        .request("PUT", "/ui/cut/n1", &with_cookie, b"")
+        .assert_problem(403, "faults not allowed");
 
     // Read and write quorums overlap, so no probe may be stale.
     let measured = gateway
-        .request("POST", "/ui/freshness?r=2&w=2&strict=true", &inside, b"")
+        .request("POST", "/ui/freshness?r=2&w=2&strict=true", &with_cookie, b"")
         .assert_status(200)
         .json();
     let points = measured["points"].as_array().expect("a list");
     assert_eq!(points.len(), 12, "{measured}");
     assert!(points.iter().all(|point| point["stale"] == 0), "{measured}");
     assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("fresh immediately")));
-    gateway.request("POST", "/ui/freshness?r=9", &inside, b"").assert_status(400);
+    gateway.request("POST", "/ui/freshness?r=9", &with_cookie, b"").assert_status(400);
 }
 
 impl HttpTestClient {
@@ -586,7 +603,8 @@ impl HttpTestClient {
         let address = env["http"].as_str().and_then(|url| url.strip_prefix("http://"));
         let gateway =
             HttpTestClient { address: address.expect("a URL").to_owned(), token: token.to_owned() };
-        // it started before the default bucket got its timeout, and caches buckets for a minute
+        // The gateway caches buckets for a minute, and it started before the default bucket's
+        // timeout was set.
         until("the gateway has read the buckets again", || {
             gateway.get("/v1/buckets").status == 200
         });
@@ -615,8 +633,8 @@ impl HttpTestClient {
     fn request(&self, method: &str, path: &str, headers: Headers<'_>, body: &[u8]) -> HttpResponse {
         let mut socket = self.send(method, path, headers, body);
         let mut bytes = Vec::new();
-        socket.read_to_end(&mut bytes).expect("an answer");
-        let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").expect("a head");
+        socket.read_to_end(&mut bytes).expect("a response");
+        let end = bytes.windows(4).position(|window| window == b"\r\n\r\n").expect("a head");
         let head = String::from_utf8(bytes[..end].to_vec()).expect("text");
         let mut lines = head.lines();
         let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status");
@@ -627,7 +645,7 @@ impl HttpTestClient {
             body: bytes[end + 4..].to_vec(),
         };
         if response.header("transfer-encoding") == "chunked" {
-            response.body = unchunked(&response.body);
+            response.body = decode_chunked(&response.body);
         }
         assert_eq!(response.header("x-content-type-options"), "nosniff", "{method} {path}");
         response
@@ -649,8 +667,8 @@ impl HttpTestClient {
         }
         let mut socket = TcpStream::connect(&self.address).expect("the gateway listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
-        socket.write_all(format!("{head}\r\n").as_bytes()).expect("it reads");
-        socket.write_all(body).expect("it reads");
+        socket.write_all(format!("{head}\r\n").as_bytes()).expect("the peer reads its input");
+        socket.write_all(body).expect("the peer reads its input");
         socket
     }
 
@@ -668,8 +686,8 @@ impl HttpTestClient {
 
 impl HttpResponse {
     fn header(&self, name: &str) -> &str {
-        let found = self.headers.iter().find(|(other, _)| other == name);
-        found.map_or("", |(_, value)| value)
+        let entry = self.headers.iter().find(|(other, _)| other == name);
+        entry.map_or("", |(_, value)| value)
     }
 
     fn json(&self) -> Value {
@@ -696,10 +714,10 @@ impl HttpResponse {
 }
 
 /// Decodes a body with chunked transfer encoding.
-fn unchunked(mut rest: &[u8]) -> Vec<u8> {
+fn decode_chunked(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
-        let end = rest.windows(2).position(|two| two == b"\r\n").expect("a length");
+        let end = rest.windows(2).position(|window| window == b"\r\n").expect("a length");
         let length = std::str::from_utf8(&rest[..end]).expect("text");
         let length = usize::from_str_radix(length, 16).expect("a number");
         if length == 0 {

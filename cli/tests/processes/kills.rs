@@ -25,11 +25,12 @@ async fn two_hundred_acknowledged_writes_survive_kills() {
         }
     }
     assert!(acknowledged.len() >= 190, "only {} of 200 were acknowledged", acknowledged.len());
-    let two = QuorumRequest { r: Some(ConsistencyLevel::Count(2)), ..QuorumRequest::default() };
-    let two = Options { quorum: two, ..options };
+    let read_two =
+        QuorumRequest { r: Some(ConsistencyLevel::Count(2)), ..QuorumRequest::default() };
+    let read_two = Options { quorum: read_two, ..options };
     for number in acknowledged {
         let key = format!("key-{number}");
-        let read = client.get(key.as_bytes(), &two).await.expect("all nodes are up");
+        let read = client.get(key.as_bytes(), &read_two).await.expect("all nodes are up");
         let values: Vec<_> = read.values.iter().map(|value| value.bytes.clone()).collect();
         assert_eq!(values, [number.to_string()], "{key}");
     }

@@ -27,26 +27,26 @@ fn in_bucket(name: &str) -> Options {
 async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
     let testnet = ProcessTestnet::up(3, 25_100);
     testnet.create_bucket("visits", "counter");
-    let (clients, each) = (8, 125);
+    let (clients, increments_per_client) = (8, 125);
     let done = AtomicBool::new(false);
     let counting = join_all((0..clients).map(|_| async {
         let client = testnet.client().await;
         let mut session = client.session();
         let mut unknown_outcomes = 0u32;
-        for number in 0..each {
-            let time = if number % 10 == 9 { 1 } else { 10_000 };
+        for number in 0..increments_per_client {
+            let timeout_ms = if number % 10 == 9 { 1 } else { 10_000 };
             let options =
-                Options { timeout: Some(Duration::from_millis(time)), ..in_bucket("visits") };
+                Options { timeout: Some(Duration::from_millis(timeout_ms)), ..in_bucket("visits") };
             match session.increment(b"index", 1, &options).await {
                 Ok(_) => {}
                 // an increment that was definitely not applied must be repeated
                 Err(error) if error.effect() == atoll_client::WriteEffect::NotApplied => {
-                    count(&mut session, 1).await;
+                    increment_until_certain(&mut session, 1).await;
                 }
                 Err(_) => unknown_outcomes += 1,
             }
         }
-        count(&mut session, 0).await;
+        increment_until_certain(&mut session, 0).await;
         client.close().await;
         unknown_outcomes
     }));
@@ -75,12 +75,12 @@ async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
     let client = testnet.client().await;
     let all = QuorumRequest { r: Some(ConsistencyLevel::All), ..QuorumRequest::default() };
     let read = client.read(b"index", &Options { quorum: all, ..in_bucket("visits") }).await;
-    assert_eq!(read.expect("all are up").reading, ReadValue::Counter(1000));
+    assert_eq!(read.expect("all are up").value, ReadValue::Counter(1000));
     client.close().await;
 }
 
 /// Increments until the outcome is certain.
-async fn count(session: &mut Session<'_>, by: i64) {
+async fn increment_until_certain(session: &mut Session<'_>, by: i64) {
     while let Err(error) = session.increment(b"index", by, &in_bucket("visits")).await {
         assert!(!matches!(error, RequestError::Session(_)), "{error}");
         assert!(by == 0 || error.effect() == atoll_client::WriteEffect::NotApplied, "{error}");
@@ -93,29 +93,32 @@ async fn session_provides_read_your_writes_and_monotonic_reads() {
     let testnet = ProcessTestnet::up(3, 25_200);
     testnet.create_bucket("tags", "set");
     let client = testnet.client().await;
-    let one = Some(ConsistencyLevel::Count(1));
-    let one = QuorumRequest { r: one, w: one, ..QuorumRequest::default() };
-    let options = Options { quorum: one, ..in_bucket("tags") };
+    let level_one = Some(ConsistencyLevel::Count(1));
+    let quorum_one = QuorumRequest { r: level_one, w: level_one, ..QuorumRequest::default() };
+    let options = Options { quorum: quorum_one, ..in_bucket("tags") };
     let mut session = client.session();
-    let mut seen = 0;
+    let mut previous_len = 0;
     for round in 0..12u32 {
         let node = ["n1", "n2", "n3"][round as usize % 3];
         testnet.ok(&["testnet", "pause", node]);
         let element = format!("{round:02}");
         let add = Operation::Add(vec![element.clone().into()]);
         let via = Some(NodeId((round + 1) % 3 + 1)); // one that is not paused
-        let through = Options { via, ..options.clone() };
-        session.change(b"photo", &add, None, &through).await.expect("two nodes are up");
+        let via_options = Options { via, ..options.clone() };
+        session.change(b"photo", &add, None, &via_options).await.expect("two nodes are up");
         testnet.ok(&["testnet", "resume", node]);
         for _ in 0..5 {
             let read = session.read(b"photo", &options).await.expect("all are up");
-            let ReadValue::Set(elements) = read.reading else { panic!("a set") };
-            assert!(elements.contains(&element.clone().into()), "its own write, round {round}");
-            assert!(elements.len() >= seen, "{} after {seen}", elements.len());
-            seen = elements.len();
+            let ReadValue::Set(elements) = read.value else { panic!("a set") };
+            assert!(
+                elements.contains(&element.clone().into()),
+                "the session must read its own write in round {round}"
+            );
+            assert!(elements.len() >= previous_len, "{} after {previous_len}", elements.len());
+            previous_len = elements.len();
         }
     }
-    assert_eq!(seen, 12);
+    assert_eq!(previous_len, 12);
     client.close().await;
 }
 
@@ -131,8 +134,8 @@ async fn operation_on_the_wrong_kind_is_rejected() {
     assert_eq!(refused.code, 2, "a set cannot be read as a flag: {refused:?}");
     assert_eq!(testnet.run(&["set", "has", "k", "y", "--bucket", "tags"]).code, 3);
     let client: Client = testnet.client().await;
-    let read = client.read(b"k", &in_bucket("tags")).await.expect("it is up");
-    assert_eq!((read.reading.kind(), read.reading), (Kind::Set, ReadValue::Set(vec!["x".into()])));
+    let read = client.read(b"k", &in_bucket("tags")).await.expect("the node is up");
+    assert_eq!((read.value.kind(), read.value), (Kind::Set, ReadValue::Set(vec!["x".into()])));
     client.close().await;
 }
 
@@ -151,9 +154,9 @@ async fn increments_do_not_depend_on_client_state() {
     let count = |state_dir: &Path, more: &[&str]| {
         let incr = ["counter", "incr", "index", "--bucket", "visits", "--cluster", profile];
         let mut command = testnet.command(&[&incr, more].concat());
-        let counted = command.env("ATOLL_HOME", state_dir).output().expect("the program runs");
-        assert!(counted.status.success(), "{counted:?}");
-        String::from_utf8_lossy(&counted.stderr).into_owned()
+        let output = command.env("ATOLL_HOME", state_dir).output().expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let read = || {
         let get = ["counter", "get", "index", "--bucket", "visits", "-r", "all", "-o", "plain"];

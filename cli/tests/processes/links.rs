@@ -18,19 +18,19 @@ fn minority_rejects_strict_writes_until_the_partition_heals() {
     assert!([6, 7].contains(&put("n1")), "n1 wrote without a majority");
     assert_eq!(put("n2"), 0);
     let cut = ["n1 n2 cut now", "n1 n3 cut now", "n2 n1 cut now", "n3 n1 cut now"];
-    assert_eq!(listed(&testnet), cut);
+    assert_eq!(list_faults(&testnet), cut);
     testnet.ok(&["testnet", "restart", "n3"]);
-    assert_eq!(listed(&testnet), cut);
+    assert_eq!(list_faults(&testnet), cut);
 
     // a new cut replaces the previous one, but the delay remains
     testnet.ok(&["testnet", "fault", "add", "slow", "n2", "n3", "20ms±5"]);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "in"]);
     let one_way =
         ["n2 n1 cut now", "n2 n3 20 ms ± 5 ms now", "n3 n1 cut now", "n3 n2 20 ms ± 5 ms now"];
-    assert_eq!(listed(&testnet), one_way);
+    assert_eq!(list_faults(&testnet), one_way);
 
     testnet.ok(&["testnet", "heal"]);
-    assert_eq!(listed(&testnet), [""; 0]);
+    assert_eq!(list_faults(&testnet), [""; 0]);
     until("n1 writes again", || put("n1") == 0);
     assert_eq!(put("n2"), 0);
 }
@@ -55,7 +55,7 @@ fn client_avoids_an_isolated_coordinator() {
 fn timed_faults_expire_and_faults_of_stopped_nodes_persist() {
     let testnet = ProcessTestnet::up_with_faults(3, 31_100);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "for", "1s"]);
-    until("it is over", || listed(&testnet).is_empty());
+    until("the timed fault has expired", || list_faults(&testnet).is_empty());
     until("n1 writes again", || {
         let put = ["put", "k", "v", "--blind", "--strict", "--timeout", "2s", "--via", "n1"];
         testnet.run(&put).code == 0
@@ -74,32 +74,32 @@ fn timed_faults_expire_and_faults_of_stopped_nodes_persist() {
     testnet.ok(&["testnet", "fault", "add", "wipe", "n3"]);
     let waits =
         ["n1 n3 cut now", "n2 n3 cut now", "n3 n1 cut when started", "n3 n2 cut when started"];
-    assert_eq!(listed(&testnet), waits);
+    assert_eq!(list_faults(&testnet), waits);
     testnet.ok(&["testnet", "heal", "--all"]);
-    assert_eq!(listed(&testnet), [""; 0]);
+    assert_eq!(list_faults(&testnet), [""; 0]);
 }
 
 #[test]
 fn invalid_faults_are_rejected_without_changes() {
-    let refused = |testnet: &ProcessTestnet, arguments: &[&str], fragments: &[&str]| {
-        let ran: CommandOutput = testnet.run(&[&["testnet"][..], arguments].concat());
-        assert_eq!(ran.code, 2, "{arguments:?}: {ran:?}");
+    let assert_refused = |testnet: &ProcessTestnet, arguments: &[&str], fragments: &[&str]| {
+        let output: CommandOutput = testnet.run(&[&["testnet"][..], arguments].concat());
+        assert_eq!(output.code, 2, "{arguments:?}: {output:?}");
         for fragment in fragments {
             assert!(
-                ran.stderr.contains(fragment),
+                output.stderr.contains(fragment),
                 "{:?} does not mention {fragment:?}",
-                ran.stderr
+                output.stderr
             );
         }
     };
     let without_faults = ProcessTestnet::up(2, 31_200);
-    refused(
+    assert_refused(
         &without_faults,
         &["fault", "add", "partition", "n1"],
         &["n1 of testnet dev", "--allow-faults"],
     );
-    refused(&without_faults, &["fault", "ls"], &["--allow-faults"]);
-    refused(
+    assert_refused(&without_faults, &["fault", "ls"], &["--allow-faults"]);
+    assert_refused(
         &without_faults,
         &["up", "--allow-faults"],
         &["dev is already running", "testnet down dev"],
@@ -111,7 +111,7 @@ fn invalid_faults_are_rejected_without_changes() {
 
     let testnet = ProcessTestnet::up_with_faults(3, 31_300);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1"]);
-    let before = listed(&testnet);
+    let before = list_faults(&testnet);
     for (arguments, fragments) in [
         (&["partition", "n1", "n9"][..], &["no node n9", "n1 to n3"][..]),
         (&["partition", "n1", ""], &["invalid node selector \"\"", "n3 or 3"]),
@@ -127,23 +127,23 @@ fn invalid_faults_are_rejected_without_changes() {
         (&["kill", "n1", "for", "5s"], &["cannot end automatically"]),
         (&["rate", "fast"], &["invalid rate"]),
     ] {
-        refused(&testnet, &[&["fault", "add"], arguments].concat(), fragments);
+        assert_refused(&testnet, &[&["fault", "add"], arguments].concat(), fragments);
     }
     testnet.ok(&["testnet", "stop", "n3"]);
-    refused(&testnet, &["fault", "add", "wan3"], &["n3 is stopped"]);
+    assert_refused(&testnet, &["fault", "add", "wan3"], &["n3 is stopped"]);
     testnet.ok(&["testnet", "start", "n3"]);
-    assert_eq!(listed(&testnet), before);
+    assert_eq!(list_faults(&testnet), before);
 }
 
 /// Returns the source, target, details and state of each fault that `fault ls` lists.
-pub fn listed(testnet: &ProcessTestnet) -> Vec<String> {
+pub fn list_faults(testnet: &ProcessTestnet) -> Vec<String> {
     let listed = testnet.ok(&["testnet", "fault", "ls", "-o", "json"]);
     let listed: Value = serde_json::from_str(&listed).expect("a document");
     assert_eq!(listed["schema"], "atoll.testnet-faults/v1");
     let line = |fault: &Value| {
-        let fragments =
-            ["from", "to", "details", "state"].map(|fragment| text(&fault[fragment]).to_owned());
-        fragments.join(" ")
+        let columns =
+            ["from", "to", "details", "state"].map(|field| text(&fault[field]).to_owned());
+        columns.join(" ")
     };
     listed["faults"].as_array().expect("a list").iter().map(line).collect()
 }

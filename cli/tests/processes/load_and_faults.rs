@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{links::listed, testnet::ProcessTestnet};
+use crate::{links::list_faults, testnet::ProcessTestnet};
 
 /// The report lists a temporary partition and a permanent kill with their times. Afterwards all
 /// nodes run, and only the preexisting fault remains.
@@ -10,7 +10,7 @@ use crate::{links::listed, testnet::ProcessTestnet};
 fn bench_reports_its_faults_and_reverts_them() {
     let testnet = ProcessTestnet::up_with_faults(3, 31_400);
     testnet.ok(&["testnet", "fault", "add", "slow", "n1", "n2", "3ms"]);
-    let before = listed(&testnet);
+    let before = list_faults(&testnet);
     let (report, duration_s) = [1, 4, 16]
         .into_iter()
         .find_map(|duration_s| Some((partition_then_kill(&testnet, duration_s)?, duration_s)))
@@ -27,7 +27,7 @@ fn bench_reports_its_faults_and_reverts_them() {
         partition["agreement"]["keys_checked"].as_u64().expect("the partition was over");
     assert!(keys_checked > 0 && kill["agreement"].is_null());
     testnet.until_healthy();
-    assert_eq!(listed(&testnet), before);
+    assert_eq!(list_faults(&testnet), before);
 
     let load = ["bench", "run", "--for", "6s", "--warmup", "100ms", "--keys", "100"];
     for (fault, fragment) in [
@@ -39,9 +39,9 @@ fn bench_reports_its_faults_and_reverts_them() {
         ("at 1s up", "unknown fault \"up\""),
         ("kill n1", "at 20s partition"),
     ] {
-        let ran = testnet.run(&[&load[..], &["--fault", fault]].concat());
-        assert_eq!(ran.code, 2, "{fault}: {ran:?}");
-        assert!(ran.stderr.contains(fragment), "{fault}: {}", ran.stderr);
+        let output = testnet.run(&[&load[..], &["--fault", fault]].concat());
+        assert_eq!(output.code, 2, "{fault}: {output:?}");
+        assert!(output.stderr.contains(fragment), "{fault}: {}", output.stderr);
     }
 }
 
@@ -58,12 +58,12 @@ fn partition_then_kill(testnet: &ProcessTestnet, duration_s: u32) -> Option<Valu
     let kill = format!("at {}s kill n3", 3 * duration_s);
     let load =
         ["bench", "run", "--for", &length, "--warmup", "100ms", "--keys", "100", "-o", "json"];
-    let ran = testnet.run(&[&load[..], &["--fault", &partition, "--fault", &kill]].concat());
-    if ran.code == 5 && ran.stderr.contains("succeeded in the last") {
+    let output = testnet.run(&[&load[..], &["--fault", &partition, "--fault", &kill]].concat());
+    if output.code == 5 && output.stderr.contains("succeeded in the last") {
         return None;
     }
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let report: Value = serde_json::from_str(&ran.stdout).expect("a document");
+    assert_eq!(output.code, 0, "{output:?}");
+    let report: Value = serde_json::from_str(&output.stdout).expect("a document");
     assert_eq!(report["ended_early"], Value::Null);
     let faults = &report["faults"];
     (faults[0]["agreement"].is_object() && faults[1].is_object()).then_some(report)
@@ -87,9 +87,9 @@ fn link_faults_require_allow_faults_but_process_faults_do_not() {
 fn testnet_is_found_by_its_profile_path() {
     let testnet = ProcessTestnet::up(1, 31_480);
     let mut load = testnet.command(&["bench", "run", "--fault", "at 1s kill n9"]);
-    let ran = load.env("ATOLL_CLUSTER", testnet.dir().join("profile.toml")).output();
-    let output = String::from_utf8(ran.expect("it runs").stderr).expect("text");
-    assert!(output.contains("no node n9"), "{output}");
+    let output = load.env("ATOLL_CLUSTER", testnet.dir().join("profile.toml")).output();
+    let stderr = String::from_utf8(output.expect("the command runs").stderr).expect("text");
+    assert!(stderr.contains("no node n9"), "{stderr}");
 }
 
 /// Regression test: such a run exited with 0, so scripts treated its results as valid.
@@ -100,7 +100,7 @@ fn bench_exits_5_if_requests_fail_until_the_end() {
         ["bench", "run", "--for", "5s", "--warmup", "100ms", "--keys", "100", "--rate", "100"];
     let all = testnet.run(&[&load[..], &["--fault", "at 1s kill all"]].concat());
     assert_eq!(all.code, 5, "{all:?}");
-    assert!(all.stderr.contains("nothing succeeded in the last"), "{all:?}");
+    assert!(all.stderr.contains("no operation succeeded in the last"), "{all:?}");
 
     testnet.until_healthy();
 

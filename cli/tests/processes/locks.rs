@@ -25,8 +25,8 @@ fn read_stdout(child: &mut Child) -> String {
 }
 
 fn holder(testnet: &ProcessTestnet, key: &str) -> Option<u64> {
-    let shown = testnet.run(&["lock", "show", key, "--bucket", "locks", "-o", "plain"]);
-    let token = shown.stdout.split('\t').nth(1)?;
+    let output = testnet.run(&["lock", "show", key, "--bucket", "locks", "-o", "plain"]);
+    let token = output.stdout.split('\t').nth(1)?;
     Some(token.parse().expect("a number"))
 }
 
@@ -48,12 +48,15 @@ fn lock_provides_mutual_exclusion_and_increasing_tokens() {
     until("a process holds the lock", || tokens.exists());
     testnet.ok(&["testnet", "kill", "n2"]);
     for holder in &mut holders {
-        assert!(holder.wait().expect("it ran").success());
+        assert!(holder.wait().expect("the command can be awaited").success());
     }
     assert_eq!(std::fs::read_to_string(&count).expect("the file exists").trim(), "12");
     let tokens = std::fs::read_to_string(&tokens).expect("the file exists");
     let tokens: Vec<u64> = tokens.lines().map(|line| line.parse().expect("a number")).collect();
-    assert!(tokens.len() == 12 && tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+    assert!(
+        tokens.len() == 12 && tokens.is_sorted_by(|previous, next| previous < next),
+        "{tokens:?}"
+    );
 }
 
 /// The next holder gets a greater token. Also checks that a client without `--wait` is rejected,
@@ -67,8 +70,8 @@ fn lock_of_a_killed_holder_expires_after_its_ttl() {
     let token = holder(&testnet, "a").expect("held");
     let refused = testnet.run(&["lock", "a", "--bucket", "locks", "--", "true"]);
     assert!(refused.code == 8 && refused.stderr.contains("is held by"), "{refused:?}");
-    first.kill().expect("it runs");
-    first.wait().expect("it ran");
+    first.kill().expect("the process is running");
+    first.wait().expect("the command can be awaited");
 
     let wait =
         ["lock", "a", "--bucket", "locks", "--wait", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
@@ -81,7 +84,7 @@ fn lock_of_a_killed_holder_expires_after_its_ttl() {
     let mut broken = start(&testnet, &long);
     until("the lock is held", || holder(&testnet, "a").is_some());
     testnet.ok(&["lock", "break", "a", "--bucket", "locks"]);
-    assert_eq!(broken.wait().expect("it ran").code(), Some(14));
+    assert_eq!(broken.wait().expect("the command can be awaited").code(), Some(14));
 }
 
 #[test]
@@ -98,7 +101,7 @@ fn key_rejects_fencing_tokens_of_another_lock() {
     assert_eq!(put_under("nightly").code, 0);
 }
 
-/// This includes descendants that ignore SIGTERM.
+/// Losing the lock also kills descendants that ignore SIGTERM.
 #[test]
 fn losing_the_lock_kills_the_process_group() {
     let testnet = with_locks(15_600);
@@ -112,13 +115,13 @@ fn losing_the_lock_kills_the_process_group() {
     let lock = ["lock", "a", "--bucket", "locks", "--ttl", "2s", "--", "sh", "-c", &stubborn];
     let mut command = testnet.command(&lock);
     let mut holder = command.stdin(Stdio::null()).spawn().expect("the program runs");
-    until("it has begun", || file.exists());
+    until("the command has started", || file.exists());
     testnet.ok(&["lock", "break", "a", "--bucket", "locks"]);
-    assert_eq!(holder.wait().expect("it ran").code(), Some(14));
+    assert_eq!(holder.wait().expect("the command can be awaited").code(), Some(14));
     let pid = std::fs::read_to_string(&file).expect("the file exists");
     // a zombie process has an empty command line
     let line = format!("/proc/{}/cmdline", pid.trim());
-    until("it has ended", || std::fs::read(&line).unwrap_or_default().is_empty());
+    until("the descendant has exited", || std::fs::read(&line).unwrap_or_default().is_empty());
 }
 
 #[test]
@@ -130,19 +133,19 @@ fn watch_delivers_increasing_revisions_and_the_last_value() {
     for value in ["1", "2", "3", "last"] {
         testnet.ok(&["put", "go", value, "--bucket", "locks"]);
     }
-    assert!(waiting.wait().expect("it ran").success());
+    assert!(waiting.wait().expect("the command can be awaited").success());
     assert!(read_stdout(&mut waiting).starts_with("go\t"));
     let mut lines = String::new();
     let mut stdout = all.stdout.take().expect("piped");
     let mut bytes = [0; 256];
     while !lines.ends_with("\tlast\n") {
-        let read = stdout.read(&mut bytes).expect("it prints");
-        assert!(read > 0, "it ended: {lines}");
+        let read = stdout.read(&mut bytes).expect("stdout is readable");
+        assert!(read > 0, "the watch exited early: {lines}");
         lines.push_str(std::str::from_utf8(&bytes[..read]).expect("text"));
     }
     let revision = |line: &str| line.split('\t').nth(1).and_then(|text| text.parse::<u64>().ok());
-    assert!(lines.lines().map(revision).is_sorted_by(|one, next| one < next), "{lines}");
-    all.kill().expect("it runs");
-    all.wait().expect("it ran");
+    assert!(lines.lines().map(revision).is_sorted_by(|previous, next| previous < next), "{lines}");
+    all.kill().expect("the process is running");
+    all.wait().expect("the command can be awaited");
     assert_eq!(testnet.run(&["watch", "go", "--bucket", "default"]).code, 2);
 }

@@ -30,8 +30,13 @@ fn piped(testnet: &ProcessTestnet, arguments: &[&str], input: &str) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program runs");
-    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("it reads");
-    child.wait_with_output().expect("it ends")
+    child
+        .stdin
+        .take()
+        .expect("piped")
+        .write_all(input.as_bytes())
+        .expect("the peer reads its input");
+    child.wait_with_output().expect("the command can be awaited")
 }
 
 /// Regression test: `atoll keys --prefix tmp | while read -r key; do atoll del "$key";
@@ -42,7 +47,7 @@ fn listed_key_names_identify_the_same_keys() {
     testnet.ok(&["put", "a", "kept"]);
     for key in KEYS.iter().filter(|key| !key.contains(&0)) {
         let put = testnet.command(&["put"]).arg(OsStr::from_bytes(key)).arg("v").output();
-        assert!(put.expect("it runs").status.success(), "{key:?}");
+        assert!(put.expect("the command runs").status.success(), "{key:?}");
     }
     testnet.ok(&["put", "%%tmp%FF%00a", "v"]); // no argument can hold a NUL
     let list = |prefix: &str| testnet.ok(&["keys", "--all", "--prefix", prefix]);
@@ -50,9 +55,13 @@ fn listed_key_names_identify_the_same_keys() {
     let listed = list("tmp");
     assert_eq!(listed.lines().count(), KEYS.len(), "a line for each: {listed:?}");
     assert!(!listed.contains(|c: char| c.is_control() && c != '\n'), "{listed:?}");
-    let raw = testnet.command(&["keys", "--prefix", "tmp", "-0"]).output().expect("it runs");
+    let raw =
+        testnet.command(&["keys", "--prefix", "tmp", "-0"]).output().expect("the command runs");
     for key in KEYS.iter().filter(|key| !key.contains(&0)) {
-        assert!(raw.stdout.split(|byte| *byte == 0).any(|one| one == *key), "{key:?}");
+        assert!(
+            raw.stdout.split(|byte| *byte == 0).any(|listed_key| listed_key == *key),
+            "{key:?}"
+        );
     }
 
     // the listing is valid input for other commands
@@ -67,7 +76,7 @@ fn listed_key_names_identify_the_same_keys() {
         testnet.ok(&["del", key]);
     }
     assert_eq!(list("tmp"), "");
-    assert!(list("").lines().any(|key| key == "a"), "it does not begin with tmp");
+    assert!(list("").lines().any(|key| key == "a"), "the unrelated key `a` must not be deleted");
 }
 
 /// Covers stored values and arguments that are echoed in errors.
@@ -90,8 +99,12 @@ fn output_never_contains_untrusted_escape_sequences() {
         &[malicious],
     ];
     for arguments in cases {
-        let ran = testnet.command(arguments).env("CLICOLOR_FORCE", "1").output().expect("it runs");
-        for text in [&ran.stdout, &ran.stderr] {
+        let output = testnet
+            .command(arguments)
+            .env("CLICOLOR_FORCE", "1")
+            .output()
+            .expect("the command runs");
+        for text in [&output.stdout, &output.stderr] {
             let text = String::from_utf8_lossy(text);
             assert!(
                 !text.contains("\x1b[31m") && !text.contains("\x1b[2J"),

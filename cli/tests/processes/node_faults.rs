@@ -21,16 +21,16 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
     testnet.ok(&put_to_all);
 
     inject(&["disk-full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
-    until("n2 takes no writes", || testnet.run(&["status"]).stdout.contains("read-only"));
+    until("n2 is read-only", || testnet.run(&["status"]).stdout.contains("read-only"));
     assert_ne!(put_all("default"), 0);
     heal();
-    until("n2 takes writes again", || put_all("default") == 0);
+    until("n2 accepts writes again", || put_all("default") == 0);
 
     inject(&["disk-slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
-    assert!([6, 7].contains(&put_all("default")), "n3 has fsynced at once");
+    assert!([6, 7].contains(&put_all("default")), "the write must wait for the slow disk of n3");
     // too little time to wait for the disk of n3
-    let two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1", "--timeout", "5s"];
-    testnet.ok(&two);
+    let put_to_two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1", "--timeout", "5s"];
+    testnet.ok(&put_to_two);
     assert!(
         testnet.ok(&["get", "k", "-r", "1", "--via", "n3", "--timeout", "2s"]).contains('v'),
         "reads are not affected"
@@ -52,7 +52,7 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
     heal();
     until("the clock of n1 is correct again", || !is_clock_skewed());
 
-    for (arguments, fragments) in [
+    for (arguments, fragment) in [
         (&["disk-slow", "n1", "1h"][..], "1 to 10000"),
         (&["disk-full", "n9"], "it has n1 to n3"),
         (&["clock-ahead", "n1", "1"], "invalid time"),
@@ -60,7 +60,7 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
     ] {
         let refused = testnet.run(&[&["testnet", "fault", "add"], arguments].concat());
         assert_eq!(refused.code, 2, "{arguments:?}: {refused:?}");
-        assert!(refused.stderr.contains(fragments), "{arguments:?}: {refused:?}");
+        assert!(refused.stderr.contains(fragment), "{arguments:?}: {refused:?}");
     }
     assert_eq!(testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]), "");
 }
@@ -97,7 +97,11 @@ fn expired_certificate_blocks_new_connections_until_renewed() {
     assert_eq!(testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]), "");
     until("n3 reaches n2 again", can_reach_n2);
     let log = testnet.log(2);
-    assert_eq!(log.matches("certificate renewed").count(), 2, "it was never restarted: {log}");
+    assert_eq!(
+        log.matches("certificate renewed").count(),
+        2,
+        "n2 must reload both certificates without a restart: {log}"
+    );
 }
 
 /// Process faults use the same grammar and node selection as all other faults.

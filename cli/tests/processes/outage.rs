@@ -13,8 +13,9 @@ async fn writes_succeed_with_two_of_five_nodes_down_and_nothing_is_lost() {
     let testnet = ProcessTestnet::up(5, 23_300);
     let client = testnet.client().await;
     let long_timeout = Options { timeout: Some(Duration::from_secs(10)), ..Options::default() };
-    let one = QuorumRequest { r: Some(ConsistencyLevel::Count(1)), ..QuorumRequest::default() };
-    let one = Options { quorum: one, ..long_timeout.clone() };
+    let read_one =
+        QuorumRequest { r: Some(ConsistencyLevel::Count(1)), ..QuorumRequest::default() };
+    let read_one = Options { quorum: read_one, ..long_timeout.clone() };
     let mut stored: BTreeMap<String, String> = BTreeMap::new();
     for number in 0..100 {
         let (key, value) = (format!("before-{number}"), format!("{number}"));
@@ -38,7 +39,7 @@ async fn writes_succeed_with_two_of_five_nodes_down_and_nothing_is_lost() {
         let context = match stored.contains_key(&key) {
             true => {
                 // fallbacks have no data from before the outage, so r = 2 may be unreachable
-                let read = client.get(key.as_bytes(), &one).await.expect("one owner is left");
+                let read = client.get(key.as_bytes(), &read_one).await.expect("one owner is left");
                 assert_eq!(read.values.len(), 1, "{key}");
                 read.context
             }
@@ -47,7 +48,7 @@ async fn writes_succeed_with_two_of_five_nodes_down_and_nothing_is_lost() {
         let put = client.put(key.as_bytes(), value.clone(), context.as_ref(), &long_timeout).await;
         let receipt = put.unwrap_or_else(|error| panic!("{key}: {error}")).receipt;
         fallback_writes +=
-            receipt.replicas.iter().filter(|line| line.fallback_for.is_some()).count();
+            receipt.replicas.iter().filter(|replica| replica.fallback_for.is_some()).count();
         stored.insert(key, value);
     }
     assert!(fallback_writes > 0, "no fallback was used, so the test proves nothing");
@@ -59,13 +60,14 @@ async fn writes_succeed_with_two_of_five_nodes_down_and_nothing_is_lost() {
     for (key, value) in &stored {
         let token = atoll_ring::Token::for_key(&bucket.0, key.as_bytes());
         for owner in view.owners(view.partition(token)).all() {
-            let alone = QuorumRequest {
+            let single_owner = QuorumRequest {
                 r: Some(ConsistencyLevel::Count(1)),
                 sloppy: Some(false),
                 ..QuorumRequest::default()
             };
-            let alone = Options { quorum: alone, via: Some(owner), ..long_timeout.clone() };
-            let read = client.get(key.as_bytes(), &alone).await.expect("it is up");
+            let single_owner =
+                Options { quorum: single_owner, via: Some(owner), ..long_timeout.clone() };
+            let read = client.get(key.as_bytes(), &single_owner).await.expect("the node is up");
             let values: Vec<_> = read.values.iter().map(|value| value.bytes.clone()).collect();
             assert_eq!(values, [value.as_bytes()], "{key} at {owner}");
         }

@@ -9,14 +9,14 @@ use std::{
 use crate::testnet::{ProcessTestnet, until};
 
 /// Opens a file on which every write fails with "no space left".
-fn full() -> File {
-    File::options().write(true).open("/dev/full").expect("Linux has it")
+fn full_disk() -> File {
+    File::options().write(true).open("/dev/full").expect("/dev/full exists on Linux")
 }
 
 /// Runs a command with stdout on a full disk. Returns its exit code and stderr.
 fn into_full_disk(mut command: Command) -> (Option<i32>, String) {
-    let ran = command.stdout(full()).output().expect("the program runs");
-    (ran.status.code(), String::from_utf8_lossy(&ran.stderr).into_owned())
+    let output = command.stdout(full_disk()).output().expect("the program runs");
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 /// Regression test: `--help` and `get --raw` exited with 0, and all other commands panicked, even
@@ -54,17 +54,20 @@ fn unwritable_output_exits_13() {
         assert!(stderr.contains("could not be written: No space left"), "{arguments:?}: {stderr}");
     }
     let writes: &[(&[&str], &str)] = &[
-        (&["put", "k", "new"], "stored `k` as n1."),
-        (&["put", "k", "newer", "-o", "json"], "stored `k` as n1."),
-        (&["counter", "incr", "visits", "--bucket", "counters"], "updated `visits` as n1."),
+        (&["put", "k", "new"], "stored `k`"),
+        (&["put", "k", "newer", "-o", "json"], "stored `k`"),
+        (&["counter", "incr", "visits", "--bucket", "counters"], "updated `visits`"),
         (&["mput", "a=1", "b=2"], "were written, but"),
-        (&["del", "a"], "deleted `a` as n1."),
+        (&["del", "a"], "deleted `a`"),
         (&["bucket", "create", "late", "--kind", "register"], "the command succeeded, but"),
     ];
-    for (arguments, done) in writes {
+    for (arguments, success_message) in writes {
         let (code, stderr) = into_full_disk(testnet.command(arguments));
         assert_eq!(code, Some(13), "{arguments:?}: {stderr}");
-        assert!(stderr.contains(done), "{arguments:?} must report that it succeeded: {stderr}");
+        assert!(
+            stderr.contains(success_message),
+            "{arguments:?} must report that it succeeded: {stderr}"
+        );
     }
     assert_eq!(testnet.ok(&["get", "k", "--raw"]), "newer");
     assert_eq!(
@@ -73,12 +76,16 @@ fn unwritable_output_exits_13() {
     );
 
     // if stderr is unwritable, only the exit code can report the lost output
-    let put = testnet.command(&["put", "k", "newest"]).stderr(full()).output().expect("it runs");
+    let put = testnet
+        .command(&["put", "k", "newest"])
+        .stderr(full_disk())
+        .output()
+        .expect("the command runs");
     assert_eq!(put.status.code(), Some(13));
-    assert!(String::from_utf8_lossy(&put.stdout).starts_with("stored"));
+    assert!(String::from_utf8_lossy(&put.stdout).starts_with("OK: stored"));
 }
 
-/// For example, `atoll keys --all | head`.
+/// A reader that closes the pipe early, as in `atoll keys --all | head`, is not an error.
 #[test]
 fn closed_pipe_exits_0_without_an_error() {
     let testnet = ProcessTestnet::up(1, 21_120);
@@ -93,7 +100,11 @@ fn closed_pipe_exits_0_without_an_error() {
         drop(child.stdout.take());
         let mut stderr = String::new();
         child.stderr.take().expect("piped").read_to_string(&mut stderr).expect("text");
-        assert_eq!(child.wait().expect("ends").code(), Some(0), "{arguments:?}: {stderr}");
+        assert_eq!(
+            child.wait().expect("the command can be awaited").code(),
+            Some(0),
+            "{arguments:?}: {stderr}"
+        );
         assert!(!stderr.contains("error"), "{arguments:?}: {stderr}");
     }
 }
@@ -106,11 +117,11 @@ fn node_keeps_running_if_its_log_is_unwritable() {
     testnet.ok(&["testnet", "kill", "n1"]);
     let config = testnet.node_config(1);
     let mut node = testnet
-        .command(&["node", "run", "--config", config.to_str().expect("plain path")])
-        .stderr(full())
+        .command(&["node", "run", "--config", config.to_str().expect("the path is UTF-8")])
+        .stderr(full_disk())
         .spawn()
         .expect("the program runs");
     until("the node serves", || testnet.run(&["put", "k", "v"]).code == 0);
-    assert_eq!(node.try_wait().expect("test-owned resource"), None, "the node has ended");
-    node.kill().and_then(|()| node.wait()).expect("test-owned resource");
+    assert_eq!(node.try_wait().expect("the child process is valid"), None, "the node has ended");
+    node.kill().and_then(|()| node.wait()).expect("the child process is valid");
 }

@@ -15,15 +15,15 @@ fn run(testnet: &ProcessTestnet, arguments: &[&str]) -> CommandOutput {
 }
 
 fn append(testnet: &ProcessTestnet, value: &str) -> u64 {
-    let ran = run(testnet, &["log", "append", "jobs", value]);
-    ran.stdout.trim().parse().unwrap_or_else(|_| panic!("{ran:?}"))
+    let output = run(testnet, &["log", "append", "jobs", value]);
+    output.stdout.trim().parse().unwrap_or_else(|_| panic!("{output:?}"))
 }
 
 /// Returns the exit code of a read and the values that it printed.
 fn read(testnet: &ProcessTestnet, after: u64) -> (i32, String) {
-    let ran = run(testnet, &["log", "read", "jobs", "--after", &after.to_string()]);
-    let values = ran.stdout.lines().filter_map(|line| Some(line.split_once('\t')?.1));
-    (ran.code, values.collect::<Vec<_>>().join(" "))
+    let output = run(testnet, &["log", "read", "jobs", "--after", &after.to_string()]);
+    let values = output.stdout.lines().filter_map(|line| Some(line.split_once('\t')?.1));
+    (output.code, values.collect::<Vec<_>>().join(" "))
 }
 
 fn fencing_token(testnet: &ProcessTestnet) -> u64 {
@@ -45,8 +45,10 @@ impl Follower {
     }
 
     pub fn exit_code(mut self) -> Option<i32> {
-        until("the follower ends", || self.0.try_wait().expect("our child").is_some());
-        self.0.wait().expect("our child").code()
+        until("the follower ends", || {
+            self.0.try_wait().expect("the child process can be awaited").is_some()
+        });
+        self.0.wait().expect("the child process can be awaited").code()
     }
 }
 
@@ -71,7 +73,7 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
     let testnet = ProcessTestnet::up_with_short_timers(3, 30_600);
     let dir = tempfile::tempdir().expect("a directory");
     let backup = dir.path().join("monday");
-    let backup = backup.to_str().expect("a plain name");
+    let backup = backup.to_str().expect("the path is UTF-8");
     testnet.create_bucket("logs", "strong");
     assert_eq!(append(&testnet, "kept"), 1);
     testnet.ok(&["cluster", "backup", backup]);

@@ -45,7 +45,7 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
     assert!(misspelt.code == 2 && misspelt.stderr.contains("unknown option"), "{misspelt:?}");
 }
 
-/// The values are also visible to the CLI.
+/// Values written through the Redis gateway are also visible to the CLI.
 #[test]
 fn each_database_supports_the_commands_of_its_bucket_kind() {
     let testnet = ProcessTestnet::shared(3);
@@ -149,7 +149,7 @@ fn blind_increment_does_not_modify_other_values() {
     ben.check(&[("DEL s", ":1"), ("SADD s a", ":1")]);
     ann.check(&[("INCR s", "-WRONGTYPE…"), ("SREM s a", ":1"), ("INCR s", ":1")]);
     ben.check(&[("PEXPIRE s 1", ":1")]);
-    until("it has expired", || ben.command("EXISTS s") == ":0");
+    until("the key has expired", || ben.command("EXISTS s") == ":0");
     ann.check(&[("KEYS s", "*0"), ("INCR s", ":1"), ("TTL s", ":-1")]);
 }
 
@@ -176,7 +176,7 @@ fn purge_deletes_expired_keys() {
     let mut client = gateway.client();
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK"), ("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
-        until("it has expired", || client.command("EXISTS a") == ":0");
+        until("the key has expired", || client.command("EXISTS a") == ":0");
         client.check(&[
             ("ATOLL.PURGE 9999", ":0"),
             ("ATOLL.PURGE 0", ":1"),
@@ -198,9 +198,9 @@ fn scan_returns_every_key_once_across_connections() {
     let mut cursor = "0".to_owned();
     loop {
         let page = gateway.client().command(&format!("SCAN {cursor}"));
-        let fragments: Vec<&str> = page.split(' ').collect();
-        assert!(fragments[3..].iter().all(|key| missing.remove(*key)), "{page}");
-        cursor = fragments[1].to_owned();
+        let parts: Vec<&str> = page.split(' ').collect();
+        assert!(parts[3..].iter().all(|key| missing.remove(*key)), "{page}");
+        cursor = parts[1].to_owned();
         if cursor == "0" {
             break;
         }
@@ -275,7 +275,8 @@ impl RedisGatewayProcess {
         let token = token(testnet, &[&name, "--allow", "manage", "--use", "timeout 30s"]);
         let databases = [&["redis"], kinds].concat().join(",");
         let serve = ["serve", "--redis", "127.0.0.1:0", "--databases", &databases, "-o", "plain"];
-        let mut process = testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("it runs");
+        let mut process =
+            testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("the command runs");
         let mut url = String::new();
         BufReader::new(process.stdout.as_mut().expect("piped"))
             .read_line(&mut url)
@@ -284,7 +285,7 @@ impl RedisGatewayProcess {
     }
 
     fn unauthenticated_client(&self) -> RedisTestClient {
-        let socket = TcpStream::connect(&self.address).expect("it listens");
+        let socket = TcpStream::connect(&self.address).expect("the gateway listens");
         socket.set_read_timeout(Some(Duration::from_secs(120))).expect("a socket");
         socket.set_write_timeout(Some(Duration::from_secs(120))).expect("a socket");
         RedisTestClient(BufReader::new(socket))
@@ -328,7 +329,7 @@ impl RedisTestClient {
         for line in lines {
             bytes += &format!("*{}\r\n", line.split(' ').count());
             bytes.extend(
-                line.split(' ').map(|fragment| format!("${}\r\n{fragment}\r\n", fragment.len())),
+                line.split(' ').map(|argument| format!("${}\r\n{argument}\r\n", argument.len())),
             );
         }
         self.0.get_mut().write_all(bytes.as_bytes()).expect("the gateway reads");

@@ -36,28 +36,32 @@ fn invalid_input_is_rejected_with_the_violated_rule() {
         (&["repair", "run", "all"], 2, "all"),
     ];
     for (arguments, code, fragment) in cases {
-        let ran = testnet.run(arguments);
-        assert_eq!(ran.code, *code, "atoll {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
-        assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
+        let output = testnet.run(arguments);
+        assert_eq!(output.code, *code, "atoll {}: {output:?}", arguments.join(" "));
+        assert!(
+            output.stderr.contains(fragment),
+            "{:?} does not mention {fragment}",
+            output.stderr
+        );
+        assert!(output.stdout.is_empty(), "an error belongs on stderr: {output:?}");
     }
 }
 
 #[test]
 fn context_of_another_key_or_cluster_is_rejected() {
-    let (here, there) = (ProcessTestnet::up(1, 23_420), ProcessTestnet::up(1, 23_440));
+    let (local, other) = (ProcessTestnet::up(1, 23_420), ProcessTestnet::up(1, 23_440));
     let context = |testnet: &ProcessTestnet, key: &str| {
         let line = testnet.ok(&["put", key, "v", "-o", "plain"]);
         line.trim().split('\t').nth(1).expect("dot, tab, context").to_owned()
     };
-    let (a, foreign) = (context(&here, "a"), context(&there, "a"));
-    let other_key = here.run(&["put", "b", "v", "--context", &a]);
+    let (a, foreign) = (context(&local, "a"), context(&other, "a"));
+    let other_key = local.run(&["put", "b", "v", "--context", &a]);
     assert_eq!(other_key.code, 2);
     assert!(other_key.stderr.contains("another key"), "{other_key:?}");
-    let other_cluster = here.run(&["del", "a", "--context", &foreign]);
+    let other_cluster = local.run(&["del", "a", "--context", &foreign]);
     assert_eq!(other_cluster.code, 2);
     assert!(other_cluster.stderr.contains("another cluster"), "{other_cluster:?}");
-    assert!(here.ok(&["get", "a"]).contains('v'));
+    assert!(local.ok(&["get", "a"]).contains('v'));
 }
 
 #[test]
@@ -65,9 +69,9 @@ fn unreachable_cluster_exits_4_and_lists_the_addresses() {
     let testnet = ProcessTestnet::up(2, 23_700);
     testnet.ok(&["testnet", "kill", "--all"]);
     for arguments in [&["get", "k"][..], &["bench", "run", "--for", "1s"][..]] {
-        let ran = testnet.run(arguments);
-        assert_eq!(ran.code, 4, "{ran:?}");
-        assert!(ran.stderr.contains("127.0.0.1:"), "{ran:?}");
+        let output = testnet.run(arguments);
+        assert_eq!(output.code, 4, "{output:?}");
+        assert!(output.stderr.contains("127.0.0.1:"), "{output:?}");
     }
 }
 
@@ -85,7 +89,7 @@ fn largest_value_is_accepted_and_one_more_byte_is_rejected() {
             )
             .stdin(std::fs::File::open(&file).expect("the file exists"))
             .output()
-            .expect("runs");
+            .expect("the command runs");
         (status.status.code(), String::from_utf8_lossy(&status.stderr).into_owned())
     };
     assert_eq!(put(1 << 20).0, Some(0));

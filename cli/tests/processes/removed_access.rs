@@ -28,17 +28,18 @@ fn put(testnet: &ProcessTestnet, profile: &Path) -> CommandOutput {
 }
 
 #[track_caller]
-fn assert_fails(ran: CommandOutput, reason: &str) {
-    assert!(ran.code != 0 && ran.stderr.contains(reason), "{ran:?}");
+fn assert_fails(output: CommandOutput, reason: &str) {
+    assert!(output.code != 0 && output.stderr.contains(reason), "{output:?}");
 }
 
 /// Deletes the removal record in a directory, and returns its path and contents.
 fn take_record(dir: &Path) -> Option<(PathBuf, Vec<u8>)> {
-    let mut files = fs::read_dir(dir).expect("a folder").map(|it| it.expect("an entry").path());
-    let record =
-        files.find(|it| text(it).contains("/removed-access-") && it.extension().is_none())?;
-    let contents = fs::read(&record).expect("it is readable");
-    fs::remove_file(&record).expect("it is writable");
+    let mut files =
+        fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let record = files
+        .find(|entry| text(entry).contains("/removed-access-") && entry.extension().is_none())?;
+    let contents = fs::read(&record).expect("the record is readable");
+    fs::remove_file(&record).expect("the directory is writable");
     Some((record, contents))
 }
 
@@ -84,7 +85,7 @@ fn restore_keeps_a_later_revocation_or_suspends_users() {
 
     // The node's record is newer than its data, as after a rollback of the data directory.
     testnet.ok(&["testnet", "down"]);
-    fs::write(&record, contents).expect("the folder is writable");
+    fs::write(&record, contents).expect("the directory is writable");
     testnet.ok(&["testnet", "up"]);
     assert_fails(put(&testnet, &old), "revoked");
 
@@ -99,8 +100,8 @@ fn revoke_fails_while_a_node_has_not_applied_it() {
     let testnet = ProcessTestnet::up_with_partitions(3, 21_720, 8);
     let ann = issue(&testnet, "ann");
     testnet.ok(&["testnet", "stop", "n3"]);
-    let ran = testnet.run(&["cluster", "revoke", "ann"]);
-    assert!(ran.code == 5 && ran.stdout.contains("on n1, n2 but not on n3"), "{ran:?}");
+    let output = testnet.run(&["cluster", "revoke", "ann"]);
+    assert!(output.code == 5 && output.stdout.contains("on n1, n2 but not on n3"), "{output:?}");
     testnet.ok(&["testnet", "start", "n3"]);
     assert_fails(put(&testnet, &ann), "revoked");
 

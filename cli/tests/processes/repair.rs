@@ -18,9 +18,9 @@ fn repair_converges_owners_and_reports_its_status() {
     }
     let placement = json(&["ring", "lookup", "k7"]);
     let partition = placement["partition"].to_string();
-    let ran = json(&["repair", "run", &partition]);
-    assert_eq!(ran["schema"], "atoll.repair-run/v1");
-    assert_eq!((&ran["partitions"], &ran["compared"]), (&1.into(), &1.into()), "{ran}");
+    let report = json(&["repair", "run", &partition]);
+    assert_eq!(report["schema"], "atoll.repair-run/v1");
+    assert_eq!((&report["partitions"], &report["compared"]), (&1.into(), &1.into()), "{report}");
     let all = testnet.ok(&["repair", "run"]);
     assert!(all.starts_with("compared 1024 of 1024 partitions"), "{all}");
     for owner in placement["owners"].as_array().expect("three owners") {
@@ -35,7 +35,8 @@ fn repair_converges_owners_and_reports_its_status() {
         json(&["repair", "status"])["lag_ms"].as_u64().is_some_and(|lag| lag <= 12_000)
     });
     let repaired = status["keys_repaired"].as_u64().expect("a number");
-    assert!((20..=120).contains(&repaired), "{repaired}"); // each of 20 keys was missing on two owners
+    // each of 20 keys was missing on two owners
+    assert!((20..=120).contains(&repaired), "{repaired}");
     let table = testnet.ok(&["repair", "status"]);
     assert!(table.contains("every partition compared within"), "{table}");
     assert!(table.contains("partitions are in sync and never needed repair"), "{table}");

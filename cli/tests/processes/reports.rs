@@ -14,7 +14,7 @@ fn bench(dir: &Path, arguments: &[&str]) -> (i32, String, String) {
 }
 
 /// Saves a report and variants of it, e.g. with half the throughput or another quorum.
-fn saved(dir: &Path) {
+fn save_reports(dir: &Path) {
     let golden = include_str!("../../../bench/golden/report.json");
     let mut report: Value = serde_json::from_str(golden).expect("a golden document");
     fs::write(dir.join("a.json"), golden).unwrap();
@@ -32,7 +32,7 @@ fn saved(dir: &Path) {
 #[test]
 fn saved_report_is_shown_as_text_html_and_json() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     let (code, output, _) = bench(dir.path(), &["show", "a.json", "--html", "a.html"]);
     assert_eq!(code, 0);
     assert!(output.contains("operations per second"), "{output}");
@@ -47,7 +47,7 @@ fn saved_report_is_shown_as_text_html_and_json() {
 #[test]
 fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     let golden = include_str!("../../../bench/golden/sweep.json");
     fs::write(dir.path().join("sweep.json"), golden).unwrap();
     let (code, output, _) = bench(dir.path(), &["show", "sweep.json", "--html", "sweep.html"]);
@@ -66,7 +66,7 @@ fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
 #[test]
 fn plain_report_matches_the_golden_file() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     let (_, output, _) = bench(dir.path(), &["show", "a.json", "-o", "plain"]);
     assert_eq!(output, include_str!("../../../bench/golden/report.tsv"));
 }
@@ -74,7 +74,7 @@ fn plain_report_matches_the_golden_file() {
 #[test]
 fn invalid_or_newer_report_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     fs::write(dir.path().join("empty.json"), "{}").unwrap();
     for (file, fragment) in
         [("later.json", "atoll.bench/v9"), ("empty.json", "schema"), ("none.json", "none.json")]
@@ -89,10 +89,10 @@ fn invalid_or_newer_report_is_rejected() {
 #[test]
 fn exceeded_fail_if_limit_exits_9() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     let limit = ["--fail-if", "ops<-3%,p99>+5%"];
-    let diff = |one, other, limit: &[&str]| {
-        bench(dir.path(), &[&["diff", one, other][..], limit].concat())
+    let diff = |before, after, limit: &[&str]| {
+        bench(dir.path(), &[&["diff", before, after][..], limit].concat())
     };
     assert_eq!(diff("a.json", "a.json", &limit).0, 0);
     let (code, _, output) = diff("a.json", "b.json", &limit);
@@ -113,7 +113,7 @@ fn exceeded_fail_if_limit_exits_9() {
 #[test]
 fn diff_of_three_reports_lists_each_run_and_its_settings() {
     let dir = tempfile::tempdir().unwrap();
-    saved(dir.path());
+    save_reports(dir.path());
     let diff = |more: &[&str]| bench(dir.path(), &[&["diff", "a.json", "b.json"], more].concat());
     let (code, output, _) = diff(&["c.json", "-o", "json"]);
     assert_eq!(code, 0);

@@ -48,16 +48,16 @@ fn passing_scenario_removes_its_testnet() {
         [[step]]
         run = "atoll testnet check run.jsonl"
     "#;
-    let ran = fixture.run(steps, &["--base-port", "14520"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    for fragments in ["$ atoll put cart 'two apples' --via n", "✓ it is there", "t passed"] {
-        assert!(ran.stdout.contains(fragments), "{fragments}: {ran:?}");
+    let output = fixture.run(steps, &["--base-port", "14520"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    for fragment in ["$ atoll put cart 'two apples' --via n", "✓ it is there", "t passed"] {
+        assert!(output.stdout.contains(fragment), "{fragment}: {output:?}");
     }
     fixture.assert_cleaned_up();
 
-    let ran = fixture.run(steps, &["--on", "dev", "-o", "json"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let document: Value = serde_json::from_str(&ran.stdout).expect("one document");
+    let output = fixture.run(steps, &["--on", "dev", "-o", "json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let document: Value = serde_json::from_str(&output.stdout).expect("one document");
     assert_eq!(document["schema"], "atoll.scenario/v1");
     assert_eq!((&document["testnet"], &document["outcome"]), (&"dev".into(), &"passed".into()));
     let captured = &document["steps"][0]["captured"]["first"];
@@ -74,12 +74,12 @@ fn failing_scenario_reports_the_failure_and_keeps_its_logs() {
     let fixture = ScenarioFixture::new(&testnet);
     let get = "[[step]]\nrun = 'atoll get cart'\nexpect = { equals = 'pears' }\nclaim = 'pears'\n";
     let put = "[[step]]\nrun = 'atoll put cart apples --timeout 10s'\n";
-    let ran = fixture.run(&format!("{put}{get}"), &["--base-port", "14620"]);
-    assert_eq!(ran.code, 1, "{ran:?}");
-    for fragments in
+    let output = fixture.run(&format!("{put}{get}"), &["--base-port", "14620"]);
+    assert_eq!(output.code, 1, "{output:?}");
+    for fragment in
         ["✗ failed: pears", "the output is `apples`, expected `pears`", "--name scenario-t"]
     {
-        assert!(ran.stdout.contains(fragments), "{fragments}: {ran:?}");
+        assert!(output.stdout.contains(fragment), "{fragment}: {output:?}");
     }
     assert!(testnet.ok(&["testnet", "logs", "--name", "scenario-t"]).contains("n1"));
     fixture.assert_stopped();
@@ -95,7 +95,7 @@ fn failing_scenario_reports_the_failure_and_keeps_its_logs() {
             key: "a".into(),
             operation: RegisterOperation::Get,
             context_from: None,
-            levels: levels,
+            levels,
         },
         HistoryEvent::End {
             op: 1,
@@ -103,19 +103,19 @@ fn failing_scenario_reports_the_failure_and_keeps_its_logs() {
             reply: RegisterReply::Found { values: vec![(7, (1, 0, 1))], context: true },
         },
     ] {
-        write_event(&mut lines, &event).expect("memory");
+        write_event(&mut lines, &event).expect("writing to a Vec cannot fail");
     }
     fs::write(&history, lines).expect("writable");
     let check_step =
         format!("[[step]]\nrun = \"atoll testnet check {} --offline\"\n", history.display());
-    let ran = fixture.run(&check_step, &["--on", "dev"]);
-    assert_eq!(ran.code, 11, "{ran:?}");
-    assert!(ran.stdout.contains("a guarantee was violated"), "{ran:?}");
+    let output = fixture.run(&check_step, &["--on", "dev"]);
+    assert_eq!(output.code, 11, "{output:?}");
+    assert!(output.stdout.contains("a guarantee was violated"), "{output:?}");
 
     let early = "[[step]]\nload = 'atoll get nothing'\nas = 'a'\n[[step]]\nrun = 'atoll testnet status'\n\
                  within = '60s'\nexpect = { exit = 5 }\n";
-    let ran = fixture.run(early, &["--on", "dev"]);
-    assert!(ran.code == 1 && ran.stdout.contains("background load a exited"), "{ran:?}");
+    let output = fixture.run(early, &["--on", "dev"]);
+    assert!(output.code == 1 && output.stdout.contains("background load a exited"), "{output:?}");
 }
 
 /// After Ctrl-C, the scenario's own testnet and load are removed, and a borrowed testnet has all
@@ -124,7 +124,7 @@ fn failing_scenario_reports_the_failure_and_keeps_its_logs() {
 fn interrupted_scenario_reverts_its_faults() {
     let testnet = ProcessTestnet::up(2, 14_700);
     let fixture = ScenarioFixture::new(&testnet);
-    let breaks = r#"
+    let fault_steps = r#"
         [[step]]
         load = "atoll bench run --for 10m --no-preload -c 2 --keys 10"
         as = "clients"
@@ -142,8 +142,8 @@ fn interrupted_scenario_reverts_its_faults() {
         within = "30m"
     "#;
     for target in [["--base-port", "14720"], ["--on", "dev"]] {
-        fixture.write(breaks);
-        let scenario = fixture.file.to_str().expect("plain path");
+        fixture.write(fault_steps);
+        let scenario = fixture.file.to_str().expect("the path is UTF-8");
         let mut child = testnet
             .command(&[&["testnet", "scenario", scenario], &target[..]].concat())
             .stdout(Stdio::piped())
@@ -151,15 +151,18 @@ fn interrupted_scenario_reverts_its_faults() {
             .expect("the program runs");
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         assert!(lines.any(|line| line.expect("text").contains("$ atoll testnet status")));
-        let own: Vec<u64> = match target[0] {
+        let scenario_pids: Vec<u64> = match target[0] {
             "--on" => Vec::new(),
             _ => pids(&testnet.run(&["testnet", "status", "--name", "scenario-t", "-o", "json"])),
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a pid");
-        kill_process(pid, Signal::INT).expect("it runs");
+        kill_process(pid, Signal::INT).expect("the process is running");
         let rest: Vec<String> = lines.map(|line| line.expect("text")).collect();
-        assert_eq!(child.wait().expect("it ended").code(), Some(130), "{rest:?}");
-        assert!(own.iter().all(|pid| !Path::new(&format!("/proc/{pid}")).exists()), "{own:?}");
+        assert_eq!(child.wait().expect("the command can be awaited").code(), Some(130), "{rest:?}");
+        assert!(
+            scenario_pids.iter().all(|pid| !Path::new(&format!("/proc/{pid}")).exists()),
+            "{scenario_pids:?}"
+        );
         fixture.assert_cleaned_up();
         testnet.until_healthy();
     }
@@ -171,23 +174,26 @@ fn interrupted_scenario_reverts_its_faults() {
 fn invalid_scenarios_are_rejected() {
     let testnet = ProcessTestnet::up(1, 14_800);
     let fixture = ScenarioFixture::new(&testnet);
-    let refused = |ran: CommandOutput, fragments: &[&str]| {
-        assert!(ran.code == 2 && ran.stdout.is_empty(), "{ran:?}");
-        assert!(fragments.iter().all(|fragment| ran.stderr.contains(fragment)), "{ran:?}");
+    let assert_refused = |output: CommandOutput, fragments: &[&str]| {
+        assert!(output.code == 2 && output.stdout.is_empty(), "{output:?}");
+        assert!(fragments.iter().all(|fragment| output.stderr.contains(fragment)), "{output:?}");
     };
     let run = |arguments: &[&str]| testnet.run(&[&["testnet", "scenario"], arguments].concat());
-    refused(run(&["slopy-quorum"]), &["unknown scenario \"slopy-quorum\"", "sloppy-quorum,"]);
-    refused(run(&["x", "--print"]), &["stale-read"]);
-    refused(run(&["missing.toml"]), &["cannot read missing.toml"]);
+    assert_refused(
+        run(&["slopy-quorum"]),
+        &["unknown scenario \"slopy-quorum\"", "sloppy-quorum,"],
+    );
+    assert_refused(run(&["x", "--print"]), &["stale-read"]);
+    assert_refused(run(&["missing.toml"]), &["cannot read missing.toml"]);
     for (step, fragments) in [
         ("[[step]]\nrnu = 'atoll get x'", ["line 7, column 1", "`run`"]),
         ("[[step]]\nrun = 'atoll gett x'", ["line 7, column 14", "available: put, get"]),
         ("[[step]]\nrun = 'atoll get x --via $y'", ["line 7, column 26", "undefined variable $y"]),
     ] {
-        refused(fixture.run(step, &[]), &fragments);
+        assert_refused(fixture.run(step, &[]), &fragments);
     }
     let good = "[[step]]\nrun = 'atoll get x'";
-    refused(fixture.run(good, &["--step"]), &["to be a terminal"]);
+    assert_refused(fixture.run(good, &["--step"]), &["to be a terminal"]);
     let narrow = fixture.run(good, &["--on", "dev"]);
     assert!(narrow.code == 2 && narrow.stderr.contains("needs 2 nodes"), "{narrow:?}");
     let grows = run(&["grow-under-load", "--on", "dev"]);
@@ -226,7 +232,7 @@ impl<'a> ScenarioFixture<'a> {
 
     fn run(&self, steps: &str, options: &[&str]) -> CommandOutput {
         self.write(steps);
-        let file = self.file.to_str().expect("plain path");
+        let file = self.file.to_str().expect("the path is UTF-8");
         self.testnet.run(&[&["testnet", "scenario", file], options].concat())
     }
 
@@ -242,8 +248,8 @@ impl<'a> ScenarioFixture<'a> {
     }
 
     fn assert_stopped(&self) {
-        let ran = self.testnet.run(&["testnet", "status", "--name", "scenario-t", "-o", "json"]);
-        assert_eq!(pids(&ran), [0; 0], "{ran:?}");
+        let output = self.testnet.run(&["testnet", "status", "--name", "scenario-t", "-o", "json"]);
+        assert_eq!(pids(&output), [0; 0], "{output:?}");
     }
 }
 

@@ -43,12 +43,15 @@ fn selectors_resolve_to_the_expected_nodes() {
     let seed = seed.to_string();
     let killed = testnet.run(&["testnet", "kill", "--random", "2", "--seed", &seed]);
     for node in random_nodes.as_array().expect("two") {
-        let output = format!("{} ", node.as_str().expect("a name"));
-        assert!(killed.stderr.contains(&output) && killed.stderr.contains("killed"), "{killed:?}");
+        let node_prefix = format!("{} ", node.as_str().expect("a name"));
+        assert!(
+            killed.stderr.contains(&node_prefix) && killed.stderr.contains("killed"),
+            "{killed:?}"
+        );
     }
     assert!(killed.stderr.contains(&format!("--seed {seed}")), "{killed:?}");
 
-    for (arguments, fragments) in [
+    for (arguments, fragment) in [
         (&["kill", "n9"][..], "it has n1 to n3"),
         (&["kill", "zone:z9"], "it has z1"),
         (&["kill", "n1", "rack:1"], "owners-of:KEY"),
@@ -61,7 +64,7 @@ fn selectors_resolve_to_the_expected_nodes() {
     ] {
         let refused = testnet.run(&[&["testnet"], arguments].concat());
         assert_eq!(refused.code, 2, "{arguments:?}: {refused:?}");
-        assert!(refused.stderr.contains(fragments), "{arguments:?}: {refused:?}");
+        assert!(refused.stderr.contains(fragment), "{arguments:?}: {refused:?}");
     }
     let status = testnet.run(&["testnet", "status", "-o", "json"]).stdout;
     assert_eq!(status.matches("\"dead\"").count(), 2, "no other node was killed: {status}");
@@ -102,7 +105,7 @@ fn check_merged_logs(testnet: &ProcessTestnet) {
     let all = documents(&["--merged"]);
     let times: Vec<&str> = all.iter().filter_map(|line| line["time"].as_str()).collect();
     assert!(times.is_sorted(), "{times:?}");
-    // The nodes keep logging, so the count is compared with a reading before and one after.
+    // The nodes keep logging, so the count must be between the line counts taken before and after.
     let later = testnet.ok(&["testnet", "logs", "--merged"]);
     assert!((merged.lines().count()..=later.lines().count()).contains(&times.len()), "{later}");
     for document in documents(&["minority"]) {

@@ -9,16 +9,21 @@ use std::{
 };
 
 use crate::{
-    data_loss::journal,
+    data_loss::newest_wal,
     testnet::{ProcessTestnet, edit},
 };
 
 fn assert_start_fails(testnet: &ProcessTestnet, node: u32, code: i32, fragments: &[&str]) {
     let config = testnet.node_config(node);
-    let ran = testnet.run(&["node", "run", "--config", config.to_str().expect("plain path")]);
-    assert_eq!(ran.code, code, "{ran:?}");
+    let output =
+        testnet.run(&["node", "run", "--config", config.to_str().expect("the path is UTF-8")]);
+    assert_eq!(output.code, code, "{output:?}");
     for fragment in fragments {
-        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
+        assert!(
+            output.stderr.contains(fragment),
+            "{:?} does not mention {fragment}",
+            output.stderr
+        );
     }
 }
 
@@ -30,9 +35,9 @@ fn unsafe_or_wrong_settings_are_refused() {
     testnet.ok(&["testnet", "stop", "n1"]);
 
     let key = testnet.dir().join("n1/node.key");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("test-owned resource");
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("the file is accessible");
     assert_start_fails(&testnet, 1, 2, &["node.key", "chmod 600"]);
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("test-owned resource");
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("the file is accessible");
 
     let config = testnet.node_config(1);
     edit(&config, "listen", "lisen");
@@ -44,11 +49,12 @@ fn unsafe_or_wrong_settings_are_refused() {
     edit(&config, "node = \"n2\"", "node = \"n1\"");
 
     let identity = testnet.dir().join("n1/data/identity");
-    let original_identity = fs::read_to_string(&identity).expect("test-owned resource");
-    fs::remove_file(identity.with_extension("copy")).expect("test-owned resource"); // it would repair the edit
+    let original_identity = fs::read_to_string(&identity).expect("the file is accessible");
+    // it would repair the edit
+    fs::remove_file(identity.with_extension("copy")).expect("the file is accessible");
     edit(&identity, "format = ", "format = 99"); // a format of a future version
     assert_start_fails(&testnet, 1, 2, &["data format 99"]);
-    fs::write(&identity, original_identity).expect("test-owned resource");
+    fs::write(&identity, original_identity).expect("the file is accessible");
 
     testnet.ok(&["testnet", "start", "n1"]);
 }
@@ -83,13 +89,13 @@ fn old_data_directory_is_refused_and_left_untouched() {
     let restore = ["cluster", "restore", backup, "--config", config, "--whole-cluster"];
     let set_aside = [&restore[..], &["--set-aside"]].concat();
     let recover = ["cluster", "recover", "--from", "n1", "--config", config, "--yes"];
-    let assert_refused = |commands: &[&[&str]], found: &str| {
+    let assert_refused = |commands: &[&[&str]], detected_format: &str| {
         let before = snapshot(&data);
         for command in commands {
-            let ran = testnet.run(command);
-            assert_eq!(ran.code, 2, "{ran:?}");
-            for fragments in [found, "supports only format 6", "move the directory away"] {
-                assert!(ran.stderr.contains(fragments), "no {fragments:?} in {ran:?}");
+            let output = testnet.run(command);
+            assert_eq!(output.code, 2, "{output:?}");
+            for fragment in [detected_format, "supports only format 6", "move the directory away"] {
+                assert!(output.stderr.contains(fragment), "no {fragment:?} in {output:?}");
             }
             assert!(snapshot(&data) == before, "{command:?} modified the directory");
         }
@@ -108,7 +114,8 @@ fn old_data_directory_is_refused_and_left_untouched() {
     assert_refused(&[&run, &restore, &set_aside], "a fjall store");
 }
 
-/// `up` used to issue new certificates first, and `start` gave a node without data the new format.
+/// Regression test: `up` issued new certificates before checking the data format, and `start`
+/// initialized an empty node with the new format.
 #[test]
 fn testnet_with_an_old_data_directory_is_refused_entirely() {
     let testnet = ProcessTestnet::up_with_partitions(2, 24_050, 16);
@@ -119,9 +126,12 @@ fn testnet_with_an_old_data_directory_is_refused_entirely() {
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.dir().join(node)));
     let before = nodes();
     for command in [&["testnet", "up"][..], &["testnet", "start", "n2"]] {
-        let ran = testnet.run(command);
-        assert_eq!(ran.code, 2, "{ran:?}");
-        assert!(ran.stderr.contains("data format 4") && ran.stderr.contains("--remove"), "{ran:?}");
+        let output = testnet.run(command);
+        assert_eq!(output.code, 2, "{output:?}");
+        assert!(
+            output.stderr.contains("data format 4") && output.stderr.contains("--remove"),
+            "{output:?}"
+        );
         assert!(nodes() == before, "{command:?} modified a node");
     }
 }
@@ -135,18 +145,18 @@ fn single_node_with_data_loss_refuses_to_start() {
         testnet.ok(&["put", &format!("k{number}"), "v"]);
     }
     testnet.ok(&["testnet", "kill", "n1"]);
-    let journal = journal(&testnet, 1);
-    let bytes = fs::read(&journal).expect("test-owned resource");
+    let journal = newest_wal(&testnet, 1);
+    let bytes = fs::read(&journal).expect("the file is accessible");
     // the written part ends where only zeros follow; remove its last third
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    fs::write(&journal, &bytes[..used - used / 3]).expect("test-owned resource");
+    fs::write(&journal, &bytes[..used - used / 3]).expect("the file is accessible");
     // the engine would otherwise restore the keys from their copy
     let name = journal.file_name().expect("a file").to_string_lossy().replace("log-", "keys-");
-    fs::write(journal.with_file_name(name), b"").expect("test-owned resource");
+    fs::write(journal.with_file_name(name), b"").expect("the file is accessible");
     assert_start_fails(&testnet, 1, 10, &["lost its newest commits", "--first-start"]);
     // the loss is still detected on the next start
     assert_start_fails(&testnet, 1, 10, &["lost its newest commits"]);
-    fs::remove_dir_all(testnet.dir().join("n1/data")).expect("test-owned resource");
+    fs::remove_dir_all(testnet.dir().join("n1/data")).expect("the file is accessible");
     assert_start_fails(&testnet, 1, 10, &["is empty", "--first-start"]);
 }
 
@@ -158,14 +168,14 @@ fn copy_of_a_running_node_refuses_to_start() {
     let (original, copy) = (testnet.dir().join("n1"), testnet.dir().join("copy"));
     copy_dir(&original, &copy);
     let config = copy.join("node.toml");
-    let text = fs::read_to_string(&config).expect("test-owned resource");
-    let inside = |dir: &Path| dir.to_str().expect("plain path").to_owned();
-    fs::write(&config, text.replace(&inside(&original), &inside(&copy)))
-        .expect("test-owned resource");
+    let text = fs::read_to_string(&config).expect("the file is accessible");
+    let path_text = |dir: &Path| dir.to_str().expect("the path is UTF-8").to_owned();
+    fs::write(&config, text.replace(&path_text(&original), &path_text(&copy)))
+        .expect("the file is accessible");
     let start = |config: &Path| {
-        let ran = testnet.run(&["node", "run", "--config", &inside(config)]);
-        assert_eq!(ran.code, 2, "{ran:?}");
-        ran.stderr
+        let output = testnet.run(&["node", "run", "--config", &path_text(config)]);
+        assert_eq!(output.code, 2, "{output:?}");
+        output.stderr
     };
     let refused = start(&config);
     for fragment in ["copy/data is a copy of", "n1/data", "127.0.0.1:24600"] {
@@ -180,13 +190,13 @@ fn copy_of_a_running_node_refuses_to_start() {
 }
 
 pub fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("test-owned resource");
-    for entry in fs::read_dir(from).expect("test-owned resource").flatten() {
+    fs::create_dir_all(to).expect("the file is accessible");
+    for entry in fs::read_dir(from).expect("the file is accessible").flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
             copy_dir(&from, &to);
         } else {
-            fs::copy(&from, &to).expect("test-owned resource");
+            fs::copy(&from, &to).expect("the file is accessible");
         }
     }
 }

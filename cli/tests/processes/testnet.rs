@@ -44,10 +44,10 @@ impl ProcessTestnet {
         ProcessTestnet::up_with(nodes, base_port, &[])
     }
 
-    /// Returns the testnet with one node or with three that tests share.
+    /// Returns the shared testnet with one or three nodes.
     ///
-    /// Its users run concurrently. They must not stop nodes, inject faults or change the ring, and
-    /// must write only keys and tokens that no other test uses.
+    /// The tests that share it run concurrently. They must not stop nodes, inject faults or change
+    /// the ring, and must write only keys and tokens that no other test uses.
     pub fn shared(nodes: u32) -> &'static ProcessTestnet {
         static ONE: OnceLock<(ProcessTestnet, Child)> = OnceLock::new();
         static THREE: OnceLock<(ProcessTestnet, Child)> = OnceLock::new();

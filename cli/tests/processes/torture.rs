@@ -30,7 +30,7 @@ fn parse_json(output: &CommandOutput) -> Value {
 fn short_torture_run_passes_and_forged_history_fails() {
     let state_dir = tempfile::tempdir().expect("a directory");
     let file = state_dir.path().join("torture.jsonl");
-    let history = file.to_str().expect("plain path");
+    let history = file.to_str().expect("the path is UTF-8");
     let base_args = ["testnet", "torture", "--for", "12s", "--seed", "20", "-n", "3"];
     let extra_args = ["--faults", "kill,pause,stop", "--base-port", "15000", "--history", history];
     let output = atoll(&state_dir, &[&base_args[..], &extra_args, &["-o", "json"]].concat());
@@ -68,7 +68,7 @@ fn torture_rejects_invalid_arguments_before_starting() {
     let state_dir = tempfile::tempdir().expect("a directory");
     let file = state_dir.path().join("there.jsonl");
     fs::write(&file, "evidence").expect("writable");
-    let file = file.to_str().expect("plain path");
+    let file = file.to_str().expect("the path is UTF-8");
     for (arguments, expected_text) in [
         (["--faults", "kil"], "kill, pause"),
         (["--faults", "none,kill"], "--faults none"),
@@ -84,7 +84,7 @@ fn torture_rejects_invalid_arguments_before_starting() {
 
 /// Adds a value that was never written to one register read. Returns the read's operation ID.
 fn forge(file: &std::path::Path) -> u64 {
-    let lines = fs::read(file).expect("it was written");
+    let lines = fs::read(file).expect("the history exists");
     let mut events: Vec<HistoryEvent> =
         read_history(&lines[..]).collect::<Result<_, _>>().expect("a history");
     let forged = events.iter_mut().find_map(|event| match event {
@@ -97,7 +97,9 @@ fn forge(file: &std::path::Path) -> u64 {
         _ => None,
     });
     let mut bytes = Vec::new();
-    events.iter().for_each(|event| write_event(&mut bytes, event).expect("memory"));
+    events
+        .iter()
+        .for_each(|event| write_event(&mut bytes, event).expect("writing to a Vec cannot fail"));
     fs::write(file, bytes).expect("writable");
     forged.expect("the history contains a successful read")
 }

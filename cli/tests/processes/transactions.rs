@@ -43,12 +43,13 @@ fn transfers_preserve_total_balance_across_node_crash() {
         "json",
     ];
     let mut command = testnet.command(&transfers);
-    let clients = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it runs");
+    let clients =
+        command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("the command runs");
     let last = ["get", "account/0000099", "--bucket", "bank"];
     until("the accounts exist", || testnet.run(&last).code == 0);
     testnet.ok(&["testnet", "kill", "n2"]);
     testnet.ok(&["testnet", "start", "n2"]);
-    let output = clients.wait_with_output().expect("it ran");
+    let output = clients.wait_with_output().expect("the command can be awaited");
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).expect("a document");
     assert!(report["writes"]["count"].as_u64() > Some(0));
@@ -67,7 +68,8 @@ fn counter_set_and_mget_workloads_send_their_requests() {
         assert!(output.status.success(), "{output:?}");
         let report: Value = serde_json::from_slice(&output.stdout).expect("a document");
         assert_eq!(report["configuration"]["workload"], workload);
-        [&report["reads"], &report["writes"]].map(|it| it["count"].as_u64().expect("a count"))
+        [&report["reads"], &report["writes"]]
+            .map(|section| section["count"].as_u64().expect("a count"))
     };
     assert_eq!(run("counter", ["-c", "4"]), [0, 200]);
     assert_eq!(run("set", ["--rate", "200"]), [0, 200]);
@@ -161,7 +163,7 @@ fn recipe(after: &str) -> String {
         .find(after)
         .unwrap_or_else(|| panic!("the documentation does not contain {after}"))..];
     let (_, text) = text.split_once("```sh\n").expect("a recipe");
-    text.split_once("```").expect("its end").0.to_owned()
+    text.split_once("```").expect("the recipe is terminated").0.to_owned()
 }
 
 /// Runs a recipe in a shell that has access to `atoll` and the testnet. Stop it with [`terminate`].
@@ -215,11 +217,11 @@ fn leader_election_and_configuration_recipes_work() {
     let program = spawn_recipe(&testnet, dir.path(), &script, &[]);
     testnet.ok(&["put", "app.toml", "port = 81", "--bucket", "settings"]);
     until("the program is notified", || dir.path().join("notified").exists());
-    assert_eq!(std::fs::read_to_string(&config).expect("there"), "port = 81");
+    assert_eq!(std::fs::read_to_string(&config).expect("the file exists"), "port = 81");
     testnet.ok(&["del", "app.toml", "--bucket", "settings"]);
     testnet.ok(&["put", "app.toml", "port = 82", "--bucket", "settings"]);
     until("the file is updated", || {
-        std::fs::read_to_string(&config).expect("there") == "port = 82"
+        std::fs::read_to_string(&config).expect("the file exists") == "port = 82"
     });
     terminate(program);
 }
@@ -248,13 +250,13 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
             .lines()
             .count()
     };
-    until("some are done", || done() > 3);
+    until("more than three jobs are done", || done() > 3);
     terminate(workers.remove(1)); // a standby worker takes over its shard
-    until("all are done", || done() == all.len());
+    until("all jobs are done", || done() == all.len());
     for (number, job) in &all {
-        let found =
+        let value =
             testnet.ok(&["get", &format!("done/{number}"), "--bucket", "logs", "-o", "plain"]);
-        assert!(found.contains(&format!("{job} by ")), "{found}");
+        assert!(value.contains(&format!("{job} by ")), "{value}");
     }
     workers.into_iter().for_each(terminate);
 }
@@ -262,6 +264,6 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
 /// Terminates a shell and its children. `atoll lock` forwards the signal to its command.
 fn terminate(mut worker: Child) {
     let group = Pid::from_raw(worker.id().cast_signed()).expect("a process");
-    kill_process_group(group, Signal::TERM).expect("it runs");
-    worker.wait().expect("it ran");
+    kill_process_group(group, Signal::TERM).expect("the process is running");
+    worker.wait().expect("the command can be awaited");
 }

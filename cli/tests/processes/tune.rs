@@ -48,7 +48,7 @@ fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     assert_eq!(expected["source"], "measured by 3 nodes", "{report}");
     let times = |section: &Value| -> Vec<u64> {
         let after = section["after"].as_array().expect("a list");
-        after.iter().map(|at| at["t_us"].as_u64().expect("a time")).collect()
+        after.iter().map(|point| point["t_us"].as_u64().expect("a time")).collect()
     };
     assert_eq!(times(expected), [0, 5000], "{expected}");
     assert_eq!(times(&report["probes"]), [0, 5000], "{report}");

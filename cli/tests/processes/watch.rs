@@ -18,10 +18,10 @@ fn status_shows_the_state_of_each_node() {
         text.lines().map(|line| line.split('\t').map(str::to_owned).collect()).collect()
     };
     // the put of `testnet up` leaves a hint if an owner is slow
-    let settled = testnet.until_output(&["testnet", "status", "-o", "plain"], |output| {
+    let converged = testnet.until_output(&["testnet", "status", "-o", "plain"], |output| {
         output.code == 0 && cells(&output.stdout).iter().all(|row| row[6] == "0")
     });
-    let all = cells(&settled.stdout);
+    let all = cells(&converged.stdout);
     for (number, row) in (1..).zip(&all) {
         let [node, state, address, zone, ring, _, hints, _, net, epoch, ..] = row.as_slice() else {
             panic!("{row:?}");
@@ -78,7 +78,7 @@ fn status_watch_prints_tables_until_pipe_is_closed() {
     assert!(!printed.contains('\x1b'), "{printed:?}");
     assert!(printed.contains("\n\nNODE"), "{printed:?}");
     drop(stdout);
-    assert!(watching.wait().expect("our child").success());
+    assert!(watching.wait().expect("the child process can be awaited").success());
 }
 
 /// Without a terminal, `watch` fails and suggests `status --watch`.
@@ -158,13 +158,16 @@ struct TestTerminal {
 impl TestTerminal {
     fn open(testnet: &ProcessTestnet) -> TestTerminal {
         let atoll = env!("CARGO_BIN_EXE_atoll");
-        let inside = format!(
+        let shell_command = format!(
             "stty rows 24 columns 80; echo before=$(stty -g); sh -c 'echo pid=$$; exec {atoll} \
              testnet watch'; echo code=$?; echo after=$(stty -g)"
         );
         let environment = testnet.command(&[]);
         let mut script = Command::new("script");
-        script.args(["-qec", &inside, "/dev/null"]).env("NO_COLOR", "1").env("TERM", "xterm");
+        script
+            .args(["-qec", &shell_command, "/dev/null"])
+            .env("NO_COLOR", "1")
+            .env("TERM", "xterm");
         for (name, value) in environment.get_envs() {
             match value {
                 Some(value) => script.env(name, value),
@@ -210,7 +213,7 @@ impl TestTerminal {
     fn expect_exit(mut self, code: i32) {
         until("the command exits", || self.captured.lock().unwrap().contains("after="));
         drop(self.keys.take());
-        self.script.wait().expect("our child");
+        self.script.wait().expect("the child process can be awaited");
         self.reader.take().expect("once").join().expect("reading does not panic");
         let captured = self.captured.lock().unwrap();
         assert_eq!(after(&captured, "code="), code.to_string(), "{captured}");
@@ -245,7 +248,7 @@ fn screen(captured: &str) -> String {
         match ch {
             '\x1b' => {
                 let sequence: String =
-                    chars.by_ref().take_while(|it| !it.is_alphabetic()).collect();
+                    chars.by_ref().take_while(|next_char| !next_char.is_alphabetic()).collect();
                 let after = &captured[..captured.len() - chars.as_str().len()];
                 let position = sequence.trim_start_matches('[').split_once(';');
                 match (after.chars().last(), position) {

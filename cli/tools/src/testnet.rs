@@ -227,7 +227,7 @@ pub async fn run(
         TestnetCommand::Start(args) => start(&state_dir, args, false, format).boxed_local().await,
         TestnetCommand::Restart(args) => start(&state_dir, args, true, format).boxed_local().await,
         TestnetCommand::Resume(args) => {
-            let selection = args.choose(&state_dir).await?;
+            let selection = args.resolve(&state_dir).await?;
             stop::resume(&selection.nodes, &mut print_event)?;
             selection.print_result("resume", format);
             Ok(())
@@ -279,12 +279,12 @@ async fn start(
 ) -> CliResult<()> {
     args.faults.faults()?; // validate once here instead of in each node
     let interrupt = Interrupt::install()?;
-    let selection = args.nodes.choose(state_dir).await?;
+    let selection = args.nodes.resolve(state_dir).await?;
     let (testnet, nodes) = (&selection.testnet, selection.nodes.clone());
     let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
-    let _lock = testnet.lock(launcher.lock_limit()).await?;
+    let _lock = testnet.lock(launcher.lock_timeout()).await?;
     if stop_first {
-        stop::stop(nodes.clone(), launcher.stop_limit, &mut print_event).await?;
+        stop::stop(nodes.clone(), launcher.stop_timeout, &mut print_event).await?;
     } else if !launcher.node_arguments.is_empty() {
         // Fault options apply only at startup, so a running node would silently ignore them.
         for node in &nodes {
@@ -306,7 +306,7 @@ async fn begin_outage(
     args: NodeSelectionArgs,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let selection = args.choose(state_dir).await?;
+    let selection = args.resolve(state_dir).await?;
     let _lock = match outage {
         Outage::Stop | Outage::Wipe => Some(lock(&selection.testnet).await?),
         Outage::Kill | Outage::Pause => None, // allowed while another command waits for a start
@@ -324,7 +324,7 @@ impl TestnetNameArg {
 
 /// Acquires the lock that serializes starting and stopping the nodes of a testnet.
 async fn lock(testnet: &Testnet) -> CliResult<TestnetLock> {
-    Ok(testnet.lock(launcher()?.lock_limit()).await?)
+    Ok(testnet.lock(launcher()?.lock_timeout()).await?)
 }
 
 /// Returns the launcher that starts nodes with the installed `atoll` executable.

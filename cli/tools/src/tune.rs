@@ -50,7 +50,7 @@ The model ignores failures. Verify its prediction with `atoll bench run -r R -w 
 Exits with 1 if no setting meets all targets.")]
 pub struct TuneArgs {
     /// Percentage of reads that must return a write when sent --within after it
-    #[arg(long, value_name = "PERCENT", default_value = "99.9%", value_parser = share)]
+    #[arg(long, value_name = "PERCENT", default_value = "99.9%", value_parser = parse_percentage)]
     fresh: f64,
 
     /// Time after a write's acknowledgement at which --fresh must be met
@@ -127,12 +127,12 @@ struct RelaxedTarget {
 /// Runs the command.
 pub async fn run(args: TuneArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let client = Arc::new(connect(cluster).await?);
-    let done = match args.watch {
+    let result = match args.watch {
         None => once(&args, &client, format).await,
         Some(every) => watch(&args, &client, every, format).await,
     };
     client.close().await;
-    done
+    result
 }
 
 async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
@@ -143,7 +143,7 @@ async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> Cl
     }
     match format {
         OutputFormat::Json => output::json(&report),
-        OutputFormat::Plain => println_rows(&report, format),
+        OutputFormat::Plain => print_settings(&report, format),
         OutputFormat::Table => print_report(args, &report),
     }
     match report.best {
@@ -159,16 +159,16 @@ async fn watch(
     every: Duration,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let mut before = None;
+    let mut previous = None;
     loop {
         let report = advise(args, client).await?;
-        let now = report.best.as_ref().map(|best| (best.r, best.w));
+        let recommended = report.best.as_ref().map(|best| (best.r, best.w));
         if !stdio::is_open() {
             return Ok(());
         }
         let change_marker =
-            if before.is_some_and(|before| before != now) { "   changed" } else { "" };
-        before = Some(now);
+            if previous.is_some_and(|before| before != recommended) { "   changed" } else { "" };
+        previous = Some(recommended);
         match (format, &report.best) {
             (OutputFormat::Json, _) => output::json_line(&report),
             (OutputFormat::Table | OutputFormat::Plain, Some(best)) => {
@@ -192,17 +192,17 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
     measurements.poll(client).await;
     let view = client.view();
     let Definition { n, properties, .. } = definition;
-    let safety = match properties.dw {
+    let ack_level = match properties.dw {
         Some(ConsistencyLevel::Count(0)) => ModelAckLevel::Written,
         Some(_) | None => ModelAckLevel::Durable,
     };
     let latencies = measurements
-        .latency_model(&view, n, safety, ModelReader::Owner)
+        .latency_model(&view, n, ack_level, ModelReader::Owner)
         .map_err(no_measurements_error)?;
     let targets = args.targets();
     // Search on a blocking thread so that the connections stay alive for `--apply`.
     let search = spawn_blocking(move || {
-        let may_fail = |r, w| may_fail(&view, &properties, n, r, w);
+        let may_fail = |r, w| tolerated_failures(&view, &properties, n, r, w);
         candidates(&latencies, &targets, may_fail, &mut SmallRng::seed_from_u64(1))
     });
     let all = search.await.expect("the search does not panic");
@@ -213,7 +213,7 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
         Some(_) => Vec::new(),
         None => relaxations(&all)
             .into_iter()
-            .map(|(target, it)| RelaxedTarget::new(target, it))
+            .map(|(target, candidate)| RelaxedTarget::new(target, candidate))
             .collect(),
     };
     Ok(TuneReport {
@@ -230,7 +230,7 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
 
 /// Returns the number of arbitrary node failures that the setting tolerates, or `None` if it
 /// conflicts with the bucket's other properties.
-fn may_fail(view: &View, properties: &Properties, n: u8, r: u8, w: u8) -> Option<u8> {
+fn tolerated_failures(view: &View, properties: &Properties, n: u8, r: u8, w: u8) -> Option<u8> {
     let request = QuorumRequest {
         r: Some(ConsistencyLevel::Count(r)),
         w: Some(ConsistencyLevel::Count(w)),
@@ -255,8 +255,8 @@ async fn apply(client: &Client, name: &str, best: &QuorumCandidateRow) -> CliRes
         ..Properties::default()
     };
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
-    let alteration = PropertyUpdate { set, unset: Vec::new() };
-    client.alter_bucket(id, alteration, &options).await.map_err(read_error)?;
+    let update = PropertyUpdate { set, unset: Vec::new() };
+    client.alter_bucket(id, update, &options).await.map_err(read_error)?;
     Ok(())
 }
 
@@ -292,7 +292,7 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
         }
     }
     println!("based on recent measurements from {reporting_nodes} nodes\n");
-    println_rows(report, OutputFormat::Table);
+    print_settings(report, OutputFormat::Table);
     if let Some(best) = best {
         let QuorumCandidateRow { r, w, .. } = best;
         match applied {
@@ -305,7 +305,7 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
     }
 }
 
-fn println_rows(report: &TuneReport, format: OutputFormat) {
+fn print_settings(report: &TuneReport, format: OutputFormat) {
     let headings = [
         "r",
         "w",
@@ -410,7 +410,7 @@ impl RelaxedTarget {
 }
 
 /// Parses a percentage, `99.9%` or `99.9`, into a fraction.
-fn share(text: &str) -> Result<f64, String> {
+fn parse_percentage(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<f64>();
     match number {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(percent / 100.0),

@@ -32,7 +32,7 @@ pub struct Client {
     pub(crate) retries: RetryBudget,
     pub(crate) throttle: Throttle,
     pub(crate) buckets: BucketCache,
-    /// The context with the highest step that any reply about a strong key has contained.
+    /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
 }
 
@@ -262,7 +262,7 @@ fn role_for(node_identity: Option<NodeId>) -> Role {
 }
 
 /// Returns an envelope for requests that are sent before the client has a view.
-fn first_envelope(role: Role) -> Envelope {
+fn bootstrap_envelope(role: Role) -> Envelope {
     Envelope {
         epoch: Epoch(0),
         remaining_ms: VIEW_TIMEOUT_MS,
@@ -275,7 +275,7 @@ fn first_envelope(role: Role) -> Envelope {
 
 async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
     let request = Request::Buckets(BucketsQuery { known_digest: 0 });
-    let envelope = first_envelope(role);
+    let envelope = bootstrap_envelope(role);
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
     match tokio::time::timeout(limit, call).await {
@@ -285,7 +285,7 @@ async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry
 }
 
 pub(crate) async fn fetch_view(link: &Link, role: Role) -> Result<View, (ConnectCause, String)> {
-    let envelope = first_envelope(role);
+    let envelope = bootstrap_envelope(role);
     let request = Request::View(ViewQuery { known_epoch: 0 });
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));

@@ -73,7 +73,9 @@ impl InFlight {
         }
         let is_avoided = |node: &NodeId| {
             overloaded.contains_key(node)
-                || loads.get(node).is_some_and(|it| it.last_activity.elapsed() > UNRESPONSIVE_AFTER)
+                || loads
+                    .get(node)
+                    .is_some_and(|entry| entry.last_activity.elapsed() > UNRESPONSIVE_AFTER)
         };
         nodes.sort_by_cached_key(is_avoided);
         if let [first, second, ..] = nodes {
@@ -87,7 +89,7 @@ impl InFlight {
 
 impl InFlightGuard {
     /// Records that the node replied, whether with success or with a failure.
-    pub(crate) fn answered(&self) {
+    pub(crate) fn record_reply(&self) {
         let mut loads = self.tracker.0.lock();
         if let Some(entry) = loads.get_mut(&self.node) {
             entry.last_activity = Instant::now();
@@ -145,7 +147,8 @@ mod tests {
             (0..10).map(|_| (in_flight.send(dead), in_flight.send(dead))).unzip();
         tokio::time::advance(UNRESPONSIVE_AFTER * 2).await;
         drop(reads);
-        let busy: Vec<InFlightGuard> = (0..40).map(|at| in_flight.send(others[at % 2])).collect();
+        let busy: Vec<InFlightGuard> =
+            (0..40).map(|index| in_flight.send(others[index % 2])).collect();
         for _ in 0..100 {
             in_flight.order_by_load(&mut nodes, &mut rng);
             assert_eq!(nodes[2], dead);
@@ -157,7 +160,7 @@ mod tests {
             first.insert(nodes[0]);
         }
         assert!(first.contains(&dead));
-        writes[0].answered();
+        writes[0].record_reply();
         in_flight.order_by_load(&mut nodes, &mut rng);
         assert_eq!(nodes[0], dead);
         drop(busy);
@@ -174,7 +177,7 @@ mod tests {
         for _ in 0..1000 {
             in_flight.order_by_load(&mut nodes, &mut rng);
             let sent = in_flight.send(nodes[0]);
-            sent.answered();
+            sent.record_reply();
             if nodes[0] == NodeId(2) {
                 in_flight.mark_overloaded(nodes[0], Duration::from_millis(100));
                 refused += 1;

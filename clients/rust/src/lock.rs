@@ -50,9 +50,9 @@ pub struct Lock<'a> {
     holder: LockHolder,
     revision: u64,
     /// The time at which the last acknowledged renewal was sent.
-    confirmed: Instant,
+    confirmed_at: Instant,
     /// The time at which the first later, unacknowledged renewal was sent.
-    unconfirmed: Option<Instant>,
+    first_unconfirmed_at: Option<Instant>,
 }
 
 /// A lock that another client holds, as last observed.
@@ -96,7 +96,8 @@ impl Client {
     ///
     /// let options = Options { bucket: Some("locks".into()), ..Options::default() };
     /// let deadline = Instant::now() + Duration::from_secs(60);
-    /// let lock = client.lock(b"nightly", "host 7", Duration::from_secs(15), deadline, &options).await?;
+    /// let ttl = Duration::from_secs(15);
+    /// let lock = client.lock(b"nightly", "host 7", ttl, deadline, &options).await?;
     /// println!("work with token {}, and renew it every 5 s", lock.token());
     /// lock.release().await?;
     /// # Ok(())
@@ -121,8 +122,8 @@ impl Client {
             number: lock_number(key, options),
             holder: LockHolder { name: name.to_owned(), token: 0, ttl, id: rand::random() },
             revision: 0,
-            confirmed: Instant::now(),
-            unconfirmed: None,
+            confirmed_at: Instant::now(),
+            first_unconfirmed_at: None,
         };
         let mut observed: Option<ObservedLock> = None;
         loop {
@@ -135,7 +136,7 @@ impl Client {
             };
             let is_late = Instant::now() >= deadline;
             let free_revision = match (state, observed.take()) {
-                (Some(Ok(found)), previous) => match LockHolder::from_reply(&found, lock.number)? {
+                (Some(Ok(reply)), previous) => match LockHolder::from_reply(&reply, lock.number)? {
                     (revision, None) => revision,
                     // Our own attempt succeeded, but its reply was lost.
                     (revision, Some(holder)) if holder.id == lock.holder.id => {
@@ -238,7 +239,7 @@ impl Lock<'_> {
 
     /// Returns the time, on the local clock, before which no other client will take over the lock.
     pub fn holds_until(&self) -> Instant {
-        self.confirmed + self.holder.ttl
+        self.confirmed_at + self.holder.ttl
     }
 
     /// Renews the lease. Returns false if another client has taken the lock.
@@ -279,13 +280,13 @@ impl Lock<'_> {
     /// afterwards.
     async fn put(&mut self, revision: u64) -> Result<bool, RequestError> {
         let sent = Instant::now();
-        self.unconfirmed.get_or_insert(sent);
+        self.first_unconfirmed_at.get_or_insert(sent);
         let value = self.holder.encode();
         let put = self.client.compare_and_set(&self.key, revision, value, &self.options).await;
         let error = match put {
             Ok(stored) => {
-                self.revision = stored.receipt.consensus.map_or(0, |agreed| agreed.revision);
-                (self.confirmed, self.unconfirmed) = (sent, None);
+                self.revision = stored.receipt.consensus.map_or(0, |consensus| consensus.revision);
+                (self.confirmed_at, self.first_unconfirmed_at) = (sent, None);
                 return Ok(true);
             }
             Err(error) => error,
@@ -295,8 +296,8 @@ impl Lock<'_> {
         }
         // The reply to this or an earlier write may have been lost. Read the key to find the
         // current holder and revision.
-        let found = self.client.read(&self.key, &self.options).await?;
-        match LockHolder::from_reply(&found, self.number) {
+        let reply = self.client.read(&self.key, &self.options).await?;
+        match LockHolder::from_reply(&reply, self.number) {
             Ok((current_revision, Some(holder))) if holder.id == self.holder.id => {
                 if current_revision == revision {
                     return Err(error); // No write was applied.
@@ -312,7 +313,7 @@ impl Lock<'_> {
     /// it was the earliest one.
     fn confirm_at(&mut self, revision: u64) {
         self.revision = revision;
-        self.confirmed = self.unconfirmed.take().unwrap_or(self.confirmed);
+        self.confirmed_at = self.first_unconfirmed_at.take().unwrap_or(self.confirmed_at);
     }
 
     /// Completes the acquisition by computing the fencing token.
@@ -328,7 +329,7 @@ impl Lock<'_> {
     /// Gives up the acquisition, releasing the lock if an unacknowledged write may have acquired
     /// it.
     async fn abandon(self, error: RequestError) -> LockError {
-        if self.unconfirmed.is_some() {
+        if self.first_unconfirmed_at.is_some() {
             drop(self.release().await);
         }
         error.into()
@@ -344,10 +345,10 @@ impl LockHolder {
 
     /// Returns the revision of a lock and its holder.
     fn from_reply(
-        found: &ReadReply,
+        reply: &ReadReply,
         number: LockNumber,
     ) -> Result<(u64, Option<LockHolder>), LockError> {
-        let ReadValue::Strong { revision, value } = &found.reading else {
+        let ReadValue::Strong { revision, value } = &reply.value else {
             return Err(LockError::NotALock { revision: 0 });
         };
         let revision = *revision;

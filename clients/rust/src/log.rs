@@ -72,7 +72,8 @@ impl Client {
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use atoll_client::Options;
     ///
-    /// let log = client.log("orders", &Options { bucket: Some("logs".into()), ..Options::default() });
+    /// let options = Options { bucket: Some("logs".into()), ..Options::default() };
+    /// let log = client.log("orders", &options);
     /// log.append("two apples").await?;
     /// let mut position = log.start().await?; // each reader tracks its own position
     /// loop {
@@ -106,14 +107,14 @@ impl Log<'_> {
                 }
                 allocated => allocated?,
             };
-            let sum = allocated.receipt.consensus.and_then(|agreed| agreed.sum);
-            let number =
+            let sum = allocated.receipt.consensus.and_then(|consensus| consensus.sum);
+            let offset =
                 sum.and_then(|sum| u64::try_from(sum).ok()).ok_or_else(invalid_log_error)?;
-            let options = self.only_if(ChangeCondition::UnusedSince(number));
-            match self.client.put(&self.key(number), value.clone(), None, &options).await {
-                Ok(_) => return Ok(number),
+            let options = self.only_if(ChangeCondition::UnusedSince(offset));
+            match self.client.put(&self.key(offset), value.clone(), None, &options).await {
+                Ok(_) => return Ok(offset),
                 // The minimum revision was raised after the offset was allocated.
-                Err(error) if error.revision() == Some(0) => self.seal_offset(number).await?,
+                Err(error) if error.revision() == Some(0) => self.seal_offset(offset).await?,
                 // This writer was so slow that readers have skipped the offset.
                 Err(error) if error.revision().is_some() => {}
                 Err(error) => return Err(error),
@@ -139,13 +140,13 @@ impl Log<'_> {
         }
         // If `NAME/last` has lost changes, entries beyond it may have survived.
         let mut from = layout.last;
-        while let Some((number, _)) = self
+        while let Some((offset, _)) = self
             .entries(from + 1..=from + BATCH_SIZE)
             .await?
             .into_iter()
             .rfind(|(_, (_, value))| value.is_some())
         {
-            from = number;
+            from = offset;
         }
         let to = from.max(step.unwrap_or(0));
         let mut gaps = layout.gaps;
@@ -197,14 +198,14 @@ impl Log<'_> {
             LogPage { entries: Vec::new(), after: layout.skip_gaps(after), last: layout.last };
         let mut has_skipped = false;
         'read: while page.after < page.last && page.entries.len() < max {
-            for (number, entry) in self.entries(layout.next(page.after, BATCH_SIZE)).await? {
+            for (offset, entry) in self.entries(layout.next(page.after, BATCH_SIZE)).await? {
                 match entry {
                     (0, _) => break 'read, // The offset is allocated, but not written yet.
                     (_, Some(_)) if page.entries.len() == max => break 'read,
-                    (_, Some(value)) => page.entries.push(LogEntry { number, value }),
+                    (_, Some(value)) => page.entries.push(LogEntry { number: offset, value }),
                     (_, None) => has_skipped = true,
                 }
-                page.after = layout.skip_gaps(number);
+                page.after = layout.skip_gaps(offset);
             }
         }
         // A deleted entry may be the work of a trim that began after the layout was read.
@@ -251,9 +252,9 @@ impl Log<'_> {
         layout.check(&self.name, after)?;
         let last = page.last.min(layout.last);
         while layout.skip_gaps(after) < last {
-            let numbers = layout.next(after, BATCH_SIZE);
-            let end = last.min(*numbers.end());
-            let mut missing = self.entries(*numbers.start()..=end).await?;
+            let offsets = layout.next(after, BATCH_SIZE);
+            let end = last.min(*offsets.end());
+            let mut missing = self.entries(*offsets.start()..=end).await?;
             missing.retain(|(_, (revision, _))| *revision == 0);
             // `NAME/gaps` has lost the record of a gap, which is too wide to close entry by entry.
             if missing.len() as u64 == BATCH_SIZE && last - end > MinRevision::GAP / 2 {
@@ -264,8 +265,8 @@ impl Log<'_> {
                 );
                 return Err(RequestError::refused(ErrorCode::PositionLost, detail));
             }
-            for (number, _) in missing {
-                self.seal_offset(number).await?;
+            for (offset, _) in missing {
+                self.seal_offset(offset).await?;
             }
             after = end;
         }
@@ -284,26 +285,26 @@ impl Log<'_> {
         let end = before.saturating_sub(1).min(layout.last);
         loop {
             let (layout, [first_revision, _]) = self.layout().await?;
-            let numbers = layout.next(layout.trimmed, BATCH_SIZE);
-            let numbers = *numbers.start()..=end.min(*numbers.end());
-            if numbers.is_empty() {
+            let offsets = layout.next(layout.trimmed, BATCH_SIZE);
+            let offsets = *offsets.start()..=end.min(*offsets.end());
+            if offsets.is_empty() {
                 return Ok(());
             }
-            let (key, first) = (self.key("first"), (numbers.end() + 1).to_string());
+            let (key, first) = (self.key("first"), (offsets.end() + 1).to_string());
             match self.client.compare_and_set(&key, first_revision, first, &self.options).await {
-                Ok(_) => self.delete(numbers).await?,
-                Err(error) if error.revision().is_some() => {} // a concurrent trim
+                Ok(_) => self.delete(offsets).await?,
+                Err(error) if error.revision().is_some() => {} // A concurrent trim.
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Deletes the entries in a range that are not deleted yet.
-    async fn delete(&self, numbers: RangeInclusive<u64>) -> Result<(), RequestError> {
-        let mut entries = self.entries(numbers).await?;
+    async fn delete(&self, offsets: RangeInclusive<u64>) -> Result<(), RequestError> {
+        let mut entries = self.entries(offsets).await?;
         entries.retain(|(_, (revision, value))| *revision == 0 || value.is_some());
-        let deletes = entries.into_iter().map(|(number, _)| async move {
-            self.client.delete(&self.key(number), None, &self.options).await
+        let deletes = entries.into_iter().map(|(offset, _)| async move {
+            self.client.delete(&self.key(offset), None, &self.options).await
         });
         futures_util::future::try_join_all(deletes).await.map(drop)
     }
@@ -311,11 +312,11 @@ impl Log<'_> {
     /// Reads the entries in a range, each with its offset.
     async fn entries(
         &self,
-        numbers: RangeInclusive<u64>,
+        offsets: RangeInclusive<u64>,
     ) -> Result<Vec<(u64, RevisionedValue)>, RequestError> {
-        let keys: Vec<Bytes> = numbers.clone().map(|number| self.key(number)).collect();
+        let keys: Vec<Bytes> = offsets.clone().map(|offset| self.key(offset)).collect();
         let found = self.client.read_many(&keys, &self.options).await;
-        numbers.zip(found).map(|(number, found)| Ok((number, revisioned_value(&found?)?))).collect()
+        offsets.zip(found).map(|(offset, found)| Ok((offset, revisioned_value(&found?)?))).collect()
     }
 
     /// Reads the layout. Also returns the revisions of `NAME/first` and `NAME/gaps`.
@@ -336,9 +337,9 @@ impl Log<'_> {
     }
 
     /// Prevents an offset from being written. An entry that was already written is unaffected.
-    async fn seal_offset(&self, number: u64) -> Result<(), RequestError> {
+    async fn seal_offset(&self, offset: u64) -> Result<(), RequestError> {
         let options = self.only_if(ChangeCondition::Revision(0));
-        match self.client.delete(&self.key(number), None, &options).await {
+        match self.client.delete(&self.key(offset), None, &options).await {
             Err(error) if error.revision().is_none() => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -357,15 +358,15 @@ impl Log<'_> {
 type RevisionedValue = (u64, Option<Bytes>);
 
 /// Returns the revision of a strong key and its value as a number; no value is 0.
-fn parse_number(found: &ReadReply) -> Result<(u64, u64), RequestError> {
-    let (revision, value) = revisioned_value(found)?;
+fn parse_number(reply: &ReadReply) -> Result<(u64, u64), RequestError> {
+    let (revision, value) = revisioned_value(reply)?;
     let Some(value) = value else { return Ok((revision, 0)) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<i64>().ok());
     Ok((revision, number.and_then(|number| number.try_into().ok()).ok_or_else(invalid_log_error)?))
 }
 
-fn revisioned_value(found: &ReadReply) -> Result<RevisionedValue, RequestError> {
-    match &found.reading {
+fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> {
+    match &reply.value {
         ReadValue::Strong { revision, value } => Ok((*revision, value.clone())),
         other => Err(RequestError::OtherKind(other.kind())),
     }

@@ -81,9 +81,10 @@ impl Client {
             return self.change_many_strong(changes, options).await;
         }
         let make_request = |change: &KeyChange| {
-            let with_number =
-                options.operation.map(|number| with_operation_id(&change.operation, number));
-            let operation = with_number.as_ref().unwrap_or(&change.operation);
+            let tagged = options
+                .operation
+                .map(|operation_id| with_operation_id(&change.operation, operation_id));
+            let operation = tagged.as_ref().unwrap_or(&change.operation);
             let write = WriteRequest::new(change.key.clone(), options.quorum, operation);
             let context = token_bytes(change.context.as_ref());
             KeyRequest::Write(WriteRequest { context, ttl_ms: options.ttl_ms(), ..write })

@@ -58,7 +58,7 @@ impl PrewriteRead {
         R: Future<Output = Result<ReadReply, RequestError>>,
     {
         let error = match read(options.clone()).await {
-            Ok(found) => return Ok(PrewriteRead { context: found.context, missed: None }),
+            Ok(reply) => return Ok(PrewriteRead { context: reply.context, missed: None }),
             Err(error) => error,
         };
         let is_sloppy = options.quorum.sloppy.unwrap_or(true);
@@ -69,8 +69,8 @@ impl PrewriteRead {
         let single_replica =
             QuorumRequest { n, r: Some(ConsistencyLevel::Count(1)), ..QuorumRequest::default() };
         match read(Options { quorum: single_replica, ..options.clone() }).await {
-            Ok(found) => {
-                Ok(PrewriteRead { context: found.context, missed: Some(MissedOwners::Some) })
+            Ok(reply) => {
+                Ok(PrewriteRead { context: reply.context, missed: Some(MissedOwners::Some) })
             }
             Err(error) if is_quorum_error(&error) => {
                 Ok(PrewriteRead { context: None, missed: Some(MissedOwners::All) })

@@ -19,7 +19,7 @@ use atoll_paxos::ChangeCondition;
 
 use crate::{
     Client, Options, RequestError, retries, send::NodeResponse,
-    session::counting::with_operation_id, strong::NO_TOKENS,
+    session::counting::with_operation_id, strong::TOKENS_NEED_STRONG_BUCKET,
 };
 
 /// The result of a read.
@@ -28,7 +28,7 @@ pub struct ReadReply {
     /// The value. If it is empty and there is no context, the key was never written or was garbage
     /// collected. If it is empty and there is a context, the key was recently deleted or has
     /// expired.
-    pub reading: ReadValue,
+    pub value: ReadValue,
     /// The causal context of this read. Pass it to a change to supersede the values that were read.
     pub context: Option<ContextToken>,
     /// The replicas that responded.
@@ -49,7 +49,7 @@ impl ReadReply {
     /// # Errors
     /// Returns [`RequestError::OtherKind`] for other kinds of bucket.
     pub fn into_values(self) -> Result<GetReply, RequestError> {
-        let siblings = match self.reading {
+        let siblings = match self.value {
             ReadValue::Register(siblings) => siblings,
             ReadValue::Lww(value) => value.into_iter().collect(),
             ReadValue::Strong { revision, value } => {
@@ -122,7 +122,7 @@ pub struct WriteReply {
 #[derive(Clone, Debug)]
 pub struct UpdatedValue {
     /// The value.
-    pub reading: ReadValue,
+    pub value: ReadValue,
     /// The number of elements that the change added, as counted by [`ReadValue::elements_not_in`].
     pub added: u32,
     /// The number of elements that the change removed.
@@ -263,9 +263,9 @@ impl Client {
         if found.receipt.consensus.is_some() {
             self.observe_strong_context(&found.context);
         }
-        let reading = ReadValue::decode(&found.reading);
+        let read_value = ReadValue::decode(&found.reading);
         Ok(ReadReply {
-            reading: reading
+            value: read_value
                 .map_err(|error| invalid_reply(node, &format!("malformed value: {error}")))?,
             context: (!found.context.is_empty()).then(|| ContextToken::from(found.context)),
             receipt: found.receipt,
@@ -286,9 +286,9 @@ impl Client {
             _ => 0,
         };
         let is_strong = self.bucket(options).await?.definition().kind == Kind::Strong;
-        let with_number = options.operation.filter(|_| !is_strong);
-        let with_number = with_number.map(|number| with_operation_id(operation, number));
-        let operation = with_number.as_ref().unwrap_or(operation);
+        let tagged = options.operation.filter(|_| !is_strong);
+        let tagged = tagged.map(|operation_id| with_operation_id(operation, operation_id));
+        let operation = tagged.as_ref().unwrap_or(operation);
         let key = Bytes::copy_from_slice(key);
         let write = WriteRequest {
             condition: options.only_if,
@@ -302,10 +302,10 @@ impl Client {
             return Box::pin(self.write_strong(&key, value_bytes, write, options)).await;
         }
         if options.only_if != ChangeCondition::None {
-            return Err(RequestError::Limit(NO_CONDITIONS.into()));
+            return Err(RequestError::Limit(CONDITIONS_NEED_STRONG_BUCKET.into()));
         }
         if options.token != 0 {
-            return Err(RequestError::Limit(NO_TOKENS.into()));
+            return Err(RequestError::Limit(TOKENS_NEED_STRONG_BUCKET.into()));
         }
         // All attempts share one operation ID.
         let operation_id = options.operation.unwrap_or_else(rand::random);
@@ -437,7 +437,7 @@ impl Client {
     }
 }
 
-const NO_CONDITIONS: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind \
+const CONDITIONS_NEED_STRONG_BUCKET: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind \
                              strong`); in other buckets two owners could each find the condition \
                              met and accept conflicting writes";
 
@@ -453,14 +453,14 @@ pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {
 }
 
 pub(crate) fn write_reply(stored: WriteResponse) -> WriteReply {
-    let ReturnedValue { added, removed, reading } = stored.returned;
+    let ReturnedValue { added, removed, reading: read_value } = stored.returned;
     WriteReply {
         context: ContextToken::from(stored.context),
         session: (!stored.session.is_empty()).then(|| ContextToken::from(stored.session)),
         dot: dot(stored.dot),
         receipt: stored.receipt,
-        after: ReadValue::decode(&reading).ok().map(|reading| UpdatedValue {
-            reading,
+        after: ReadValue::decode(&read_value).ok().map(|read_value| UpdatedValue {
+            value: read_value,
             added,
             removed,
         }),

@@ -75,15 +75,15 @@ mod tests {
     #[test]
     fn rejected_retry_keeps_the_unknown_outcome_of_the_first_attempt() {
         let node = || "n1".to_owned();
-        let silent = || Err(RequestError::TimedOut { node: node(), ms: 400 });
+        let timed_out = || Err(RequestError::TimedOut { node: node(), ms: 400 });
         let refused = Err(RequestError::Unreachable { tried: Vec::new() });
         let error =
-            combine_attempts::<()>(silent(), refused).expect_err("neither attempt succeeded");
+            combine_attempts::<()>(timed_out(), refused).expect_err("neither attempt succeeded");
         assert_eq!(error.effect(), WriteEffect::Unknown);
-        assert!(combine_attempts(silent(), Ok(())).is_ok());
+        assert!(combine_attempts(timed_out(), Ok(())).is_ok());
         let lost = Err(RequestError::Lost { node: node(), reason: "closed".into() });
         let error =
-            combine_attempts::<()>(silent(), lost).expect_err("neither attempt got a reply");
+            combine_attempts::<()>(timed_out(), lost).expect_err("neither attempt got a reply");
         assert!(matches!(error, RequestError::Lost { .. }));
     }
 

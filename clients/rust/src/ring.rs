@@ -293,16 +293,17 @@ fn outcome_from_view(view: &View, command: &MembershipCommand) -> CommandOutcome
     let is_applied = match command {
         MembershipCommand::Change { base, moves, .. } => {
             let is_target = |(partition, owners): (&Partition, &Vec<NodeId>)| {
-                let wanted = view.wanted().get(partition).map(Vec::as_slice);
+                let wanted = view.scheduled_moves().get(partition).map(Vec::as_slice);
                 wanted.unwrap_or_else(|| view.target_owners(*partition)) == owners
             };
             return match !moves.is_empty() && moves.iter().all(is_target) {
                 true => CommandOutcome::Applied(Epoch(base.0 + 1)),
-                false => CommandOutcome::Undecided, // It may also have been applied and then cancelled.
+                // It may also have been applied and then cancelled.
+                false => CommandOutcome::Undecided,
             };
         }
         MembershipCommand::Invite { invitation, .. } => {
-            view.invitations().iter().any(|open| open.id == *invitation)
+            view.invitations().iter().any(|pending| pending.id == *invitation)
         }
         MembershipCommand::Register { node, address, .. }
         | MembershipCommand::Readdress { node, address } => {
@@ -311,7 +312,7 @@ fn outcome_from_view(view: &View, command: &MembershipCommand) -> CommandOutcome
         MembershipCommand::Incarnation { node, incarnation } => {
             view.member(*node).is_some_and(|member| member.incarnation >= *incarnation)
         }
-        MembershipCommand::Retire { node } => view.removed_since(*node).is_some(),
+        MembershipCommand::Retire { node } => view.removal_epoch(*node).is_some(),
         MembershipCommand::Begin { .. }
         | MembershipCommand::Finish { .. }
         | MembershipCommand::Cancel
@@ -413,7 +414,9 @@ mod tests {
         }
     }
     fn change(base: u64, moves: &[(u16, [u32; 3])]) -> MembershipCommand {
-        let moves = moves.iter().map(|(at, owners)| (Partition(*at), owners.map(NodeId).to_vec()));
+        let moves = moves
+            .iter()
+            .map(|(partition, owners)| (Partition(*partition), owners.map(NodeId).to_vec()));
         let topology_change = TopologyChange::Rebalance;
         MembershipCommand::Change {
             base: Epoch(base),

@@ -53,7 +53,7 @@ const MAX_NON_MEMBER_SEEDS: usize = 4;
 impl SeedUpdater {
     pub(crate) fn for_profile(profile: &Profile) -> Self {
         let file = |ProfileFile { path, seeds }| SeedFile { path, seeds, view: None };
-        let file = profile.file.clone().map(|read| Arc::new(Mutex::new(file(read))));
+        let file = profile.file.clone().map(|loaded| Arc::new(Mutex::new(file(loaded))));
         SeedUpdater { cluster: profile.cluster, file }
     }
 
@@ -231,9 +231,9 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         let (path, seeds) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
-        let exchanged = before.replace(&CLUSTER.to_string(), &ClusterId([8; 16]).to_string());
-        fs::write(&path, &exchanged).unwrap();
+        let other_cluster = before.replace(&CLUSTER.to_string(), &ClusterId([8; 16]).to_string());
+        fs::write(&path, &other_cluster).unwrap();
         seeds.update(view(&[2])).await;
-        assert_eq!(fs::read_to_string(&path).unwrap(), exchanged);
+        assert_eq!(fs::read_to_string(&path).unwrap(), other_cluster);
     }
 }

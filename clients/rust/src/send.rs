@@ -170,7 +170,7 @@ impl Client {
                     .await;
             }
             if let (Ok(Ok(_)), Some(sent)) = (&answer, sent) {
-                sent.answered();
+                sent.record_reply();
             }
             match answer {
                 Err(_) => {

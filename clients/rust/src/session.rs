@@ -96,7 +96,8 @@ impl SessionState {
             true => Ok(Some(self.contexts.get(session_key).cloned().unwrap_or_default())),
             false if change.is_some_and(is_increment_only) => Ok(None),
             false => Err(RequestError::Session(format!(
-                "the session has reached its limit of {SESSION_KEYS_MAX} keys; start a new session"
+                "the session has reached its limit of {SESSION_KEYS_MAX} keys; start a new \
+                     session"
             ))),
         }
     }
@@ -335,12 +336,12 @@ mod tests {
 
     #[test]
     fn full_session_rejects_new_keys_but_allows_increments() {
-        let name = |key: usize| ([7; 16], Bytes::from(key.to_string()));
+        let session_key = |key: usize| ([7; 16], Bytes::from(key.to_string()));
         let mut state = SessionState::new([1; 16]);
         for key in 0..SESSION_KEYS_MAX {
-            state.contexts.insert(name(key), "token".into());
+            state.contexts.insert(session_key(key), "token".into());
         }
-        let (known, new) = (name(5), name(SESSION_KEYS_MAX));
+        let (known, new) = (session_key(5), session_key(SESSION_KEYS_MAX));
         let increment = Operation::Increment(Increment::Once(1));
         for change in [None, Some(&Operation::Enable), Some(&increment)] {
             let context = state.required_context(&known, change).expect("the key is tracked");

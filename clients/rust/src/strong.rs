@@ -16,7 +16,7 @@ use crate::{
     request::{invalid_reply, write_reply},
 };
 
-pub(crate) const NO_TOKENS: &str = "fencing tokens require a strong bucket (`atoll bucket create \
+pub(crate) const TOKENS_NEED_STRONG_BUCKET: &str = "fencing tokens require a strong bucket (`atoll bucket create \
                                     NAME --kind strong`); keys in other buckets do not record the \
                                     highest token";
 
@@ -37,7 +37,7 @@ impl Client {
     ///
     /// let options = Options { bucket: Some("tickets".into()), ..Options::default() };
     /// let ticket = client.read(b"12A", &options).await?;
-    /// let revision = ticket.receipt.extract_agreement.map_or(0, |extract_agreement| extract_agreement.revision);
+    /// let revision = ticket.receipt.consensus.map_or(0, |consensus| consensus.revision);
     /// client.compare_and_set(b"12A", revision, "ann", &options).await?;
     /// # Ok(())
     /// # }
@@ -69,7 +69,7 @@ impl Client {
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
         if !self.is_strong(options).await? {
-            return Err(RequestError::Limit(NO_TOKENS.into()));
+            return Err(RequestError::Limit(TOKENS_NEED_STRONG_BUCKET.into()));
         }
         let (quorum, key) = (options.quorum, Bytes::copy_from_slice(key));
         let write = WriteRequest {
@@ -102,12 +102,12 @@ impl Client {
             Instant::now() + Duration::from_millis(options.timeout_ms(&properties).into());
         // A caller that supplies an operation ID may have sent it before, so contexts received
         // since then must not be used.
-        let tried = options.operation.is_some();
-        let context = match write.context.is_empty() && !tried {
+        let is_retry = options.operation.is_some();
+        let context = match write.context.is_empty() && !is_retry {
             true => self.strong_context(),
             false => write.context.clone(),
         };
-        let mut write = WriteRequest { context, is_retry: tried, ..write };
+        let mut write = WriteRequest { context, is_retry: is_retry, ..write };
         let mut operation_id = options.operation.unwrap_or_else(rand::random);
         let mut backoff = INITIAL_BACKOFF;
         let request = |write: WriteRequest| {

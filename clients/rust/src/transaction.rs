@@ -71,13 +71,13 @@ impl Client {
         options: &Options,
     ) -> Result<Vec<ReadReply>, RequestError> {
         if !self.is_strong(options).await? {
-            return Err(RequestError::Limit(NO_SNAPSHOT.into()));
+            return Err(RequestError::Limit(SNAPSHOTS_NEED_STRONG_BUCKET.into()));
         }
         let read = async || -> Result<Vec<ReadReply>, RequestError> {
             self.read_many(keys, options).await.into_iter().collect()
         };
         let revision =
-            |read: &ReadReply| read.receipt.consensus.as_ref().map(|agreed| agreed.revision);
+            |read: &ReadReply| read.receipt.consensus.as_ref().map(|consensus| consensus.revision);
         let mut before = read().await?;
         for _ in 0..=MAX_SNAPSHOT_RETRIES {
             let current = read().await?;
@@ -173,7 +173,7 @@ impl Transaction<'_> {
         self.parts.iter_mut().for_each(|part| part.token = options.token);
         let bucket = client.bucket(options).await?;
         if bucket.definition().kind != Kind::Strong {
-            return Err(RequestError::Limit(NO_TRANSACTION.into()));
+            return Err(RequestError::Limit(TRANSACTIONS_NEED_STRONG_BUCKET.into()));
         }
         let Some(anchor) = self.parts.first().map(|part| part.key.clone()) else {
             return Err(RequestError::Limit("a transaction must contain at least one key".into()));
@@ -220,7 +220,7 @@ impl Transaction<'_> {
                         replies.ok_or_else(|| invalid_reply(node, "expected one reply per key"))?;
                     return Ok(replies
                         .into_iter()
-                        .map(|reply| self.extract_agreement(reply))
+                        .map(|reply| self.consensus_result(reply))
                         .collect());
                 }
                 Ok((node, _)) => {
@@ -268,10 +268,10 @@ impl Transaction<'_> {
         }
     }
 
-    fn extract_agreement(&self, reply: Reply) -> Option<ConsensusResult> {
+    fn consensus_result(&self, reply: Reply) -> Option<ConsensusResult> {
         let Reply::Written(stored) = reply else { return None };
         self.client.observe_strong_context(&stored.context);
-        stored.receipt.consensus.map(|agreed| *agreed)
+        stored.receipt.consensus.map(|consensus| *consensus)
     }
 }
 
@@ -280,9 +280,9 @@ fn is_node_specific_error(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure) if is_node_specific(failure.code))
 }
 
-const NO_TRANSACTION: &str = "transactions require a strong bucket (`atoll bucket create NAME \
+const TRANSACTIONS_NEED_STRONG_BUCKET: &str = "transactions require a strong bucket (`atoll bucket create NAME \
                               --kind strong`); in other buckets each key is written independently";
 
-const NO_SNAPSHOT: &str = "snapshots require a strong bucket (`atoll bucket create NAME --kind \
+const SNAPSHOTS_NEED_STRONG_BUCKET: &str = "snapshots require a strong bucket (`atoll bucket create NAME --kind \
                            strong`); in other buckets the owners may hold different values at the \
                            same time";

@@ -34,17 +34,17 @@ impl Client {
     /// Revisions are delivered in increasing order, and the latest state is always delivered.
     /// Intermediate states may be skipped if the key changes quickly. To detect this, check each
     /// value's previous revision
-    /// ([`Agreement::previous_revision`](crate::Agreement::previous_revision) in the receipt).
+    /// ([`previous_revision`](crate::ConsensusResult::previous_revision) in the receipt).
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use atoll_client::Options;
     ///
     /// let options = Options { bucket: Some("settings".into()), ..Options::default() };
-    /// let mut colour = client.watch(b"colour", None, &options);
+    /// let mut color = client.watch(b"colour", None, &options);
     /// loop {
-    ///     match colour.next().await {
-    ///         Ok(now) => println!("{:?}", now.reading),
+    ///     match color.next().await {
+    ///         Ok(now) => println!("{:?}", now.value),
     ///         Err(error) => eprintln!("not live: {error}"), // the next call resumes the watch
     ///     }
     /// }
@@ -85,25 +85,26 @@ impl Watch<'_> {
                 bypass_throttle: true,
                 ..self.options.clone()
             };
-            let found = self.client.read_newer(&self.key, self.last_revision, &options).await;
-            if found.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::PositionLost)) {
+            let reply = self.client.read_newer(&self.key, self.last_revision, &options).await;
+            if reply.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::PositionLost)) {
                 self.last_revision = None;
-                return found;
+                return reply;
             }
             // Another node may accept the request. A lost connection is reported to the caller.
-            if options.via != self.options.via && matches!(found, Err(RequestError::Failed(_))) {
+            if options.via != self.options.via && matches!(reply, Err(RequestError::Failed(_))) {
                 continue;
             }
-            let found = found.inspect_err(|_| {
+            let reply = reply.inspect_err(|_| {
                 self.backoff = (self.backoff * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
             })?;
             self.backoff = Duration::ZERO;
-            let mut owners = found.receipt.replicas.iter().map(|report| report.node);
-            self.owner = owners.find(|owner| *owner == found.receipt.coordinator).map(NodeId);
-            let revision = found.receipt.consensus.as_ref().map_or(0, |agreed| agreed.revision);
+            let mut owners = reply.receipt.replicas.iter().map(|report| report.node);
+            self.owner = owners.find(|owner| *owner == reply.receipt.coordinator).map(NodeId);
+            let revision =
+                reply.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             if self.last_revision.is_none_or(|last| revision > last) {
                 self.last_revision = Some(revision);
-                return Ok(found);
+                return Ok(reply);
             }
         }
     }

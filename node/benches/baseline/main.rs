@@ -45,9 +45,9 @@ fn main() {
     let duration_each = if is_measured { Duration::from_secs(4) } else { Duration::ZERO };
     let dir = tempfile::tempdir().expect("create a temporary directory");
     let value = Bytes::from(vec![7; VALUE_BYTES]);
-    let mut benchmarks = parts::parts(VALUE_BYTES);
-    benchmarks.extend(store_parts(&dir.path().join("store"), &value));
-    benchmarks.extend(exchange_parts(dir.path(), &value));
+    let mut benchmarks = parts::cpu_benchmarks(VALUE_BYTES);
+    benchmarks.extend(store_benchmarks(&dir.path().join("store"), &value));
+    benchmarks.extend(transport_benchmarks(dir.path(), &value));
     let costs = measure(benchmarks, duration_each);
     println!("{:<52} {:>8}   95 % CI", "benchmark", "us");
     for ComponentCost { name, ns, confidence_ns: (low, high), .. } in &costs {
@@ -55,7 +55,7 @@ fn main() {
     }
     for (description, model) in [("a put to three owners", PUT), ("a get from two owners", GET)] {
         let us = |kinds: &[Component]| lower_bound_us(&costs, model, kinds);
-        let transport = us(&[Component::Exchange]);
+        let transport = us(&[Component::RoundTrip]);
         let store = us(&[Component::StorePut, Component::StoreGet]);
         let rest = us(&[Component::Routing, Component::Tally, Component::Merge, Component::Tree]);
         println!(
@@ -95,7 +95,7 @@ enum Component {
     /// Reading a record.
     StoreGet,
     /// A round trip that carries a value, with many in flight.
-    Exchange,
+    RoundTrip,
     /// Syncing the store. Requests share a sync, and it uses almost no CPU time.
     Sync,
     /// Reported separately and not included in any total.
@@ -140,7 +140,7 @@ impl Microbenchmark {
 
     /// Finds the number of iterations that fill one batch. This also serves as the warm-up.
     fn calibrate(&mut self) {
-        while (self.run)(self.batch) < BATCH && self.batch < BATCH_MAX {
+        while (self.run)(self.batch) < BATCH_DURATION && self.batch < BATCH_MAX {
             self.batch *= 2;
         }
     }
@@ -159,16 +159,17 @@ impl Microbenchmark {
 }
 
 /// Runs the benchmarks in rotation, at least once and for about `duration_each` per benchmark.
-fn measure(mut parts: Vec<Microbenchmark>, duration_each: Duration) -> Vec<ComponentCost> {
-    parts.iter_mut().for_each(Microbenchmark::calibrate);
-    let until = Instant::now() + duration_each * u32::try_from(parts.len()).expect("parts are few");
+fn measure(mut benchmarks: Vec<Microbenchmark>, duration_each: Duration) -> Vec<ComponentCost> {
+    benchmarks.iter_mut().for_each(Microbenchmark::calibrate);
+    let until = Instant::now()
+        + duration_each * u32::try_from(benchmarks.len()).expect("the count fits in a u32");
     loop {
-        for part in &mut parts {
-            let elapsed = (part.run)(part.batch);
-            part.samples.push(elapsed.as_nanos() as f64 / f64::from(part.batch));
+        for benchmark in &mut benchmarks {
+            let elapsed = (benchmark.run)(benchmark.batch);
+            benchmark.samples.push(elapsed.as_nanos() as f64 / f64::from(benchmark.batch));
         }
         if Instant::now() >= until {
-            return parts.into_iter().map(Microbenchmark::cost).collect();
+            return benchmarks.into_iter().map(Microbenchmark::cost).collect();
         }
     }
 }
@@ -179,7 +180,7 @@ type CostModel = &'static [(Component, f64)];
 /// One round trip between client and coordinator, and one to each of the two other owners. Each of
 /// the three owners routes the key, merges, stores and updates its tree.
 const PUT: CostModel = &[
-    (Component::Exchange, 3.0),
+    (Component::RoundTrip, 3.0),
     (Component::StorePut, 3.0),
     (Component::Routing, 3.0),
     (Component::Merge, 3.0),
@@ -189,7 +190,7 @@ const PUT: CostModel = &[
 
 /// One round trip to the client and one to another owner. Both owners read.
 const GET: CostModel = &[
-    (Component::Exchange, 2.0),
+    (Component::RoundTrip, 2.0),
     (Component::StoreGet, 2.0),
     (Component::Routing, 2.0),
     (Component::Tally, 1.0),
@@ -197,9 +198,9 @@ const GET: CostModel = &[
 
 /// Returns the minimum microseconds that a request spends on the given components.
 fn lower_bound_us(costs: &[ComponentCost], model: CostModel, kinds: &[Component]) -> f64 {
-    let cost = |kind| costs.iter().find(|part| part.kind == kind).expect("all are measured").ns;
-    let of_kind = model.iter().filter(|(kind, _)| kinds.contains(kind));
-    of_kind.map(|(kind, count)| cost(*kind) * count / 1000.0).sum()
+    let cost = |kind| costs.iter().find(|cost| cost.kind == kind).expect("all are measured").ns;
+    let selected = model.iter().filter(|(kind, _)| kinds.contains(kind));
+    selected.map(|(kind, count)| cost(*kind) * count / 1000.0).sum()
 }
 
 /// Returns the ranks that bound the 95 % confidence interval of the median: 0.98 times the square
@@ -212,14 +213,14 @@ fn ranks(values: usize) -> (usize, usize) {
 
 /// The target batch duration: as short as the clock can measure accurately, so that many batches
 /// fit between two interruptions by the OS.
-const BATCH: Duration = Duration::from_millis(1);
+const BATCH_DURATION: Duration = Duration::from_millis(1);
 
 /// The maximum batch size, which ends calibration even if the clock does not advance.
 const BATCH_MAX: u32 = 1 << 24;
 
 /// Benchmarks records as a node writes them: one data row and one digest row, with many records per
 /// batch.
-fn store_parts(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
+fn store_benchmarks(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
     let store = Arc::new(EngineStore::open(dir).expect("a new store"));
     let next = Rc::new(RefCell::new(0));
     let record = {
@@ -286,7 +287,7 @@ const BUCKET: BucketId = BucketId([9; 16]);
 
 /// Benchmarks sending a value to another node and receiving its acknowledgement over one
 /// connection. Both ends share a thread, so the elapsed time is their combined cost.
-fn exchange_parts(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
+fn transport_benchmarks(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (socket, link) = runtime.block_on(connect(dir));
@@ -303,7 +304,7 @@ fn exchange_parts(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
         })
     };
     vec![
-        exchange("QUIC: round trip with a value, 64 in flight", Component::Exchange, CONCURRENCY),
+        exchange("QUIC: round trip with a value, 64 in flight", Component::RoundTrip, CONCURRENCY),
         exchange("QUIC: round trip with a value, 1 in flight", Component::Detail, 1),
     ]
 }
@@ -337,7 +338,9 @@ async fn connect(dir: &Path) -> (Quic, Arc<Link>) {
     let bind = |node: u32| {
         let file = |extension: &str| dir.join(format!("n{node}.{extension}"));
         let (certificate, key) = (file("pem"), file("key"));
-        authority.issue_node(NodeId(node), VALID, &certificate, &key).expect("the disk works");
+        authority
+            .issue_node(NodeId(node), CERTIFICATE_LIFETIME, &certificate, &key)
+            .expect("the disk works");
         let identity = Identity::load(&ca, &certificate, &key).expect("just written");
         Quic::bind("127.0.0.1:0".parse().expect("an address"), &identity).expect("a free port")
     };
@@ -350,7 +353,7 @@ async fn connect(dir: &Path) -> (Quic, Arc<Link>) {
 }
 
 /// The certificate lifetime, longer than any benchmark run.
-const VALID: Duration = Duration::from_secs(24 * 60 * 60);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A handler that acknowledges every request without processing it.
 struct AckHandler;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{Component, Microbenchmark};
 
 /// Returns all CPU-only benchmarks, using values of the given size.
-pub(crate) fn parts(value_bytes: usize) -> Vec<Microbenchmark> {
+pub(crate) fn cpu_benchmarks(value_bytes: usize) -> Vec<Microbenchmark> {
     let value = Bytes::from(vec![7; value_bytes]);
     vec![routing(), tally(), merge(&value), tree(), encode(&value), decode(&value)]
 }
@@ -58,13 +58,13 @@ fn routing() -> Microbenchmark {
 
 fn tally() -> Microbenchmark {
     let (view, mut next_index) = (view(), index_cycle());
-    let needs =
+    let requirements =
         Quorum::new(&QuorumRequest::default(), 3).expect("the default").write_requirements();
     Microbenchmark::new("tally: two acks of three owners", Component::Tally, move || {
         let partition = view.partition(Token((next_index() as u64) << 54));
         let owners = view.owners(partition);
         let all = owners.all();
-        let mut tally = QuorumTally::new(owners, needs, true);
+        let mut tally = QuorumTally::new(owners, requirements, true);
         let _ = tally.add(all[0], ReplicaVote::Durable);
         tally.add(all[1], ReplicaVote::Durable)
     })

@@ -78,14 +78,14 @@ pub(crate) struct SharedEngineState {
     pub blocks: BlockCache,
     pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
     /// The number of damaged rows and holes found so far.
-    pub found: AtomicU64,
+    pub damage_count: AtomicU64,
     pub mutation: Option<EngineMutation>,
 }
 
 impl SharedEngineState {
     /// Counts and logs newly found damage.
     pub fn record_damage(&self, damage: &Damage) {
-        self.found.fetch_add(1, Ordering::AcqRel);
+        self.damage_count.fetch_add(1, Ordering::AcqRel);
         tracing::warn!(cause = damage.cause, "found corrupt data in the store");
     }
 
@@ -95,9 +95,9 @@ impl SharedEngineState {
         let id = damage_id([0, segment.into(), offset.into()]);
         let mut rows = self.damaged_rows.lock();
         let damage = rows.entry(id).or_insert_with(|| {
-            let name = Bytes::copy_from_slice(key.as_bytes());
+            let key_bytes = Bytes::copy_from_slice(key.as_bytes());
             let cause = format!("value in {} at offset {offset}: {fault}", Segment::name(segment));
-            let damage = Damage { id, first: name.clone(), last: Some(name), cause };
+            let damage = Damage { id, first: key_bytes.clone(), last: Some(key_bytes), cause };
             self.record_damage(&damage);
             damage
         });
@@ -131,11 +131,11 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
     // The rows that a hole hides become visible. If garbage collection has already dropped the
     // value of such a row, the row is known to be obsolete and would only be reported as new
     // damage.
-    let moved: Vec<u32> = core.moved.lock().keys().copied().collect();
+    let relocated: Vec<u32> = core.relocated_segments.lock().keys().copied().collect();
     let segments = core.version().segments.clone();
-    let is_dropped = |slot: &StoredValue| {
-        matches!(slot, StoredValue::Separated(ValuePointer { segment, .. })
-            if moved.contains(segment) || !segments.contains_key(segment))
+    let is_dropped = |stored: &StoredValue| {
+        matches!(stored, StoredValue::Separated(ValuePointer { segment, .. })
+            if relocated.contains(segment) || !segments.contains_key(segment))
     };
     for (index, hole) in &holes {
         let tables = version.tables[index + 1..].to_vec();
@@ -148,13 +148,13 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
         };
         let rows = Arc::new(older).rows(Bound::Included(&RowKey::new(&hole.first[..])));
         let rows = rows.flatten().take_while(|(key, _)| hole.covers(key.as_bytes()));
-        let obsolete = rows.filter(|(_, slot)| is_dropped(slot)).map(|(key, _)| key);
+        let obsolete = rows.filter(|(_, stored)| is_dropped(stored)).map(|(key, _)| key);
         // A newer row in another hole, or in a table between the two, takes precedence.
         remove_if(core, obsolete, |version, key| {
             let resolved = Arc::new(&*version.resolved | ids);
             let revealed = EngineVersion { resolved, ..version.clone() }.get(key);
             version.get(key).is_err()
-                && revealed.is_ok_and(|slot| slot.is_some_and(|slot| is_dropped(&slot)))
+                && revealed.is_ok_and(|stored| stored.is_some_and(|stored| is_dropped(&stored)))
         })?;
     }
     if !holes.is_empty() {
@@ -165,7 +165,7 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
     }
     if !rows.is_empty() {
         remove_if(core, rows.into_iter(), |version, key| {
-            version.read(key).is_err_and(|found| ids.contains(&found.id))
+            version.read(key).is_err_and(|damage| ids.contains(&damage.id))
         })?;
         core.sync()?;
         version.shared.damaged_rows.lock().retain(|id, _| !ids.contains(id));
@@ -203,7 +203,7 @@ const DAMAGED_FILES_MAX: usize = 4;
 /// Renames a corrupt file whose rows have all been moved or reported, and removes surplus files of
 /// this kind. Errors are ignored, because the engine no longer needs the file.
 pub(crate) fn quarantine_file(dir: &dyn EngineDir, name: &str) {
-    let mut quarantined = dir.names().unwrap_or_default();
+    let mut quarantined = dir.file_names().unwrap_or_default();
     quarantined.retain(|name| name.starts_with("damaged-"));
     quarantined.sort();
     if dir.rename(name, &format!("damaged-{name}")).is_ok() {

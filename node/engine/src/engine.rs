@@ -94,21 +94,21 @@ pub(crate) struct EngineCore {
     /// Serializes WAL writes. It must be locked before `manifest`, never after.
     log: Mutex<WalWriter>,
     /// Locked after `log`, or alone: the flush thread uses it while a writer waits for a flush.
-    pub keys: Mutex<KeyLog>,
+    pub key_log: Mutex<KeyLog>,
     /// The number of the last batch on stable storage.
     synced: AtomicU64,
     /// The manifest as it was last written. The lock serializes changes to it.
     pub manifest: Mutex<EngineManifest>,
-    /// The value of `shared.found` that the manifest reflects.
+    /// The value of `shared.damage_count` that the manifest reflects.
     damage_saved: AtomicU64,
     pub next_table: AtomicU32,
     /// Unused segment files available for recycling.
     pub spare_segments: Mutex<Vec<String>>,
     /// Segments whose live values were relocated, each with the last relocation batch. A segment is
     /// released once that batch is flushed.
-    pub moved: Mutex<BTreeMap<u32, u64>>,
+    pub relocated_segments: Mutex<BTreeMap<u32, u64>>,
     /// Segments that cannot be collected while holes hide some of their rows.
-    pub pinned: Mutex<BTreeSet<u32>>,
+    pub pinned_segments: Mutex<BTreeSet<u32>>,
     pub maintenance_signal: MaintenanceSignal,
     failure: OnceLock<EngineError>,
     /// See [`Engine::lost`].
@@ -178,8 +178,8 @@ impl Engine {
 
     /// Returns a counter that increases when damage is found, before the call that found it
     /// returns. Damage that was known before the engine was opened is not counted.
-    pub fn damage_found(&self) -> u64 {
-        self.core.shared.found.load(Ordering::Acquire)
+    pub fn damage_count(&self) -> u64 {
+        self.core.shared.damage_count.load(Ordering::Acquire)
     }
 
     /// Durably discards damaged data. Unknown IDs are ignored.
@@ -324,7 +324,7 @@ fn rows(
     let rows = version.rows(from.as_ref());
     // Check the prefix before skipping tombstones, because millions may follow the last matching
     // row.
-    let is_wanted = move |row: &std::result::Result<(RowKey, StoredValue), Damage>| match row {
+    let is_in_prefix = move |row: &std::result::Result<(RowKey, StoredValue), Damage>| match row {
         Ok((key, _)) => key.as_bytes().starts_with(&prefix),
         Err(hole) => hole.first <= prefix || hole.first.starts_with(&prefix),
     };
@@ -333,11 +333,11 @@ fn rows(
         (Some(last), Bound::Excluded(from)) => **last <= *from.as_bytes(),
         _ => false,
     };
-    rows.take_while(is_wanted).filter_map(move |row| {
+    rows.take_while(is_in_prefix).filter_map(move |row| {
         if row.as_ref().is_err_and(&ends_earlier) {
             return None;
         }
-        match row.and_then(|(key, slot)| Ok((version.value(&key, slot)?, key))) {
+        match row.and_then(|(key, stored)| Ok((version.value(&key, stored)?, key))) {
             Ok((value, key)) => {
                 value.map(|value| Ok((Bytes::copy_from_slice(key.as_bytes()), value)))
             }
@@ -350,10 +350,10 @@ impl EngineCore {
     fn open(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> EngineResult<EngineCore> {
         let (mut version, manifest) = recover(&*dir, &settings)?;
         // Start a new segment, so that nothing is appended after a torn batch.
-        let at = version.flushed_until;
-        let segment = create_segment(&*dir, at.segment, manifest.salt, None)?;
-        let keys = KeyLog::create(&*dir, &segment, at.batch)?;
-        Arc::make_mut(&mut version.segments).insert(at.segment, segment.clone());
+        let position = version.flushed_until;
+        let segment = create_segment(&*dir, position.segment, manifest.salt, None)?;
+        let key_log = KeyLog::create(&*dir, &segment, position.batch)?;
+        Arc::make_mut(&mut version.segments).insert(position.segment, segment.clone());
         version.memtables.push(Memtable::new(segment.clone()));
         let core = EngineCore {
             dir,
@@ -361,14 +361,19 @@ impl EngineCore {
             salt: manifest.salt,
             shared: version.shared.clone(),
             version: RwLock::new(Arc::new(version)),
-            log: Mutex::new(WalWriter { segment, position: at, file_bytes: 0, buffer: Vec::new() }),
-            keys: Mutex::new(keys),
-            synced: AtomicU64::new(at.batch),
+            log: Mutex::new(WalWriter {
+                segment,
+                position: position,
+                file_bytes: 0,
+                buffer: Vec::new(),
+            }),
+            key_log: Mutex::new(key_log),
+            synced: AtomicU64::new(position.batch),
             damage_saved: AtomicU64::new(0),
             next_table: AtomicU32::new(manifest.next_table),
             spare_segments: Mutex::default(),
-            moved: Mutex::default(),
-            pinned: Mutex::default(),
+            relocated_segments: Mutex::default(),
+            pinned_segments: Mutex::default(),
             maintenance_signal: MaintenanceSignal::default(),
             failure: OnceLock::new(),
             lost: manifest.lost.clone(),
@@ -383,20 +388,22 @@ impl EngineCore {
     /// Syncs the WAL and records that it ends here, so that no later fault looks like a torn write.
     fn close(&self) -> EngineResult<()> {
         self.sync()?;
-        self.keys.lock().finish(self.synced.load(Ordering::Acquire))?;
+        self.key_log.lock().finish(self.synced.load(Ordering::Acquire))?;
         self.save_damage()
     }
 
     /// Does the periodic work: writes the copy of the WAL's keys, and saves new damage reports.
     pub fn tick(&self) -> EngineResult<()> {
-        KeyLog::tick(&self.keys, self.synced.load(Ordering::Acquire))?;
+        KeyLog::tick(&self.key_log, self.synced.load(Ordering::Acquire))?;
         self.save_damage()
     }
 
     /// Writes the manifest if damage was found since the last write. A crash before that only
     /// means that the damage has to be found again.
     fn save_damage(&self) -> EngineResult<()> {
-        if self.shared.found.load(Ordering::Acquire) > self.damage_saved.load(Ordering::Acquire) {
+        if self.shared.damage_count.load(Ordering::Acquire)
+            > self.damage_saved.load(Ordering::Acquire)
+        {
             self.install(|_| {})?;
             self.maintenance_signal.wake();
         }
@@ -442,17 +449,17 @@ impl EngineCore {
         }
         let synced = self.synced.load(Ordering::Acquire);
         let appended =
-            log.segment.append(log.position, synced, &changes, &mut log.buffer, &self.keys);
-        let (slots, end) = appended.inspect_err(|error| self.fail(error))?;
+            log.segment.append(log.position, synced, &changes, &mut log.buffer, &self.key_log);
+        let (stored_values, end) = appended.inspect_err(|error| self.fail(error))?;
         self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
         log.position = WalPosition { offset: end, batch: log.position.batch + 1, ..log.position };
         let version = self.version();
         let memtable = &version.memtables[0];
-        for (change, slot) in changes.into_iter().zip(slots) {
-            memtable.put(RowKey::new(change.key), slot);
+        for (change, stored) in changes.into_iter().zip(stored_values) {
+            memtable.put(RowKey::new(change.key), stored);
         }
         let is_full = memtable.bytes() >= self.settings.memtable_bytes;
-        if is_full || memtable.segments() > SEGMENTS_MAX {
+        if is_full || memtable.segment_count() > SEGMENTS_MAX {
             self.close_memtable(log);
             self.maintenance_signal.wait_for_flush(self, IMMUTABLE_MEMTABLES_MAX)?;
         }
@@ -486,17 +493,17 @@ impl EngineCore {
     fn begin_segment(&self, log: &mut WalWriter) -> EngineResult<()> {
         log.segment.sync()?;
         self.synced.fetch_max(log.position.batch, Ordering::AcqRel);
-        self.keys.lock().finish(log.position.batch)?;
+        self.key_log.lock().finish(log.position.batch)?;
         log.segment.close(log.position.offset);
         let number = log.segment.number + 1;
-        let spare_segments = self.spare_segments.lock().pop();
-        log.segment = create_segment(&*self.dir, number, self.salt, spare_segments)?;
-        let keys = KeyLog::create(&*self.dir, &log.segment, log.position.batch)?;
-        *self.keys.lock() = keys;
+        let spare = self.spare_segments.lock().pop();
+        log.segment = create_segment(&*self.dir, number, self.salt, spare)?;
+        let key_log = KeyLog::create(&*self.dir, &log.segment, log.position.batch)?;
+        *self.key_log.lock() = key_log;
         log.file_bytes = log.segment.bytes()?;
         log.position = WalPosition { segment: number, offset: 0, batch: log.position.batch };
         self.version().memtables[0].add_segment(log.segment.clone());
-        self.change(|version| {
+        self.update_version(|version| {
             Arc::make_mut(&mut version.segments).insert(number, log.segment.clone());
         });
         Ok(())
@@ -511,7 +518,9 @@ impl EngineCore {
 
     fn begin_memtable(&self, log: &WalWriter) {
         self.version().memtables[0].close(log.position);
-        self.change(|version| version.memtables.insert(0, Memtable::new(log.segment.clone())));
+        self.update_version(|version| {
+            version.memtables.insert(0, Memtable::new(log.segment.clone()))
+        });
         self.maintenance_signal.wake();
     }
 
@@ -519,18 +528,18 @@ impl EngineCore {
         let log = self.log()?;
         let (segment, batch) = (log.segment.clone(), log.position.batch);
         drop(log);
-        segment.sync()?; // earlier ones were synced when they were full
+        segment.sync()?; // earlier segments were synced when they became full
         self.synced.fetch_max(batch, Ordering::AcqRel);
         if batch >= self.first_applied.load(Ordering::Acquire) {
-            let is_new = self.manifest.lock().lost.take().is_some();
-            if is_new {
+            let had_loss = self.manifest.lock().lost.take().is_some();
+            if had_loss {
                 self.install(|_| {})?;
             }
         }
         Ok(())
     }
 
-    fn change(&self, change: impl FnOnce(&mut EngineVersion)) {
+    fn update_version(&self, change: impl FnOnce(&mut EngineVersion)) {
         let mut current = self.version.write();
         let mut next = EngineVersion::clone(&current);
         change(&mut next);
@@ -543,7 +552,7 @@ impl EngineCore {
         let mut manifest = self.manifest.lock();
         let mut next = EngineVersion::clone(&self.version());
         change(&mut next);
-        let found = self.shared.found.load(Ordering::Acquire);
+        let damage_count = self.shared.damage_count.load(Ordering::Acquire);
         let older = next.segments.range(..next.flushed_until.segment).map(|(number, segment)| {
             (*number, segment.end().expect("the segment is closed"), segment.condition())
         });
@@ -563,8 +572,8 @@ impl EngineCore {
         };
         written.write(&*self.dir)?;
         *manifest = written;
-        self.damage_saved.store(found, Ordering::Release);
-        self.change(change);
+        self.damage_saved.store(damage_count, Ordering::Release);
+        self.update_version(change);
         Ok(())
     }
 }
@@ -574,11 +583,11 @@ fn create_segment(
     dir: &dyn EngineDir,
     number: u32,
     salt: u64,
-    spare_segments: Option<String>,
+    spare: Option<String>,
 ) -> EngineResult<Arc<Segment>> {
     let name = Segment::name(number);
-    let file = match spare_segments {
-        Some(spare_segments) => match dir.rename(&spare_segments, &name) {
+    let file = match spare {
+        Some(spare) => match dir.rename(&spare, &name) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => dir.create(&name),
             renamed => renamed.and_then(|()| dir.open(&name)),
         },

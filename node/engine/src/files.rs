@@ -1,6 +1,5 @@
-//! The file system interface of the engine.
-//!
-//! [`OsDirectory`] is a real one. [`MemoryFs`](crate::MemoryFs) simulates crashes and corruption.
+//! [`OsDirectory`] uses the real file system. [`MemoryFs`](crate::MemoryFs) simulates crashes and
+//! corruption.
 
 use std::{
     fs,
@@ -17,7 +16,7 @@ pub trait EngineDir: Send + Sync {
     ///
     /// # Errors
     /// The I/O operation failed.
-    fn names(&self) -> io::Result<Vec<String>>;
+    fn file_names(&self) -> io::Result<Vec<String>>;
 
     /// Creates an empty file, replacing any existing one.
     ///
@@ -112,7 +111,7 @@ pub(crate) fn missing() -> Arc<dyn EngineFile> {
 /// Opens a file, or returns [`missing`] if the file is lost.
 ///
 /// # Errors
-/// The cause is not the medium but, for example, permissions or the limit on open files.
+/// Opening fails for a reason other than data loss, such as permissions or the open file limit.
 pub(crate) fn open_or_missing(
     dir: &dyn EngineDir,
     name: &str,
@@ -146,7 +145,7 @@ pub(crate) fn read_checked(
 }
 
 /// Returns the number in a file name such as `log-0000000012`.
-pub(crate) fn number_in(name: &str, prefix: &str) -> Option<u32> {
+pub(crate) fn parse_file_number(name: &str, prefix: &str) -> Option<u32> {
     name.strip_prefix(prefix)?.parse().ok()
 }
 
@@ -209,7 +208,7 @@ impl OsDirectory {
 }
 
 impl EngineDir for OsDirectory {
-    fn names(&self) -> io::Result<Vec<String>> {
+    fn file_names(&self) -> io::Result<Vec<String>> {
         let names = fs::read_dir(&self.0)?;
         names.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }

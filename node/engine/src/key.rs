@@ -14,8 +14,8 @@ impl RowKey {
     pub fn new(bytes: impl Into<Box<[u8]>>) -> RowKey {
         let bytes = bytes.into();
         let mut first = [0; size_of::<u128>()];
-        let known = bytes.len().min(first.len());
-        first[..known].copy_from_slice(&bytes[..known]);
+        let len = bytes.len().min(first.len());
+        first[..len].copy_from_slice(&bytes[..len]);
         RowKey { head: u128::from_be_bytes(first), bytes }
     }
 
@@ -75,8 +75,8 @@ const POINTER_BYTES: usize = 16;
 
 /// Returns the encoded size of a row whose value, if any, has the given length.
 pub(crate) fn row_bytes(key_bytes: usize, value_bytes: Option<usize>) -> usize {
-    let slot = |bytes| if bytes <= INLINE_BYTES_MAX { 1 + bytes } else { POINTER_BYTES };
-    2 + key_bytes + 1 + value_bytes.map_or(0, slot)
+    let stored_bytes = |bytes| if bytes <= INLINE_BYTES_MAX { 1 + bytes } else { POINTER_BYTES };
+    2 + key_bytes + 1 + value_bytes.map_or(0, stored_bytes)
 }
 
 /// Appends a row in the encoding that table blocks and WAL directories share.
@@ -86,10 +86,10 @@ pub(crate) fn row_bytes(key_bytes: usize, value_bytes: Option<usize>) -> usize {
 ///                                   1: length u8, value
 ///                                   2: segment u32, offset u32, length u32, checksum u32
 /// ```
-pub(crate) fn encode_row(key: &[u8], slot: &StoredValue, out: &mut Vec<u8>) {
+pub(crate) fn encode_row(key: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
     out.extend_from_slice(&(key.len() as u16).to_le_bytes());
     out.extend_from_slice(key);
-    match slot {
+    match stored {
         StoredValue::Tombstone => out.push(0),
         StoredValue::Inline(value) => {
             out.extend_from_slice(&[1, value.len() as u8]);
@@ -112,18 +112,18 @@ pub(crate) fn split_key(row: &[u8]) -> (&[u8], &[u8]) {
 
 /// Decodes a row, and returns the bytes that follow it. The caller has verified the checksum.
 pub(crate) fn decode_row(row: &[u8]) -> (&[u8], StoredValue, &[u8]) {
-    let (key, slot) = split_key(row);
-    let number = |at: usize| u32::from_le_bytes(slot[at..at + 4].try_into().expect("four bytes"));
-    match slot[0] {
-        0 => (key, StoredValue::Tombstone, &slot[1..]),
+    let (key, stored) = split_key(row);
+    let number = |at: usize| u32::from_le_bytes(stored[at..at + 4].try_into().expect("four bytes"));
+    match stored[0] {
+        0 => (key, StoredValue::Tombstone, &stored[1..]),
         1 => {
-            let (value, rest) = slot[2..].split_at(usize::from(slot[1]));
+            let (value, rest) = stored[2..].split_at(usize::from(stored[1]));
             (key, StoredValue::Inline(value.into()), rest)
         }
         _ => {
             let [segment, offset, length, checksum] = [1, 5, 9, 13].map(number);
             let pointer = ValuePointer { segment, offset, length, checksum };
-            (key, StoredValue::Separated(pointer), &slot[1 + POINTER_BYTES..])
+            (key, StoredValue::Separated(pointer), &stored[1 + POINTER_BYTES..])
         }
     }
 }
@@ -135,14 +135,14 @@ mod tests {
     #[test]
     fn inline_prefix_preserves_byte_order() {
         let long = [&[7; 16][..], b"a"].concat();
-        let names: [&[u8]; 9] =
+        let keys: [&[u8]; 9] =
             [b"", b"\0", b"\0\0", b"\0\x01", b"a", b"a\0", b"a\0\0b", &[7; 16], &long];
-        for one in names {
-            for other in names {
+        for left in keys {
+            for right in keys {
                 assert_eq!(
-                    RowKey::new(one).cmp(&RowKey::new(other)),
-                    one.cmp(other),
-                    "{one:?} {other:?}"
+                    RowKey::new(left).cmp(&RowKey::new(right)),
+                    left.cmp(right),
+                    "{left:?} {right:?}"
                 );
             }
         }

@@ -6,12 +6,13 @@
 //! SSD-conscious Storage*, FAST 2016.)
 //!
 //! ```text
-//!   apply ──▶ WAL segment          one write per batch, one fdatasync per sync
-//!      └────▶ memtable             key -> value pointer
+//!   apply ──▶ WAL segment      one write per batch, one fdatasync per sync
+//!      └────▶ memtable         key -> value pointer
 //!                │ flush
-//!                ▼                             ┌─────────────────┐
-//!             SSTable ──▶ compacted SSTables   │ old WAL segment │ ──▶ live values are appended again,
-//!                              └─────────────────┘     and the file is recycled
+//!                ▼
+//!             SSTable ──▶ compacted SSTables
+//!
+//!   old WAL segment ──▶ live values are appended again, and the file is recycled
 //! ```
 //!
 //! | File | Content |

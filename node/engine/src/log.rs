@@ -44,7 +44,7 @@ pub(crate) struct Segment {
     pub file: Arc<dyn EngineFile>,
     seed: u64,
     /// The first sync error. It is retained because the OS reports it only once.
-    failed: Mutex<Option<EngineError>>,
+    sync_error: Mutex<Option<EngineError>>,
     /// The end offset of its batches, set when the segment is closed.
     end: OnceLock<u64>,
     condition: Mutex<SegmentCondition>,
@@ -73,7 +73,7 @@ pub(crate) struct WalPosition {
 /// The two files that hold a segment's headers and directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SegmentFile {
-    WalWriter,
+    Log,
     Keys,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct WalHeader {
 
 const MAGIC: [u8; 3] = *b"ATL";
 const HEADER_BYTES: usize = 48;
-const CHECKSUM_AT: usize = 40;
+const CHECKSUM_OFFSET: usize = 40;
 pub(crate) const ALIGNMENT: u64 = 8;
 
 /// The buffer size for writing a large batch.
@@ -113,23 +113,24 @@ impl WalHeader {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..3].copy_from_slice(&MAGIC);
         bytes[3] = self.kind as u8;
-        let short = [self.offset, self.directory_bytes, self.value_bytes].map(u32::to_le_bytes);
-        bytes[4..16].copy_from_slice(short.as_flattened());
-        let long = [self.number, self.synced, self.directory_checksum].map(u64::to_le_bytes);
-        bytes[16..CHECKSUM_AT].copy_from_slice(long.as_flattened());
-        let checksum = xxh3_64(&bytes[..CHECKSUM_AT]) ^ seed;
-        bytes[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
+        let u32_fields =
+            [self.offset, self.directory_bytes, self.value_bytes].map(u32::to_le_bytes);
+        bytes[4..16].copy_from_slice(u32_fields.as_flattened());
+        let u64_fields = [self.number, self.synced, self.directory_checksum].map(u64::to_le_bytes);
+        bytes[16..CHECKSUM_OFFSET].copy_from_slice(u64_fields.as_flattened());
+        let checksum = xxh3_64(&bytes[..CHECKSUM_OFFSET]) ^ seed;
+        bytes[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
         bytes
     }
 
     /// Returns the seed with which the bytes are a valid header.
     fn seed_of(bytes: &[u8]) -> Option<u64> {
-        let seed = || xxh3_64(&bytes[..CHECKSUM_AT]) ^ u64_at(bytes, CHECKSUM_AT);
+        let seed = || xxh3_64(&bytes[..CHECKSUM_OFFSET]) ^ u64_at(bytes, CHECKSUM_OFFSET);
         bytes.starts_with(&MAGIC).then(seed)
     }
 
     fn decode(bytes: &[u8], seed: u64) -> Option<WalHeader> {
-        WalHeader::seed_of(bytes).filter(|found| *found == seed)?;
+        WalHeader::seed_of(bytes).filter(|actual| *actual == seed)?;
         let mut kinds =
             [WalRecordKind::Batch, WalRecordKind::Synced, WalRecordKind::End].into_iter();
         let kind = kinds.find(|kind| *kind as u8 == bytes[3])?;
@@ -148,7 +149,7 @@ impl WalHeader {
 
     /// Returns the size of the record in one of the two files, without padding.
     fn bytes(&self, source: SegmentFile) -> u64 {
-        let values = if source == SegmentFile::WalWriter { self.value_bytes } else { 0 };
+        let values = if source == SegmentFile::Log { self.value_bytes } else { 0 };
         HEADER_BYTES as u64 + u64::from(self.directory_bytes) + u64::from(values)
     }
 
@@ -159,29 +160,29 @@ impl WalHeader {
 
     /// Returns the offset in `log-N` at which the batch ends, without padding.
     pub fn end(&self) -> u64 {
-        u64::from(self.offset) + self.bytes(SegmentFile::WalWriter)
+        u64::from(self.offset) + self.bytes(SegmentFile::Log)
     }
 
-    /// Reads the directory of the batch whose header is at `at`. Returns `None` if the directory
-    /// is corrupt, unless `corrects` is set and the fault is a single bit.
+    /// Reads the directory of the batch whose header is at `at`. Returns `None` if the directory is
+    /// corrupt, unless `correct_errors` is set and the fault is a single bit.
     pub fn rows(
         &self,
         reader: &mut BufferedReader,
         at: u64,
-        corrects: bool,
+        correct_errors: bool,
     ) -> Option<Vec<(RowKey, StoredValue)>> {
         let is_valid = |bytes: &[u8]| xxh3_64(bytes) == self.directory_checksum;
         let mut bytes = reader.get(at + HEADER_BYTES as u64, self.directory_bytes as usize)?;
         let mut corrected;
         if !is_valid(bytes) {
-            corrected = corrects.then(|| bytes.to_vec())?;
+            corrected = correct_errors.then(|| bytes.to_vec())?;
             correct_bit(&mut corrected, is_valid)?;
             bytes = &corrected;
         }
         let mut rows = Vec::new();
         while !bytes.is_empty() {
-            let (key, slot, rest) = decode_row(bytes);
-            rows.push((RowKey::new(key), slot));
+            let (key, stored, rest) = decode_row(bytes);
+            rows.push((RowKey::new(key), stored));
             bytes = rest;
         }
         Some(rows)
@@ -196,11 +197,18 @@ impl Segment {
     pub fn new(number: u32, salt: u64, file: Arc<dyn EngineFile>) -> Segment {
         let seed = salt.wrapping_add(u64::from(number));
         let condition = Mutex::new(SegmentCondition::Intact);
-        Segment { number, file, seed, failed: Mutex::default(), end: OnceLock::new(), condition }
+        Segment {
+            number,
+            file,
+            seed,
+            sync_error: Mutex::default(),
+            end: OnceLock::new(),
+            condition,
+        }
     }
 
     /// Recovers the store's salt from the first header in one of the files of segment `number`.
-    pub fn salt_in(file: &dyn EngineFile, number: u32) -> Option<u64> {
+    pub fn recover_salt(file: &dyn EngineFile, number: u32) -> Option<u64> {
         let seed = WalHeader::seed_of(BufferedReader::new(file).get(0, HEADER_BYTES)?)?;
         Some(seed.wrapping_sub(u64::from(number)))
     }
@@ -228,11 +236,11 @@ impl Segment {
     }
 
     pub fn sync(&self) -> EngineResult<()> {
-        let mut failed = self.failed.lock();
-        if failed.is_none() {
-            *failed = self.file.sync().map_err(io_error("sync the write-ahead log")).err();
+        let mut sync_error = self.sync_error.lock();
+        if sync_error.is_none() {
+            *sync_error = self.file.sync().map_err(io_error("sync the write-ahead log")).err();
         }
-        failed.clone().map_or(Ok(()), Err)
+        sync_error.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the file length, which may include preallocated space.
@@ -261,7 +269,7 @@ impl Segment {
         synced: u64,
         changes: &[RowChange],
         buffer: &mut Vec<u8>,
-        keys: &Mutex<KeyLog>,
+        key_log: &Mutex<KeyLog>,
     ) -> EngineResult<(Vec<StoredValue>, u64)> {
         let values = changes.iter().filter_map(|change| change.value.as_ref());
         let values = values.filter(|value| value.len() > INLINE_BYTES_MAX);
@@ -278,9 +286,9 @@ impl Segment {
         buffer.clear();
         buffer.resize(HEADER_BYTES, 0);
         let mut next_value = at.offset as u32 + (HEADER_BYTES + directory_bytes) as u32;
-        let mut slots = Vec::with_capacity(changes.len());
+        let mut stored_values = Vec::with_capacity(changes.len());
         for RowChange { key, value } in changes {
-            let slot = match value {
+            let stored = match value {
                 None => StoredValue::Tombstone,
                 Some(value) if value.len() <= INLINE_BYTES_MAX => {
                     StoredValue::Inline(value[..].into())
@@ -297,8 +305,8 @@ impl Segment {
                     })
                 }
             };
-            encode_row(key, &slot, buffer);
-            slots.push(slot);
+            encode_row(key, &stored, buffer);
+            stored_values.push(stored);
         }
         let header = WalHeader {
             kind: WalRecordKind::Batch,
@@ -310,7 +318,7 @@ impl Segment {
             directory_checksum: xxh3_64(&buffer[HEADER_BYTES..]),
         };
         buffer[..HEADER_BYTES].copy_from_slice(&header.encode(self.seed));
-        keys.lock().push(buffer)?;
+        key_log.lock().push(buffer)?;
 
         let mut offset = at.offset;
         let mut write = |bytes: &[u8]| {
@@ -329,7 +337,7 @@ impl Segment {
             }
         }
         write(buffer)?;
-        Ok((slots, header.next(SegmentFile::WalWriter, at.offset)))
+        Ok((stored_values, header.next(SegmentFile::Log, at.offset)))
     }
 
     pub fn write_zeros(&self, range: Range<u64>) -> EngineResult<()> {
@@ -458,14 +466,14 @@ impl KeyLog {
 
     /// Writes the pending records and a marker. If there was nothing to write, which means that
     /// the engine is idle, syncs the file instead.
-    pub fn tick(keys: &Mutex<KeyLog>, synced: u64) -> EngineResult<()> {
-        let mut keys = keys.lock();
-        if synced > keys.marked || !keys.pending.is_empty() {
-            let synced = synced.max(keys.marked);
-            return keys.mark(WalRecordKind::Synced, synced);
+    pub fn tick(key_log: &Mutex<KeyLog>, synced: u64) -> EngineResult<()> {
+        let mut key_log = key_log.lock();
+        if synced > key_log.marked || !key_log.pending.is_empty() {
+            let synced = synced.max(key_log.marked);
+            return key_log.mark(WalRecordKind::Synced, synced);
         }
-        let file = (!std::mem::replace(&mut keys.is_synced, true)).then(|| keys.file.clone());
-        drop(keys); // writers do not wait for the sync
+        let file = (!std::mem::replace(&mut key_log.is_synced, true)).then(|| key_log.file.clone());
+        drop(key_log); // writers do not wait for the sync
         file.map_or(Ok(()), |file| sync_keys(&*file))
     }
 

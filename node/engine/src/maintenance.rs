@@ -40,7 +40,7 @@ pub(crate) struct MaintenanceSignal {
 #[derive(Default)]
 struct MaintenanceState {
     /// A generation counter that prevents lost wake-ups.
-    changes: u64,
+    generation: u64,
     is_stopping: bool,
     /// True if a full reclaim was requested.
     reclaim_requested: bool,
@@ -50,7 +50,7 @@ impl MaintenanceSignal {
     fn change(&self, change: impl FnOnce(&mut MaintenanceState)) {
         let mut state = self.state.lock();
         change(&mut state);
-        state.changes += 1;
+        state.generation += 1;
         self.changed.notify_all();
     }
 
@@ -102,7 +102,7 @@ impl MaintenanceSignal {
     ) {
         let mut should_tick = false;
         loop {
-            let seen = self.state.lock().changes;
+            let generation = self.state.lock().generation;
             loop {
                 if self.state.lock().is_stopping {
                     return;
@@ -119,7 +119,7 @@ impl MaintenanceSignal {
             }
             let mut state = self.state.lock();
             let unchanged =
-                |state: &mut MaintenanceState| state.changes == seen && !state.is_stopping;
+                |state: &mut MaintenanceState| state.generation == generation && !state.is_stopping;
             if ticks {
                 should_tick = self.changed.wait_while_for(&mut state, unchanged, TICK).timed_out();
             } else {
@@ -171,21 +171,22 @@ fn flush(core: &EngineCore) -> EngineResult<bool> {
     // A table must not point to unsynced values. Closed segments are already synced.
     version.segments[&end.segment].sync()?;
     let rows = MergeIterator::new([memtable_rows(oldest, Bound::Unbounded)]);
-    let table = write(core, (rows, oldest.len() as u64), end, version.tables.is_empty())?;
+    let table =
+        write_next_table(core, (rows, oldest.len() as u64), end, version.tables.is_empty())?;
     core.install(|version| {
         version.memtables.pop();
         version.tables.splice(0..0, table.clone());
         version.flushed_until = end;
     })?;
     for number in version.flushed_until.segment..end.segment {
-        drop(core.dir.remove(&KeyLog::name(number))); // else the next opening removes it
+        drop(core.dir.remove(&KeyLog::name(number))); // on failure, the next open removes it
     }
     core.maintenance_signal.wake();
     Ok(true)
 }
 
 /// Calls [`write_table`] with the next table number.
-fn write(
+fn write_next_table(
     core: &EngineCore,
     rows: (MergeIterator, u64),
     end: WalPosition,
@@ -249,7 +250,7 @@ fn compact(
         MergeIterator::new(merged.iter().map(|table| version.table_rows(table, Bound::Unbounded)));
     let rows_max = merged.iter().map(|table| table.rows).sum();
     let end = merged.iter().map(|table| table.end).max_by_key(|end| end.batch).unwrap_or_default();
-    let table = match write(core, (rows, rows_max), end, is_oldest) {
+    let table = match write_next_table(core, (rows, rows_max), end, is_oldest) {
         Err(error) if error.is_full => {
             tracing::warn!(error = %error, "not enough disk space for compaction; will retry later");
             return Ok(false);
@@ -280,8 +281,8 @@ fn compact(
 
 /// Returns true if a segment should be collected: less than half of it is live, or too little to
 /// justify a file.
-fn is_mostly_garbage(needed: u64, end: u64, segment_bytes: u64) -> bool {
-    2 * needed < end.max(segment_bytes / 2)
+fn is_mostly_garbage(live_bytes: u64, end: u64, segment_bytes: u64) -> bool {
+    2 * live_bytes < end.max(segment_bytes / 2)
 }
 
 /// Starts collecting one flushed segment numbered below `below` by appending its live values to the
@@ -292,36 +293,38 @@ fn collect(
     is_garbage: fn(u64, u64, u64) -> bool,
 ) -> EngineResult<bool> {
     let version = core.version();
-    let mut needed: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut usage: BTreeMap<u32, u64> = BTreeMap::new();
     for (segment, bytes) in version.tables.iter().flat_map(|table| &table.segment_usage) {
-        *needed.entry(*segment).or_default() += bytes;
+        *usage.entry(*segment).or_default() += bytes;
     }
     if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {
-        core.pinned.lock().clear();
+        core.pinned_segments.lock().clear();
     }
-    let mut skipped = core.pinned.lock().clone();
-    skipped.extend(core.moved.lock().keys());
-    let full = version.segments.range(..version.flushed_until.segment.min(below));
-    let full = full.filter(|(number, _)| !skipped.contains(number)).map(|(number, segment)| {
-        (
-            needed.get(number).copied().unwrap_or(0),
-            segment,
-            segment.end().expect("the segment is closed"),
-        )
-    });
-    let candidates = full.filter(|(needed, segment, end)| {
-        is_garbage(*needed, *end, core.settings.segment_bytes)
+    let mut skipped = core.pinned_segments.lock().clone();
+    skipped.extend(core.relocated_segments.lock().keys());
+    let flushed = version.segments.range(..version.flushed_until.segment.min(below));
+    let flushed =
+        flushed.filter(|(number, _)| !skipped.contains(number)).map(|(number, segment)| {
+            (
+                usage.get(number).copied().unwrap_or(0),
+                segment,
+                segment.end().expect("the segment is closed"),
+            )
+        });
+    let candidates = flushed.filter(|(live_bytes, segment, end)| {
+        is_garbage(*live_bytes, *end, core.settings.segment_bytes)
             || segment.condition() != SegmentCondition::Intact
     });
-    let Some((needed, segment, end)) = candidates.min_by_key(|(needed, ..)| *needed) else {
+    let Some((live_bytes, segment, end)) = candidates.min_by_key(|(live_bytes, ..)| *live_bytes)
+    else {
         return Ok(false);
     };
-    if needed > 0 && !relocate(core, segment, end)? {
-        core.pinned.lock().insert(segment.number);
+    if live_bytes > 0 && !relocate(core, segment, end)? {
+        core.pinned_segments.lock().insert(segment.number);
         return Ok(true);
     }
-    let last = if needed > 0 { core.last_batch() } else { 0 };
-    core.moved.lock().insert(segment.number, last);
+    let last = if live_bytes > 0 { core.last_batch() } else { 0 };
+    core.relocated_segments.lock().insert(segment.number, last);
     Ok(true)
 }
 
@@ -329,7 +332,7 @@ fn collect(
 /// be lost, and the older tables must still be able to read it.
 fn release_segment(core: &EngineCore) -> EngineResult<bool> {
     let version = core.version();
-    let mut moved = core.moved.lock();
+    let mut moved = core.relocated_segments.lock();
     let is_flushed = |(_, last): &(&u32, &u64)| **last <= version.flushed_until.batch;
     let Some(number) = moved.iter().find(is_flushed).map(|(number, _)| *number) else {
         return Ok(false);
@@ -371,7 +374,7 @@ const SPARE_MAX: usize = 1;
 fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool> {
     let (mut reader, mut at, mut is_complete) = (BufferedReader::new(&*segment.file), 0, true);
     while at < end {
-        let header = segment.header(&mut reader, SegmentFile::WalWriter, at);
+        let header = segment.header(&mut reader, SegmentFile::Log, at);
         let batch = header.and_then(|header| Some((header, header.rows(&mut reader, at, false)?)));
         let Some((header, rows)) = batch else {
             // The directory is corrupt, but the index also knows where the values are.
@@ -386,7 +389,7 @@ fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool
             break;
         };
         is_complete &= relocate_rows(core, segment, &mut reader, rows)?;
-        at = header.next(SegmentFile::WalWriter, at);
+        at = header.next(SegmentFile::Log, at);
     }
     core.sync().map(|()| is_complete)
 }
@@ -394,8 +397,8 @@ fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool
 /// The maximum number of rows relocated while the WAL is locked.
 const RELOCATION_BATCH_SIZE: usize = 32;
 
-/// Appends those of the rows again that are current and have a value in the segment. Returns false
-/// if a hole hides one of them.
+/// Appends again those rows that are current and have a value in the segment. Returns false if a
+/// hole hides one of them.
 fn relocate_rows(
     core: &EngineCore,
     segment: &Segment,
@@ -403,29 +406,29 @@ fn relocate_rows(
     rows: Vec<(RowKey, StoredValue)>,
 ) -> EngineResult<bool> {
     let mut is_complete = true;
-    let mut is_current = |version: &EngineVersion, key: &RowKey, slot: &StoredValue| {
-        let found = version.get(key);
-        is_complete &= found.is_ok();
-        found.is_ok_and(|found| found.as_ref() == Some(slot))
+    let mut is_current = |version: &EngineVersion, key: &RowKey, stored: &StoredValue| {
+        let current = version.get(key);
+        is_complete &= current.is_ok();
+        current.is_ok_and(|current| current.as_ref() == Some(stored))
     };
     let (version, mut moved) = (core.version(), Vec::new());
     let is_batch = rows.len() > 1;
-    for (key, slot) in rows {
-        if let StoredValue::Separated(pointer) = slot
+    for (key, stored) in rows {
+        if let StoredValue::Separated(pointer) = stored
             && pointer.segment == segment.number
-            && is_current(&version, &key, &slot)
+            && is_current(&version, &key, &stored)
         {
             // Single rows may come in key order, for which the reader's buffer is of no use.
             let buffered = is_batch.then(|| read_value(reader, pointer)).flatten();
             let value = buffered.map(Bytes::copy_from_slice);
-            let value = value.or_else(|| version.value(&key, slot.clone()).ok().flatten());
-            moved.extend(value.map(|value| (key, slot, value)));
+            let value = value.or_else(|| version.value(&key, stored.clone()).ok().flatten());
+            moved.extend(value.map(|value| (key, stored, value)));
         }
     }
     for moved in moved.chunks(RELOCATION_BATCH_SIZE) {
         let mut log = core.log()?;
         let version = core.version();
-        let unchanged = moved.iter().filter(|(key, slot, _)| is_current(&version, key, slot));
+        let unchanged = moved.iter().filter(|(key, stored, _)| is_current(&version, key, stored));
         let changes: Vec<RowChange> = unchanged
             .map(|(key, _, value)| RowChange::put(key.as_bytes(), value.clone()))
             .collect();
@@ -452,7 +455,7 @@ fn reclaim(core: &EngineCore) -> EngineResult<()> {
 }
 
 fn collect_all(core: &EngineCore) -> EngineResult<()> {
-    let has_garbage = |needed, end, _| 8 * needed < 5 * end;
+    let has_garbage = |live_bytes, end, _| 8 * live_bytes < 5 * end;
     let below = core.version().flushed_until.segment; // do not relocate values twice
     while !core.maintenance_signal.is_stopping() {
         core.check_healthy()?;
@@ -474,15 +477,15 @@ fn collect_all(core: &EngineCore) -> EngineResult<()> {
 fn is_newest_garbage(core: &EngineCore) -> EngineResult<bool> {
     let version = core.version();
     let (number, newest) = version.segments.last_key_value().expect("there is a current segment");
-    let needed: u64 =
+    let live_bytes: u64 =
         version.tables.iter().filter_map(|table| table.segment_usage.get(number)).sum();
     let bytes = newest.bytes()?;
-    Ok(bytes >= core.settings.segment_bytes / 8 && needed < bytes / 8)
+    Ok(bytes >= core.settings.segment_bytes / 8 && live_bytes < bytes / 8)
 }
 
 fn remove_spare(core: &EngineCore) {
     for name in std::mem::take(&mut *core.spare_segments.lock()) {
-        drop(core.dir.remove(&name)); // otherwise the next opening removes it
+        drop(core.dir.remove(&name)); // on failure, the next open removes it
     }
 }
 

@@ -90,7 +90,7 @@ impl EngineManifest {
     /// Rewrites both copies unless they equal this manifest. Returns the number of bytes checked.
     pub fn verify(&self, dir: &dyn EngineDir) -> EngineResult<u64> {
         let bytes = self.encode();
-        let differs = |name: &&str| read_file(dir, name).is_ok_and(|found| found != bytes);
+        let differs = |name: &&str| read_file(dir, name).is_ok_and(|actual| actual != bytes);
         if let Some(name) = NAMES.into_iter().find(differs) {
             tracing::warn!("{name} is corrupt or missing; rewriting it");
             self.write(dir)?;

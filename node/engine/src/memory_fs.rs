@@ -104,18 +104,18 @@ impl FaultRng {
 
 impl MemoryFs {
     /// Lets this many more operations succeed and fails all later ones. Reads do not count.
-    pub fn refuse_after(&self, operations: u64) {
+    pub fn fail_after(&self, operations: u64) {
         let from = self.0.operations.load(Ordering::Relaxed) + operations + 1;
         self.0.fails_from.store(from, Ordering::Relaxed);
     }
 
-    /// Cancels [`MemoryFs::refuse_after`].
+    /// Cancels [`MemoryFs::fail_after`].
     pub fn heal(&self) {
         self.0.fails_from.store(0, Ordering::Relaxed);
     }
 
     /// Sets the capacity in bytes; 0 means unlimited.
-    pub fn limit(&self, bytes: u64) {
+    pub fn set_capacity(&self, bytes: u64) {
         self.0.capacity.store(bytes, Ordering::Relaxed);
     }
 
@@ -126,7 +126,7 @@ impl MemoryFs {
     }
 
     /// Returns the number of bytes read so far.
-    pub fn read_bytes(&self) -> u64 {
+    pub fn bytes_read(&self) -> u64 {
         self.0.bytes_read.load(Ordering::Relaxed)
     }
 
@@ -145,22 +145,22 @@ impl MemoryFs {
 
     /// Returns an independent file system in one of the states that a power failure may leave.
     pub fn after_crash(&self, seed: u64) -> MemoryFs {
-        let mut random = FaultRng::new(seed);
+        let mut rng = FaultRng::new(seed);
         let directory = self.0.directory.lock();
         let mut files = directory.synced.clone();
         let mut changes = directory.unsynced.clone();
-        if random.below(2) == 0 {
+        if rng.below(2) == 0 {
             for index in 1..changes.len() {
-                changes.swap(index, random.below(index + 1));
+                changes.swap(index, rng.below(index + 1));
             }
         }
-        changes.truncate(random.below(changes.len() + 1));
+        changes.truncate(rng.below(changes.len() + 1));
         changes.iter().for_each(|change| apply(&mut files, change));
-        MemoryFs::with_files(files, |content| content.after_crash(&mut random))
+        MemoryFs::with_files(files, |content| content.after_crash(&mut rng))
     }
 
     /// Inverts one bit of a file.
-    pub fn flip(&self, name: &str, offset: usize, bit: u32) {
+    pub fn flip_bit(&self, name: &str, offset: usize, bit: u32) {
         self.corrupt(name, &Corruption::FlipBit { offset, bit });
     }
 
@@ -181,8 +181,8 @@ impl MemoryFs {
                 }
                 Corruption::Zero(range) => clip(range).for_each(|at| bytes[at] = 0),
                 Corruption::Garbage(range) => {
-                    let mut random = FaultRng::new(range.start as u64);
-                    clip(range).for_each(|at| bytes[at] = random.below(256) as u8);
+                    let mut rng = FaultRng::new(range.start as u64);
+                    clip(range).for_each(|at| bytes[at] = rng.below(256) as u8);
                 }
                 Corruption::BadSector(offset) => bad_sectors.push(offset / SECTOR_BYTES),
                 Corruption::Truncate(length) => bytes.truncate(*length),
@@ -218,7 +218,7 @@ impl MemoryFs {
         }))
     }
 
-    /// Counts an operation and fails it if [`MemoryFs::refuse_after`] says so.
+    /// Counts an operation and fails it if the limit set by [`MemoryFs::fail_after`] is reached.
     fn begin_operation(&self) -> io::Result<()> {
         let number = self.0.operations.fetch_add(1, Ordering::Relaxed) + 1;
         let fails_from = self.0.fails_from.load(Ordering::Relaxed);
@@ -241,21 +241,21 @@ impl MemoryFs {
 }
 
 impl FileContent {
-    fn after_crash(&self, random: &mut FaultRng) -> Vec<u8> {
-        let mut left = self.synced.clone();
-        let surviving_percent = [0, 50, 90, 100][random.below(4)];
+    fn after_crash(&self, rng: &mut FaultRng) -> Vec<u8> {
+        let mut surviving = self.synced.clone();
+        let surviving_percent = [0, 50, 90, 100][rng.below(4)];
         for (offset, bytes) in &self.unsynced {
             let (mut at, mut rest) = (*offset, &bytes[..]);
             while !rest.is_empty() {
                 let (sector, after) =
                     rest.split_at(rest.len().min(SECTOR_BYTES - at % SECTOR_BYTES));
-                if random.below(100) < surviving_percent {
-                    write(&mut left, at, sector);
+                if rng.below(100) < surviving_percent {
+                    write(&mut surviving, at, sector);
                 }
                 (at, rest) = (at + sector.len(), after);
             }
         }
-        left
+        surviving
     }
 }
 
@@ -281,7 +281,7 @@ fn sectors(offset: usize, length: usize) -> Range<usize> {
 }
 
 impl EngineDir for MemoryFs {
-    fn names(&self) -> io::Result<Vec<String>> {
+    fn file_names(&self) -> io::Result<Vec<String>> {
         self.begin_operation()?;
         Ok(self.0.directory.lock().current.keys().cloned().collect())
     }
@@ -333,8 +333,8 @@ impl EngineFile for OpenFile {
         if content.bad_sectors.iter().any(|sector| touched.contains(sector)) {
             return Err(io::Error::from_raw_os_error(5)); // EIO
         }
-        let found = content.current.get(offset..offset + buffer.len());
-        buffer.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        let bytes = content.current.get(offset..offset + buffer.len());
+        buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 

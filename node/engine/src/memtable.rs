@@ -52,15 +52,15 @@ impl Memtable {
     }
 
     /// Returns the number of segments that contain its values.
-    pub fn segments(&self) -> usize {
+    pub fn segment_count(&self) -> usize {
         self.segments.read().len()
     }
 
     /// Inserts or replaces a row.
-    pub fn put(&self, key: RowKey, slot: StoredValue) {
+    pub fn put(&self, key: RowKey, stored: StoredValue) {
         debug_assert!(self.end.get().is_none(), "cannot write to a closed memtable");
         let bytes = ROW_BYTES + key.as_bytes().len();
-        if self.rows.write().insert(key, slot).is_none() {
+        if self.rows.write().insert(key, stored).is_none() {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
@@ -73,7 +73,7 @@ impl Memtable {
     pub fn page(&self, from: Bound<&RowKey>, rows_max: usize) -> Vec<(RowKey, StoredValue)> {
         let rows = self.rows.read();
         let page = rows.range((from, Bound::Unbounded)).take(rows_max);
-        page.map(|(key, slot)| (key.clone(), slot.clone())).collect()
+        page.map(|(key, stored)| (key.clone(), stored.clone())).collect()
     }
 
     /// Returns the number of rows between two keys.

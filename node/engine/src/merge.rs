@@ -71,7 +71,8 @@ impl Iterator for MergeIterator {
                 return Some(Err(hole.damage.clone()));
             }
             let newest = least?.0;
-            let (key, slot) = self.sources[newest].0.take().expect("the selected source has a row");
+            let (key, stored) =
+                self.sources[newest].0.take().expect("the selected source has a row");
             self.holes.retain(|hole| !hole.is_yielded || hole.damage.covers(key.as_bytes()));
             let is_hidden = (self.holes.iter()).any(|hole| {
                 hole.is_yielded && hole.source < newest && hole.table.may_contain(&key)
@@ -83,7 +84,7 @@ impl Iterator for MergeIterator {
                 }
             }
             if !is_hidden {
-                return Some(Ok((key, slot)));
+                return Some(Ok((key, stored)));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Opens the files of a store, whatever their condition, and brings the WAL into tables.
+//! Recovery: opens the files of a store, even corrupt ones, and replays the WAL into tables.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 use crate::{
     EngineDir, EngineResult, EngineSettings,
     damage::SharedEngineState,
-    files::{BufferedReader, number_in, open_or_missing},
+    files::{BufferedReader, open_or_missing, parse_file_number},
     io_error,
     key::StoredValue,
     log::{ALIGNMENT, KeyLog, Segment, SegmentCondition, SegmentFile, WalPosition},
@@ -31,7 +31,7 @@ pub(crate) fn recover(
     dir: &dyn EngineDir,
     settings: &EngineSettings,
 ) -> EngineResult<(EngineVersion, EngineManifest)> {
-    let names = dir.names().map_err(io_error("list the storage directory"))?;
+    let names = dir.file_names().map_err(io_error("list the storage directory"))?;
     let (mut manifest, is_rebuilt) = read_manifest(dir, &names)?;
     // A process that was killed may have left a rename of the manifest unsynced.
     dir.sync().map_err(io_error("sync the storage directory"))?;
@@ -42,9 +42,9 @@ pub(crate) fn recover(
     let damaged_rows = manifest.damaged_rows.iter().map(|damage| (damage.id, damage.clone()));
     shared.damaged_rows.lock().extend(damaged_rows);
     let mut tables = Vec::new();
-    for (number, known) in &manifest.tables {
-        let table = SsTable::open(dir, &shared, *number, known, &manifest.resolved)?;
-        let new_hole = table.holes().pop().filter(|hole| !known.contains(hole));
+    for (number, known_holes) in &manifest.tables {
+        let table = SsTable::open(dir, &shared, *number, known_holes, &manifest.resolved)?;
+        let new_hole = table.holes().pop().filter(|hole| !known_holes.contains(hole));
         if let Some(hole) = new_hole.filter(|_| table.has_unknown_keys()) {
             manifest.lost = Some(hole.damage.cause);
         }
@@ -68,19 +68,20 @@ pub(crate) fn recover(
         });
         segments.insert(*number, segment);
     }
-    let newest = numbers(&names, SEGMENT_FILES).into_iter().fold(from.segment, u32::max);
-    let unread: Vec<_> = (from.segment.max(1)..=newest).map(open).collect::<EngineResult<_>>()?;
-    let ReplayResult { memtables, mut gap, damaged, at, .. } =
-        replay(dir, &unread, from, settings)?;
+    let newest = file_numbers(&names, SEGMENT_FILES).into_iter().fold(from.segment, u32::max);
+    let to_replay: Vec<_> =
+        (from.segment.max(1)..=newest).map(open).collect::<EngineResult<_>>()?;
+    let ReplayResult { memtables, mut gap, damaged, position, .. } =
+        replay(dir, &to_replay, from, settings)?;
     if is_rebuilt {
         gap = Some((memtables.len(), "both copies of the manifest are corrupt or missing".into()));
-        unread.iter().for_each(|segment| segment.degrade(SegmentCondition::Unreplayed));
+        to_replay.iter().for_each(|segment| segment.degrade(SegmentCondition::Unreplayed));
     }
     let is_retained = |segment: &Arc<Segment>| {
         segment.end() != Some(0) || segment.condition() != SegmentCondition::Intact
     };
     segments
-        .extend(unread.into_iter().filter(is_retained).map(|segment| (segment.number, segment)));
+        .extend(to_replay.into_iter().filter(is_retained).map(|segment| (segment.number, segment)));
 
     for (key, pointer) in damaged {
         if memtables.iter().rev().find_map(|rows| rows.get(&key))
@@ -111,7 +112,7 @@ pub(crate) fn recover(
         memtables: Vec::new(),
         tables,
         segments: Arc::new(segments),
-        flushed_until: WalPosition { segment: newest + 1, offset: 0, batch: at.batch },
+        flushed_until: WalPosition { segment: newest + 1, offset: 0, batch: position.batch },
         resolved: Arc::new(manifest.resolved.iter().copied().collect()),
         shared,
     };
@@ -123,7 +124,7 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
     if let Some(manifest) = EngineManifest::read(dir)? {
         return Ok((manifest, false));
     }
-    let (segments, tables) = (numbers(names, SEGMENT_FILES), numbers(names, TABLE_FILES));
+    let (segments, tables) = (file_numbers(names, SEGMENT_FILES), file_numbers(names, TABLE_FILES));
     let next_table = tables.last().map_or(1, |last| last + 1);
     let mut manifest =
         EngineManifest { salt: dir.random_salt(), next_table, ..EngineManifest::default() };
@@ -150,7 +151,7 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
     for number in segments {
         let log = open_or_missing(dir, &Segment::name(number))?;
         for file in [&log, &open_or_missing(dir, &KeyLog::name(number))?] {
-            if let Some(salt) = Segment::salt_in(&**file, number) {
+            if let Some(salt) = Segment::recover_salt(&**file, number) {
                 *salts.entry(salt).or_default() += 1;
             }
         }
@@ -164,8 +165,8 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
 }
 
 /// Returns the numbers of the files with one of the prefixes, in ascending order.
-fn numbers(names: &[String], prefixes: [&str; 2]) -> Vec<u32> {
-    let number = |name: &String| prefixes.iter().find_map(|prefix| number_in(name, prefix));
+fn file_numbers(names: &[String], prefixes: [&str; 2]) -> Vec<u32> {
+    let number = |name: &String| prefixes.iter().find_map(|prefix| parse_file_number(name, prefix));
     let mut numbers: Vec<u32> = names.iter().filter_map(number).collect();
     numbers.sort_unstable();
     numbers.dedup();
@@ -177,17 +178,18 @@ pub(crate) fn remove_orphans(dir: &dyn EngineDir, manifest: &EngineManifest) -> 
     let conditions: BTreeMap<u32, SegmentCondition> =
         manifest.segments.iter().map(|(number, _, condition)| (*number, *condition)).collect();
     let is_replayed = |number: &u32| *number < manifest.replay_from.segment;
-    for name in dir.names().map_err(io_error("list the storage directory"))? {
-        let is_orphan = if let Some(number) = number_in(&name, "keys-").filter(is_replayed) {
+    for name in dir.file_names().map_err(io_error("list the storage directory"))? {
+        let is_orphan = if let Some(number) = parse_file_number(&name, "keys-").filter(is_replayed)
+        {
             if conditions.get(&number) == Some(&SegmentCondition::Unreplayed) {
                 keep_unreplayed(dir, &name)?;
                 continue;
             }
             true
-        } else if let Some(number) = number_in(&name, "log-").filter(is_replayed) {
+        } else if let Some(number) = parse_file_number(&name, "log-").filter(is_replayed) {
             !conditions.contains_key(&number)
         } else {
-            let number = TABLE_FILES.iter().find_map(|prefix| number_in(&name, prefix));
+            let number = TABLE_FILES.iter().find_map(|prefix| parse_file_number(&name, prefix));
             number.is_some_and(|number| manifest.tables.iter().all(|(table, _)| *table != number))
         };
         if is_orphan {
@@ -223,16 +225,18 @@ pub struct NewestLog {
 /// # Errors
 /// A file cannot be opened.
 pub fn newest_log(dir: &dyn EngineDir) -> EngineResult<Option<NewestLog>> {
-    let names = dir.names().map_err(io_error("list the storage directory"))?;
+    let names = dir.file_names().map_err(io_error("list the storage directory"))?;
     let Some(EngineManifest { replay_from: from, salt, .. }) = EngineManifest::read(dir)? else {
         return Ok(None);
     };
-    for number in numbers(&names, SEGMENT_FILES).into_iter().filter(|n| *n >= from.segment).rev() {
+    for number in
+        file_numbers(&names, SEGMENT_FILES).into_iter().filter(|n| *n >= from.segment).rev()
+    {
         let name = Segment::name(number);
         let segment = Segment::new(number, salt, open_or_missing(dir, &name)?);
         let begin = if number == from.segment { from.offset } else { 0 };
         let mut reader = BufferedReader::new(&*segment.file);
-        let headers = segment.headers(&mut reader, SegmentFile::WalWriter, begin);
+        let headers = segment.headers(&mut reader, SegmentFile::Log, begin);
         let mut ends = headers.iter().rev().map(|(header, _)| header.end());
         if let Some(end) = ends.find(|end| *end <= reader.bytes) {
             return Ok(Some(NewestLog {

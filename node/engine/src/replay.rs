@@ -37,7 +37,7 @@ pub(crate) struct ReplayResult {
     /// Values that cannot be read. Later rows may have replaced them.
     pub damaged: Vec<(RowKey, ValuePointer)>,
     /// The end of the last batch.
-    pub at: WalPosition,
+    pub position: WalPosition,
     current: Memtable,
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn replay(
     let synced = headers.map(|(header, ..)| header.synced).max().unwrap_or(0);
     let stops_at_damage = settings.mutation == Some(EngineMutation::StopReplayAtDamage);
 
-    let mut replayed = ReplayResult { at: from, ..ReplayResult::default() };
+    let mut replayed = ReplayResult { position: from, ..ReplayResult::default() };
     let mut is_torn = false;
     // A segment that may have lost batches at its end, unless a later batch proves otherwise.
     let mut incomplete = None;
@@ -74,7 +74,7 @@ pub(crate) fn replay(
             (BufferedReader::new(&*segment.file), BufferedReader::new(&**keys));
         let mut end = start(segment);
         for &(header, source, at) in headers {
-            let next = replayed.at.batch + 1;
+            let next = replayed.position.batch + 1;
             if is_torn || header.kind != WalRecordKind::Batch || header.number < next {
                 continue;
             }
@@ -82,11 +82,11 @@ pub(crate) fn replay(
             if source == SegmentFile::Keys && !is_synced {
                 continue; // the original may be torn
             }
-            let reader = if source == SegmentFile::WalWriter { &mut log } else { &mut keys };
+            let reader = if source == SegmentFile::Log { &mut log } else { &mut keys };
             let Some(rows) = header.rows(reader, at, !stops_at_damage) else { continue };
             let mut damaged = Vec::new();
-            for (key, slot) in &rows {
-                if let StoredValue::Separated(pointer) = *slot
+            for (key, stored) in &rows {
+                if let StoredValue::Separated(pointer) = *stored
                     && read_value(&mut log, pointer).is_none()
                     && (is_synced || !correct_value(segment, &mut log, pointer)?)
                 {
@@ -108,10 +108,10 @@ pub(crate) fn replay(
             }
             incomplete = None;
             end = header.end().next_multiple_of(ALIGNMENT);
-            replayed.at =
+            replayed.position =
                 WalPosition { segment: segment.number, offset: end, batch: header.number };
             replayed.damaged.append(&mut damaged);
-            rows.into_iter().for_each(|(key, slot)| replayed.current.put(key, slot));
+            rows.into_iter().for_each(|(key, stored)| replayed.current.put(key, stored));
             if replayed.current.bytes() >= settings.memtable_bytes {
                 replayed.close_memtable();
             }
@@ -119,20 +119,23 @@ pub(crate) fn replay(
         segment.close(end);
         let last = headers.iter().find(|(header, ..)| header.kind == WalRecordKind::End);
         // A power failure can shorten a file, but not below a batch that was synced.
-        let batches =
-            headers.iter().map(|(header, ..)| header).filter(|it| it.kind == WalRecordKind::Batch);
+        let batches = headers
+            .iter()
+            .map(|(header, ..)| header)
+            .filter(|header| header.kind == WalRecordKind::Batch);
         let is_truncated =
-            batches.filter(|batch| batch.number <= synced).any(|it| it.end() > log.bytes)
+            batches.filter(|batch| batch.number <= synced).any(|header| header.end() > log.bytes)
                 || start(segment) >= log.bytes + ALIGNMENT
                 || segment.bytes().is_err();
         // An unreadable sector matters only if another batch may have been in it.
         let is_unreadable = *unreadable_until > end
             && (is_torn
-                || headers.iter().any(|(it, ..)| it.number > replayed.at.batch)
+                || headers.iter().any(|(header, ..)| header.number > replayed.position.batch)
                 || segment.file.read_at(&mut [0; ALIGNMENT as usize], end).is_err());
         match last {
-            Some((last, ..)) if last.number == replayed.at.batch => {
-                replayed.at = WalPosition { segment: segment.number + 1, offset: 0, ..replayed.at };
+            Some((last, ..)) if last.number == replayed.position.batch => {
+                replayed.position =
+                    WalPosition { segment: segment.number + 1, offset: 0, ..replayed.position };
                 incomplete = None;
             }
             None if is_truncated || (is_unreadable && end < log.bytes) => {
@@ -141,7 +144,7 @@ pub(crate) fn replay(
             _ => {}
         }
     }
-    let next = replayed.at.batch + 1;
+    let next = replayed.position.batch + 1;
     let cause = match incomplete {
         _ if stops_at_damage => None,
         _ if synced >= next => Some(lost_batches(next, synced)),
@@ -156,7 +159,7 @@ pub(crate) fn replay(
         replayed.add_gap(segments, u32::MAX, cause);
     }
     replayed.close_memtable();
-    replayed.at.batch = replayed.at.batch.max(synced);
+    replayed.position.batch = replayed.position.batch.max(synced);
     Ok(replayed)
 }
 
@@ -171,9 +174,9 @@ fn scan<'a>(
 ) -> EngineResult<ScannedSegment<'a>> {
     let keys = open_or_missing(dir, &KeyLog::name(segment.number))?;
     let mut log = BufferedReader::new(&*segment.file);
-    let originals = segment.headers(&mut log, SegmentFile::WalWriter, from);
+    let originals = segment.headers(&mut log, SegmentFile::Log, from);
     let copies = segment.headers(&mut BufferedReader::new(&*keys), SegmentFile::Keys, 0);
-    let originals = originals.into_iter().map(|(header, at)| (header, SegmentFile::WalWriter, at));
+    let originals = originals.into_iter().map(|(header, at)| (header, SegmentFile::Log, at));
     let copies = copies.into_iter().map(|(header, at)| (header, SegmentFile::Keys, at));
     let mut headers: Vec<_> = originals.chain(copies).collect();
     headers.sort_by_key(|(header, source, _)| (header.number, *source));
@@ -201,7 +204,7 @@ fn correct_value(
 impl ReplayResult {
     fn close_memtable(&mut self) {
         if self.current.len() > 0 {
-            self.current.close(self.at);
+            self.current.close(self.position);
             self.memtables.push(Arc::new(std::mem::take(&mut self.current)));
         }
     }
@@ -210,7 +213,7 @@ impl ReplayResult {
     fn add_gap(&mut self, segments: &[Arc<Segment>], until: u32, cause: String) {
         self.close_memtable();
         self.gap = Some((self.memtables.len(), cause));
-        let affected = self.at.segment..=until;
+        let affected = self.position.segment..=until;
         for segment in segments.iter().filter(|segment| affected.contains(&segment.number)) {
             segment.degrade(SegmentCondition::Unreplayed);
         }

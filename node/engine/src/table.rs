@@ -221,7 +221,7 @@ impl SsTable {
     pub fn rows(self: Arc<Self>, from: Bound<&RowKey>) -> TableRows {
         let bytes = Vec::new();
         let mut rows =
-            TableRows { block: 0, bytes, next: 0, left: 0, lower_bound: None, table: self };
+            TableRows { block: 0, bytes, next: 0, remaining: 0, lower_bound: None, table: self };
         let (Bound::Included(key) | Bound::Excluded(key)) = from else { return rows };
         let Some(block) = rows.table.block_of(key) else { return rows };
         rows.block = block;
@@ -345,14 +345,14 @@ impl SsTable {
         };
         let trailer = index.encode(self.number);
         let tail = [&empty_block(self.number, self.bytes)[..], &trailer].concat();
-        let holds = |file: &dyn EngineFile, bytes: &[u8], offset| {
-            read_checked(file, &mut vec![0; bytes.len()], offset, |found| found == bytes).is_ok()
+        let contains = |file: &dyn EngineFile, bytes: &[u8], offset| {
+            read_checked(file, &mut vec![0; bytes.len()], offset, |actual| actual == bytes).is_ok()
         };
-        if self.file.bytes().is_ok() && !holds(&*self.file, &tail, self.bytes) {
+        if self.file.bytes().is_ok() && !contains(&*self.file, &tail, self.bytes) {
             rewrite(&SsTable::name(self.number), Ok(self.file.clone()), &tail, self.bytes);
         }
         let name = SsTable::index_name(self.number);
-        if open_or_missing(dir, &name).is_ok_and(|copy| !holds(&*copy, &trailer, 0)) {
+        if open_or_missing(dir, &name).is_ok_and(|copy| !contains(&*copy, &trailer, 0)) {
             let copy = dir.create(&name).and_then(|copy| dir.sync().map(|()| copy));
             rewrite(&name, copy, &trailer, 0);
         }
@@ -397,8 +397,8 @@ impl<'a> BlockRows<'a> {
     }
 
     fn row(&self, index: usize) -> (&'a [u8], StoredValue) {
-        let (key, slot, _) = decode_row(self.encoded(index));
-        (key, slot)
+        let (key, stored, _) = decode_row(self.encoded(index));
+        (key, stored)
     }
 
     /// Returns the index of a key, or its insertion point.
@@ -423,7 +423,7 @@ pub(crate) struct TableRows {
     block: usize,
     bytes: Vec<u8>,
     next: usize,
-    left: usize,
+    remaining: usize,
     /// The key at which to start, and true if that key is excluded.
     lower_bound: Option<(RowKey, bool)>,
 }
@@ -432,7 +432,7 @@ impl Iterator for TableRows {
     type Item = Result<(RowKey, StoredValue), Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.left == 0 {
+        while self.remaining == 0 {
             if self.block == self.table.blocks.len() {
                 return None;
             }
@@ -452,12 +452,12 @@ impl Iterator for TableRows {
                     Err(index) => index,
                 },
             };
-            self.left = rows.len() - self.next;
+            self.remaining = rows.len() - self.next;
         }
-        let (name, slot) = BlockRows::new(&self.bytes).row(self.next);
+        let (key, stored) = BlockRows::new(&self.bytes).row(self.next);
         self.next += 1;
-        self.left -= 1;
-        Some(Ok((RowKey::new(name), slot)))
+        self.remaining -= 1;
+        Some(Ok((RowKey::new(key), stored)))
     }
 }
 
@@ -469,7 +469,7 @@ fn checksum(table: u32, offset: u64, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 
 fn is_intact(table: u32, offset: u64, bytes: &[u8]) -> bool {
     let parts = bytes.split_last_chunk::<CHECKSUM_BYTES>();
-    parts.is_some_and(|(content, found)| checksum(table, offset, content) == *found)
+    parts.is_some_and(|(content, stored)| checksum(table, offset, content) == *stored)
 }
 
 /// Returns the block that marks the end of the rows.

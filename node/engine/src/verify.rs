@@ -46,7 +46,8 @@ pub(crate) fn verify(
         cursor.step = match cursor.step {
             VerifyStep::Manifest => {
                 bytes += core.manifest.lock().verify(&*core.dir)?;
-                cursor.last_table = version.tables.iter().map(|it| it.number).max().unwrap_or(0);
+                cursor.last_table =
+                    version.tables.iter().map(|table| table.number).max().unwrap_or(0);
                 cursor.last_segment = version.segments.keys().max().copied().unwrap_or(0);
                 VerifyStep::Table(0, 0)
             }
@@ -56,7 +57,7 @@ pub(crate) fn verify(
                     .iter()
                     .filter(|table| (number..=cursor.last_table).contains(&table.number));
                 match tables.min_by_key(|table| table.number) {
-                    None => VerifyStep::Segment(0, SegmentFile::WalWriter, 0),
+                    None => VerifyStep::Segment(0, SegmentFile::Log, 0),
                     Some(table) if table.number > number => VerifyStep::Table(table.number, 0),
                     Some(table) => match table.verify_block(block) {
                         Some(checked) => {
@@ -81,7 +82,7 @@ pub(crate) fn verify(
                         return Ok(VerifyProgress { bytes, is_complete: true });
                     }
                     Some((next, _)) if *next > number => {
-                        VerifyStep::Segment(*next, SegmentFile::WalWriter, 0)
+                        VerifyStep::Segment(*next, SegmentFile::Log, 0)
                     }
                     Some((_, segment)) => {
                         let until = from.saturating_add(budget_bytes.max(1) - bytes);
@@ -90,10 +91,10 @@ pub(crate) fn verify(
                         bytes += at - from;
                         match source {
                             _ if !is_done => VerifyStep::Segment(number, source, at),
-                            SegmentFile::WalWriter if number >= version.flushed_until.segment => {
+                            SegmentFile::Log if number >= version.flushed_until.segment => {
                                 VerifyStep::Segment(number, SegmentFile::Keys, 0)
                             }
-                            _ => VerifyStep::Segment(number + 1, SegmentFile::WalWriter, 0),
+                            _ => VerifyStep::Segment(number + 1, SegmentFile::Log, 0),
                         }
                     }
                 }
@@ -114,25 +115,25 @@ fn verify_segment(
     until: u64,
 ) -> EngineResult<(u64, bool)> {
     let name =
-        if source == SegmentFile::WalWriter { Segment::name } else { KeyLog::name }(segment.number);
+        if source == SegmentFile::Log { Segment::name } else { KeyLog::name }(segment.number);
     // The file is opened by name, so that the check notices if it has been removed.
     let Ok(file) = open_or_missing(&*core.dir, &name) else { return Ok((from, true)) };
     let end = match source {
-        SegmentFile::WalWriter => core.end_of(segment),
+        SegmentFile::Log => core.end_of(segment),
         SegmentFile::Keys => {
-            let keys = core.keys.lock();
+            let keys = core.key_log.lock();
             if keys.number == segment.number { keys.written } else { file.bytes().unwrap_or(0) }
         }
     };
-    let (at, is_intact) = walk(version, segment, &*file, source, from, until.min(end));
+    let (at, is_intact) = verify_records(version, segment, &*file, source, from, until.min(end));
     let is_intact = is_intact && file.bytes().is_ok();
     // The file may have been released, and even recycled, since the caller took its version.
     let current = core.version();
     let is_needed = segment.number >= current.flushed_until.segment
-        || (source == SegmentFile::WalWriter && current.segments.contains_key(&segment.number));
+        || (source == SegmentFile::Log && current.segments.contains_key(&segment.number));
     if !is_intact && is_needed {
         tracing::warn!("{name} is corrupt or missing; moving its rows to other files");
-        if source == SegmentFile::WalWriter {
+        if source == SegmentFile::Log {
             segment.degrade(SegmentCondition::Damaged);
         }
         match segment.end() {
@@ -147,7 +148,7 @@ fn verify_segment(
 /// Checks records until an offset, and reports live rows whose values are corrupt. Stops at a
 /// corrupt header or directory; garbage collection then checks the remaining values. Returns the
 /// offset reached, and true if there was no fault.
-fn walk(
+fn verify_records(
     version: &EngineVersion,
     segment: &Segment,
     file: &dyn EngineFile,
@@ -159,8 +160,8 @@ fn walk(
     while at < until {
         let Some(header) = segment.header(&mut reader, source, at) else { return (at, false) };
         let Some(rows) = header.rows(&mut reader, at, false) else { return (at, false) };
-        for (key, slot) in rows.into_iter().filter(|_| source == SegmentFile::WalWriter) {
-            if let StoredValue::Separated(pointer) = slot
+        for (key, stored) in rows.into_iter().filter(|_| source == SegmentFile::Log) {
+            if let StoredValue::Separated(pointer) = stored
                 && (read_value(&mut reader, pointer).is_none() || reader.unreadable_until > at)
                 && segment.value(pointer).is_err()
             {

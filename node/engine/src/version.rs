@@ -39,14 +39,14 @@ pub(crate) struct EngineVersion {
 impl EngineVersion {
     /// Looks up the latest version of a row.
     pub fn get(&self, key: &RowKey) -> Result<Option<StoredValue>, Damage> {
-        if let Some(slot) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
-            return Ok(Some(slot));
+        if let Some(stored) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
+            return Ok(Some(stored));
         }
         for table in &self.tables {
             match table.get(key) {
                 Ok(None) => {}
                 Err(hole) if self.is_resolved(&hole) => {}
-                found => return found,
+                result => return result,
             }
         }
         Ok(None)
@@ -54,12 +54,12 @@ impl EngineVersion {
 
     /// Returns the value of a row.
     pub fn read(&self, key: &RowKey) -> Result<Option<Bytes>, Damage> {
-        self.get(key)?.map_or(Ok(None), |slot| self.value(key, slot))
+        self.get(key)?.map_or(Ok(None), |stored| self.value(key, stored))
     }
 
     /// Resolves a stored value, reading it from the WAL if necessary.
-    pub fn value(&self, key: &RowKey, slot: StoredValue) -> Result<Option<Bytes>, Damage> {
-        match slot {
+    pub fn value(&self, key: &RowKey, stored: StoredValue) -> Result<Option<Bytes>, Damage> {
+        match stored {
             StoredValue::Tombstone => Ok(None),
             StoredValue::Inline(value) => Ok(Some(value.into())),
             StoredValue::Separated(pointer) => {

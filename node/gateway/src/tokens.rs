@@ -152,8 +152,8 @@ impl TokenFile {
     /// See [`TokensError`].
     pub fn load(&self) -> Result<Vec<TokenGrant>, TokensError> {
         let Some(text) = files::read(&self.path)? else { return Ok(Vec::new()) };
-        let found = fs::metadata(&self.path).map_err(FileError::context("read", &self.path))?;
-        let mode = found.permissions().mode() & 0o777;
+        let metadata = fs::metadata(&self.path).map_err(FileError::context("read", &self.path))?;
+        let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(TokensError::InsecurePermissions { path: self.path.clone(), mode });
         }
@@ -177,7 +177,7 @@ impl TokenFile {
         options: &str,
     ) -> Result<String, TokensError> {
         let token = generate_token();
-        self.change(|grants| {
+        self.update(|grants| {
             grants.retain(|grant| grant.name != name || !grant.is_expired());
             if grants.iter().any(|grant| grant.name == name) {
                 return Err(TokensError::NameInUse(name.to_owned()));
@@ -204,9 +204,9 @@ impl TokenFile {
     ///
     /// # Errors
     /// See [`TokensError`].
-    pub fn link(&self) -> Result<String, TokensError> {
+    pub fn create_login_link(&self) -> Result<String, TokensError> {
         let link = generate_token();
-        self.change(|grants| {
+        self.update(|grants| {
             grants.retain(|grant| !grant.name.starts_with(CONSOLE_PREFIX) || !grant.is_expired());
             if grants.len() >= TOKENS_MAX {
                 return Err(TokensError::TooMany);
@@ -228,14 +228,14 @@ impl TokenFile {
 
     /// Exchanges a login link for a session token and invalidates the link. Returns `None` if the
     /// link is not valid.
-    fn exchange(&self, link: &str) -> Result<Option<String>, TokensError> {
+    fn redeem_link(&self, link: &str) -> Result<Option<String>, TokensError> {
         let (token, hash) = (generate_token(), hash_of(link));
         // unauthenticated peers can call this, so do not write the file for an unknown link
         if !self.load()?.iter().any(|grant| grant.link && grant.hash == hash) {
             return Ok(None);
         }
         let mut is_valid = false;
-        self.change(|grants| {
+        self.update(|grants| {
             let mut links = grants.iter_mut().filter(|grant| grant.link && !grant.is_expired());
             if let Some(grant) = links.find(|grant| grant.hash == hash) {
                 grant.hash = hash_of(&token);
@@ -252,7 +252,7 @@ impl TokenFile {
     /// # Errors
     /// See [`TokensError`]. The token may not exist.
     pub fn revoke(&self, name: &str) -> Result<(), TokensError> {
-        self.change(|grants| {
+        self.update(|grants| {
             let before = grants.len();
             grants.retain(|grant| grant.name != name);
             if grants.len() < before { Ok(()) } else { Err(TokensError::Unknown(name.to_owned())) }
@@ -261,8 +261,8 @@ impl TokenFile {
         Ok(())
     }
 
-    /// Applies `change` to the file while holding an exclusive lock on its directory.
-    fn change(
+    /// Applies `update` to the file while holding an exclusive lock on its directory.
+    fn update(
         &self,
         change: impl FnOnce(&mut Vec<TokenGrant>) -> Result<(), TokensError>,
     ) -> Result<(), TokensError> {
@@ -307,7 +307,7 @@ impl TokenStore {
     /// # Errors
     /// See [`TokensError`].
     pub fn open(file: TokenFile) -> Result<Self, TokensError> {
-        let stamp = stamp(file.path());
+        let stamp = file_stamp(file.path());
         let grants = by_hash(file.load()?);
         let cache = Mutex::new(TokenCache { checked_at: Instant::now(), stamp, grants });
         Ok(TokenStore { file, cache })
@@ -319,8 +319,9 @@ impl TokenStore {
         self.find_hash(&hash_of(token))
     }
 
-    /// Returns the current grant of a token that was found earlier, or `None` if it was revoked.
-    pub(crate) fn find_again(&self, earlier: &TokenGrant) -> Option<Arc<TokenGrant>> {
+    /// Returns the current state of a grant that was looked up earlier, or `None` if its token is
+    /// no longer valid.
+    pub(crate) fn revalidate(&self, earlier: &TokenGrant) -> Option<Arc<TokenGrant>> {
         self.find_hash(&earlier.hash)
     }
 
@@ -335,7 +336,7 @@ impl TokenStore {
 
     /// Exchanges a console login link for a session token. Returns `None` if the link is not valid.
     pub fn redeem_link(&self, link: &str) -> Option<String> {
-        let token = self.file.exchange(link).unwrap_or_else(|error| {
+        let token = self.file.redeem_link(link).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot update the token file; rejecting the console login");
             None
         });
@@ -347,7 +348,7 @@ impl TokenStore {
 impl TokenCache {
     fn reload(&mut self, file: &TokenFile) {
         self.checked_at = Instant::now();
-        let stamp = stamp(file.path());
+        let stamp = file_stamp(file.path());
         if stamp.is_some() && stamp == self.stamp {
             return;
         }
@@ -364,9 +365,9 @@ fn by_hash(grants: Vec<TokenGrant>) -> BTreeMap<String, Arc<TokenGrant>> {
     grants.into_iter().map(|grant| (grant.hash.clone(), Arc::new(grant))).collect()
 }
 
-fn stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
-    let found = fs::metadata(path).ok()?;
-    Some((found.ino(), found.len(), found.modified().ok()?))
+fn file_stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.ino(), metadata.len(), metadata.modified().ok()?))
 }
 
 /// Serializes a [`Right`](atoll_wire::Right) by its name.
@@ -451,7 +452,7 @@ mod tests {
         let duplicate = file.create("shop", Right::Read, patterns(&["*"]), None, "");
         assert!(matches!(duplicate, Err(TokensError::NameInUse(_))));
         file.revoke("shop").expect("the token exists");
-        assert!(tokens.find(&token).is_none() && tokens.find_again(&grant).is_none());
+        assert!(tokens.find(&token).is_none() && tokens.revalidate(&grant).is_none());
         assert!(matches!(file.revoke("shop"), Err(TokensError::Unknown(_))));
     }
 
@@ -459,7 +460,7 @@ mod tests {
     fn login_link_is_single_use_and_not_a_token() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let file = file(&dir);
-        let link = file.link().expect("created");
+        let link = file.create_login_link().expect("created");
         let tokens = TokenStore::open(file.clone()).expect("a file");
         assert!(tokens.find(&link).is_none());
         let token = tokens.redeem_link(&link).expect("the link is valid");

@@ -23,8 +23,8 @@ impl CertificateExpiry {
 
     /// Converts the expiry time in a node's status. Returns `None` if the node reports none.
     pub fn from_node_status(expires_ms: u64) -> Option<Self> {
-        let since_1970 = Duration::from_millis(expires_ms);
-        (expires_ms != 0).then(|| CertificateExpiry::at(SystemTime::UNIX_EPOCH + since_1970))
+        let since_epoch = Duration::from_millis(expires_ms);
+        (expires_ms != 0).then(|| CertificateExpiry::at(SystemTime::UNIX_EPOCH + since_epoch))
     }
 
     /// Reads the expiry of the profile's client certificate. Returns `None` if the certificate

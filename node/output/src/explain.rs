@@ -21,8 +21,10 @@ pub fn document(key: &ByteName, explanation: &Explanation, is_strong: bool) -> i
         }
     };
     // null: not measured yet
-    let measured = |it: LatencySummary| time(it.p50_micros, it.p99_micros, it.samples);
-    let expected = |it: LatencyEstimate| time(it.p50_micros, it.p99_micros, it.samples);
+    let measured =
+        |latency: LatencySummary| time(latency.p50_micros, latency.p99_micros, latency.samples);
+    let expected =
+        |latency: LatencyEstimate| time(latency.p50_micros, latency.p99_micros, latency.samples);
     let replicas = details.replicas.iter().map(|replica| {
         object! {
             node: NodeId(replica.node).to_string(),

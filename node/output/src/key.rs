@@ -10,7 +10,7 @@ use crate::{name::ByteName, object, options::context_text, reading, receipt};
 
 /// Builds the document for a read: `atoll.get/v1`, or the schema of a type-specific command.
 pub fn read(schema: &'static str, key: &ByteName, read: &ReadReply) -> impl Serialize {
-    read_with(schema, key, read, reading::document(&read.reading))
+    read_with(schema, key, read, reading::document(&read.value))
 }
 
 /// Builds the document for a read, using the given fields for the value.
@@ -23,7 +23,7 @@ pub fn read_with(
     object! {
         schema,
         key,
-        kind: read.reading.kind().as_str(),
+        kind: read.value.kind().as_str(),
         ..found,
         context: read.context.as_ref().map(context_text),
         ?vector_clock: crate::vector_clock::document(read),
@@ -38,18 +38,18 @@ pub fn written(
     key: &ByteName,
     written: &WriteReply,
 ) -> impl Serialize + use<> {
-    let agreement = written.receipt.consensus.as_ref();
-    let is_merged = agreement.is_none();
+    let consensus = written.receipt.consensus.as_ref();
+    let is_merged = consensus.is_none();
     let after = written.after.as_ref().map(|after| {
-        let found = reading::document(&after.reading);
-        object! { kind: after.reading.kind().as_str(), ..found, added: after.added, removed: after.removed }
+        let found = reading::document(&after.value);
+        object! { kind: after.value.kind().as_str(), ..found, added: after.added, removed: after.removed }
     });
     object! {
         schema,
         key: key.clone(),
-        ?revision: agreement.map(|agreement| agreement.revision),
-        ?before: agreement.and_then(|agreement| agreement.previous_revision),
-        ?sum: agreement.and_then(|agreement| agreement.sum),
+        ?revision: consensus.map(|consensus| consensus.revision),
+        ?before: consensus.and_then(|consensus| consensus.previous_revision),
+        ?sum: consensus.and_then(|consensus| consensus.sum),
         ?dot: is_merged.then(|| written.dot.to_string()),
         ?context: is_merged.then(|| context_text(&written.context)),
         ?after: after,
@@ -59,14 +59,14 @@ pub fn written(
 
 /// Builds the `atoll.watch/v1` document for one revision of a watched strong key.
 pub fn watch_event(key: &ByteName, read: &ReadReply) -> impl Serialize {
-    let fields = reading::document(&read.reading);
-    let before = read.receipt.consensus.as_ref().and_then(|agreement| agreement.previous_revision);
+    let fields = reading::document(&read.value);
+    let before = read.receipt.consensus.as_ref().and_then(|consensus| consensus.previous_revision);
     object! {
         schema: "atoll.watch/v1",
         key,
         ..fields,
         after: before.unwrap_or(0),
-        deleted: matches!(read.reading, ReadValue::Strong { value: None, .. }),
+        deleted: matches!(read.value, ReadValue::Strong { value: None, .. }),
     }
 }
 
@@ -74,12 +74,12 @@ pub fn watch_event(key: &ByteName, read: &ReadReply) -> impl Serialize {
 pub fn transaction_result<'a>(
     keys: impl Iterator<Item = (&'a ByteName, &'a Option<ConsensusResult>)>,
 ) -> impl Serialize {
-    let documents = keys.map(|(key, agreement)| {
-        let agreement = agreement.as_ref();
+    let documents = keys.map(|(key, consensus)| {
+        let consensus = consensus.as_ref();
         object! {
             key,
-            ?revision: agreement.map(|agreement| agreement.revision),
-            ?sum: agreement.and_then(|agreement| agreement.sum),
+            ?revision: consensus.map(|consensus| consensus.revision),
+            ?sum: consensus.and_then(|consensus| consensus.sum),
         }
     });
     object! { schema: "atoll.tx/v1", keys: documents.collect::<Vec<_>>() }

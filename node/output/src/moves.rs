@@ -68,7 +68,8 @@ impl MovesDocument {
             )
         });
         let all: Vec<&MovesReport> = reports.values().collect();
-        let waiting = view.wanted().keys().filter(|it| !view.moves().contains_key(it));
+        let waiting =
+            view.scheduled_moves().keys().filter(|partition| !view.moves().contains_key(partition));
         let members = view.members().iter().map(|member| member.id);
         MovesDocument {
             schema: "atoll.ring-moves/v1",

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use crate::{name::ByteName, object};
 
 /// Returns the JSON fields for a value.
-pub fn document(reading: &ReadValue) -> Map<String, Value> {
-    let (name, value) = match reading {
+pub fn document(read_value: &ReadValue) -> Map<String, Value> {
+    let (name, value) = match read_value {
         ReadValue::Register(siblings) => ("values", siblings.iter().map(sibling).collect()),
         ReadValue::Lww(value) => ("values", value.iter().map(sibling).collect()),
         ReadValue::Counter(value) => ("value", number(*value)),
@@ -26,8 +26,8 @@ pub fn document(reading: &ReadValue) -> Map<String, Value> {
         ReadValue::Map(fields) => ("fields", {
             fields
                 .iter()
-                .map(|(field, reading)| {
-                    let mut fields = document(reading);
+                .map(|(field, read_value)| {
+                    let mut fields = document(read_value);
                     fields.insert("name".into(), name_document(&field.name));
                     fields.insert("kind".into(), field.kind.as_str().into());
                     Value::Object(fields)

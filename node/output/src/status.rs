@@ -280,8 +280,10 @@ fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
     for partition in view.partitions().all() {
         let (PartitionOwners::One(current) | PartitionOwners::Joint { old: current, .. }) =
             view.owners(partition);
-        let target =
-            view.wanted().get(&partition).map_or(view.target_owners(partition), Vec::as_slice);
+        let target = view
+            .scheduled_moves()
+            .get(&partition)
+            .map_or(view.target_owners(partition), Vec::as_slice);
         for owner in current {
             let node = nodes.entry(*owner).or_default();
             node.partitions += 1;

@@ -24,7 +24,7 @@ pub struct ClockEntry {
 /// The result is empty if the reply has no context, and for a strong key, whose versions are
 /// ordered by their revision.
 pub fn for_read(read: &ReadReply) -> Vec<ClockEntry> {
-    if matches!(read.reading, ReadValue::Strong { .. }) {
+    if matches!(read.value, ReadValue::Strong { .. }) {
         return Vec::new();
     }
     let context = read.context.as_ref().and_then(|token| token.peek().ok());

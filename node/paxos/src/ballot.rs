@@ -79,9 +79,12 @@ impl Stamp {
     /// Decodes the output of `to_bytes`.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; 32]) -> Stamp {
-        let long = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
-        let short = |at: usize| u32::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
-        let (partition_epoch, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
-        Stamp { ballot: Ballot { partition_epoch, round, node, start: long(16) }, step: long(24) }
+        let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
+        let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
+        let (partition_epoch, round, node) = (Epoch(u64_at(0)), u32_at(8), NodeId(u32_at(12)));
+        Stamp {
+            ballot: Ballot { partition_epoch, round, node, start: u64_at(16) },
+            step: u64_at(24),
+        }
     }
 }

@@ -6,13 +6,13 @@
 //! every read sees the latest one.
 //!
 //! ```text
-//!   proposer                                 owners
+//!   proposer                                  owners
 //!    │  prepare(ballot) ─────────────────────▶│ promise to reject lower ballots
-//!    │◀──────────────────────── their records │      skipped if this proposer made the last change
-//!    │  change the newest record          │
+//!    │◀──────────────────────── their records │ (skipped if this proposer made the last change)
+//!    │  change the newest record              │
 //!    │  accept(record) ──────────────────────▶│ store it, unless a higher ballot was promised
 //!    │◀─────────────────────────── "accepted" │
-//!    ▼  a majority: answer
+//!    ▼  reply once a majority has accepted
 //! ```
 //!
 //! | Types | Purpose | File |
@@ -36,29 +36,34 @@
 //! - A request is reported as *not applied* only if no node ever sent an `accept` for it.
 //!
 //! ```
-//! use atoll_ring::{Epoch, NodeId, Owners};
-//! use atoll_paxos::{Acceptor, ValueChange, ChangeCondition, Proposer, Majority, ChangeOutcome, ProposalPlan, Promises, RegisterRecord, ChangeRequest, MajorityVerdict};
+//! use atoll_paxos::{
+//!     Acceptor, ChangeCondition, ChangeOutcome, ChangeRequest, Majority, MajorityVerdict,
+//!     Promises, ProposalPlan, Proposer, RegisterRecord, ValueChange,
+//! };
+//! use atoll_ring::{Epoch, NodeId, PartitionOwners};
 //!
 //! let ids = [NodeId(1), NodeId(2), NodeId(3)];
+//! let majority = || Majority::new(PartitionOwners::One(&ids));
 //! let mut owners: [Acceptor; 3] = Default::default();
 //!
-//! // n1 has not changed the key before, so it starts with a prepare round
-//! let ProposalPlan::Prepare(ballot) = Proposer::plan(&owners[0], owners[0].promised(), Epoch(1), ids[0], 0) else { panic!() };
-//! let mut properties = Promises::new(Majority::new(Owners::One(&ids)), RegisterRecord::default());
+//! // n1 has not changed the key before, so it starts with a prepare round.
+//! let plan = Proposer::plan(&owners[0], owners[0].promised(), Epoch(1), ids[0], 0);
+//! let ProposalPlan::Prepare(ballot) = plan else { panic!() };
+//! let mut promises = Promises::new(majority(), RegisterRecord::default());
 //! for n in [0, 1] {
-//!     properties.promised(ids[n], owners[n].prepare(ballot).expect("nothing else was promised"));
+//!     promises.promised(ids[n], owners[n].prepare(ballot).expect("nothing else was promised"));
 //! }
-//! assert_eq!(properties.verdict(), MajorityVerdict::Reached);
+//! assert_eq!(promises.verdict(), MajorityVerdict::Reached);
 //!
-//! // write the value only if the key is absent
-//! let request = ChangeRequest::new(77, 0, ChangeCondition::Absent, ValueChange::Put("ann".into()));
-//! let (record, outcomes) = Proposer::default().next(ballot, properties.base(), &[request], 0);
-//! let mut accepted = Majority::new(Owners::One(&ids));
+//! // Write the value only if the key is absent.
+//! let request = ChangeRequest::new(77, 0, ChangeCondition::Absent, ValueChange::Put("a".into()));
+//! let (record, outcomes) = Proposer::default().next(ballot, promises.base(), &[request], 0);
+//! let mut acks = majority();
 //! for n in [0, 1] {
 //!     owners[n].accept(&record).expect("nothing else was promised");
-//!     accepted.agree(ids[n]);
+//!     acks.agree(ids[n]);
 //! }
-//! assert_eq!(accepted.verdict(), MajorityVerdict::Reached);
+//! assert_eq!(acks.verdict(), MajorityVerdict::Reached);
 //! assert_eq!(outcomes, [Ok(ChangeOutcome::Done { revision: 1, before: 0, sum: None })]);
 //! ```
 

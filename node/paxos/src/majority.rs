@@ -49,15 +49,15 @@ impl Majority {
 
     /// Returns true if this owner has agreed.
     #[must_use]
-    pub fn has(&self, owner: NodeId) -> bool {
+    pub fn has_agreed(&self, owner: NodeId) -> bool {
         self.agreed.contains(&owner)
     }
 
     /// Returns the state of the quorum.
     #[must_use]
     pub fn verdict(&self) -> MajorityVerdict {
-        let count = |set: &OwnerSet, in_set: &OwnerSet| {
-            set.iter().filter(|owner| in_set.contains(owner)).count()
+        let count = |set: &OwnerSet, voters: &OwnerSet| {
+            set.iter().filter(|owner| voters.contains(owner)).count()
         };
         let is_reached = |set: &OwnerSet| 2 * count(set, &self.agreed) > set.len();
         let has_failed = |set: &OwnerSet| 2 * (set.len() - count(set, &self.refused)) <= set.len();

@@ -19,11 +19,11 @@ pub struct Proposer {
     ballot: Ballot,
     /// The outcomes of operations and transactions evicted from the record. `None` is a cancelled
     /// transaction.
-    done: BTreeMap<u128, Option<ChangeOutcome>>,
-    /// The IDs and steps of the entries in `done`, oldest first.
+    outcomes: BTreeMap<u128, Option<ChangeOutcome>>,
+    /// The IDs and steps of the entries in `outcomes`, oldest first.
     order: VecDeque<(u128, u64)>,
     /// The highest step of an operation whose outcome may have been lost.
-    forgotten: u64,
+    max_evicted_step: u64,
     /// Transactions committed at this key that all their keys have finished.
     finished: Vec<u128>,
     limits: DedupLimits,
@@ -70,13 +70,13 @@ impl Proposer {
 
     /// Returns the number of cached operations and finished transactions.
     #[must_use]
-    pub fn remembered_count(&self) -> usize {
-        self.done.len() + self.finished.len()
+    pub fn cached_count(&self) -> usize {
+        self.outcomes.len() + self.finished.len()
     }
 
     /// Records that all keys of a transaction have finished it, so the next record may drop it. If
     /// this information is lost, the keys are notified again.
-    pub fn finished(&mut self, transaction: u128) {
+    pub fn mark_finished(&mut self, transaction: u128) {
         self.finished.push(transaction);
     }
 
@@ -91,19 +91,19 @@ impl Proposer {
     /// rejected it.
     #[must_use]
     pub fn plan<R: Stamped>(
-        own: &Acceptor<R>,
+        acceptor: &Acceptor<R>,
         refused_by: Ballot,
         partition_epoch: Epoch,
         node: NodeId,
         start: u64,
     ) -> ProposalPlan {
-        let ballot = own.record().stamp().ballot;
+        let ballot = acceptor.record().stamp().ballot;
         let is_ours =
             (ballot.partition_epoch, ballot.node, ballot.start) == (partition_epoch, node, start);
-        match is_ours && own.promised() == ballot && refused_by <= ballot {
+        match is_ours && acceptor.promised() == ballot && refused_by <= ballot {
             true => ProposalPlan::SkipPrepare(ballot),
             false => {
-                let highest = own.promised().max(refused_by);
+                let highest = acceptor.promised().max(refused_by);
                 ProposalPlan::Prepare(Ballot::above(highest, partition_epoch, node, start))
             }
         }
@@ -126,19 +126,25 @@ impl Proposer {
         max_step: u64,
     ) -> (RegisterRecord, Vec<Result<ChangeOutcome, ProposalError>>) {
         if self.ballot != ballot {
-            let forgotten = base.forgotten().max(base.transactions.forgotten);
+            let max_evicted_step = base.max_evicted_step().max(base.transactions.max_evicted_step);
             let finished = std::mem::take(&mut self.finished);
-            *self = Proposer { ballot, forgotten, finished, ..Proposer::with_limits(self.limits) };
+            *self = Proposer {
+                ballot,
+                max_evicted_step,
+                finished,
+                ..Proposer::with_limits(self.limits)
+            };
         }
         let mut record = base.clone().with_ballot(ballot);
-        record.forget_committed(&std::mem::take(&mut self.finished), max_step);
-        self.remember_ended(&mut record);
+        record.end_finished(&std::mem::take(&mut self.finished), max_step);
+        self.cache_ended(&mut record);
         let outcomes = requests.iter().map(|request| {
             if request.phase != TransactionPhase::Standalone {
-                let ended = self.done.get(&request.id).copied();
-                let known = CachedTransaction { ended, is_late: request.since < self.forgotten };
-                let outcome = record.apply_transaction_step(request, known, max_step);
-                self.remember_ended(&mut record);
+                let ended = self.outcomes.get(&request.id).copied();
+                let cached =
+                    CachedTransaction { ended, is_late: request.since < self.max_evicted_step };
+                let outcome = record.apply_transaction_step(request, cached, max_step);
+                self.cache_ended(&mut record);
                 return outcome;
             }
             if let Some((id, outcome)) = self.find_operation(&record, request.id) {
@@ -148,15 +154,15 @@ impl Proposer {
                     Err(ProposalError::OperationIdReused)
                 };
             }
-            if request.since < self.forgotten {
-                return Err(ProposalError::Forgotten);
+            if request.since < self.max_evicted_step {
+                return Err(ProposalError::OutcomeEvicted);
             }
             if let Some(intent) = record.intent() {
-                return Err(ProposalError::Held(intent.id));
+                return Err(ProposalError::BlockedByIntent(intent.id));
             }
             let outcome = record.apply(request, max_step);
-            if let Some((id, step, outcome)) = record.forget(self.limits.in_record) {
-                self.remember(id, step, Some(outcome));
+            if let Some((id, step, outcome)) = record.evict_oldest(self.limits.in_record) {
+                self.cache_outcome(id, step, Some(outcome));
             }
             Ok(outcome)
         });
@@ -168,28 +174,28 @@ impl Proposer {
     /// cache.
     fn find_operation(&self, record: &RegisterRecord, id: u128) -> Option<(u128, ChangeOutcome)> {
         let same_number = |other: &u128| (other ^ id) & !CHANGE_HASH_MASK == 0;
-        let in_record = record.remembered().find(|(other, ..)| same_number(other));
+        let in_record = record.recent_operations().find(|(other, ..)| same_number(other));
         in_record.map(|(other, _, outcome)| (*other, *outcome)).or_else(|| {
-            let mut local = self.done.range(id & !CHANGE_HASH_MASK..=id | CHANGE_HASH_MASK);
+            let mut local = self.outcomes.range(id & !CHANGE_HASH_MASK..=id | CHANGE_HASH_MASK);
             local.next().and_then(|(other, outcome)| outcome.map(|outcome| (*other, outcome)))
         })
     }
 
-    fn remember_ended(&mut self, record: &mut RegisterRecord) {
-        while let Some(ended) = record.transactions.forget(self.limits.in_record) {
-            self.remember(ended.id, ended.step, ended.outcome);
+    fn cache_ended(&mut self, record: &mut RegisterRecord) {
+        while let Some(ended) = record.transactions.evict_oldest(self.limits.in_record) {
+            self.cache_outcome(ended.id, ended.step, ended.outcome);
         }
     }
 
-    fn remember(&mut self, id: u128, step: u64, outcome: Option<ChangeOutcome>) {
-        self.done.insert(id, outcome);
+    fn cache_outcome(&mut self, id: u128, step: u64, outcome: Option<ChangeOutcome>) {
+        self.outcomes.insert(id, outcome);
         self.order.push_back((id, step));
         if self.order.len() > self.limits.in_proposer
             && let Some((id, step)) = self.order.pop_front()
         {
-            self.done.remove(&id);
+            self.outcomes.remove(&id);
             // transactions may be evicted out of step order
-            self.forgotten = self.forgotten.max(step);
+            self.max_evicted_step = self.max_evicted_step.max(step);
         }
     }
 }
@@ -205,7 +211,7 @@ impl<R: Stamped> Promises<R> {
     /// Starts without responses. `oldest` is the record of an owner that has accepted nothing.
     #[must_use]
     pub fn new(majority: Majority, oldest: R) -> Self {
-        Promises { majority: majority, newest: oldest }
+        Promises { majority, newest: oldest }
     }
 
     /// Records an owner's promise and its accepted record.

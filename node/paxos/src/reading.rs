@@ -13,12 +13,12 @@ use crate::{Majority, MajorityVerdict, RegisterRecord, Stamped};
 #[derive(Clone, Debug)]
 pub struct PaxosRead<R = RegisterRecord> {
     empty: Majority,
-    answered: Majority,
+    responded: Majority,
     /// The owners that have the newest record seen so far.
     holders: Majority,
     newest: R,
     /// True once the write-back has started.
-    is_completing: bool,
+    is_writing_back: bool,
 }
 
 /// The next action of a read.
@@ -27,9 +27,9 @@ pub enum ReadStep<R = RegisterRecord> {
     /// Wait for more responses.
     Wait,
     /// Return this record.
-    Answer(R),
+    Return(R),
     /// Send this record to all owners that lack it, for acceptance.
-    Complete(R),
+    WriteBack(R),
     /// Too many owners refused. Restart the read.
     Retry,
 }
@@ -39,8 +39,8 @@ impl<R: Stamped> PaxosRead<R> {
     #[must_use]
     pub fn new(owners: PartitionOwners<'_>, oldest: R) -> Self {
         let empty = Majority::new(owners);
-        let (answered, holders) = (empty.clone(), empty.clone());
-        PaxosRead { empty, answered, holders, newest: oldest, is_completing: false }
+        let (responded, holders) = (empty.clone(), empty.clone());
+        PaxosRead { empty, responded, holders, newest: oldest, is_writing_back: false }
     }
 
     /// Counts an owner that has durably accepted this record.
@@ -54,7 +54,7 @@ impl<R: Stamped> PaxosRead<R> {
     }
 
     fn count(&mut self, owner: NodeId, record: &R, is_accepted: bool) -> ReadStep<R> {
-        if self.is_completing {
+        if self.is_writing_back {
             return ReadStep::Wait; // the write-back has already been sent
         }
         if record.stamp() > self.newest.stamp() {
@@ -64,13 +64,13 @@ impl<R: Stamped> PaxosRead<R> {
         if is_accepted && record.stamp() == self.newest.stamp() {
             self.holders.agree(owner);
         }
-        match (self.answered.agree(owner), self.holders.verdict()) {
+        match (self.responded.agree(owner), self.holders.verdict()) {
             (MajorityVerdict::Reached, MajorityVerdict::Reached) => {
-                ReadStep::Answer(self.newest.clone())
+                ReadStep::Return(self.newest.clone())
             }
             (MajorityVerdict::Reached, _) => {
-                self.is_completing = true;
-                ReadStep::Complete(self.newest.clone())
+                self.is_writing_back = true;
+                ReadStep::WriteBack(self.newest.clone())
             }
             (MajorityVerdict::Failed, _) => ReadStep::Retry,
             (MajorityVerdict::Pending, _) => ReadStep::Wait,
@@ -80,13 +80,13 @@ impl<R: Stamped> PaxosRead<R> {
     /// Returns true if this owner is known to have the newest record.
     #[must_use]
     pub fn holds(&self, owner: NodeId) -> bool {
-        self.holders.has(owner)
+        self.holders.has_agreed(owner)
     }
 
     /// Counts an owner that has accepted the write-back.
     pub fn accepted(&mut self, owner: NodeId) -> ReadStep<R> {
         match self.holders.agree(owner) {
-            MajorityVerdict::Reached => ReadStep::Answer(self.newest.clone()),
+            MajorityVerdict::Reached => ReadStep::Return(self.newest.clone()),
             MajorityVerdict::Failed => ReadStep::Retry,
             MajorityVerdict::Pending => ReadStep::Wait,
         }
@@ -94,7 +94,7 @@ impl<R: Stamped> PaxosRead<R> {
 
     /// Counts an owner that failed to respond or rejected the write-back.
     pub fn refused(&mut self, owner: NodeId) -> ReadStep<R> {
-        let majority = if self.is_completing { &mut self.holders } else { &mut self.answered };
+        let majority = if self.is_writing_back { &mut self.holders } else { &mut self.responded };
         match majority.refuse(owner) {
             MajorityVerdict::Failed => ReadStep::Retry,
             MajorityVerdict::Reached | MajorityVerdict::Pending => ReadStep::Wait,

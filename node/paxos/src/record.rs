@@ -25,9 +25,9 @@ pub struct RegisterRecord {
     /// The highest fencing token presented to the key, or 0 if there was none.
     pub token: u64,
     /// The ID, step and outcome of recent operations, oldest first.
-    remembered: VecDeque<(u128, u64, ChangeOutcome)>,
-    /// The highest step of an operation evicted from `remembered`.
-    forgotten: u64,
+    recent_operations: VecDeque<(u128, u64, ChangeOutcome)>,
+    /// The highest step of an operation evicted from `recent_operations`.
+    max_evicted_step: u64,
     pub(crate) transactions: Transactions,
 }
 
@@ -37,19 +37,19 @@ pub struct RecordHeader {
     /// The previous revision.
     pub before: u64,
     /// True if the key has a transaction intent.
-    pub is_held: bool,
+    pub has_intent: bool,
 }
 
 impl RegisterRecord {
     /// Returns the ID, step and outcome of recent operations, oldest first.
-    pub fn remembered(&self) -> impl Iterator<Item = &(u128, u64, ChangeOutcome)> {
-        self.remembered.iter()
+    pub fn recent_operations(&self) -> impl Iterator<Item = &(u128, u64, ChangeOutcome)> {
+        self.recent_operations.iter()
     }
 
     /// Returns the highest step of an operation that may have been evicted.
     #[must_use]
-    pub fn forgotten(&self) -> u64 {
-        self.forgotten
+    pub fn max_evicted_step(&self) -> u64 {
+        self.max_evicted_step
     }
 
     /// Encodes the operation history.
@@ -64,9 +64,9 @@ impl RegisterRecord {
     /// # Panics
     /// Never, because the data is always serializable.
     #[must_use]
-    pub fn operations(&self) -> Vec<u8> {
-        let mut last = self.forgotten;
-        let entries = self.remembered.iter().map(|(id, step, outcome)| {
+    pub fn encode_history(&self) -> Vec<u8> {
+        let mut last = self.max_evicted_step;
+        let entries = self.recent_operations.iter().map(|(id, step, outcome)| {
             let stored = match *outcome {
                 ChangeOutcome::Done { before, sum: None, .. } => StoredOutcome::Done(step - before),
                 ChangeOutcome::Done { before, sum: Some(sum), .. } => {
@@ -85,7 +85,7 @@ impl RegisterRecord {
                 stored,
             }
         });
-        let history = (self.forgotten, entries.collect::<Vec<_>>(), self.before);
+        let history = (self.max_evicted_step, entries.collect::<Vec<_>>(), self.before);
         let bytes = if self.token == 0 && self.transactions == Transactions::default() {
             postcard::to_stdvec(&history)
         } else {
@@ -100,7 +100,7 @@ impl RegisterRecord {
         let Some(DecodedHistory { before, transactions, .. }) = decode_history(operations) else {
             return RecordHeader::default();
         };
-        RecordHeader { before, is_held: transactions.intent.is_some() }
+        RecordHeader { before, has_intent: transactions.intent.is_some() }
     }
 
     /// Rebuilds a record from its stored parts. Returns `None` if the operation history is
@@ -112,9 +112,10 @@ impl RegisterRecord {
         value: Option<Bytes>,
         operations: &[u8],
     ) -> Option<RegisterRecord> {
-        let DecodedHistory { forgotten, entries, before, token, transactions } =
+        let DecodedHistory { max_evicted_step, entries, before, token, transactions } =
             decode_history(operations)?;
-        let (mut last, mut remembered) = (forgotten, VecDeque::with_capacity(entries.len() + 1));
+        let (mut last, mut recent_operations) =
+            (max_evicted_step, VecDeque::with_capacity(entries.len() + 1));
         for StoredOperation { id, after, stored } in entries {
             let step = last.checked_add(after)?;
             last = step;
@@ -139,7 +140,7 @@ impl RegisterRecord {
                 }
                 StoredOutcome::Outdated(token) => ChangeOutcome::Outdated { token },
             };
-            remembered.push_back((u128::from_be_bytes(id), step, outcome));
+            recent_operations.push_back((u128::from_be_bytes(id), step, outcome));
         }
         Some(RegisterRecord {
             stamp,
@@ -147,8 +148,8 @@ impl RegisterRecord {
             before,
             value,
             token,
-            remembered,
-            forgotten,
+            recent_operations,
+            max_evicted_step,
             transactions,
         })
     }
@@ -181,13 +182,13 @@ impl RegisterRecord {
         }
         let step = self.take_step(max_step);
         self.raise_token(request.token);
-        self.change(value, outcome);
-        self.remembered.push_back((request.id, step, outcome));
+        self.apply_value(value, outcome);
+        self.recent_operations.push_back((request.id, step, outcome));
         outcome
     }
 
     /// Stores the new value if the outcome is a successful change.
-    pub(crate) fn change(&mut self, value: Option<Option<Bytes>>, outcome: ChangeOutcome) {
+    pub(crate) fn apply_value(&mut self, value: Option<Option<Bytes>>, outcome: ChangeOutcome) {
         if let (Some(value), ChangeOutcome::Done { revision, .. }) = (value, outcome) {
             (self.value, self.before, self.revision) = (value, self.revision, revision);
         }
@@ -201,19 +202,19 @@ impl RegisterRecord {
     ) -> (ChangeOutcome, Option<Option<Bytes>>) {
         let (revision, token) = (self.revision, self.token);
         if request.token != 0
-            && (request.token < token || LockNumber::differs(request.token, token))
+            && (request.token < token || LockNumber::are_different_locks(request.token, token))
         {
             return (ChangeOutcome::Outdated { token }, None);
         }
         let is_met = match request.condition {
             ChangeCondition::None => true,
-            ChangeCondition::Revision(wanted) => wanted == revision,
+            ChangeCondition::Revision(expected) => expected == revision,
             ChangeCondition::Absent => self.value.is_none(),
             ChangeCondition::Value(_) => self
                 .value
                 .as_ref()
                 .is_some_and(|value| ChangeCondition::value(value) == request.condition),
-            ChangeCondition::AtLeast(least) => self.number().is_some_and(|number| number >= least),
+            ChangeCondition::AtLeast(min) => self.number().is_some_and(|number| number >= min),
             // Only `ChangeCondition::with_min_revision` can evaluate these.
             ChangeCondition::AtLeastMinRevision | ChangeCondition::UnusedSince(_) => false,
         };
@@ -238,7 +239,7 @@ impl RegisterRecord {
 
     /// Stores a higher token unless it belongs to another lock. Returns true if it was stored.
     pub(crate) fn raise_token(&mut self, token: u64) -> bool {
-        let is_newer = token > self.token && !LockNumber::differs(token, self.token);
+        let is_newer = token > self.token && !LockNumber::are_different_locks(token, self.token);
         if is_newer {
             self.token = token;
         }
@@ -256,13 +257,13 @@ impl RegisterRecord {
         self.stamp.step
     }
 
-    /// Evicts and returns the oldest operation if there are more than `remembered_max`.
-    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<(u128, u64, ChangeOutcome)> {
-        if self.remembered.len() <= remembered_max {
+    /// Evicts and returns the oldest operation if there are more than `limit`.
+    pub(crate) fn evict_oldest(&mut self, limit: usize) -> Option<(u128, u64, ChangeOutcome)> {
+        if self.recent_operations.len() <= limit {
             return None;
         }
-        let oldest = self.remembered.pop_front()?;
-        self.forgotten = oldest.1;
+        let oldest = self.recent_operations.pop_front()?;
+        self.max_evicted_step = oldest.1;
         Some(oldest)
     }
 
@@ -289,10 +290,10 @@ impl RegisterRecord {
     }
 }
 
-/// The decoded output of [`RegisterRecord::operations`].
+/// The decoded output of [`RegisterRecord::encode_history`].
 #[derive(Default)]
 struct DecodedHistory {
-    forgotten: u64,
+    max_evicted_step: u64,
     entries: Vec<StoredOperation>,
     before: u64,
     token: u64,
@@ -300,10 +301,10 @@ struct DecodedHistory {
 }
 
 fn decode_history(operations: &[u8]) -> Option<DecodedHistory> {
-    let ((forgotten, entries, before), rest) = postcard::take_from_bytes(operations).ok()?;
+    let ((max_evicted_step, entries, before), rest) = postcard::take_from_bytes(operations).ok()?;
     let (token, transactions) =
         if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest).ok()? };
-    Some(DecodedHistory { forgotten, entries, before, token, transactions })
+    Some(DecodedHistory { max_evicted_step, entries, before, token, transactions })
 }
 
 /// The stored form of an operation.
@@ -381,14 +382,14 @@ mod tests {
                 if id % 5 == 0 { ChangeCondition::Absent } else { ChangeCondition::None };
             let request = ChangeRequest::new(id, 0, condition, change.clone());
             record.apply(&request, 1_000_000);
-            record.forget(64);
+            record.evict_oldest(64);
         }
-        let encoded = record.operations();
+        let encoded = record.encode_history();
         assert!(encoded.len() < 64 * 22, "{}", encoded.len());
         let RegisterRecord { stamp, revision, value, .. } = record.clone();
         assert_eq!(
             RegisterRecord::header(&encoded),
-            RecordHeader { before: record.before, is_held: false }
+            RecordHeader { before: record.before, has_intent: false }
         );
         assert_eq!(RegisterRecord::from_parts(stamp, revision, value, &encoded), Some(record));
         assert_eq!(RegisterRecord::from_parts(stamp, revision, None, &encoded[..40]), None);

@@ -212,11 +212,11 @@ impl ChangeOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalError {
     /// The request may have been applied so long ago that its outcome was evicted.
-    Forgotten,
+    OutcomeEvicted,
     /// Its operation number was already used for a different change.
     OperationIdReused,
     /// This transaction has an intent on the key. The request can be retried once it has finished.
-    Held(u128),
+    BlockedByIntent(u128),
     /// The transaction was cancelled.
     Cancelled,
     /// This anchor has too many committed transactions that other keys have not finished yet.

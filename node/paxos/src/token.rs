@@ -8,8 +8,7 @@
 //!
 //! Revisions take up to 53 bits after a restore, so a token cannot stay below 2^53. The lock number
 //! therefore comes last: a system that rounds tokens to floating point can still distinguish
-//! holders up to revision 3.6 * 10^15. A token fits in a signed 64-bit integer up to revision 8 *
-//! 10^15.
+//! holders up to revision 3.6e15. A token fits in a signed 64-bit integer up to revision 8e15.
 //!
 //! A number below 10^18 does not identify a lock and is only compared by value.
 
@@ -44,7 +43,7 @@ impl LockNumber {
 
     /// Returns true if the two tokens definitely belong to different locks.
     #[must_use]
-    pub fn differs(token: u64, other: u64) -> bool {
+    pub fn are_different_locks(token: u64, other: u64) -> bool {
         token.min(other) >= TOKEN_MIN && token % LOCK_NUMBERS != other % LOCK_NUMBERS
     }
 }
@@ -70,18 +69,20 @@ mod tests {
         let starts = [1, (2026 - 1970) * YEAR_US, (2084 - 1970) * YEAR_US];
         let revisions = starts.into_iter().flat_map(|start| start..start + 1000);
         let tokens: Vec<u64> = revisions.map(|revision| token("locks", "a", revision)).collect();
-        assert!(tokens.is_sorted_by(|one, next| (*one as f64) < (*next as f64)));
-        assert!(!tokens.iter().any(|token| LockNumber::differs(*token, tokens[0])));
+        assert!(tokens.is_sorted_by(|previous, next| (*previous as f64) < (*next as f64)));
+        assert!(!tokens.iter().any(|token| LockNumber::are_different_locks(*token, tokens[0])));
         assert!(i64::try_from(token("locks", "a", (2230 - 1970) * YEAR_US)).is_ok());
         assert_eq!(LockNumber(0).token(u64::MAX / 1000), None);
     }
 
     #[test]
-    fn a_token_names_bucket_and_key() {
+    fn token_identifies_the_bucket_and_key_of_its_lock() {
         let nightly = token("locks", "nightly", 42);
-        assert!(LockNumber::differs(nightly, token("locks", "weekly", 42)));
-        assert!(LockNumber::differs(nightly, token("jobs", "nightly", 42)));
-        assert!(!LockNumber::differs(nightly, 7) && !LockNumber::differs(7, 9));
+        assert!(LockNumber::are_different_locks(nightly, token("locks", "weekly", 42)));
+        assert!(LockNumber::are_different_locks(nightly, token("jobs", "nightly", 42)));
+        assert!(
+            !LockNumber::are_different_locks(nightly, 7) && !LockNumber::are_different_locks(7, 9)
+        );
         assert_eq!(nightly, 1_000_000_000_000_042_098);
         assert_eq!([nightly, 42].map(LockNumber::revision_of), [Some(42), None]);
     }

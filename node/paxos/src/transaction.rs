@@ -1,11 +1,11 @@
 //! Multi-key transactions: two-phase commit with the decision stored at the first key, the anchor.
 //!
 //! ```text
-//!   coordinator            first key: the anchor         the others
+//!   coordinator            anchor (first key)             other keys
 //!     │  prepare ────────────────────────────────────────▶│ check the condition, write an intent
 //!     │  commit ───────────▶│ check the condition, apply the change: committed
 //!     ▼  reply              │ all new values are now visible to reads
-//!                           │  finish ────────────────────▶│ apply the intent
+//!                           │  finish ───────────────────▶│ apply the intent
 //!                           │ drop the commit record
 //! ```
 //!
@@ -40,7 +40,7 @@ pub(crate) struct Transactions {
     /// Ended transactions, oldest first.
     ended: VecDeque<EndedTransaction>,
     /// The highest step of a transaction evicted from `ended`.
-    pub(crate) forgotten: u64,
+    pub(crate) max_evicted_step: u64,
 }
 
 /// A pending change that is applied if its transaction commits. It blocks other changes of the key.
@@ -118,13 +118,13 @@ impl Transactions {
         self.ended.push_back(EndedTransaction { id, step, outcome });
     }
 
-    /// Evicts and returns the oldest ended transaction if there are more than `remembered_max`.
-    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<EndedTransaction> {
-        if self.ended.len() <= remembered_max {
+    /// Evicts and returns the oldest ended transaction if there are more than `limit`.
+    pub(crate) fn evict_oldest(&mut self, limit: usize) -> Option<EndedTransaction> {
+        if self.ended.len() <= limit {
             return None;
         }
         let oldest = self.ended.pop_front()?;
-        self.forgotten = oldest.step;
+        self.max_evicted_step = oldest.step;
         Some(oldest)
     }
 }
@@ -144,7 +144,7 @@ impl RegisterRecord {
             Some(Some(outcome)) if outcome.is_done() => TransactionStatus::Committed,
             Some(_) => TransactionStatus::NotCommitted,
             // It would have ended after every evicted step, so it would still be recorded.
-            None if since >= self.transactions.forgotten => TransactionStatus::NotCommitted,
+            None if since >= self.transactions.max_evicted_step => TransactionStatus::NotCommitted,
             None => TransactionStatus::Unknown,
         }
     }
@@ -165,12 +165,12 @@ impl RegisterRecord {
     }
 
     /// Returns true if this record is too old to contain its part of a transaction that the anchor
-    /// has committed: it has no intent, has not finished it, and cannot have forgotten it.
+    /// has committed: it has no intent, has not finished it, and cannot have evicted it.
     #[must_use]
     pub fn lacks(&self, committed: &CommittedTransaction) -> bool {
         self.intent().is_none_or(|intent| intent.id != committed.id)
             && !matches!(self.transactions.outcome(committed.id), Some(Some(_)))
-            && self.transactions.forgotten <= committed.revision()
+            && self.transactions.max_evicted_step <= committed.revision()
     }
 
     /// Returns true if this anchor has committed the transaction and has recorded that all other
@@ -183,7 +183,7 @@ impl RegisterRecord {
     }
 
     /// Marks as ended the committed transactions that all their keys have finished.
-    pub(crate) fn forget_committed(&mut self, finished: &[u128], max_step: u64) {
+    pub(crate) fn end_finished(&mut self, finished: &[u128], max_step: u64) {
         let is_finished = |committed: &mut CommittedTransaction| finished.contains(&committed.id);
         let completed: Vec<CommittedTransaction> =
             self.transactions.committed.extract_if(.., is_finished).collect();
@@ -197,12 +197,12 @@ impl RegisterRecord {
     pub(crate) fn apply_transaction_step(
         &mut self,
         request: &ChangeRequest,
-        known: CachedTransaction,
+        cached: CachedTransaction,
         max_step: u64,
     ) -> Result<ChangeOutcome, ProposalError> {
         let ChangeRequest { id, since, phase, .. } = request;
         let (id, max_step) = (*id, max_step.max(*since));
-        let ended = self.transactions.outcome(id).or(known.ended);
+        let ended = self.transactions.outcome(id).or(cached.ended);
         let intent = self.transactions.intent.take_if(|intent| intent.id == id);
         match (phase, intent) {
             (TransactionPhase::Prepare { .. }, Some(intent)) => {
@@ -223,7 +223,7 @@ impl RegisterRecord {
                 | TransactionPhase::Commit { .. }
                 | TransactionPhase::Cancel,
                 _,
-            ) if known.is_late => Err(ProposalError::Forgotten),
+            ) if cached.is_late => Err(ProposalError::OutcomeEvicted),
             (TransactionPhase::Prepare { anchor }, None) => {
                 self.write_intent(request, anchor, max_step)
             }
@@ -244,7 +244,7 @@ impl RegisterRecord {
             }
             // Record the cancellation, because the prepare may still arrive.
             (TransactionPhase::Finish { commit: false }, None)
-                if ended.is_none() && !known.is_late =>
+                if ended.is_none() && !cached.is_late =>
             {
                 let step = self.take_step(max_step);
                 self.transactions.end(id, step, None);
@@ -264,7 +264,7 @@ impl RegisterRecord {
     ) -> Result<ChangeOutcome, ProposalError> {
         let ChangeRequest { id, since, .. } = *request;
         if let Some(other) = self.intent() {
-            return Err(ProposalError::Held(other.id));
+            return Err(ProposalError::BlockedByIntent(other.id));
         }
         let (outcome, value) = self.evaluate(request, self.next_step(max_step));
         if !outcome.is_done() {
@@ -287,7 +287,7 @@ impl RegisterRecord {
         max_step: u64,
     ) -> Result<ChangeOutcome, ProposalError> {
         if let Some(other) = self.intent() {
-            return Err(ProposalError::Held(other.id));
+            return Err(ProposalError::BlockedByIntent(other.id));
         }
         if !others.is_empty() && self.transactions.committed.len() >= COMMITTED_MAX {
             return Err(ProposalError::TooManyUnfinished);
@@ -295,7 +295,7 @@ impl RegisterRecord {
         let (outcome, value) = self.evaluate(request, self.next_step(max_step));
         let (id, step) = (request.id, self.take_step(max_step));
         self.raise_token(request.token);
-        self.change(value, outcome);
+        self.apply_value(value, outcome);
         if outcome.is_done() && !others.is_empty() {
             let others = others.to_vec();
             self.transactions.committed.push(CommittedTransaction { id, others, outcome });
@@ -306,6 +306,6 @@ impl RegisterRecord {
     }
 
     fn apply_intent(&mut self, intent: Intent) {
-        self.change(intent.value, intent.outcome);
+        self.apply_value(intent.value, intent.outcome);
     }
 }

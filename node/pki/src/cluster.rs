@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! prod/
-//! ├── ca.pem, ca.key              the authority; the key is needed only to sign and may be stored elsewhere
+//! ├── ca.pem, ca.key              the authority; the key only signs and may be stored elsewhere
 //! ├── issued.tsv                  issued certificates: name, serial number, expiry
 //! ├── view.json, cluster.secret   the initial view and the secret, identical on every node
 //! ├── n1/ n2/ …                   one directory per host, with all files that its node needs
@@ -118,15 +118,15 @@ impl ClusterDir {
     /// See [`ClusterError`].
     pub fn create(
         dir: &Path,
-        plan: ClusterSpec,
+        spec: ClusterSpec,
     ) -> Result<(ClusterDir, Vec<PlacementWarning>), ClusterError> {
-        check_members(&plan)?;
+        check_members(&spec)?;
         let id = ClusterId(rand::random());
-        let (view, warnings) = View::create(id, plan.partitions, plan.replicas, plan.members)?;
+        let (view, warnings) = View::create(id, spec.partitions, spec.replicas, spec.members)?;
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir { dir: dir.to_owned(), view };
         let authority = Authority::create(&id.to_string())?;
-        cluster.write_all(&authority, &credentials::new_secret(), plan.validity)?;
+        cluster.write_all(&authority, &credentials::new_secret(), spec.validity)?;
         Ok((cluster, warnings))
     }
 
@@ -284,14 +284,14 @@ impl ClusterDir {
         validity: ValidityDays,
         new_keys: bool,
     ) -> Result<Vec<RenewedCertificate>, ClusterError> {
-        let known = self.names()?;
-        if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        let existing = self.names()?;
+        if let Some(name) = names.iter().find(|name| !existing.contains(name)) {
             let (dir, name) = (self.dir.clone(), name.clone());
-            return Err(ClusterError::Unknown { dir, name, known });
+            return Err(ClusterError::Unknown { dir, name, existing });
         }
         let authority = self.authority()?;
         let mut renewed = Vec::new();
-        for name in known.iter().filter(|name| names.contains(name)) {
+        for name in existing.iter().filter(|name| names.contains(name)) {
             let node: Option<NodeId> = name.parse().ok();
             let (dir, certificate, key) = match node {
                 Some(node) => (self.node_dir(node), NODE_CERTIFICATE, NODE_KEY),
@@ -365,8 +365,8 @@ impl ClusterDir {
             let credentials = NodeCredentials {
                 node: member.id,
                 listen: member.address,
-                common: "",
-                view: "",
+                shared_dir: "",
+                view_dir: "",
                 written_by: "`atoll cluster init`",
             };
             credentials.write(&dir, authority, validity.duration())?;
@@ -408,24 +408,28 @@ impl ClusterDir {
     }
 }
 
-fn check_members(plan: &ClusterSpec) -> Result<(), ClusterError> {
-    for (index, member) in plan.members.iter().enumerate() {
+fn check_members(spec: &ClusterSpec) -> Result<(), ClusterError> {
+    for (index, member) in spec.members.iter().enumerate() {
         let (node, address) = (member.id, member.address);
         if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
             return Err(ClusterError::UnreachableAddress { node, address });
         }
-        for other in &plan.members[..index] {
+        for other in &spec.members[..index] {
             if other.id == node {
                 return Err(ClusterError::DuplicateNode { node });
             }
             if other.address == address {
-                return Err(ClusterError::DuplicateAddress { one: other.id, other: node, address });
+                return Err(ClusterError::DuplicateAddress {
+                    first: other.id,
+                    second: node,
+                    address,
+                });
             }
         }
     }
-    let nodes = plan.members.len();
-    if usize::from(plan.replicas) > nodes {
-        return Err(ClusterError::Replicas { replicas: plan.replicas, nodes });
+    let nodes = spec.members.len();
+    if usize::from(spec.replicas) > nodes {
+        return Err(ClusterError::Replicas { replicas: spec.replicas, nodes });
     }
     Ok(())
 }
@@ -433,9 +437,9 @@ fn check_members(plan: &ClusterSpec) -> Result<(), ClusterError> {
 /// Validates a user name. It is used as a directory name and shares a namespace with node names in
 /// `renew`.
 fn check_user_name(name: &str) -> Result<(), ClusterError> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_valid = (1..=64).contains(&name.len())
-        && name.bytes().all(plain)
+        && name.bytes().all(is_allowed)
         && !name.starts_with('-')
         && name.parse::<NodeId>().is_err()
         // It would be parsed as a serial number when revoking.

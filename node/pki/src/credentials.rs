@@ -73,9 +73,9 @@ pub struct NodeCredentials<'a> {
     pub listen: SocketAddr,
     /// The directory of the authority certificate and the secret, relative to the node's directory.
     /// It is empty or ends with `/`.
-    pub common: &'a str,
+    pub shared_dir: &'a str,
     /// The directory of the initial view, in the same format.
-    pub view: &'a str,
+    pub view_dir: &'a str,
     /// The command that wrote the file, for its header comment.
     pub written_by: &'a str,
 }
@@ -97,7 +97,7 @@ impl NodeCredentials<'_> {
     }
 
     pub(crate) fn settings(&self) -> String {
-        let NodeCredentials { node, listen, common, view, written_by } = self;
+        let NodeCredentials { node, listen, shared_dir, view_dir, written_by } = self;
         format!(
             "\
 # Written by {written_by}. Paths are relative to this file.
@@ -105,9 +105,9 @@ format = 1
 node = \"{node}\"
 listen = \"{listen}\"
 data = \"data\"
-view = \"{view}{VIEW}\"
-secret = \"{common}{CLUSTER_SECRET}\"
-ca = \"{common}{CA}\"
+view = \"{view_dir}{VIEW}\"
+secret = \"{shared_dir}{CLUSTER_SECRET}\"
+ca = \"{shared_dir}{CA}\"
 certificate = \"{NODE_CERTIFICATE}\"
 key = \"{NODE_KEY}\"
 "

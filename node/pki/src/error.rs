@@ -47,12 +47,12 @@ pub enum ClusterError {
         node: NodeId,
     },
     /// Two nodes have the same address.
-    #[error("{one} and {other} have the same address {address}")]
+    #[error("{first} and {second} have the same address {address}")]
     DuplicateAddress {
         /// The first node.
-        one: NodeId,
+        first: NodeId,
         /// The second node.
-        other: NodeId,
+        second: NodeId,
         /// Their address.
         address: SocketAddr,
     },
@@ -99,14 +99,14 @@ pub enum ClusterError {
         name: String,
     },
     /// No node or user has this name.
-    #[error("{} has no node or user named {name}; it has {}", dir.display(), known.join(", "))]
+    #[error("{} has no node or user named {name}; it has {}", dir.display(), existing.join(", "))]
     Unknown {
         /// The cluster directory.
         dir: PathBuf,
         /// The requested name.
         name: String,
         /// The existing names.
-        known: Vec<String>,
+        existing: Vec<String>,
     },
     /// The ID belongs or belonged to a node, or a certificate was issued for it.
     #[error("the node ID {node} has already been used, and IDs cannot be reused")]

@@ -75,7 +75,7 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
 
 /// Creates a directory that only its owner can access. Missing parents get the default permissions.
 pub fn create_private_dir(path: &Path) -> Result<(), FileError> {
-    let make = || {
+    let create = || {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
@@ -84,13 +84,13 @@ pub fn create_private_dir(path: &Path) -> Result<(), FileError> {
             result => result,
         }
     };
-    make().map_err(FileError::context("create the directory", path))
+    create().map_err(FileError::context("create the directory", path))
 }
 
 /// Removes a file or a directory tree. A missing path is not an error.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };

@@ -204,8 +204,8 @@ impl ClusterDir {
 /// Returns all node IDs that the view records as used.
 fn used_node_ids(view: &View) -> impl Iterator<Item = NodeId> {
     let members = view.members().iter().map(|member| member.id);
-    let removed = view.removed().iter().map(|gone| gone.id);
-    let invited = view.invitations().iter().map(|open| open.node);
+    let removed = view.removed().iter().map(|node| node.id);
+    let invited = view.invitations().iter().map(|invitation| invitation.node);
     members.chain(removed).chain(invited)
 }
 
@@ -313,8 +313,8 @@ impl NewNode {
         let settings = credentials::NodeCredentials {
             node: self.node,
             listen,
-            common: "",
-            view: "",
+            shared_dir: "",
+            view_dir: "",
             written_by: "`atoll cluster join`",
         };
         let path = self.dir.join(NODE);

@@ -43,7 +43,7 @@ pub enum StateDirError {
         names: Vec<String>,
     },
     /// No testnet has this name.
-    #[error("there is no testnet named {name}; {}", known(names))]
+    #[error("there is no testnet named {name}; {}", list_testnets(names))]
     Unknown {
         /// The requested name.
         name: String,
@@ -160,7 +160,7 @@ impl StateDir {
     /// See [`StateDirError`].
     pub fn pick(&self, name: Option<&str>) -> Result<String, StateDirError> {
         let names = self.names()?;
-        let known = |name: &String| names.contains(name);
+        let exists = |name: &String| names.contains(name);
         let named = name.or(self.selected()).map(str::to_owned);
         if let Some(name) = named.clone().or(self.current()?)
             && let Some(dir) = self.missing(&name)
@@ -168,10 +168,10 @@ impl StateDir {
             return Err(StateDirError::Missing { name, dir });
         }
         match named {
-            Some(name) if known(&name) => Ok(name),
+            Some(name) if exists(&name) => Ok(name),
             Some(name) if !names.is_empty() => Err(StateDirError::Unknown { name, names }),
             Some(_) => Err(StateDirError::NoTestnets),
-            None => match (self.current()?.filter(known), names.as_slice()) {
+            None => match (self.current()?.filter(exists), names.as_slice()) {
                 (Some(name), _) => Ok(name),
                 (None, []) => Err(StateDirError::NoTestnets),
                 (None, [only]) => Ok(only.clone()),
@@ -320,6 +320,6 @@ fn existing(file: &Path) -> Result<PathBuf, StateDirError> {
     }
 }
 
-fn known(names: &[String]) -> String {
+fn list_testnets(names: &[String]) -> String {
     format!("existing testnets: {}", names.join(", "))
 }

@@ -44,7 +44,7 @@ Example:
 
         /// Number of request threads, unless the configuration sets `threads` [default: one per
         /// core]
-        #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = threads)]
+        #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = parse_threads)]
         default_threads: Option<NonZeroUsize>,
 
         /// Behavior if a replica is unreachable after startup: `serve` trusts this node's disk,
@@ -147,7 +147,7 @@ fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn threads(text: &str) -> Result<NonZeroUsize, String> {
+fn parse_threads(text: &str) -> Result<NonZeroUsize, String> {
     atoll_node::config::threads(text.parse().map_err(|_| "expected an integer")?)
 }
 
@@ -156,13 +156,13 @@ pub fn init_logging() {
     let levels = std::env::var("ATOLL_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels
         .unwrap_or_else(|| DEFAULT_LOG_FILTER.parse().expect("the default log filter is valid"));
-    let lines = tracing_subscriber::fmt::layer()
+    let format_layer = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_target(false)
         .with_ansi(false)
         // These would go to stderr, where a full disk would terminate the node.
         .log_internal_errors(false);
-    tracing_subscriber::registry().with(levels).with(lines).init();
+    tracing_subscriber::registry().with(levels).with(format_layer).init();
 }
 
 async fn stop_signal() {

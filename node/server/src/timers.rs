@@ -5,19 +5,19 @@ use std::time::Duration;
 use atoll_node::config::Timers;
 use clap::Args;
 
-/// Overrides of [`Timers`]. Testnets pass their environment on to the nodes, so tests use the
-/// variables.
+/// Overrides of [`Timers`]. Testnets pass their environment on to the nodes, so tests set the
+/// environment variables instead of the options.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Timers for tests (require --allow-faults)")]
 pub struct TimerArgs {
-    /// Time after data loss until the node can finish its recovery [default: 60s]
+    /// Minimum time that a node stays in recovery after data loss [default: 60s]
     ///
     /// Strict reads can miss acknowledged writes if any request has a longer timeout than this.
-    #[arg(long, env = "ATOLL_RECOVERY_DELAY", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
+    #[arg(long, env = "ATOLL_RECOVERY_DELAY", value_name = "TIME", value_parser = parse_duration, requires = "allow_faults")]
     recovery_delay: Option<Duration>,
 
     /// Interval between rounds of tombstone garbage collection [default: 8s]
-    #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
+    #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = parse_duration, requires = "allow_faults")]
     gc_period: Option<Duration>,
 }
 
@@ -39,7 +39,7 @@ impl TimerArgs {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&time) {
         true => Ok(time),

@@ -39,7 +39,7 @@ pub struct CoverageGap {
 }
 
 impl BackupCoverage {
-    /// Includes a node, or adds to what is known about it.
+    /// Adds a node to the backup, or merges a further status into its entry.
     pub fn add(&mut self, node: NodeId, status: &BackupStatus) {
         self.nodes.entry(node).or_default().extend(status.incomplete_partitions().map(Partition));
         self.buckets.extend(&status.buckets);

@@ -98,7 +98,7 @@ pub struct ConsistentCut {
 }
 
 impl ConsistentCut {
-    /// Takes a snapshot on every living member except those in `without`. Each attempt pauses
+    /// Takes a snapshot on every live member except those in `excluded`. Each attempt pauses
     /// commits for one round trip and for at most `max_pause`.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl ConsistentCut {
     pub async fn take<N: BackupTransport>(
         nodes: &N,
         backup: u128,
-        without: &[NodeId],
+        excluded: &[NodeId],
         max_pause: Duration,
     ) -> Result<ConsistentCut, BackupError<N::Error>> {
         let mut attempt = 1;
@@ -114,7 +114,7 @@ impl ConsistentCut {
             let view = nodes.view();
             let live = view.members().iter().filter(|member| member.state != MemberState::Dead);
             let mut coverage = BackupCoverage::default();
-            for member in live.filter(|member| !without.contains(&member.id)) {
+            for member in live.filter(|member| !excluded.contains(&member.id)) {
                 coverage.add(member.id, &BackupStatus::default());
             }
             coverage.buckets.insert((view.bucket_n(), false));
@@ -189,8 +189,8 @@ impl ConsistentCut {
     /// the sink with each page and returns it. Returns the sinks.
     ///
     /// # Errors
-    /// Fails if a node or a callback fails, or if the nodes found so much damage in their snapshots
-    /// that a partition is no longer covered.
+    /// Fails if a node or a callback fails, or if the nodes found so much corruption in their
+    /// snapshots that a partition is no longer covered.
     pub async fn read<N: BackupTransport, S>(
         &mut self,
         nodes: &N,
@@ -237,7 +237,7 @@ impl ConsistentCut {
         mut self,
         nodes: &N,
         set: &BackupSetWriter,
-        about: BackupMetadata,
+        metadata: BackupMetadata,
         progress: impl Fn(u64),
     ) -> Result<BackupManifest, BackupError<N::Error>> {
         let (cluster, backup) = (self.view.cluster(), self.backup);
@@ -262,6 +262,6 @@ impl ConsistentCut {
         for (node, writer) in self.read(nodes, open, add).await? {
             written.insert(node, writer.finish().map_err(|error| failed(node, error))?);
         }
-        set.finish(&written, &self.coverage, about).map_err(BackupError::Set)
+        set.finish(&written, &self.coverage, metadata).map_err(BackupError::Set)
     }
 }

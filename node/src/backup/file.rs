@@ -125,7 +125,7 @@ pub enum BackupFileError {
         /// The first corrupt page; 0 = the header.
         page: u32,
     },
-    /// The file is intact, but belongs to another node or backup than the manifest says.
+    /// The file is intact, but does not match the node or backup ID in the manifest.
     #[error("{} is not the file that was written for {node} in this backup, according to backup.toml", path.display())]
     OtherFile {
         /// The file.
@@ -193,7 +193,8 @@ impl BackupFileWriter {
             return Ok(());
         }
         self.rows += rows.len() as u64;
-        let is_view = |row: &&BackupRow| row.space == Keyspace::Meta as u8 && row.row == rows::VIEW;
+        let is_view =
+            |row: &&BackupRow| row.keyspace == Keyspace::Meta as u8 && row.key == rows::VIEW;
         if let Some(row) = rows.iter().find(is_view) {
             self.view = Some(decode_view(&row.value).ok_or_else(malformed)?);
         }
@@ -333,21 +334,21 @@ impl BackupFileReader {
         let mut check = [0; CHECKSUM_BYTES];
         self.fill(&mut check)?;
         self.checksum = self.checksum.next(&[&length, &rows]);
-        let damaged = || BackupFileError::Corrupt { path: self.path.clone(), page };
+        let corrupt = || BackupFileError::Corrupt { path: self.path.clone(), page };
         if self.checksum.0 != check {
-            return Err(damaged());
+            return Err(corrupt());
         }
         if bytes == 0 {
             let mut trailing = [0; 1];
             let more = self.file.read(&mut trailing);
             if more.map_err(|source| BackupFileError::Io { path: self.path.clone(), source })? > 0 {
-                return Err(damaged());
+                return Err(corrupt());
             }
             self.has_ended = true;
             return Ok(None);
         }
         let rows = BackupPage { rows: rows.into(), ..BackupPage::default() }.decode_rows();
-        let rows = rows.ok_or_else(damaged)?;
+        let rows = rows.ok_or_else(corrupt)?;
         self.pages = page;
         Ok(Some(rows))
     }
@@ -378,8 +379,8 @@ mod tests {
 
     fn page(rows: &[(&'static str, usize)]) -> BackupPage {
         let row = |(row, bytes): &(&'static str, usize)| BackupRow {
-            space: 0,
-            row: (*row).into(),
+            keyspace: 0,
+            key: (*row).into(),
             value: vec![5; *bytes].into(),
         };
         BackupPage::default().with_rows(&rows.iter().map(row).collect::<Vec<_>>())
@@ -416,7 +417,7 @@ mod tests {
     fn rows_round_trip_through_file() {
         let (bytes, written) = write_sample(HEADER);
         let (rows, checksum) = read(&bytes).expect("an intact file");
-        let names: Vec<&[u8]> = rows.iter().map(|row| &row.row[..]).collect();
+        let names: Vec<&[u8]> = rows.iter().map(|row| &row.key[..]).collect();
         assert_eq!(names, [b"a", b"b", b"c"]);
         assert_eq!((written.rows, written.bytes), (3, bytes.len() as u64));
         assert_eq!(written.checksum, checksum);

@@ -71,15 +71,15 @@ pub(super) async fn raise(
     highest: u64,
     disk: &CommitQueue,
 ) -> Result<RaisedMinRevision, RestoreError> {
-    let name = format!("revision-floor-{}.toml", set.manifest().cluster);
+    let name = format!("min-revision-{}.toml", set.manifest().cluster);
     let files = [&set.file(config.node), &config.data, &config.view]
         .map(|sibling| sibling.with_file_name(&name));
-    let known = read_min_revision(disk)?;
+    let stored = read_min_revision(disk)?;
     let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros());
     let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
     let (backup, node) = (&set.manifest().backup, config.node.0);
-    let raised = choose(&files, backup, node, known.highest().max(highest), now_us)?;
-    let minimum = MinRevision { minimum: raised.minimum, ..known };
+    let raised = choose(&files, backup, node, stored.highest().max(highest), now_us)?;
+    let minimum = MinRevision { minimum: raised.minimum, ..stored };
     let writes = vec![
         meta::write(Bytes::from_static(rows::MIN_REVISION), &minimum.encode()),
         meta::write_number(Bytes::from_static(rows::STEPS), RESTORED),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_record_fails_the_restore() {
+    fn corrupt_record_fails_the_restore() {
         let dir = tempfile::tempdir().unwrap();
         let files = [dir.path().join("backup")];
         fs::write(&files[0], "floor = 18").unwrap();

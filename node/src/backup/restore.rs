@@ -86,15 +86,15 @@ pub enum RestoreError {
         view: PathBuf,
     },
     /// The backup does not include the node.
-    #[error("the backup does not include {node}; it includes {}", has.join(", "))]
+    #[error("the backup does not include {node}; it includes {}", included.join(", "))]
     NotInBackup {
         /// The node.
         node: NodeId,
         /// The nodes that it includes.
-        has: Vec<String>,
+        included: Vec<String>,
     },
     /// The node is not in the backup's ring, or has a different address there.
-    #[error("{node} listens on {listen}, but {}", match found {
+    #[error("{node} listens on {listen}, but {}", match ring_address {
         Some(address) => format!("the other nodes expect it at {address}"),
         None => "it is not in the backup's ring".into(),
     })]
@@ -104,7 +104,7 @@ pub enum RestoreError {
         /// The listen address in its configuration.
         listen: SocketAddr,
         /// Its address in the ring.
-        found: Option<SocketAddr>,
+        ring_address: Option<SocketAddr>,
     },
     /// The data directory is not empty.
     #[error("{} already contains data; nothing was written", data.display())]
@@ -162,7 +162,7 @@ impl<'a> RestorePlan<'a> {
     ///
     /// # Errors
     /// See [`RestoreError`].
-    pub fn plan(
+    pub fn new(
         set: &'a BackupSet,
         config: &'a NodeConfig,
         scope: RestoreScope,
@@ -178,8 +178,8 @@ impl<'a> RestorePlan<'a> {
             return Err(RestoreError::OtherCluster { backup, configured, node, view });
         }
         if set.node(node).is_none() {
-            let has = set.manifest().nodes.iter().map(|one| one.node.clone()).collect();
-            return Err(RestoreError::NotInBackup { node, has });
+            let included = set.manifest().nodes.iter().map(|entry| entry.node.clone()).collect();
+            return Err(RestoreError::NotInBackup { node, included });
         }
         // This also applies to a single-node restore, because an address change affects all nodes.
         // If the address changed after the node's configuration was written, the backup has the
@@ -190,10 +190,12 @@ impl<'a> RestorePlan<'a> {
                 .with_addresses(|member| configured.member(member).map(|member| member.address)),
             false => set.view().clone(),
         };
-        let found = view.member(node).map(|member| member.address);
+        let ring_address = view.member(node).map(|member| member.address);
         // A node that is restored alone gets the current view from the others when it starts.
-        if found != Some(listen) && (scope == RestoreScope::Cluster || found.is_none()) {
-            return Err(RestoreError::Address { node, listen, found });
+        if ring_address != Some(listen)
+            && (scope == RestoreScope::Cluster || ring_address.is_none())
+        {
+            return Err(RestoreError::Address { node, listen, ring_address });
         }
         Ok(RestorePlan {
             set,
@@ -298,12 +300,12 @@ impl<'a> RestorePlan<'a> {
     async fn restart_membership(&self, disk: &CommitQueue) -> Result<Epoch, RestoreError> {
         let founder = founder(self.set, &self.view);
         let at_ms = self.set.manifest().taken_ms;
-        let SingleVoterLog { view, history: passed, writes } =
+        let SingleVoterLog { view, history, writes } =
             single_voter_log(disk, &self.view, founder, at_ms)?;
         if founder == self.config.node {
             disk.write(writes, AckLevel::Durable).done().await?;
         }
-        store_view(disk, &view, &passed).await
+        store_view(disk, &view, &history).await
     }
 }
 
@@ -319,13 +321,13 @@ fn founder(set: &BackupSet, view: &View) -> NodeId {
 async fn store_view(
     disk: &CommitQueue,
     view: &View,
-    passed: &[atoll_ring::MembershipEntry],
+    history: &[atoll_ring::MembershipEntry],
 ) -> Result<Epoch, RestoreError> {
     let bytes =
         |value: Result<Vec<u8>, postcard::Error>| value.expect("serializing to memory cannot fail");
     let mut writes =
         vec![meta::write(Bytes::from_static(rows::VIEW), &bytes(postcard::to_stdvec(view)))];
-    for entry in passed {
+    for entry in history {
         writes.push(meta::write(
             rows::history_entry(entry.epoch),
             &bytes(postcard::to_stdvec(entry)),

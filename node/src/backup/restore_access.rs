@@ -1,7 +1,7 @@
 //! The grants and revocations of a restored node.
 //!
-//! A backup holds the access state of its time. A restore joins into it whatever is still known of
-//! the time since. If that knowledge may be incomplete, the result is
+//! A backup holds the access state from the time it was taken. A restore merges all later changes
+//! that are still available into it. If these may be incomplete, the result is
 //! [suspended](AccessControl::is_suspended) until an operator confirms it.
 
 use std::{
@@ -25,7 +25,7 @@ use crate::{
 pub struct ReplacedAccess {
     /// The grants and revocations in the directory.
     pub access: AccessControl,
-    /// True if the node has used this very directory since before the backup. A directory that was
+    /// True if the node has used this same directory since before the backup. A directory that was
     /// emptied, copied or restored since then may lack later removals.
     pub is_continuous: bool,
 }
@@ -50,12 +50,12 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
 /// Returns the access state in the first readable node file of a backup. Returns the default state
 /// if there is none, for example because only the manifest was copied to this host.
 pub fn in_backup(set: &BackupSet) -> AccessControl {
-    let of_node = |node| {
+    let read_from_node = |node| {
         let mut file = BackupFileReader::open(&set.file(node)).ok()?;
         while let Some(page) = file.next_rows().ok()? {
             let is_access = |row: &BackupRow| {
-                Keyspace::ALL.get(usize::from(row.space)) == Some(&Keyspace::Meta)
-                    && row.row == rows::ACCESS
+                Keyspace::ALL.get(usize::from(row.keyspace)) == Some(&Keyspace::Meta)
+                    && row.key == rows::ACCESS
             };
             if let Some(row) = page.into_iter().find(is_access) {
                 return decode(Some(row.value)).ok();
@@ -63,7 +63,7 @@ pub fn in_backup(set: &BackupSet) -> AccessControl {
         }
         Some(AccessControl::default())
     };
-    set.view().members().iter().find_map(|member| of_node(member.id)).unwrap_or_default()
+    set.view().members().iter().find_map(|member| read_from_node(member.id)).unwrap_or_default()
 }
 
 /// Joins `later` into the access state on a disk, and returns the result.
@@ -78,12 +78,12 @@ pub(crate) async fn merge(
     Ok(access)
 }
 
-/// Reads the access state of a node that does not run.
+/// Reads the access state of a stopped node.
 pub(crate) fn stored(disk: &CommitQueue) -> Result<AccessControl, StoreError> {
     decode(disk.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS))?)
 }
 
-/// Replaces the access state of a node that does not run.
+/// Replaces the access state of a stopped node.
 pub(crate) async fn store(disk: &CommitQueue, access: &AccessControl) -> Result<(), StoreError> {
     let write = meta::write(Bytes::from_static(rows::ACCESS), &access.encode());
     disk.write(vec![write], AckLevel::Durable).done().await

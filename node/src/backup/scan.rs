@@ -65,5 +65,5 @@ fn checked(space: Keyspace, row: Bytes, value: Bytes) -> Result<BackupRow, Store
         Keyspace::Data if StoredRecord::decode(&row, &value).is_err() => Keyspace::Quarantine,
         _ => space,
     };
-    Ok(BackupRow { space: space as u8, row, value })
+    Ok(BackupRow { keyspace: space as u8, key: row, value })
 }

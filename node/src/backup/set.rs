@@ -261,7 +261,7 @@ impl BackupSet {
             }
             text => text.map_err(|error| io(&path, error))?,
         };
-        let damaged = |reason: String| BackupSetError::Corrupt {
+        let corrupt = |reason: String| BackupSetError::Corrupt {
             path: path.clone(),
             reason: small_file::truncate_message(reason),
         };
@@ -274,23 +274,23 @@ impl BackupSet {
             return Err(BackupSetError::Format { path, format });
         }
         if is_intact != Some(true) {
-            return Err(damaged("its checksum is missing or does not match".into()));
+            return Err(corrupt("its checksum is missing or does not match".into()));
         }
         let manifest: BackupManifest =
-            toml::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+            toml::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
         let backup = u128::from_str_radix(&manifest.backup, 16);
-        let backup = backup.map_err(|_| damaged("`backup` must have 32 hex digits".into()))?;
+        let backup = backup.map_err(|_| corrupt("`backup` must have 32 hex digits".into()))?;
 
         let path = dir.join(VIEW);
         let text =
             small_file::read_text(&path, VIEW_BYTES_MAX).map_err(|error| io(&path, error))?;
-        let damaged =
+        let corrupt =
             |reason: &str| BackupSetError::Corrupt { path: path.clone(), reason: reason.into() };
         if checksum_of(&text) != manifest.view {
-            return Err(damaged("its checksum does not match the one in backup.toml"));
+            return Err(corrupt("its checksum does not match the one in backup.toml"));
         }
         let view =
-            serde_json::from_str(&text).map_err(|_| damaged("it does not contain a valid view"))?;
+            serde_json::from_str(&text).map_err(|_| corrupt("it does not contain a valid view"))?;
         Ok(BackupSet { dir: dir.into(), manifest, backup, view })
     }
 
@@ -306,7 +306,7 @@ impl BackupSet {
 
     /// Returns the manifest entry of a node, or `None` if it is not included.
     pub fn node(&self, node: NodeId) -> Option<&ManifestNode> {
-        self.manifest.nodes.iter().find(|one| one.node == node.to_string())
+        self.manifest.nodes.iter().find(|entry| entry.node == node.to_string())
     }
 
     /// Returns the path of a node's file.
@@ -372,7 +372,9 @@ impl VerifiedRow {
     ///
     /// # Errors
     /// Returns the name of a row that has a bad checksum or does not belong in a backup.
-    pub fn decode(BackupRow { space, row: name, value }: BackupRow) -> Result<VerifiedRow, Bytes> {
+    pub fn decode(
+        BackupRow { keyspace: space, key: name, value }: BackupRow,
+    ) -> Result<VerifiedRow, Bytes> {
         let space = Keyspace::ALL.get(usize::from(space)).copied();
         let has_record = matches!(space, Some(Keyspace::Data | Keyspace::Hints));
         let record = has_record.then(|| StoredRecord::decode(&name, &value).ok()).flatten();

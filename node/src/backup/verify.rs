@@ -129,13 +129,13 @@ pub fn verify(
     if is_complete && !contents.newest.is_empty() {
         let mut done = total;
         let read = nodes.iter().try_for_each(|node| {
-            let each = |page: Vec<VerifiedRow>| {
+            let on_page = |page: Vec<VerifiedRow>| {
                 page.iter().for_each(|row| contents.second_pass(*node, row));
                 done += page.len() as u64;
                 progress(done, 2 * total);
                 Ok(())
             };
-            set.read(*node, each).map(drop)
+            set.read(*node, on_page).map(drop)
         });
         match read {
             Ok(()) => {

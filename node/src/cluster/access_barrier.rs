@@ -67,8 +67,8 @@ struct BarrierPeer {
 
 impl BarrierState {
     fn peer(&mut self, peer: NodeId) -> &mut BarrierPeer {
-        let unknown = || BarrierPeer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
-        self.peers.entry(peer).or_insert_with(unknown)
+        let new_peer = || BarrierPeer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
+        self.peers.entry(peer).or_insert_with(new_peer)
     }
 }
 
@@ -114,7 +114,7 @@ impl AccessBarrier {
         state.peer(peer).version = state.version;
     }
 
-    /// Forgets what a peer has, because it may come back with an older disk.
+    /// Forgets a peer's access state version, because the peer may restart with an older disk.
     pub(crate) fn forget(&self, peer: NodeId) {
         self.0.state.lock().peer(peer).version = 0;
     }

@@ -26,8 +26,8 @@ use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 
-/// The time for which only unknown nodes must have been in contact before a view is requested from
-/// them. A starting node normally reaches a member sooner.
+/// The time without a reachable member after which a view may be fetched from an unknown node. A
+/// starting node normally reaches a member sooner.
 const ISOLATED_AFTER: Duration = Duration::from_secs(5);
 
 /// The membership status of a sender with a node certificate.
@@ -44,10 +44,11 @@ impl SenderStatus {
         if view.member(node).is_some() {
             return SenderStatus::Member;
         }
-        if let Some(since) = view.removed_since(node) {
+        if let Some(since) = view.removal_epoch(node) {
             return SenderStatus::Removed(since);
         }
-        let is_open = |open: &Invitation| open.node == node && open.expires_ms >= wall_ms();
+        let is_open =
+            |invitation: &Invitation| invitation.node == node && invitation.expires_ms >= wall_ms();
         if view.invitations().iter().any(is_open) {
             SenderStatus::Invited
         } else {
@@ -108,12 +109,12 @@ pub(crate) fn authorize(
 
 /// Tracks whether only unknown nodes are reachable.
 #[derive(Default)]
-pub(crate) struct Isolated {
+pub(crate) struct IsolationTracker {
     /// The time of the first contact from an unknown node while no member was reachable.
     since: Mutex<Option<Instant>>,
 }
 
-impl Isolated {
+impl IsolationTracker {
     /// Records a message from an unknown node. Returns true if no member has been reachable for
     /// [`ISOLATED_AFTER`].
     fn on_unknown_peer(&self, now: Instant, members_up: usize) -> bool {
@@ -135,7 +136,7 @@ pub(crate) fn is_trusted_view_source(cluster: &Cluster, peer: NodeId) -> bool {
     let others = cluster.others();
     let up = others.iter().filter(|other| cluster.failure_detector.is_up(**other)).count();
     let is_isolated = cluster.isolated.on_unknown_peer(cluster.clock.now(), up);
-    is_isolated && !others.is_empty() && view.removed_since(peer).is_none()
+    is_isolated && !others.is_empty() && view.removal_epoch(peer).is_none()
 }
 
 #[cfg(test)]
@@ -145,7 +146,7 @@ mod tests {
     /// A reachable member resets the timer.
     #[tokio::test(start_paused = true)]
     async fn unknown_peers_are_trusted_only_after_isolation_period() {
-        let (isolated, started) = (Isolated::default(), Instant::now());
+        let (isolated, started) = (IsolationTracker::default(), Instant::now());
         let after = |seconds| started + Duration::from_secs(seconds);
         assert!(!isolated.on_unknown_peer(after(0), 0));
         assert!(!isolated.on_unknown_peer(after(4), 0));

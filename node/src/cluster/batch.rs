@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{cluster::Cluster, short_paths, threads::Scope};
+use crate::{cluster::Cluster, fast_paths, threads::Scope};
 
 type BatchCallResult = Result<(Epoch, Reply), CallError>;
 
@@ -56,7 +56,7 @@ impl BatchClass {
     /// Returns the class of a request, or `None` if it is too large or unusual to batch.
     fn for_request(envelope: &Envelope, request: &Request) -> Option<BatchClass> {
         match request {
-            _ if envelope.trace || !short_paths::are_on() => None,
+            _ if envelope.trace || !fast_paths::are_on() => None,
             Request::Replicate(body) if body.hint_for.is_none() => {
                 let is_small = body.state.len() + body.key.len() < BATCH_BYTES_MAX / 4;
                 is_small.then_some(BatchClass::Replicate(body.ack))
@@ -113,13 +113,13 @@ impl Cluster {
         };
         let mut groups = Vec::with_capacity(1);
         while !queue.is_empty() {
-            groups.push(self.exchange(to, BatchGroup::take_first(&mut queue)));
+            groups.push(self.send_group(to, BatchGroup::take_first(&mut queue)));
         }
         join_all(groups).await;
     }
 
     /// Sends a group and delivers the replies.
-    async fn exchange(&self, to: NodeId, BatchGroup { requests, frames }: BatchGroup) {
+    async fn send_group(&self, to: NodeId, BatchGroup { requests, frames }: BatchGroup) {
         if requests.len() < 2 {
             return self.call_individually(to, requests).await;
         }
@@ -135,7 +135,8 @@ impl Cluster {
                     let index = usize::try_from(frame.id).unwrap_or(usize::MAX);
                     if let Some(queued) = requests.get_mut(index).and_then(Option::take) {
                         let reply = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
-                        let _ = queued.reply_sender.send(reply); // The caller may have been cancelled.
+                        // The caller may have been cancelled.
+                        let _ = queued.reply_sender.send(reply);
                     }
                 }
             }
@@ -155,13 +156,13 @@ impl Cluster {
         to: NodeId,
         requests: impl IntoIterator<Item = QueuedRequest>,
     ) {
-        let each = requests.into_iter().map(
+        let calls = requests.into_iter().map(
             |QueuedRequest { envelope, request, reply_sender }| async move {
                 let call = self.transport.call(to, Channel::Request, envelope, request);
                 let _ = reply_sender.send(call.await);
             },
         );
-        join_all(each).await;
+        join_all(calls).await;
     }
 }
 

@@ -29,7 +29,7 @@ impl CatchUp {
     /// Records that a peer has an epoch newer than the local one.
     pub(crate) fn on_newer_epoch(&self, peer: NodeId, epoch: Epoch) {
         let mut ahead = self.ahead.lock();
-        if ahead.is_none_or(|(known, _)| known <= epoch) {
+        if ahead.is_none_or(|(newest, _)| newest <= epoch) {
             *ahead = Some((epoch, peer)); // The most recent sender is the most likely to respond.
             self.peer_ahead.notify_one();
         }
@@ -56,7 +56,7 @@ pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<MembershipEntry>)
             tracing::warn!(%peer, %epoch, "the peer sent a malformed view update");
             continue;
         };
-        let view = match cluster.view().follow(&update) {
+        let view = match cluster.view().apply_update(&update) {
             Ok(view) => view,
             Err(error) => {
                 tracing::warn!(%peer, %epoch, %error, "the peer sent a view update that cannot be applied");

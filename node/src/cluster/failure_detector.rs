@@ -117,7 +117,10 @@ impl FailureDetector {
     /// requests are probably only queued.
     pub(crate) fn has_acked_since(&self, node: NodeId, since: Instant) -> bool {
         let peers = self.peers.lock();
-        peers.get(&node).and_then(|peer| peer.last_write_ack).is_some_and(|stored| stored > since)
+        peers
+            .get(&node)
+            .and_then(|peer| peer.last_write_ack)
+            .is_some_and(|acked_at| acked_at > since)
     }
 
     /// Returns the sort key for contacting peers: up, then unknown or unresponsive, then down, with

@@ -65,9 +65,10 @@ impl HybridClock {
         clock: &dyn Clock,
     ) {
         let (at, wall_ms) = (clock.now(), clock.wall_ms());
-        let most = difference(wall_ms, peer_wall_ms);
-        let least = most.saturating_sub(i64::try_from(round_trip.as_millis()).unwrap_or(i64::MAX));
-        let ahead_ms = 0.clamp(least, most);
+        let max_offset = difference(wall_ms, peer_wall_ms);
+        let min_offset =
+            max_offset.saturating_sub(i64::try_from(round_trip.as_millis()).unwrap_or(i64::MAX));
+        let ahead_ms = 0.clamp(min_offset, max_offset);
         let mut state = self.state.lock();
         state.samples.insert(peer, ClockSample { ahead_ms, at, wall_ms });
     }
@@ -159,10 +160,10 @@ mod tests {
     /// One skewed clock does not make the other nodes reject writes. With two nodes, neither does.
     #[tokio::test(start_paused = true)]
     async fn skew_is_measured_against_median_clock() {
-        let check = |others_ahead_of_us: &[i64], refuses: bool| {
+        let check = |peer_offsets_ms: &[i64], expect_rejection: bool| {
             let clock = SimulatedClock::starting_at(1_000_000);
             let hybrid = HybridClock::new(BOUND);
-            for (index, ms) in others_ahead_of_us.iter().enumerate() {
+            for (index, ms) in peer_offsets_ms.iter().enumerate() {
                 let peer_wall_ms = 1_000_000_u64.saturating_add_signed(*ms);
                 hybrid.record_sample(
                     NodeId(index as u32 + 2),
@@ -172,7 +173,7 @@ mod tests {
                 );
             }
             let refused = hybrid.check(NodeId(1), &clock).is_err();
-            assert_eq!(refused, refuses, "{others_ahead_of_us:?}");
+            assert_eq!(refused, expect_rejection, "{peer_offsets_ms:?}");
         };
         check(&[], false);
         check(&[3_600_000], false); // With two nodes, the wrong clock cannot be identified.
@@ -191,7 +192,7 @@ mod tests {
     async fn slow_ping_is_not_mistaken_for_clock_skew() {
         let clock = SimulatedClock::starting_at(1_000_000);
         let hybrid = HybridClock::new(BOUND);
-        for (peer_wall_ms, refuses) in
+        for (peer_wall_ms, expect_rejection) in
             [(1_000_000, false), (998_800, false), (998_200, true), (1_000_600, true)]
         {
             for peer in [2, 3] {
@@ -202,7 +203,11 @@ mod tests {
                     &clock,
                 );
             }
-            assert_eq!(hybrid.check(NodeId(1), &clock).is_err(), refuses, "{peer_wall_ms}");
+            assert_eq!(
+                hybrid.check(NodeId(1), &clock).is_err(),
+                expect_rejection,
+                "{peer_wall_ms}"
+            );
         }
     }
 

@@ -57,7 +57,7 @@ impl RestartFence {
 
     /// Records the token in a peer's reply. Call it before counting the reply.
     pub(crate) fn observe(&self, peer: NodeId, token: u64) {
-        let is_known = |known: &u64| known.wrapping_sub(token) <= DELAYED_MAX;
+        let is_known = |latest: &u64| latest.wrapping_sub(token) <= DELAYED_MAX;
         if !self.peers.read().get(&peer).is_some_and(is_known) {
             // Count first: a round that finds the token known must also see the change.
             self.changes.fetch_add(1, Ordering::SeqCst);
@@ -71,7 +71,7 @@ impl RestartFence {
     }
 
     /// Returns true if the round that began at `mark` must be repeated.
-    pub(crate) fn has_moved(&self, mark: FenceMark) -> bool {
+    pub(crate) fn has_changed_since(&self, mark: FenceMark) -> bool {
         self.mark().0 != mark.0 && !mutation::is_on(Mutation::SkipRestartFence)
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn explain(
     is_recovering: impl Fn(NodeId) -> bool,
 ) -> Reply {
     match build_explanation(coordinator, request, ctx, is_recovering) {
-        Ok(explained) => Reply::Explained(Box::new(explained)),
+        Ok(reply) => Reply::Explained(Box::new(reply)),
         Err(failure) => failed(failure),
     }
 }

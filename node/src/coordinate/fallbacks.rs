@@ -31,8 +31,8 @@ impl Fallbacks {
 
     /// Returns all candidate fallbacks, including this node if it is not an owner.
     pub(crate) fn for_route(route: &KeyRoute) -> Self {
-        let at = (route.view.clone(), route.partition, route.bucket_n());
-        Fallbacks { route: Some(at), excluded: None, remaining: None }
+        let placement = (route.view.clone(), route.partition, route.bucket_n());
+        Fallbacks { route: Some(placement), excluded: None, remaining: None }
     }
 
     /// Returns all candidate fallbacks except this node, or none if the quorum is strict.

@@ -57,9 +57,9 @@ impl PlannedWrite<'_> {
         owners.retain(|owner| *owner != coordinator.cluster.id);
         // During a move, prefer an owner in both sets: it has the key, and its local write counts
         // toward both quorums.
-        let stays = |owner: &NodeId| owner_sets.iter().all(|set| set.contains(owner));
+        let is_in_all_sets = |owner: &NodeId| owner_sets.iter().all(|set| set.contains(owner));
         let rank = |owner: &NodeId| coordinator.cluster.failure_detector.rank(*owner);
-        owners.sort_by_key(|owner| (rank(owner).0, !stays(owner), rank(owner).1));
+        owners.sort_by_key(|owner| (rank(owner).0, !is_in_all_sets(owner), rank(owner).1));
         for owner in owners {
             if coordinator.cluster.failure_detector.is_down(owner) {
                 attempts.unreachable(owner, "down");
@@ -183,7 +183,7 @@ fn is_stale(failure: &Failure) -> bool {
 /// Returns true if a node rejected the request for a local reason without applying it, so that
 /// another node can be tried.
 fn is_node_specific_refusal(failure: &Failure) -> bool {
-    let own_reason = matches!(
+    let is_local_reason = matches!(
         failure.code,
         ErrorCode::HintsFull
             | ErrorCode::ReadOnly
@@ -193,7 +193,7 @@ fn is_node_specific_refusal(failure: &Failure) -> bool {
             | ErrorCode::Overloaded
             | ErrorCode::NoOwnerReachable
     );
-    own_reason && failure.effect == WriteEffect::NotApplied
+    is_local_reason && failure.effect == WriteEffect::NotApplied
 }
 
 fn unknown_outcome(to: NodeId, reason: &str) -> Failure {

@@ -77,9 +77,9 @@ pub(crate) async fn get(
 ) -> Reply {
     let started_at = coordinator.clock.now();
     match try_get(&coordinator, get, ctx).await {
-        Ok(found) => {
-            coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &found);
-            Reply::Found(found)
+        Ok(response) => {
+            coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &response);
+            Reply::Found(response)
         }
         Err(failure) => {
             coordinator.request_stats.record_failure(&failure);
@@ -138,7 +138,7 @@ async fn read(
             // A blocking read counts replicas like a write.
             ReadAttemptOutcome::Read(..)
                 if options.repair == ReadRepairMode::Blocking
-                    && coordinator.cluster.restart_fence.has_moved(fence) => {}
+                    && coordinator.cluster.restart_fence.has_changed_since(fence) => {}
             ReadAttemptOutcome::Read(read, joined) => return Ok((read, joined)),
             ReadAttemptOutcome::Failed(failure) => return Err(failure),
             ReadAttemptOutcome::TooLarge(bytes) => {
@@ -227,7 +227,7 @@ struct QuorumRead {
     /// context.
     known_context: CausalContext,
     /// True if a replica's record was corrupt. It may have held the only copy of a write.
-    damaged: bool,
+    saw_corruption: bool,
     /// Nodes that have not synchronized with enough replicas since they started.
     unconfirmed: Vec<NodeId>,
     /// The local replica's state. Other owners are sent its digest and omit their state if it
@@ -267,10 +267,10 @@ impl QuorumRead {
         let (all, sets) = (owners.all(), owners.sets());
         let mut order = all.clone();
         // During a move, break ties in favor of owners in both sets: their responses count twice.
-        let stays = |owner: &NodeId| sets.iter().all(|set| set.contains(owner));
+        let is_in_all_sets = |owner: &NodeId| sets.iter().all(|set| set.contains(owner));
         order.sort_by_key(|owner| {
-            let (state, distance) = coordinator.cluster.failure_detector.rank(*owner);
-            (*owner != coordinator.cluster.id, state, !stays(owner), distance)
+            let (state, round_trip) = coordinator.cluster.failure_detector.rank(*owner);
+            (*owner != coordinator.cluster.id, state, !is_in_all_sets(owner), round_trip)
         });
         let (reserve, initial_count) = replica_selection::select_owners(&order, &sets, quorum.r());
         let report = |owner: NodeId| ReplicaReport {
@@ -295,7 +295,7 @@ impl QuorumRead {
             repaired: Vec::new(),
             has_stale_view: false,
             known_context: CausalContext::new(),
-            damaged: false,
+            saw_corruption: false,
             unconfirmed: Vec::new(),
             local_state: None,
             permit,
@@ -357,7 +357,7 @@ impl QuorumRead {
                 return ReadAttemptOutcome::Read(self, joined);
             }
             TallyOutcome::Failed => {
-                if self.damaged {
+                if self.saw_corruption {
                     // The error must state whether all replicas are corrupt.
                     Box::pin(self.query_remaining_owners()).await;
                 } else {
@@ -382,7 +382,7 @@ impl QuorumRead {
 
     /// Returns true if more responses are needed, either for the quorum or for the session's
     /// context.
-    fn is_open(&self) -> bool {
+    fn needs_more_responses(&self) -> bool {
         match self.tally.outcome() {
             TallyOutcome::Pending => true,
             TallyOutcome::Reached => !self.satisfies_session(),
@@ -398,7 +398,7 @@ impl QuorumRead {
             true => None,
             false => self.coordinator.hedge.on_read().map(|timeout| self.started + timeout),
         };
-        while self.is_open() && !self.is_stale() && self.too_large == 0 {
+        while self.needs_more_responses() && !self.is_stale() && self.too_large == 0 {
             if self.in_flight.is_empty()
                 && !self.query_replacement(None)
                 && !self.query_extra_fallback()
@@ -449,7 +449,7 @@ impl QuorumRead {
             return self.record_response(target, FetchOutcome::Stale);
         }
         let started_at = self.coordinator.clock.now();
-        let known = match target {
+        let key_state = match target {
             ReadTarget::Owner(_) => replica::key_state(&self.coordinator.replica, &self.route.row),
             ReadTarget::Fallback(..) => {
                 let hints = replica::joined_hints(
@@ -457,19 +457,19 @@ impl QuorumRead {
                     self.route.bucket,
                     &self.route.key,
                 );
-                hints.map(|known| (known, RecoveryStatus::Verified))
+                hints.map(|key_state| (key_state, RecoveryStatus::Verified))
             }
         };
         self.coordinator.traces.record(self.ctx, TraceEvent::LocalRead);
-        let after = self.coordinator.clock.now() - started_at;
-        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Hop::Fetch, after);
+        let elapsed = self.coordinator.clock.now() - started_at;
+        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Hop::Fetch, elapsed);
         let watermark = match target {
             ReadTarget::Owner(_) => {
                 KeyWatermark::for_row(&self.coordinator.replica, &self.route.row).current
             }
             ReadTarget::Fallback(..) => GcWatermark::NONE,
         };
-        let fetched = match (known, target) {
+        let fetched = match (key_state, target) {
             (Ok((KeyState::Corrupt, _)), _) => FetchOutcome::Corrupt,
             (Ok((KeyState::Nothing, _)), ReadTarget::Fallback(..)) => FetchOutcome::Nothing,
             (Ok((KeyState::Nothing, recovery_status)), ReadTarget::Owner(_)) => {
@@ -499,11 +499,11 @@ impl QuorumRead {
         }
     }
 
-    /// Queries a replacement for the owner `silent`, or one extra owner if it is `None`. During a
-    /// move this applies to each owner set. If no owner remains, queries a fallback for a vacant
-    /// slot.
-    fn query_replacement(&mut self, silent: Option<NodeId>) -> bool {
-        let (has_queried, covers_all_sets) = self.query_next_owners(silent);
+    /// Queries a replacement for the owner `unresponsive`, or one extra owner if it is `None`.
+    /// During a move this applies to each owner set. If no owner remains, queries a fallback for a
+    /// vacant slot.
+    fn query_replacement(&mut self, unresponsive: Option<NodeId>) -> bool {
+        let (has_queried, covers_all_sets) = self.query_next_owners(unresponsive);
         match covers_all_sets {
             true => has_queried,
             false => self.query_fallback() || has_queried,
@@ -512,9 +512,9 @@ impl QuorumRead {
 
     /// Queries the next owners. Returns whether any was queried, and whether every affected set got
     /// one.
-    fn query_next_owners(&mut self, silent: Option<NodeId>) -> (bool, bool) {
+    fn query_next_owners(&mut self, unresponsive: Option<NodeId>) -> (bool, bool) {
         let (next, covers_all_sets) =
-            replica_selection::select_replacements(&mut self.reserve, &self.sets, silent);
+            replica_selection::select_replacements(&mut self.reserve, &self.sets, unresponsive);
         let has_queried = !next.is_empty();
         for owner in next {
             self.query(ReadTarget::Owner(owner));
@@ -568,7 +568,7 @@ impl QuorumRead {
     fn replace_unresponsive(&mut self) {
         let pending =
             self.reports.iter_mut().filter(|report| report.outcome == ReplicaOutcome::Pending);
-        let mut silent = Vec::new();
+        let mut unresponsive = Vec::new();
         for report in pending {
             report.outcome = ReplicaOutcome::Silent;
             self.coordinator.traces.record_with_peer(
@@ -577,10 +577,10 @@ impl QuorumRead {
                 NodeId(report.node),
             );
             self.coordinator.cluster.failure_detector.mark_unresponsive(NodeId(report.node));
-            silent.push(NodeId(report.fallback_for.unwrap_or(report.node)));
+            unresponsive.push(NodeId(report.fallback_for.unwrap_or(report.node)));
         }
-        self.vacant_slots.extend(&silent);
-        for owner in silent {
+        self.vacant_slots.extend(&unresponsive);
+        for owner in unresponsive {
             self.query_replacement(Some(owner));
         }
     }
@@ -633,7 +633,7 @@ impl QuorumRead {
                 self.tally.add_fallback(owner, ReplicaVote::Durable);
             }
             FetchOutcome::Unverified(state, recovery_status) => {
-                self.damaged |= recovery_status == RecoveryStatus::Corrupt;
+                self.saw_corruption |= recovery_status == RecoveryStatus::Corrupt;
                 if recovery_status == RecoveryStatus::Unconfirmed {
                     self.unconfirmed.push(target.node());
                 }
@@ -644,7 +644,7 @@ impl QuorumRead {
             FetchOutcome::TooLarge(bytes) => self.too_large = self.too_large.max(bytes),
             FetchOutcome::Nothing => self.record_refusal(target, ReplicaOutcome::NoData),
             FetchOutcome::Corrupt => {
-                self.damaged = true;
+                self.saw_corruption = true;
                 self.record_refusal(target, ReplicaOutcome::Corrupt);
             }
             FetchOutcome::Down => self.record_refusal(target, ReplicaOutcome::Down),
@@ -674,21 +674,22 @@ impl QuorumRead {
     }
 
     fn record_refusal(&mut self, target: ReadTarget, outcome: ReplicaOutcome) {
-        let given_up = self.outcome_of(target) == Some(ReplicaOutcome::Silent);
+        let has_timed_out = self.outcome_of(target) == Some(ReplicaOutcome::Silent);
         self.update_report(target, outcome);
         match target {
             ReadTarget::Owner(owner) => {
                 self.tally.add(owner, ReplicaVote::Refused);
-                if !given_up {
+                if !has_timed_out {
                     self.vacant_slots.push_back(owner);
                 }
             }
             // Fill this slot before the others, because it has been vacant longest.
             ReadTarget::Fallback(_, owner) => self.vacant_slots.push_front(owner),
         }
-        if !given_up || matches!(target, ReadTarget::Fallback(..)) {
+        if !has_timed_out || matches!(target, ReadTarget::Fallback(..)) {
             let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
-            self.query_replacement(Some(owner)); // An owner that timed out already has a replacement.
+            // An owner that timed out already has a replacement.
+            self.query_replacement(Some(owner));
         }
     }
 

@@ -65,26 +65,27 @@ async fn try_list(
     let count = coordinator.cluster.view().partitions().count();
     let limit = usize::from(list.limit).clamp(1, LIST_KEYS_MAX);
     let started = coordinator.clock.now();
-    let half = started + ctx.deadline.saturating_duration_since(started) / 2;
-    let (mut keys, mut scanned, mut at) = (Vec::new(), 0, page);
-    while u32::from(at.partition) < count {
-        let partition = Partition(at.partition);
-        let partition_page = list_partition(coordinator, list, partition, &at.after, ctx).await?;
+    let halfway = started + ctx.deadline.saturating_duration_since(started) / 2;
+    let (mut keys, mut scanned, mut cursor) = (Vec::new(), 0, page);
+    while u32::from(cursor.partition) < count {
+        let partition = Partition(cursor.partition);
+        let partition_page =
+            list_partition(coordinator, list, partition, &cursor.after, ctx).await?;
         scanned += partition_page.rows_scanned;
-        let mut cut = None;
+        let mut last_row = None;
         for (row, alive) in partition_page.rows {
             let (_, key) = rows::bucket_and_key(&row).expect("the row key was validated");
             if alive && key.starts_with(&list.prefix) {
                 keys.push(key);
             }
             if keys.len() == limit {
-                cut = Some(row);
+                last_row = Some(row);
                 break;
             }
         }
-        at = match (cut, partition_page.complete_to) {
-            (Some(last), _) | (None, Some(last)) => PageToken { after: last, ..at },
-            (None, None) if u32::from(at.partition) + 1 == count => {
+        cursor = match (last_row, partition_page.complete_to) {
+            (Some(last), _) | (None, Some(last)) => PageToken { after: last, ..cursor },
+            (None, None) if u32::from(cursor.partition) + 1 == count => {
                 let (page, partitions) = (Bytes::new(), (count, count));
                 return Ok(ListReply {
                     page,
@@ -93,16 +94,16 @@ async fn try_list(
                     keys: ListReply::encode_keys(&keys),
                 });
             }
-            (None, None) => PageToken { partition: at.partition + 1, after: Bytes::new() },
+            (None, None) => PageToken { partition: cursor.partition + 1, after: Bytes::new() },
         };
-        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || coordinator.clock.now() >= half {
+        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || coordinator.clock.now() >= halfway {
             break;
         }
     }
     Ok(ListReply {
-        page: at.encode(scope, &list.prefix),
+        page: cursor.encode(scope, &list.prefix),
         scanned,
-        partitions: (u32::from(at.partition), count),
+        partitions: (u32::from(cursor.partition), count),
         keys: ListReply::encode_keys(&keys),
     })
 }
@@ -141,8 +142,9 @@ async fn list_partition(
             Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
         })?;
         for row in rows {
-            let fits = rows::bucket_and_key(&row.row).is_some_and(|(own, _)| own == ctx.bucket);
-            if fits && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
+            let is_in_bucket =
+                rows::bucket_and_key(&row.row).is_some_and(|(bucket, _)| bucket == ctx.bucket);
+            if is_in_bucket && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
                 entries_by_row.entry(row.row.clone()).or_default().push((counts, row));
             }
         }
@@ -151,10 +153,10 @@ async fn list_partition(
     for (row, entries) in entries_by_row {
         let first = &entries[0].1;
         let is_on_all_counted = entries.iter().filter(|(counts, _)| *counts).count() == counted;
-        let is_damaged = first.digest == ScannedRow::DAMAGED;
+        let is_corrupt = first.digest == ScannedRow::DAMAGED;
         let agree = is_on_all_counted
-            && !is_damaged
-            && entries.iter().all(|(_, one)| one.digest == first.digest);
+            && !is_corrupt
+            && entries.iter().all(|(_, entry)| entry.digest == first.digest);
         let alive = match agree {
             true => first.alive,
             false => has_value(coordinator, &route, quorum, &row, ctx).await?,
@@ -193,32 +195,33 @@ async fn scan_quorum(
     let owners = route.owners_to_read(quorum.n());
     let (mut order, sets) = (owners.all(), owners.sets());
     order.sort_by_key(|owner| {
-        let (state, distance) = replica.cluster.failure_detector.rank(*owner);
-        (*owner != replica.cluster.id, state, distance)
+        let (state, round_trip) = replica.cluster.failure_detector.rank(*owner);
+        (*owner != replica.cluster.id, state, round_trip)
     });
     let mut responses: BTreeMap<NodeId, ScanReply> = BTreeMap::new();
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
     loop {
-        let mut wanted = BTreeSet::new();
+        let mut to_query = BTreeSet::new();
         for set in &sets {
-            let has = |owner: &&NodeId| {
+            let has_counted_response = |owner: &&NodeId| {
                 responses.get(owner).is_some_and(|response| is_counted(route, quorum, response))
             };
-            let missing = usize::from(quorum.r()).saturating_sub(set.iter().filter(has).count());
+            let missing = usize::from(quorum.r())
+                .saturating_sub(set.iter().filter(has_counted_response).count());
             let next = order.iter().filter(|owner| set.contains(owner) && !tried.contains(*owner));
-            wanted.extend(next.take(missing).copied());
+            to_query.extend(next.take(missing).copied());
             if missing > 0
                 && order.iter().all(|owner| !set.contains(owner) || tried.contains(owner))
             {
                 if all_owners_responded(route, &responses) {
                     return Ok(responses);
                 }
-                let is_damaged = |owner: &NodeId| {
+                let is_corrupt = |owner: &NodeId| {
                     responses
                         .get(owner)
                         .is_some_and(|response| response.recovery_status == RecoveryStatus::Corrupt)
                 };
-                if set.iter().all(is_damaged) {
+                if set.iter().all(is_corrupt) {
                     let detail = format!(
                         "cannot list partition {0}: a key range is corrupt on every replica. If \
                          this persists, accept the loss with `atoll repair run {0} --accept-loss`",
@@ -229,18 +232,18 @@ async fn scan_quorum(
                 let detail = format!(
                     "only {} of {} required owners of partition {} responded; try again or lower \
                      -r (`atoll status` shows which nodes are down)",
-                    set.iter().filter(has).count(),
+                    set.iter().filter(has_counted_response).count(),
                     quorum.r(),
                     route.partition
                 );
                 return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
             }
         }
-        if wanted.is_empty() {
+        if to_query.is_empty() {
             return Ok(responses);
         }
-        tried.extend(&wanted);
-        let calls = wanted.into_iter().map(|owner| scan_owner(replica, route, owner, after, ctx));
+        tried.extend(&to_query);
+        let calls = to_query.into_iter().map(|owner| scan_owner(replica, route, owner, after, ctx));
         responses.extend(join_all(calls).await.into_iter().flatten());
     }
 }
@@ -329,31 +332,31 @@ fn try_scan(
     let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
     let now_ms = replica.clock.wall_ms();
     let prefix = partition.0.to_be_bytes();
-    let (mut found, mut rows_scanned, mut bytes) = (BTreeMap::new(), 0, 0);
+    let (mut scanned_rows, mut rows_scanned, mut bytes) = (BTreeMap::new(), 0, 0);
     let mut after = scan.after.clone();
     let mut last = loop {
-        let behind = (!after.is_empty()).then_some(&after[..]);
-        let page = replica.disk.scan(Keyspace::Data, &prefix, behind, SCAN_BATCH_ROWS);
+        let start_after = (!after.is_empty()).then_some(&after[..]);
+        let page = replica.disk.scan(Keyspace::Data, &prefix, start_after, SCAN_BATCH_ROWS);
         let page = page.map_err(|error| replica::storage_failure(&error))?;
         let is_last = page.len() < SCAN_BATCH_ROWS;
         for (row, value) in page {
             after = row.clone();
             rows_scanned += 1;
             bytes += value.len();
-            let own = rows::bucket_and_key(&row).is_some_and(|(own, _)| own == bucket);
-            if !own {
+            let is_in_bucket = rows::bucket_and_key(&row).is_some_and(|(id, _)| id == bucket);
+            if !is_in_bucket {
                 continue;
             }
             let listed = match StoredRecord::decode(&row, &value) {
                 Ok(StoredRecord { state, .. }) => (state.has_value(now_ms), state.digest()),
                 Err(_) => (false, ScannedRow::DAMAGED),
             };
-            found.insert(row, listed);
+            scanned_rows.insert(row, listed);
         }
         if is_last {
             break Bytes::new();
         }
-        if found.len() + SCAN_BATCH_ROWS > limit
+        if scanned_rows.len() + SCAN_BATCH_ROWS > limit
             || bytes >= SCAN_BYTES_MAX
             || rows_scanned >= PAGE_ROWS_MAX
         {
@@ -368,14 +371,15 @@ fn try_scan(
     }
     let quarantined = replica.quarantine.keys_of(partition, &scan.after, usize::MAX).into_iter();
     let quarantined = quarantined.filter(|row| bucket_of_row(row) == bucket && rest.contains(row));
-    found.extend(quarantined.map(|row| (row, (false, ScannedRow::DAMAGED))));
+    scanned_rows.extend(quarantined.map(|row| (row, (false, ScannedRow::DAMAGED))));
     let skips_damage = mutation::is_on(Mutation::ListingSkipsDamage);
-    let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
-    let mut found: Vec<ScannedRow> =
-        found.filter(|it| !skips_damage || it.digest != ScannedRow::DAMAGED).collect();
-    if found.len() > limit {
-        found.truncate(limit);
-        last = found[limit - 1].row.clone();
+    let scanned_rows =
+        scanned_rows.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
+    let mut scanned_rows: Vec<ScannedRow> =
+        scanned_rows.filter(|entry| !skips_damage || entry.digest != ScannedRow::DAMAGED).collect();
+    if scanned_rows.len() > limit {
+        scanned_rows.truncate(limit);
+        last = scanned_rows[limit - 1].row.clone();
     }
     let has_range = replica.quarantine.has_range(&rest, replica.buckets.copies(bucket));
     let recovery_status = match () {
@@ -388,6 +392,6 @@ fn try_scan(
         examined: rows_scanned,
         recovery_status,
         damaged_copies: 0,
-        rows: ScanReply::encode_rows(&found),
+        rows: ScanReply::encode_rows(&scanned_rows),
     })
 }

@@ -78,7 +78,7 @@ impl PlannedWrite<'_> {
                 async move { lifecycle.incarnation_state().reservations.ready(partition).await },
             );
         match tokio::time::timeout_at(self.ctx.deadline, &mut ready).await {
-            Ok(leased) => leased.map_err(|error| replica::storage_failure(&error)),
+            Ok(reserved) => reserved.map_err(|error| replica::storage_failure(&error)),
             Err(_) => {
                 // Finish the reservation in the background for the next request.
                 self.coordinator
@@ -93,10 +93,10 @@ impl PlannedWrite<'_> {
     /// Returns the causal context of the local copy.
     pub(super) fn local_context(&self) -> Result<CausalContext, Failure> {
         match self.coordinator.replica.disk.causal_summary(&self.route.row) {
-            Some(own) if self.slot == ReplicaSlot::Owner => Ok(own.part.context().clone()),
+            Some(local) if self.slot == ReplicaSlot::Owner => Ok(local.part.context().clone()),
             _ => Ok(self
                 .read_local_copy(|_| None)?
-                .map_or_else(CausalContext::new, |own| own.state.context().clone())),
+                .map_or_else(CausalContext::new, |local| local.state.context().clone())),
         }
     }
 
@@ -108,20 +108,20 @@ impl PlannedWrite<'_> {
         }
     }
 
-    /// Returns the local copy before the change. Reads the full record only if `enough` cannot
-    /// build a state from its causal part.
+    /// Returns the local copy before the change. Reads the full record only if `from_causal_part`
+    /// cannot build a state from its causal part.
     fn read_local_copy(
         &self,
-        enough: impl FnOnce(CausalPart) -> Option<CrdtState>,
+        from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
     ) -> Result<Option<PriorCopy>, Failure> {
         let (coordinator, row) = (self.coordinator, &self.route.row);
         let copy = match self.slot {
-            ReplicaSlot::Owner => replica::read_prior(&coordinator.replica, row, enough),
+            ReplicaSlot::Owner => replica::read_prior(&coordinator.replica, row, from_causal_part),
             ReplicaSlot::FallbackFor(owner) => coordinator
                 .replica
                 .hints
                 .read(owner, row)
-                .map(|own| own.record().map(PriorCopy::from)),
+                .map(|local| local.record().map(PriorCopy::from)),
         };
         copy.map_err(|error| replica::storage_failure(&error))
     }
@@ -131,7 +131,7 @@ impl PlannedWrite<'_> {
         self.read_local_copy(|part| match prior.others {
             Some(_) => None, // The other replicas' state must be joined with the full record.
             None => {
-                part.for_change(&self.change.operation, prior.seen.as_ref(), self.ctx.operation)
+                part.for_change(&self.change.operation, prior.observed.as_ref(), self.ctx.operation)
             }
         })
     }
@@ -145,18 +145,18 @@ impl PlannedWrite<'_> {
         premature_read: Option<Option<PriorCopy>>,
     ) -> Result<LocalWrite, Failure> {
         self.check_preconditions()?;
-        let own = match premature_read {
-            Some(own) => own,
+        let local = match premature_read {
+            Some(local) => local,
             None => self.read_for_change(&prior)?,
         };
-        let (note, summary, bytes, state) = match own {
+        let (note, summary, bytes, state) = match local {
             None => (None, None, 0, CrdtState::unknown(self.route.kind)),
             Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
         let mut before =
             RecordSize { bytes, siblings: state.siblings(), elements: state.elements() };
-        let must_read = prior.others.is_none() && self.returns_damaged_copy();
-        let own = match prior.others {
+        let must_read = prior.others.is_none() && self.returns_corrupt_copy();
+        let local = match prior.others {
             Some(others) => {
                 let joined = self.local_watermark().join(state, others)?;
                 before.bytes = joined.state.encode().len();
@@ -164,18 +164,21 @@ impl PlannedWrite<'_> {
             }
             None => WatermarkedState { state, watermark: self.local_watermark().current },
         };
-        if must_read || !own.knows(&prior.required_context) {
+        if must_read || !local.covers_events(&prior.required_context) {
             let detail =
                 "the local record is corrupt; retrying with the state of the other replicas";
             return Err(Failure::refused(ErrorCode::StaleView, detail)); // The write is replanned.
         }
-        let WatermarkedState { mut state, watermark } = own;
+        let WatermarkedState { mut state, watermark } = local;
         self.check_session_quota(&state)?;
-        let (event, note) =
-            self.next_event(note.as_ref().and_then(LocalNote::dot), &state, prior.seen.as_ref())?;
+        let (event, note) = self.next_event(
+            note.as_ref().and_then(LocalNote::dot),
+            &state,
+            prior.observed.as_ref(),
+        )?;
         // If the change is rejected after this point, its counter is simply never used.
-        let seen = prior.seen.map(|seen| watermark.without_collected(seen, &state));
-        let delta = self.delta(&state, seen.as_ref(), event)?;
+        let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
+        let delta = self.delta(&state, observed.as_ref(), event)?;
         let read_at_ms = self.change.request.returning.then(|| self.coordinator.clock.wall_ms());
         let value_before = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
         state.join(delta.clone());
@@ -210,10 +213,10 @@ impl PlannedWrite<'_> {
     /// counter.
     fn check_session_quota(&self, state: &CrdtState) -> Result<(), Failure> {
         let (coordinator, user) = (self.coordinator, self.change.request.user);
-        let scarce = state.reserved_sessions_needed(&self.change.operation);
-        if scarce == 0
+        let reserved_sessions = state.reserved_sessions_needed(&self.change.operation);
+        if reserved_sessions == 0
             || user == 0
-            || coordinator.session_quotas.take(user, &self.route.row, scarce)
+            || coordinator.session_quotas.take(user, &self.route.row, reserved_sessions)
         {
             return Ok(());
         }
@@ -234,7 +237,7 @@ impl PlannedWrite<'_> {
         &self,
         note: Option<&DotNote>,
         state: &CrdtState,
-        seen: Option<&CausalContext>,
+        observed: Option<&CausalContext>,
     ) -> Result<(DotEvent, DotNote), Failure> {
         let (coordinator, partition) = (self.coordinator, self.route.partition);
         let Some(counter) =
@@ -246,13 +249,14 @@ impl PlannedWrite<'_> {
         let (mut event, note) =
             coordinator.replica.lifecycle.actor_state(partition).event(note, counter);
         if mutation::is_on(Mutation::ExtendFromRecord) {
-            let own = state.context().iter().filter(|known| known.actor == event.actor);
-            event.after = own.last().map_or(0, |known| known.hi);
+            let own_intervals =
+                state.context().iter().filter(|interval| interval.actor == event.actor);
+            event.after = own_intervals.last().map_or(0, |interval| interval.hi);
         }
-        let known = |context: &CausalContext| context.contains(&event.dot());
-        let is_known_here = known(state.context())
+        let contains_dot = |context: &CausalContext| context.contains(&event.dot());
+        let is_known_here = contains_dot(state.context())
             || watermarks::is_fenced(&coordinator.replica, &self.route.row, &event.dot());
-        if !is_known_here && !seen.is_some_and(known) {
+        if !is_known_here && !observed.is_some_and(contains_dot) {
             return Ok((event, note));
         }
         let reason = format!("dot {} was already assigned", event.dot());
@@ -282,7 +286,7 @@ impl PlannedWrite<'_> {
     fn delta(
         &self,
         state: &CrdtState,
-        seen: Option<&CausalContext>,
+        observed: Option<&CausalContext>,
         event: DotEvent,
     ) -> Result<CrdtState, Failure> {
         if let Some(wall_ms) = self.change.expired_by_ms {
@@ -296,8 +300,8 @@ impl PlannedWrite<'_> {
         let at = self.coordinator.cluster.hybrid_clock.stamp(wall_ms);
         let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
         let operation = &self.change.operation;
-        mutation::wrong_delta(state, operation, seen, &stamp)
-            .unwrap_or_else(|| state.change(operation, seen, &stamp))
+        mutation::wrong_delta(state, operation, observed, &stamp)
+            .unwrap_or_else(|| state.change(operation, observed, &stamp))
             .map_err(refusal_to_failure)
     }
 

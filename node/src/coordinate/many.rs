@@ -34,13 +34,14 @@ pub(crate) async fn many(
         let detail = format!("the batch is malformed or contains more than {MANY_MAX} requests");
         return failed(Failure::refused(ErrorCode::Malformed, detail));
     };
-    let may =
+    let check_right =
         |right| permissions::check_right(&coordinator.permissions, &caller, right, ctx.bucket);
-    let (may_read, may_write) = (may(Right::Read), may(Right::Write));
+    let (may_read, may_write) = (check_right(Right::Read), check_right(Right::Write));
     let replies =
         join_all(requests.into_iter().map(|ManyItem { operation, request }| {
-            let may = if matches!(request, KeyRequest::Write(_)) { &may_write } else { &may_read };
-            let refused = may.clone().err().map(failed);
+            let permission =
+                if matches!(request, KeyRequest::Write(_)) { &may_write } else { &may_read };
+            let refused = permission.clone().err().map(failed);
             let (coordinator, caller) = (coordinator.clone(), caller.clone());
             let (KeyRequest::Write(WriteRequest { key, .. })
             | KeyRequest::Get(GetRequest { key, .. })) = &request;

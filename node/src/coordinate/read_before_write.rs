@@ -23,7 +23,7 @@ pub(super) struct PriorRead {
     pub(super) others: Option<WatermarkedState>,
     /// The events that the change may remove. `None` means all events known at the time of the
     /// write.
-    pub(super) seen: Option<CausalContext>,
+    pub(super) observed: Option<CausalContext>,
     /// The context observed by the writer's session. A replica that applies the change must also
     /// cover it.
     pub(super) after: CausalContext,
@@ -43,11 +43,11 @@ impl PlannedWrite<'_> {
         let after = self.session.clone().unwrap_or_default();
         let mut required_context = after.clone();
         if self.context.is_empty() && removes_data {
-            let found = self.read_overlapping_quorum(required_context.clone()).await?;
+            let joined = self.read_overlapping_quorum(required_context.clone()).await?;
             self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
             return Ok(PriorRead {
-                seen: Some(found.state.context().clone()),
-                others: Some(found),
+                observed: Some(joined.state.context().clone()),
+                others: Some(joined),
                 after,
                 required_context,
             });
@@ -62,8 +62,8 @@ impl PlannedWrite<'_> {
         if others.is_some() {
             self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
         }
-        let seen = (!self.context.is_empty()).then(|| self.context.clone());
-        Ok(PriorRead { others, seen, after, required_context })
+        let observed = (!self.context.is_empty()).then(|| self.context.clone());
+        Ok(PriorRead { others, observed, after, required_context })
     }
 
     /// Reads from enough owners to observe every write acknowledged by `w` of them.
@@ -80,15 +80,15 @@ impl PlannedWrite<'_> {
             in_session: false,
             required_context,
         };
-        let found = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
-        let found = found.map_err(prior_read_failure)?;
+        let joined = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
+        let joined = joined.map_err(prior_read_failure)?;
         // Evaluate at time 0, so that expired values count: they still use space and can be
         // deleted.
-        if matches!(self.change.operation, Operation::Clear) && !found.state.has_value(0) {
+        if matches!(self.change.operation, Operation::Clear) && !joined.state.has_value(0) {
             let detail = "the key has no value, so there is nothing to delete";
             return Err(Failure::refused(ErrorCode::NothingToDelete, detail));
         }
-        Ok(found)
+        Ok(joined)
     }
 
     /// Reads from other replicas if the local copy does not cover `required_context`.
@@ -96,7 +96,7 @@ impl PlannedWrite<'_> {
         &self,
         required_context: &CausalContext,
     ) -> Result<Option<WatermarkedState>, Failure> {
-        if !self.returns_damaged_copy() {
+        if !self.returns_corrupt_copy() {
             if required_context.is_empty() {
                 return Ok(None);
             }
@@ -123,7 +123,7 @@ impl PlannedWrite<'_> {
 
     /// Returns true if the reply would show the client a copy that may have lost data, such as a
     /// counter that starts again from zero.
-    pub(super) fn returns_damaged_copy(&self) -> bool {
+    pub(super) fn returns_corrupt_copy(&self) -> bool {
         self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.route.row)
     }
 

@@ -154,10 +154,10 @@ impl Replication {
 
     /// Starts waiting for the local copy, if it counts, and sends the delta to all other owners. A
     /// missing ticket means that the local copy could not be stored.
-    fn begin(&mut self, own: Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)>) {
+    fn begin(&mut self, local: Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)>) {
         let local_id = self.coordinator.cluster.id;
-        let own_slot = own.as_ref().map(|(slot, ..)| slot.owner(local_id));
-        if let Some((slot, requested_ack, on_disk)) = own {
+        let local_slot = local.as_ref().map(|(slot, ..)| slot.owner(local_id));
+        if let Some((slot, requested_ack, on_disk)) = local {
             let target = match slot {
                 ReplicaSlot::Owner => WriteTarget::Owner(local_id),
                 ReplicaSlot::FallbackFor(owner) => {
@@ -184,7 +184,7 @@ impl Replication {
             if self.coordinator.cluster.failure_detector.is_down(owner) {
                 self.tracker.update_report(owner, ReplicaOutcome::Down, now);
                 self.tracker.count(owner, ReplicaVote::Refused);
-                if Some(owner) != own_slot {
+                if Some(owner) != local_slot {
                     self.handle_missed_owner(owner);
                 }
             } else {
@@ -204,7 +204,7 @@ impl Replication {
     fn is_fenced(&self) -> bool {
         self.quorum.write_requirements().owners > 1
             && self.tracker.tally.outcome() == TallyOutcome::Reached
-            && self.coordinator.cluster.restart_fence.has_moved(self.fence)
+            && self.coordinator.cluster.restart_fence.has_changed_since(self.fence)
     }
 
     /// Restarts replication of the same event with the owners in the current view. Local hints
@@ -236,8 +236,8 @@ impl Replication {
                 coordinator.replica.disk.synced(),
             ));
         }
-        let own = self.store_locally();
-        self.begin(own);
+        let local = self.store_locally();
+        self.begin(local);
     }
 
     /// Stores the local copy for a new plan: as a record if this node is now an owner, or as a hint
@@ -309,24 +309,25 @@ impl Replication {
     /// Counts responses until the quorum is met, becomes impossible, or the deadline passes.
     /// Replication to the remaining replicas continues in the background.
     pub(super) async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
-        let mut won_early = false;
+        let mut acked_early = false;
         let mut plan = 1;
         loop {
-            while self.tracker.tally.is_pending() && !won_early && !self.is_stale() {
+            while self.tracker.tally.is_pending() && !acked_early && !self.is_stale() {
                 match self.next_event().await {
                     ReplicationEvent::Response(step) => self.record_response(step),
                     ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
                     ReplicationEvent::Deadline | ReplicationEvent::Drained => break,
                 }
-                won_early = mutation::is_on(Mutation::AckEarly)
+                acked_early = mutation::is_on(Mutation::AckEarly)
                     && self.tracker.tally.acks() + 1 >= self.quorum.w();
             }
             while let Some(Some(step)) = self.steps.next().now_or_never() {
-                self.record_response(step); // Include responses that have already arrived in the receipt.
+                // Include responses that have already arrived in the receipt.
+                self.record_response(step);
             }
             let in_time = self.coordinator.clock.now() < self.ctx.deadline;
-            let is_repeated = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
-            if !is_repeated || !in_time {
+            let must_repeat = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
+            if !must_repeat || !in_time {
                 break;
             }
             plan += usize::from(self.is_stale());
@@ -336,7 +337,7 @@ impl Replication {
         if self.is_stale() || self.is_fenced() {
             return Err(self.replanning_failure());
         }
-        let verdict = match won_early {
+        let verdict = match acked_early {
             true => TallyOutcome::Reached,
             false => self.tracker.tally.outcome(),
         };
@@ -348,18 +349,18 @@ impl Replication {
         let receipt = self.tracker.receipt(&self.coordinator.cluster, &self.quorum);
         // The returned context must contain only what the client has observed, plus its own event.
         let event = self.event;
-        let (mut known, session) = (std::mem::take(&mut self.context), self.session.take());
-        known.add(&event);
+        let (mut observed, session) = (std::mem::take(&mut self.context), self.session.take());
+        observed.add(&event);
         let session = session.map(|mut session| {
-            session.join(&known);
+            session.join(&observed);
             self.route.seal_context(&self.coordinator.cluster, &session, &[event.dot()])
         });
         if mutation::is_on(Mutation::ReplyWithRecord)
             && let Ok(Some(record)) = replica::read(&self.coordinator.replica, &self.route.row)
         {
-            known.join(record.state.context());
+            observed.join(record.state.context());
         }
-        let context = self.route.seal_context(&self.coordinator.cluster, &known, &[event.dot()]);
+        let context = self.route.seal_context(&self.coordinator.cluster, &observed, &[event.dot()]);
         let response = match verdict {
             TallyOutcome::Reached => {
                 let dot = self.dot();
@@ -418,7 +419,7 @@ impl Replication {
         let liveness = &self.coordinator.cluster.failure_detector;
         let has_more_time =
             |node| node == local_id || (is_first && liveness.has_acked_since(node, recently));
-        for (node, owner) in self.tracker.give_up(has_more_time) {
+        for (node, owner) in self.tracker.time_out_pending(has_more_time) {
             self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::StoppedWaiting, node);
             self.coordinator.cluster.failure_detector.mark_unresponsive(node);
             if node != owner {
@@ -499,7 +500,8 @@ impl Replication {
                 }
                 self.tracker.demote_to_fallback(owner);
                 match requested_ack {
-                    AckLevel::Written => self.send_to_owner(owner, AckLevel::Durable), // Fallbacks must always fsync.
+                    // Fallbacks must always fsync.
+                    AckLevel::Written => self.send_to_owner(owner, AckLevel::Durable),
                     AckLevel::Durable => {
                         self.tracker.update_report(owner, ReplicaOutcome::Durable, now);
                         self.tracker.tally.add_fallback(owner, ReplicaVote::Durable);
@@ -527,7 +529,7 @@ impl Replication {
             }
             (WriteTarget::Fallback(node, owner), Ok(_), _) => {
                 self.tracker.update_report(node, ReplicaOutcome::Durable, now);
-                self.tracker.hinted(owner);
+                self.tracker.record_hinted(owner);
                 match mutation::is_on(Mutation::FallbackIsOwner) {
                     true => self.tracker.tally.add(owner, ReplicaVote::Durable),
                     false => self.tracker.tally.add_fallback(owner, ReplicaVote::Durable),
@@ -539,7 +541,7 @@ impl Replication {
                     self.send_to_next_fallback(owner);
                 }
             }
-            (WriteTarget::Hint(owner), Ok(_), _) => self.tracker.hinted(owner),
+            (WriteTarget::Hint(owner), Ok(_), _) => self.tracker.record_hinted(owner),
             (WriteTarget::Hint(_), Err(_), _) => {} // The local disk failed; the node is stopping.
         }
     }
@@ -606,7 +608,7 @@ impl Replication {
             self.coordinator.replica.check_change_allowed(self.delta.state.is_tombstone())
         {
             if failure.code == ErrorCode::ReadOnly {
-                self.tracker.unhinted(owner); // A hint needs disk space like any other write.
+                self.tracker.record_unhinted(owner); // A hint needs disk space like any other write.
             }
             return;
         }
@@ -619,7 +621,7 @@ impl Replication {
                     commit,
                 ));
             }
-            Ok(None) => self.tracker.unhinted(owner),
+            Ok(None) => self.tracker.record_unhinted(owner),
             Err(_) => {} // The local disk failed; the node is stopping.
         }
     }
@@ -636,16 +638,16 @@ impl Replication {
     fn replanning_failure(mut self: Box<Self>) -> Failure {
         self.tracker.mark_timed_out();
         let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
-        let (got, needed) = (self.tracker.acks(), self.quorum.w());
+        let (received, needed) = (self.tracker.acks(), self.quorum.w());
         let failure =
-            Failure { received: got, needed, receipt, ..replanning_exhausted(self.effect()) };
+            Failure { received: received, needed, receipt, ..replanning_exhausted(self.effect()) };
         self.coordinator.tasks.clone().spawn_in(self.route.scope(), self.finish());
         failure
     }
 
     fn quorum_failure(&self, code: ErrorCode, receipt: Receipt) -> Failure {
-        let (got, durable) = (self.tracker.acks(), self.tracker.tally.durable_acks());
-        let when = match code {
+        let (received, durable) = (self.tracker.acks(), self.tracker.tally.durable_acks());
+        let cause = match code {
             ErrorCode::DeadlinePassed => "before the deadline",
             ErrorCode::StaleView => STALE_VIEW_REASON,
             _ => "and no other replica is available",
@@ -653,11 +655,11 @@ impl Replication {
         Failure {
             code,
             effect: self.effect(),
-            received: got,
+            received: received,
             needed: self.quorum.w(),
             retry_after_ms: 0,
             detail: format!(
-                "received only {got} of {} required acknowledgements {when}, {durable} of {} \
+                "received only {received} of {} required acknowledgements {cause}, {durable} of {} \
                  fsynced{}{}{}",
                 self.quorum.w(),
                 self.quorum.dw(),
@@ -679,14 +681,14 @@ impl Replication {
     /// Returns an error suffix that lists the nodes that stored the write but did not count as
     /// owners.
     fn describe_outdated(&self) -> String {
-        let named: Vec<String> = self.outdated.iter().map(NodeId::to_string).collect();
-        match named.is_empty() {
+        let names: Vec<String> = self.outdated.iter().map(NodeId::to_string).collect();
+        match names.is_empty() {
             true => String::new(),
             false => format!(
                 "; {} stored the write but did not count: too few other nodes have responded since \
                  startup to confirm ownership of the key. Start the other nodes, or remove those \
                  that will not return (`atoll cluster leave --dead`)",
-                named.join(" and ")
+                names.join(" and ")
             ),
         }
     }

@@ -37,7 +37,7 @@ impl ResponseTracker {
         fallbacks: &mut Fallbacks,
     ) -> Result<Self, Failure> {
         let PlannedWrite { coordinator, route, quorum, slot, .. } = write;
-        let own_slot = slot.owner(coordinator.cluster.id);
+        let local_slot = slot.owner(coordinator.cluster.id);
         let mut tracker =
             ResponseTracker::new(&coordinator.cluster, route, quorum, coordinator.clock.now());
         let down = |owner: &NodeId| {
@@ -50,7 +50,7 @@ impl ResponseTracker {
         for owner in &down_owners {
             best_case.add(*owner, ReplicaVote::Refused);
         }
-        for owner in down_owners.into_iter().filter(|owner| *owner != own_slot).skip(spare) {
+        for owner in down_owners.into_iter().filter(|owner| *owner != local_slot).skip(spare) {
             best_case.add_fallback(owner, ReplicaVote::Refused);
         }
         if best_case.outcome() == TallyOutcome::Failed {
@@ -111,8 +111,8 @@ impl ResponseTracker {
             }
             (false, _) => format!("the write requires {} acknowledgements from owners", quorum.w()),
         };
-        let rest = if quorum.sloppy() { ", and too few fallbacks" } else { "" };
-        let both = self.joint_quorum_suffix();
+        let fallback_suffix = if quorum.sloppy() { ", and too few fallbacks" } else { "" };
+        let joint_suffix = self.joint_quorum_suffix();
         Failure {
             code: ErrorCode::WriteQuorumNotMet,
             effect: WriteEffect::NotApplied,
@@ -120,7 +120,8 @@ impl ResponseTracker {
             needed: quorum.w(),
             retry_after_ms: 0,
             detail: format!(
-                "{needed}, but only {reachable} of {owners} owners are reachable{rest}{both}"
+                "{needed}, but only {reachable} of {owners} owners are \
+                     reachable{fallback_suffix}{joint_suffix}"
             ),
             receipt: Some(Box::new(self.receipt(cluster, quorum))),
         }
@@ -154,8 +155,9 @@ impl ResponseTracker {
         let acked = |owner: &&NodeId| {
             let mut reports = self.reports.iter();
             reports.any(|report| {
-                let own = report.node == owner.0 && report.fallback_for.is_none();
-                own && matches!(report.outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
+                let is_from_owner = report.node == owner.0 && report.fallback_for.is_none();
+                is_from_owner
+                    && matches!(report.outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
             })
         };
         self.sets.iter().map(|set| set.iter().filter(acked).count()).min().unwrap_or(0)
@@ -176,7 +178,7 @@ impl ResponseTracker {
 
     /// Marks all pending replicas as timed out, except those for which `has_more_time` is true.
     /// Returns each such node with the owner whose slot it was filling.
-    pub(crate) fn give_up(
+    pub(crate) fn time_out_pending(
         &mut self,
         has_more_time: impl Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, NodeId)> {
@@ -237,7 +239,7 @@ impl ResponseTracker {
     }
 
     /// Records that a hint for this owner is on stable storage, locally or on a fallback.
-    pub(crate) fn hinted(&mut self, owner: NodeId) {
+    pub(crate) fn record_hinted(&mut self, owner: NodeId) {
         if !self.hinted.contains(&owner.0) {
             self.hinted.push(owner.0);
         }
@@ -246,7 +248,7 @@ impl ResponseTracker {
     }
 
     /// Records that no hint could be stored for this owner.
-    pub(crate) fn unhinted(&mut self, owner: NodeId) {
+    pub(crate) fn record_unhinted(&mut self, owner: NodeId) {
         if !self.hinted.contains(&owner.0) {
             self.unhinted.push(owner.0);
         }

@@ -102,15 +102,15 @@ pub(super) fn send_to_replica(
         let response = call.await;
         coordinator.cluster.failure_detector.record_result(to, &response);
         let outcome = match response {
-            Ok((_, Reply::Replicated(done)))
-                if done.durable || requested_ack == AckLevel::Written =>
+            Ok((_, Reply::Replicated(ack)))
+                if ack.durable || requested_ack == AckLevel::Written =>
             {
                 let now = coordinator.clock.now();
-                coordinator.cluster.restart_fence.observe(to, done.fence);
+                coordinator.cluster.restart_fence.observe(to, ack.fence);
                 coordinator.peer_latencies.add(to, Hop::from(requested_ack), now - sent);
                 coordinator.cluster.failure_detector.record_write_ack(to, now);
-                coordinator.traces.merge_remote(ctx, done.trace);
-                Ok(StoredAs::new(done.may_be_outdated))
+                coordinator.traces.merge_remote(ctx, ack.trace);
+                Ok(StoredAs::new(ack.may_be_outdated))
             }
             // A rejection from a replica with an older view is handled as an ordinary failure
             // below.

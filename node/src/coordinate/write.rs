@@ -197,9 +197,9 @@ async fn try_planned(
     coordinator.traces.record(ctx, TraceEvent::CounterReserved);
     let premature_read = match mutation::is_on(Mutation::DotOutsideCriticalSection) {
         true => {
-            let own = write.read_for_change(&prior)?;
+            let local = write.read_for_change(&prior)?;
             tokio::time::sleep(Duration::from_millis(2)).await;
-            Some(own)
+            Some(local)
         }
         false => None,
     };
@@ -247,13 +247,13 @@ impl<'a> PlannedWrite<'a> {
     fn check_local_acceptance(&self) -> Result<(), Failure> {
         let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
-        let stamps = match operation.depends_on_clock(self.route.kind) && !is_expiry {
+        let clock_check = match operation.depends_on_clock(self.route.kind) && !is_expiry {
             true => {
                 coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)
             }
             false => Ok(()),
         };
-        coordinator.replica.check_change_allowed(operation.only_removes()).and(stamps)
+        coordinator.replica.check_change_allowed(operation.only_removes()).and(clock_check)
     }
 
     /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts

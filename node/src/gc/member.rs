@@ -65,7 +65,7 @@ async fn run_step(
     request: GcRequest,
 ) -> Result<GcReply, Failure> {
     let (first, last) = request.partitions;
-    let is_range = last.checked_sub(first).is_some_and(|more| more < ROUND_PARTITIONS_MAX);
+    let is_range = last.checked_sub(first).is_some_and(|span| span < ROUND_PARTITIONS_MAX);
     let Some(watermarks) =
         parse_watermarks(&collector.cluster, &request.watermarks).filter(|_| is_range)
     else {
@@ -110,7 +110,7 @@ fn current_watermarks(
     last: Partition,
 ) -> ShardWatermarks {
     let mut watermarks = replica.watermarks.between(first, last);
-    watermarks.retain(|shard, _| !has_damaged_key(replica, *shard));
+    watermarks.retain(|shard, _| !has_corrupt_key(replica, *shard));
     watermarks
 }
 
@@ -173,7 +173,7 @@ fn find_blocker(
         Some("is recovering from data loss in")
     } else if collector.replica.lifecycle.recovery.is_pending(partition) {
         Some("has restarted and not yet synchronized")
-    } else if has_damaged_key(&collector.replica, shard) {
+    } else if has_corrupt_key(&collector.replica, shard) {
         Some("has a corrupt record in")
     } else if collector.state.lock().raised.contains(&partition) {
         // Safe, but the comparison would refetch tombstones that other owners have already removed.
@@ -236,7 +236,8 @@ async fn compare_with_all(
         }
         let is_shared =
             |shard: &Shard| owns(&view, collector.cluster.id, *shard) && owns(&view, peer, *shard);
-        let partitions = shards.iter().copied().filter(is_shared).map(|it| it.partition).collect();
+        let partitions =
+            shards.iter().copied().filter(is_shared).map(|shard| shard.partition).collect();
         let done = catch_up::with_peer(&collector, peer, &partitions, CompareMode::Always).await;
         shards.retain(|shard| !is_shared(shard) || done.contains(&shard.partition));
     }
@@ -278,12 +279,12 @@ fn with_round<T>(
     })
 }
 
-fn has_damaged_key(replica: &LocalReplica, shard: Shard) -> bool {
-    let damaged = replica.quarantine.keys_of(shard.partition, &Bytes::new(), usize::MAX);
+fn has_corrupt_key(replica: &LocalReplica, shard: Shard) -> bool {
+    let corrupt = replica.quarantine.keys_of(shard.partition, &Bytes::new(), usize::MAX);
     let rows = RowRange::for_partition(shard.partition);
     replica.quarantine.has_range(&rows, shard.copies)
         || replica.quarantine.has_unverified_digests(&rows)
-        || damaged.iter().any(|row| shard_of(replica, row) == Some(shard))
+        || corrupt.iter().any(|row| shard_of(replica, row) == Some(shard))
 }
 
 fn watermark_response(watermarks: &ShardWatermarks) -> GcReply {

@@ -57,23 +57,24 @@ fn bucket_residuals(
 }
 
 fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, StoreError> {
-    let (disk, mut found) = (&replica.disk, Vec::new());
-    let mut add =
-        |kind, value: Option<Bytes>| found.extend(value.map(|it| (kind, it.len() as u64)));
+    let (disk, mut residual_rows) = (&replica.disk, Vec::new());
+    let mut add = |kind, value: Option<Bytes>| {
+        residual_rows.extend(value.map(|bytes| (kind, bytes.len() as u64)))
+    };
     let record = disk.get(Keyspace::Data, row)?;
     match LocalCopy::decode(row, record.clone()) {
-        LocalCopy::Present(own) => {
-            add(row_kind(own.state.lifetime(), replica.clock.wall_ms()), record)
+        LocalCopy::Present(local) => {
+            add(row_kind(local.state.lifetime(), replica.clock.wall_ms()), record)
         }
         LocalCopy::Missing | LocalCopy::Corrupt => add(RowKind::Damaged, record),
     }
     for target in replica.hints.targets() {
         add(RowKind::Hint(target.0), disk.get(Keyspace::Hints, &rows::hint(target, row))?);
     }
-    let damaged = disk.get(Keyspace::Quarantine, row)?;
-    add(RowKind::Damaged, damaged.or(replica.quarantine.covers(row).then(Bytes::new)));
+    let quarantined = disk.get(Keyspace::Quarantine, row)?;
+    add(RowKind::Damaged, quarantined.or(replica.quarantine.covers(row).then(Bytes::new)));
     Ok(ResidualReport {
-        rows: found,
+        rows: residual_rows,
         watermark: KeyWatermark::for_row(replica, row).current,
         ..ResidualReport::default()
     })

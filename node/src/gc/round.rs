@@ -36,7 +36,7 @@ use super::{
 
 /// The delay before the fence is the GC period divided by this. It lets in-flight changes arrive
 /// instead of being rejected.
-const FENCE_DELAY_SHARE: u32 = 4;
+const FENCE_DELAY_DIVISOR: u32 = 4;
 
 /// Number of times per GC period that the leader polls for finished comparisons.
 const POLLS_PER_PERIOD: u32 = 16;
@@ -94,7 +94,7 @@ impl GcRound<'_> {
         if self.watermarks.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(period / FENCE_DELAY_SHARE).await;
+        tokio::time::sleep(period / FENCE_DELAY_DIVISOR).await;
         self.retain_verified(self.call_all(GcStep::Fence).await?);
         while self.call_all(GcStep::Compare).await?.values().any(|(response, _)| response.pending) {
             tokio::time::sleep(period / POLLS_PER_PERIOD).await;
@@ -118,8 +118,10 @@ impl GcRound<'_> {
         }
         for (shard, watermark) in highest {
             let Shard { partition, copies } = shard;
-            let has_watermark =
-                |owner| current.get(owner).and_then(|(_, own)| own.get(&shard)) == Some(&watermark);
+            let has_watermark = |owner| {
+                current.get(owner).and_then(|(_, watermarks)| watermarks.get(&shard))
+                    == Some(&watermark)
+            };
             if self.view.owners(partition).first(copies).all().iter().all(has_watermark) {
                 continue;
             }
@@ -154,8 +156,10 @@ impl GcRound<'_> {
         let request = step_request(step_kind, self.number, self.partitions, &self.watermarks);
         let request = GcRequest { blocked_reason: self.last_blocker.into(), ..request };
         let members: Vec<NodeId> = self.view.members().iter().map(|member| member.id).collect();
-        let calls: Vec<_> =
-            members.iter().map(|at| call_member(self.collector, *at, request.clone())).collect();
+        let calls: Vec<_> = members
+            .iter()
+            .map(|member| call_member(self.collector, *member, request.clone()))
+            .collect();
         Ok(members.into_iter().zip(try_join_all(calls).await?).collect())
     }
 }

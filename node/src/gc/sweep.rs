@@ -203,11 +203,11 @@ impl GcSweeper<'_> {
         }
     }
 
-    /// Awaits `others` and deducts the time from the pending pause. Otherwise a busy node would
-    /// sweep slowest when it has the most to remove.
-    async fn wait_for(&mut self, others: impl Future<Output = ()>) {
+    /// Awaits `work` and deducts the time from the pending pause. Otherwise a busy node would sweep
+    /// slowest when it has the most to remove.
+    async fn wait_for(&mut self, work: impl Future<Output = ()>) {
         let started_at = self.collector.clock.now();
-        others.await;
+        work.await;
         self.pending_pause =
             self.pending_pause.saturating_sub(self.collector.clock.now() - started_at);
     }
@@ -224,8 +224,9 @@ fn collect(
     let shard = shard_of(replica, row)
         .filter(|shard| owns(&replica.cluster.view(), replica.cluster.id, *shard));
     let Some(shard) = shard else { return Ok(false) }; // The row will be handed off.
-    let record = replica::read(replica, row)?.filter(|own| own.state.latest_stamp_ms() <= past_ms);
-    let Some(needed) = record.and_then(|own| own.state.watermark_to_collect()) else {
+    let record =
+        replica::read(replica, row)?.filter(|local| local.state.latest_stamp_ms() <= past_ms);
+    let Some(needed) = record.and_then(|local| local.state.watermark_to_collect()) else {
         return Ok(false);
     };
     let watermark = KeyWatermark::for_row(replica, row).current;
@@ -253,7 +254,7 @@ fn needs_tombstone_sweep(collector: &GarbageCollector, partition: Partition) -> 
             || collector.replica.watermarks.get(**shard).covers(watermark)
     };
     let obsolete: Vec<Shard> =
-        state.required.range(range.clone()).filter(is_obsolete).map(|it| *it.0).collect();
+        state.required.range(range.clone()).filter(is_obsolete).map(|entry| *entry.0).collect();
     obsolete.iter().for_each(|shard| drop(state.required.remove(shard)));
     let is_raised = state.raised.remove(&partition);
     shards > 0 && (is_raised || state.required.range(range).count() < shards)

@@ -136,11 +136,11 @@ pub(super) enum LogPayload {
 struct RaftMember(u64);
 
 impl RaftMember {
-    fn new(node: NodeId, number: u32) -> Self {
-        RaftMember(u64::from(number) << 32 | u64::from(node.0))
+    fn new(node: NodeId, voter_id: u32) -> Self {
+        RaftMember(u64::from(voter_id) << 32 | u64::from(node.0))
     }
 
-    fn number(self) -> u32 {
+    fn voter_id(self) -> u32 {
         u32::try_from(self.0 >> 32).expect("the upper half fits in u32")
     }
 
@@ -348,8 +348,8 @@ impl RaftShared {
         let mut metrics = running.raft.metrics();
         let until = membership.clock.now() + LEADER_TIMEOUT;
         loop {
-            let known = metrics.borrow_and_update().current_leader.map(RaftMember);
-            if let Some(leader) = known
+            let current = metrics.borrow_and_update().current_leader.map(RaftMember);
+            if let Some(leader) = current
                 && (leader == running.me
                     || !membership.cluster.failure_detector.is_down(leader.node()))
             {
@@ -433,33 +433,33 @@ impl RaftShared {
     }
 
     fn status(&self, membership: &Membership) -> LogStatus {
-        let reach = voter_reachability(membership);
+        let reachability = voter_reachability(membership);
         let metrics = self.running().map(|running| running.raft.metrics().borrow().clone());
         let leader = metrics.as_ref().and_then(|metrics| metrics.current_leader).map(RaftMember);
         let is_leader = metrics.as_ref().is_some_and(|metrics| {
             let alone = metrics.membership_config.voter_ids().count() == 1;
             let has_recent_quorum =
                 metrics.millis_since_quorum_ack.is_some_and(|ago| ago <= ELECTION_MS.1);
-            let votes = self.running().is_some_and(|running| running.is_voter());
+            let is_voter = self.running().is_some_and(|running| running.is_voter());
             metrics.state == ServerState::Leader
-                && votes
+                && is_voter
                 && (alone || has_recent_quorum)
-                && reach.is_majority()
+                && reachability.is_majority()
         });
-        let leader = leader.map(RaftMember::node).filter(|_| reach.is_majority());
-        let frozen = match (reach.is_majority(), &metrics) {
+        let leader = leader.map(RaftMember::node).filter(|_| reachability.is_majority());
+        let frozen = match (reachability.is_majority(), &metrics) {
             (false, _) => format!(
                 "ring frozen at epoch {}: {}",
                 membership.cluster.view().epoch(),
-                reach.summary()
+                reachability.summary()
             ),
             (true, Some(_)) if leader.is_none() => {
                 let epoch = membership.cluster.view().epoch();
-                format!("ring frozen at epoch {epoch}: no leader yet; {}", reach.summary())
+                format!("ring frozen at epoch {epoch}: no leader yet; {}", reachability.summary())
             }
             (true, _) => String::new(),
         };
-        let voters_reachable = u8::try_from(reach.voters.len()).unwrap_or(u8::MAX);
+        let voters_reachable = u8::try_from(reachability.voters.len()).unwrap_or(u8::MAX);
         LogStatus { leader, is_leader, voters_reachable, frozen }
     }
 
@@ -486,7 +486,7 @@ impl RaftShared {
         let me = self.member(&membership.cluster).map_err(|error| error.to_string())?;
         let me = me.ok_or("the node has lost its votes and needs a new voter ID")?;
         // A voter ID obtained since startup has no earlier votes that could be lost.
-        let highest = match membership.lifecycle.boot_info.voter == Some(me.number().into()) {
+        let highest = match membership.lifecycle.boot_info.voter == Some(me.voter_id().into()) {
             true => rejoin::highest_position(membership).await?,
             false => rejoin::LogPosition::default(),
         };
@@ -523,7 +523,7 @@ impl RaftShared {
                 tracing::warn!(%error, "the Raft group was initialized without this node");
             }
         }
-        tracing::info!(membership = %me.node(), number = me.number(), "started voting on the membership log");
+        tracing::info!(node = %me.node(), voter_id = me.voter_id(), "started voting on the membership log");
         self.state.lock().running = Some(running.clone());
         Ok(running)
     }
@@ -544,7 +544,7 @@ impl RaftShared {
 /// initial view may do so, under their first voter ID.
 fn is_founder(cluster: &Cluster, me: RaftMember) -> bool {
     let view = cluster.view();
-    view.epoch() == Epoch(1) && me.number() == 0 && view.voters().contains(&cluster.id)
+    view.epoch() == Epoch(1) && me.voter_id() == 0 && view.voters().contains(&cluster.id)
 }
 
 /// Appends an entry and waits for it to be applied. Only the leader can do this.
@@ -566,7 +566,7 @@ async fn append(
 /// The reachable voters and the total number of voters.
 struct VoterReachability {
     voters: Vec<NodeId>,
-    all: usize,
+    total: usize,
 }
 
 fn voter_reachability(membership: &Membership) -> VoterReachability {
@@ -576,29 +576,29 @@ fn voter_reachability(membership: &Membership) -> VoterReachability {
         false => membership.cluster.failure_detector.is_up(*voter),
     };
     let voters = view.voters().iter().copied().filter(is_reachable).collect();
-    VoterReachability { voters, all: view.voters().len() }
+    VoterReachability { voters, total: view.voters().len() }
 }
 
 impl VoterReachability {
     fn is_majority(&self) -> bool {
-        self.voters.len() > self.all / 2
+        self.voters.len() > self.total / 2
     }
 
     fn summary(&self) -> String {
         let names: Vec<String> = self.voters.iter().map(NodeId::to_string).collect();
         let reachable = self.voters.len();
         let names = if names.is_empty() { "none".into() } else { names.join(", ") };
-        format!("{reachable} of {} voters reachable: {names}", self.all)
+        format!("{reachable} of {} voters reachable: {names}", self.total)
     }
 }
 
 /// Returns the error with which a non-voter redirects a proposal to the nearest voter.
 fn redirect_to_voter(membership: &Membership) -> MembershipProposeError {
-    let reach = voter_reachability(membership);
-    let nearest = reach.voters.iter().filter(|voter| **voter != membership.cluster.id);
+    let reachability = voter_reachability(membership);
+    let nearest = reachability.voters.iter().filter(|voter| **voter != membership.cluster.id);
     match nearest.min_by_key(|voter| membership.cluster.failure_detector.rank(**voter)) {
-        Some(voter) if reach.is_majority() => MembershipProposeError::NotLeader(*voter),
-        Some(_) | None => MembershipProposeError::Frozen(reach.summary()),
+        Some(voter) if reachability.is_majority() => MembershipProposeError::NotLeader(*voter),
+        Some(_) | None => MembershipProposeError::Frozen(reachability.summary()),
     }
 }
 
@@ -629,9 +629,9 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
     let mut leader_seen_at = membership.clock.now();
     loop {
         tokio::time::sleep(SUPERVISOR_INTERVAL).await;
-        let wanted = membership.cluster.view().voters().contains(&membership.cluster.id);
+        let should_vote = membership.cluster.view().voters().contains(&membership.cluster.id);
         let now = membership.clock.now();
-        if !wanted || shared.has_leader(&membership) {
+        if !should_vote || shared.has_leader(&membership) {
             leader_seen_at = now;
         } else if now - leader_seen_at > regroup::LEADERLESS_TIMEOUT {
             leader_seen_at = now; // Wait for the same timeout before the next attempt.
@@ -643,7 +643,7 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
             None if membership.lifecycle.actor().is_some() => {
                 let outcome = match shared.member(&membership.cluster) {
                     Ok(None) => identity::renew(&membership).await,
-                    Ok(Some(_)) if wanted => shared.start(&membership).await.map(drop),
+                    Ok(Some(_)) if should_vote => shared.start(&membership).await.map(drop),
                     Ok(Some(_)) => Ok(()),
                     Err(_) => return, // Storage failed; the node is stopping.
                 };
@@ -666,10 +666,10 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
             Some(running) => {
                 let last_message_at = shared.state.lock().last_message_at;
                 let now = membership.clock.now();
-                let silent = last_message_at
+                let is_idle = last_message_at
                     .is_none_or(|last_message_at| now - last_message_at > LEAVE_AFTER_IDLE);
                 let is_leader = running.raft.metrics().borrow().state == ServerState::Leader;
-                if !wanted && silent && !is_leader {
+                if !should_vote && is_idle && !is_leader {
                     tracing::info!("stopped voting on the membership log");
                     shared.stop().await;
                 } else {

@@ -8,9 +8,9 @@
 //!
 //! ```text
 //!   replies                                            incarnation   data loss
-//!   limit other members know of no background_context start          as before     not known
-//!   too bounded_nodes replies                                    new           not known
-//!   a background_context start is known, or the node finds a loss   new           known (`replica/unverified`)
+//!   most other members know of no later start          as before     not known
+//!   too few replies                                    new           not known
+//!   a later start is known, or the node finds a loss   new           known (`replica/unverified`)
 //! ```
 //!
 //! If another process serves under the node's name, the node exits before it acknowledges anything.
@@ -71,7 +71,7 @@ pub(crate) async fn record_start(
     disk_history: DiskHistory,
 ) -> Result<(BootInfo, DiskHistory), StoreError> {
     let names = [rows::CLEAN, rows::UNCLEAN_STARTS, rows::VIEW, rows::INCARNATION, rows::LOST];
-    let [clean, starts, view_row, own, lost] = names.map(Bytes::from_static);
+    let [clean, starts, view_row, incarnation_row, lost] = names.map(Bytes::from_static);
     let (start, voter) = (Bytes::from_static(rows::START), Bytes::from_static(rows::VOTER));
     let read = |row: &Bytes| match disk.get(Keyspace::Meta, row)? {
         Some(value) => meta::open(row, &value).map(Some),
@@ -84,7 +84,7 @@ pub(crate) async fn record_start(
         Some(value) => meta::open_number(&starts, &value)?,
         None => 0,
     };
-    let incarnation = match read(&own)? {
+    let incarnation = match read(&incarnation_row)? {
         Some(bytes) => u32::from_be_bytes(bytes.as_ref().try_into().map_err(|_| {
             StoreError(format!("the stored incarnation has {} bytes, expected 4", bytes.len()))
         })?),
@@ -148,8 +148,8 @@ pub(crate) async fn announce_start(
 ) -> Result<Actor, StoreError> {
     let others = replica.cluster.others();
     replica.lifecycle.set_startup_status("announcing its start to the other nodes");
-    let recall = call_all(&replica.cluster, &others, announcement(replica));
-    let (responses, ()) = tokio::join!(recall, learn_buckets(replica, &others));
+    let announce = call_all(&replica.cluster, &others, announcement(replica));
+    let (responses, ()) = tokio::join!(announce, learn_buckets(replica, &others));
     let is_new = disk_history == DiskHistory::None;
     let mut lost = match disk_history {
         DiskHistory::Lost(reason) => Some(reason),
@@ -222,7 +222,8 @@ fn apply_reply(
     peer: NodeId,
     reply: &RecallReply,
 ) -> Result<Option<String>, StoreError> {
-    let (cluster, boot_info, known) = (&replica.cluster, &replica.lifecycle.boot_info, reply.start);
+    let (cluster, boot_info, known_start) =
+        (&replica.cluster, &replica.lifecycle.boot_info, reply.start);
     if reply.is_duplicate {
         return Err(duplicate_process_error(cluster.id, peer));
     }
@@ -234,11 +235,11 @@ fn apply_reply(
         cluster.failure_detector.record_failure(peer, STARTING);
     }
     cluster.starts.acknowledge(peer);
-    let is_lost = known.number >= boot_info.previous.number.max(1)
-        && ![boot_info.id, boot_info.previous.id].contains(&known.id)
+    let is_lost = known_start.number >= boot_info.previous.number.max(1)
+        && ![boot_info.id, boot_info.previous.id].contains(&known_start.id)
         && ![Mutation::IgnoreLaterStart, Mutation::TrustCopy].into_iter().any(mutation::is_on);
-    if known.id != boot_info.id {
-        replica.lifecycle.number_start_above(known.number);
+    if known_start.id != boot_info.id {
+        replica.lifecycle.number_start_above(known_start.number);
     }
     Ok(is_lost
         .then(|| format!("{peer} knows of a later start than this data directory has recorded")))
@@ -297,13 +298,13 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
 /// Fetches the bucket definitions from the peers, so that an empty node does not serve without
 /// them. Unreachable peers are synchronized later, and an unknown bucket is looked up on demand.
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
-    let have = replica.buckets.digest();
+    let digest = replica.buckets.digest();
     for (peer, reply) in
-        call_all(&replica.cluster, others, Request::Buckets(BucketsQuery { known_digest: have }))
+        call_all(&replica.cluster, others, Request::Buckets(BucketsQuery { known_digest: digest }))
             .await
     {
-        if let Reply::Buckets(known) = reply {
-            gossip::merge_registry(replica, peer, &known).await;
+        if let Reply::Buckets(response) = reply {
+            gossip::merge_registry(replica, peer, &response).await;
         }
     }
 }
@@ -324,32 +325,35 @@ pub(crate) fn handle_announcement(
     ping: impl FnOnce() -> Request + Send + 'static,
 ) -> HandlerReply {
     let (peer, start_id) = (NodeId(announcement_request.node), announcement_request.start.id);
-    let recall = move |replica: &LocalReplica| {
+    let record_and_reply = move |replica: &LocalReplica| {
         replica.cluster.restart_fence.advance(); // Must precede reading the promises.
         let start = replica.cluster.starts.record(peer, announcement_request.start);
         if replica.lifecycle.recovery.waits() {
-            // A witness must remember the start even if it stays idle until a power failure.
+            // A witness (a peer that confirms a clean stop) must remember the start even if it
+            // stays idle until a power failure.
             drop(replica.disk.write(Vec::new(), AckLevel::Durable));
         }
         RecallReply { is_duplicate: false, start, round: replica.paxos.highest_round() }
     };
     if !replica.cluster.failure_detector.is_up(peer) {
-        return HandlerReply::Ready(Reply::Recalled(recall(&replica)));
+        return HandlerReply::Ready(Reply::Recalled(record_and_reply(&replica)));
     }
     HandlerReply::Deferred(Box::pin(async move {
         let ping = ping();
         let envelope = replica.cluster.envelope(replica.clock.now() + DUPLICATE_PROBE_TIMEOUT, 0);
         let call = replica.cluster.transport.call(peer, Channel::Control, envelope, ping);
         // A node that is not serving yet does not respond to pings.
-        let elsewhere = match tokio::time::timeout(DUPLICATE_PROBE_TIMEOUT, call).await {
+        let is_duplicate = match tokio::time::timeout(DUPLICATE_PROBE_TIMEOUT, call).await {
             Ok(Ok((_, Reply::Pong(pong)))) => {
                 pong.start_id != start_id && !mutation::is_on(Mutation::TwoProcesses)
             }
             Ok(Ok(_) | Err(_)) | Err(_) => false,
         };
-        Reply::Recalled(match elsewhere {
-            true => RecallReply { is_duplicate: elsewhere, start: NodeStart::default(), round: 0 },
-            false => recall(&replica),
+        Reply::Recalled(match is_duplicate {
+            true => {
+                RecallReply { is_duplicate: is_duplicate, start: NodeStart::default(), round: 0 }
+            }
+            false => record_and_reply(&replica),
         })
     }))
 }

@@ -52,7 +52,7 @@ impl RequiredPermission {
                 let writes = many
                     .decode_items()?
                     .iter()
-                    .any(|one| matches!(one.request, KeyRequest::Write(_)));
+                    .any(|item| matches!(item.request, KeyRequest::Write(_)));
                 Some(if writes { Right::Write } else { Right::Read })
             }
         }
@@ -60,10 +60,8 @@ impl RequiredPermission {
 }
 
 impl Node {
-    /// Applies the revocations and removed grants of a record that is kept outside the store.
-    ///
-    /// # Errors
-    /// The storage failed.
+    /// Applies the revocations and removed grants in a removal record, which is stored outside the
+    /// data directory.
     pub async fn apply_removals(&self, recorded: &AccessControl) -> Result<(), StoreError> {
         Scope::Node.run(|| self.replica.buckets.join_access(&recorded.removals())).done().await
     }
@@ -105,7 +103,8 @@ impl Node {
             };
         }
         let changes = self.replica.buckets.access().subscribe();
-        // Changes of buckets and of the ring are made at once and must then be announced in full.
+        // Bucket and ring changes take effect immediately and must then be announced to all nodes,
+        // so they are never interrupted.
         let is_immediate = matches!(request, Request::BucketChange(_) | Request::Propose(_));
         let (required, bucket) = (RequiredPermission::for_request(&request), envelope.bucket);
         match serve(caller.clone(), envelope, request) {
@@ -131,8 +130,9 @@ impl Node {
             return Ok(());
         }
         permissions::check_certificate(&self.permissions, caller)?;
-        let may = |right| permissions::check_right(&self.permissions, caller, right, bucket);
-        required.right().map_or(Ok(()), may)
+        let check_right =
+            |right| permissions::check_right(&self.permissions, caller, right, bucket);
+        required.right().map_or(Ok(()), check_right)
     }
 }
 

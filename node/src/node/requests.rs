@@ -26,6 +26,7 @@ use crate::{
         many::many,
         write::write,
     },
+    fast_paths,
     gc::{member, residual},
     membership::{self, startup},
     rebalance,
@@ -38,7 +39,6 @@ use crate::{
         time_left,
         trace::{TraceGuard, TraceHandle},
     },
-    short_paths,
     strong::{self, transact::transact},
     testing::faults,
     threads,
@@ -157,8 +157,8 @@ impl Node {
     ) -> Reply {
         let deadline = self.clock.now() + time_left(&envelope);
         catch_up::wait_for_epoch(&self.cluster, envelope.epoch, deadline).await;
-        let left = deadline.saturating_duration_since(self.clock.now());
-        envelope.remaining_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+        let remaining = deadline.saturating_duration_since(self.clock.now());
+        envelope.remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
         let response = match authorization::authorize(&self.cluster, &caller, &envelope, &request) {
             AuthorizationDecision::Allowed => self.serve(caller, envelope, request),
             AuthorizationDecision::Refused(failure) => {
@@ -276,7 +276,7 @@ impl Node {
                 "a hello message is valid only at the start of a channel",
             ),
             Request::Ping(ping) => HandlerReply::Ready(self.pong(&caller, &envelope, ping)),
-            Request::Recall(args) if self.is_about(&caller, args.node) => {
+            Request::Recall(args) if self.is_from_member(&caller, args.node) => {
                 let (replica, peer) = (self.replica.clone(), NodeId(args.node));
                 self.repair.note_restart(peer);
                 startup::handle_announcement(replica, args, move || heartbeat::ping(&self, peer))
@@ -359,12 +359,13 @@ impl Node {
         self.tasks.clone().spawn(async move {
             min_revision::before_accepting_loss(&self.replica, ctx.deadline).await;
             let all = self.view().partitions().all();
-            let named = |at: &Partition| partition.is_none_or(|only| at.0 == only);
+            let is_selected =
+                |candidate: &Partition| partition.is_none_or(|only| candidate.0 == only);
             tracing::warn!(
                 ?partition,
                 "data loss accepted: the remaining data is treated as complete"
             );
-            all.filter(named).for_each(|partition| {
+            all.filter(is_selected).for_each(|partition| {
                 self.replica.unverified.accept_loss(partition);
                 self.replica.quarantine.accept_loss(partition);
             });
@@ -542,7 +543,7 @@ impl Node {
     /// Returns true if a read starts inline instead of in its own task. A task is queued, which
     /// lets the node measure and shed excess load and lets another thread run it.
     fn reads_inline(&self) -> bool {
-        short_paths::are_on() && !threads::is_multi_threaded() && self.load_shedder.keeps_up()
+        fast_paths::are_on() && !threads::is_multi_threaded() && self.load_shedder.keeps_up()
     }
 
     /// Serves a request for a key. If this node does not know the bucket or is behind the view that
@@ -637,7 +638,7 @@ impl Node {
     }
 
     /// Returns true if the caller is the given node and is another member of the cluster.
-    fn is_about(&self, caller: &Caller, node: u32) -> bool {
+    fn is_from_member(&self, caller: &Caller, node: u32) -> bool {
         let node = NodeId(node);
         caller.node == Some(node) && node != self.cluster.id && self.view().member(node).is_some()
     }

@@ -54,7 +54,14 @@ impl Node {
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
             unconfirmed: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
-            waits_for: self.replica.lifecycle.recovery.waits_for().iter().map(|it| it.0).collect(),
+            waits_for: self
+                .replica
+                .lifecycle
+                .recovery
+                .waits_for()
+                .iter()
+                .map(|peer| peer.0)
+                .collect(),
             collected: gc_status.collected,
             expired: gc_status.expired,
             gc_lag_ms: gc_status.lag_ms,

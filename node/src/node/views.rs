@@ -125,7 +125,7 @@ impl Node {
         let before = self.cluster.replace_view(next.clone());
         tracing::info!(from = %before.epoch(), to = %next.epoch(), "new view");
         if next.member(self.cluster.id).is_none() {
-            let removed = StoreError(match next.removed_since(self.cluster.id) {
+            let removed = StoreError(match next.removal_epoch(self.cluster.id) {
                 Some(since) => {
                     format!("{} was removed from the ring in epoch {since}", self.cluster.id)
                 }
@@ -137,12 +137,12 @@ impl Node {
         }
         if mutation::is_on(Mutation::ForgetReservation) && self.replica.lifecycle.actor().is_some()
         {
-            let keeps = |view: &View, at| view.owners(at).contains(self.cluster.id);
-            let lost = |at: &Partition| keeps(&before, *at) && !keeps(&next, *at);
-            next.partitions()
-                .all()
-                .filter(lost)
-                .for_each(|at| self.replica.lifecycle.incarnation_state().reservations.forget(at));
+            let owns = |view: &View, partition| view.owners(partition).contains(self.cluster.id);
+            let lost =
+                |partition: &Partition| owns(&before, *partition) && !owns(&next, *partition);
+            next.partitions().all().filter(lost).for_each(|partition| {
+                self.replica.lifecycle.incarnation_state().reservations.forget(partition)
+            });
         }
         min_revision::follow_view(&self.replica, &before, &next);
         let members: Vec<_> =

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Maximum number of rows per request, and maximum total size of their keys.
-const PAGE: usize = 1024;
+const PAGE_ROWS: usize = 1024;
 const PAGE_BYTES: usize = 256 << 10;
 
 /// Maximum number of rows sent concurrently to an owner that lacks them.
@@ -34,7 +34,7 @@ const CONCURRENT_SENDS_MAX: usize = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Delay before retrying an incomplete handoff.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Interval at which all partitions are rescanned, including those believed to be clean.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
@@ -54,7 +54,7 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
         changed.as_mut().enable(); // Register before scanning so that no change is missed.
         let pause = match hand_off_all(&rebalance, &mut clean).await {
             Ok(true) => SURVEY_INTERVAL,
-            Ok(false) => PAUSE,
+            Ok(false) => RETRY_DELAY,
             Err(_) => return, // Storage failed; the node is stopping.
         };
         tokio::select! { biased;
@@ -154,7 +154,7 @@ fn scan_digests(
 ) -> Result<Vec<(Bytes, [u8; 16])>, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
     let prefix = partition.0.to_be_bytes();
-    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after, PAGE)?;
+    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after, PAGE_ROWS)?;
     let mut bytes = 0;
     let fits = |(row, _): &(Bytes, Bytes)| {
         bytes += row.len();
@@ -215,9 +215,9 @@ async fn release_quarantined(
     if replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty() {
         return Ok(());
     }
-    for (row, damage) in replica.quarantine.keys() {
+    for (row, corruption_id) in replica.quarantine.keys() {
         if rows::partition_of_data(&row) == Some(partition) && is_orphan(replica, partition, &row) {
-            replica.quarantine.release(&row, damage).await?;
+            replica.quarantine.release(&row, corruption_id).await?;
         }
     }
     Ok(())
@@ -241,17 +241,17 @@ async fn hand_off_page(
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
     let request = Request::Covered(CoverageRequest::new(partition.0, rows));
     let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_TIMEOUT, 0);
-    let Some(Reply::Covering(held)) =
+    let Some(Reply::Covering(coverage)) =
         call_owner(&rebalance.cluster, owner, envelope, request).await
     else {
         return Ok(false);
     };
-    if held.flags.len() != page.len() {
+    if coverage.flags.len() != page.len() {
         return Ok(false);
     }
     let mut missing = Vec::new();
-    for ((row, digest), held) in page.into_iter().zip(held.flags) {
-        match held {
+    for ((row, digest), flag) in page.into_iter().zip(coverage.flags) {
+        match flag {
             1 => delete_orphan(&rebalance.replica, partition, &row, &digest)?,
             _ => missing.push((row, digest)),
         }
@@ -261,7 +261,7 @@ async fn hand_off_page(
         .buffered(CONCURRENT_SENDS_MAX)
         .collect()
         .await;
-    sent.into_iter().try_fold(true, |all, one| Ok(all & one?))
+    sent.into_iter().try_fold(true, |all, result| Ok(all & result?))
 }
 
 /// Sends a row to an owner that lacks it, and deletes it once the owner has fsynced it. Returns
@@ -286,7 +286,7 @@ async fn send(
     let envelope = rebalance.cluster.envelope_for(deadline, 0, bucket);
     let response =
         call_owner(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
-    let is_durable = matches!(response, Some(Reply::Replicated(done)) if done.durable);
+    let is_durable = matches!(response, Some(Reply::Replicated(ack)) if ack.durable);
     // An acknowledgement does not count if the node is no longer an owner.
     if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
         delete_orphan(&rebalance.replica, partition, &row, &digest)?;
@@ -312,7 +312,8 @@ fn delete_orphan(
     let writes = vec![delete(Keyspace::Data), delete(Keyspace::Digests)];
     drop(replica.disk.write(writes, AckLevel::Written));
     if let Some(orphans) = replica.orphans().counts.get_mut(&partition) {
-        *orphans = orphans.saturating_sub(1).max(1); // The count is cleared only after the full pass.
+        // The count is cleared only after the full pass.
+        *orphans = orphans.saturating_sub(1).max(1);
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use futures_util::{
 
 use super::{
     Rebalance,
-    diff::{TokenInterval, differing},
+    diff::{TokenInterval, differing_ranges},
     job::CopyJob,
     join::{JoinPageError, join},
 };
@@ -50,8 +50,8 @@ const SLICE_BYTES: usize = 128 << 10;
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The initial and maximum delay before retrying a source.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Delay while the local commit queue is full.
 const DISK_PAUSE: Duration = Duration::from_millis(10);
@@ -70,7 +70,7 @@ struct RemainingCopy {
     /// The ranges to copy, or `None` before the trees have been compared.
     parts: Option<Vec<RangeCopy>>,
     /// The tokens of rows that were corrupt at the source.
-    damaged: BTreeSet<u64>,
+    corrupt_tokens: BTreeSet<u64>,
 }
 
 /// A token range and the progress of copying it.
@@ -78,12 +78,12 @@ struct RangeCopy {
     tokens: TokenInterval,
     after: Bytes,
     ended: bool,
-    damaged: Vec<u64>,
+    corrupt_tokens: Vec<u64>,
 }
 
 impl RangeCopy {
     fn new(tokens: TokenInterval) -> RangeCopy {
-        RangeCopy { tokens, after: Bytes::new(), ended: false, damaged: Vec::new() }
+        RangeCopy { tokens, after: Bytes::new(), ended: false, corrupt_tokens: Vec::new() }
     }
 
     /// Returns the number of tokens not yet copied.
@@ -113,16 +113,16 @@ pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
                 CopyJob::for_partition(&view, rebalance.cluster.id, *partition, &strong)?,
             ))
         });
-        let mut wanted: BTreeMap<Partition, CopyJob> = jobs.collect();
+        let mut required: BTreeMap<Partition, CopyJob> = jobs.collect();
         copies.retain(|partition, (job, handle)| {
-            let should_continue = wanted.get(partition) == Some(job);
+            let should_continue = required.get(partition) == Some(job);
             match should_continue {
-                true => drop(wanted.remove(partition)),
+                true => drop(required.remove(partition)),
                 false => handle.abort(),
             }
             should_continue
         });
-        for (partition, job) in wanted {
+        for (partition, job) in required {
             let (work, handle) = abortable(copy(rebalance.clone(), job.clone()));
             running.push(Box::pin(async move {
                 let _ = work.await;
@@ -143,22 +143,24 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         return;
     }
     rebalance.hold(partition, MoveStep::Copy).await;
-    let damaged_before = local_corrupt_rows(&rebalance.replica, partition);
+    let corrupt_before = local_corrupt_rows(&rebalance.replica, partition);
     let mut all: Vec<(NodeId, RemainingCopy)> =
         job.sources.iter().map(|source| (*source, RemainingCopy::default())).collect();
-    let mut known = damaged_before;
+    let mut known_corrupt = corrupt_before;
     loop {
         for (source, remaining) in &mut all {
-            if !copy_all_of(&rebalance, &job, *source, remaining).await {
+            if !copy_with_retry(&rebalance, &job, *source, remaining).await {
                 return;
             }
         }
         while rebalance.replica.quarantine.has_range_in(partition) {
-            tokio::time::sleep(PAUSE_MAX).await; // The former owner is needed for the repair.
+            tokio::time::sleep(RETRY_DELAY_MAX).await; // The former owner is needed for the repair.
         }
         // Rows found to be corrupt locally after they were copied must be copied again.
-        let new: BTreeSet<(Bytes, u64)> =
-            local_corrupt_rows(&rebalance.replica, partition).difference(&known).cloned().collect();
+        let new: BTreeSet<(Bytes, u64)> = local_corrupt_rows(&rebalance.replica, partition)
+            .difference(&known_corrupt)
+            .cloned()
+            .collect();
         if new.is_empty() {
             break;
         }
@@ -168,13 +170,13 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
             remaining.parts =
                 Some(tokens.iter().map(|token| RangeCopy::new((*token, *token))).collect());
         }
-        known.extend(new);
+        known_corrupt.extend(new);
     }
     if rebalance.replica.disk.synced().done().await.is_err() {
         return; // Storage failed; the node is stopping.
     }
     rebalance.hold(partition, MoveStep::Done).await;
-    if job.is_wanted(&rebalance.replica) {
+    if job.is_required(&rebalance.replica) {
         tracing::info!(%partition, %session, "partition copied");
         rebalance.mark_copied(partition, session);
     }
@@ -185,19 +187,19 @@ fn local_corrupt_rows(replica: &LocalReplica, partition: Partition) -> BTreeSet<
     if replica.quarantine.key_count() == 0 {
         return BTreeSet::new();
     }
-    let is_of = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
-    replica.quarantine.keys().into_iter().filter(|(row, _)| is_of(row)).collect()
+    let is_in_partition = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
+    replica.quarantine.keys().into_iter().filter(|(row, _)| is_in_partition(row)).collect()
 }
 
 /// Copies the remaining data from one source, retrying indefinitely. Returns false if the copy is
 /// cancelled.
-async fn copy_all_of(
+async fn copy_with_retry(
     rebalance: &Rebalance,
     job: &CopyJob,
     source: NodeId,
     remaining: &mut RemainingCopy,
 ) -> bool {
-    let mut pause = PAUSE;
+    let mut pause = RETRY_DELAY;
     loop {
         let peer_up = rebalance.cluster.failure_detector.peer_up.notified();
         let outcome = {
@@ -219,7 +221,7 @@ async fn copy_all_of(
             () = peer_up => {}
             () = tokio::time::sleep(pause) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }
 
@@ -234,8 +236,8 @@ async fn copy_from(
         return Err(CopyInterruption::WaitFor(source));
     }
     if remaining.parts.is_none() {
-        remaining.damaged = remote_corrupt_tokens(&rebalance.replica, job, source).await?;
-        let parts: Vec<RangeCopy> = differing(&rebalance.replica, job, source)
+        remaining.corrupt_tokens = remote_corrupt_tokens(&rebalance.replica, job, source).await?;
+        let parts: Vec<RangeCopy> = differing_ranges(&rebalance.replica, job, source)
             .await?
             .into_iter()
             .map(RangeCopy::new)
@@ -253,17 +255,19 @@ async fn copy_from(
         .await;
     let (mut parts, outcomes): (Vec<RangeCopy>, Vec<Result<(), CopyInterruption>>) =
         copied.into_iter().unzip();
-    remaining.damaged.extend(parts.iter_mut().flat_map(|part| std::mem::take(&mut part.damaged)));
+    remaining
+        .corrupt_tokens
+        .extend(parts.iter_mut().flat_map(|part| std::mem::take(&mut part.corrupt_tokens)));
     parts.retain(|part| !part.ended);
     remaining.parts = Some(parts);
     outcomes.into_iter().collect::<Result<(), CopyInterruption>>()?;
-    if remaining.damaged.is_empty() {
+    if remaining.corrupt_tokens.is_empty() {
         return adopt_watermarks(rebalance, job, source).await;
     }
     // Retry the corrupt rows later, when they may have been repaired.
-    let damaged = std::mem::take(&mut remaining.damaged);
+    let corrupt_tokens = std::mem::take(&mut remaining.corrupt_tokens);
     remaining.parts =
-        Some(damaged.into_iter().map(|token| RangeCopy::new((token, token))).collect());
+        Some(corrupt_tokens.into_iter().map(|token| RangeCopy::new((token, token))).collect());
     Err(CopyInterruption::WaitFor(source))
 }
 
@@ -292,14 +296,15 @@ async fn remote_corrupt_tokens(
     job: &CopyJob,
     source: NodeId,
 ) -> Result<BTreeSet<u64>, CopyInterruption> {
-    let mut damaged = BTreeSet::new();
+    let mut corrupt_tokens = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
         let (rows, more) = fetch_page(replica, job, source, (u64::MAX, 0), &after).await?;
-        damaged.extend(rows.iter().filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
+        corrupt_tokens
+            .extend(rows.iter().filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
         match rows.last() {
             Some(last) if more => after = last.row.clone(),
-            _ => return Ok(damaged),
+            _ => return Ok(corrupt_tokens),
         }
     }
 }
@@ -331,14 +336,15 @@ async fn copy_page(
     let (page, more) =
         fetch_page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
     join_page(rebalance, job, source, &page).await?;
-    let unreliable = page.iter().filter(|one| one.unverified || one.state.is_none());
-    part.damaged.extend(unreliable.filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
-    let left = part.remaining_tokens();
+    let unreliable = page.iter().filter(|dumped| dumped.unverified || dumped.state.is_none());
+    part.corrupt_tokens
+        .extend(unreliable.filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
+    let tokens_before = part.remaining_tokens();
     match page.last() {
         Some(last) if more => part.after = last.row.clone(),
         _ => part.ended = true,
     }
-    let copied = left.saturating_sub(part.remaining_tokens());
+    let copied = tokens_before.saturating_sub(part.remaining_tokens());
     let bytes: usize = page.iter().map(bytes_of).sum();
     rebalance.update_progress(job.partition, job.session, |progress| {
         progress.keys += page.len() as u64;
@@ -359,7 +365,7 @@ async fn join_page(
     source: NodeId,
     page: &[DumpedRow],
 ) -> Result<(), CopyInterruption> {
-    if page.iter().any(|one| rebalance.replica.buckets.is_unknown(bucket_of_row(&one.row))) {
+    if page.iter().any(|dumped| rebalance.replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
         gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_TIMEOUT).await;
     }
     let mut ticket = None;
@@ -369,8 +375,8 @@ async fn join_page(
             tokio::time::sleep(DISK_PAUSE).await;
         }
         let mut bytes = 0;
-        let fits = |one: &&DumpedRow| {
-            bytes += bytes_of(one);
+        let fits = |dumped: &&DumpedRow| {
+            bytes += bytes_of(dumped);
             bytes <= SLICE_BYTES
         };
         let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
@@ -402,7 +408,7 @@ async fn fetch_page(
     tokens: TokenInterval,
     after: &Bytes,
 ) -> Result<(Vec<DumpedRow>, bool), CopyInterruption> {
-    if !job.is_wanted(replica) {
+    if !job.is_required(replica) {
         return Err(CopyInterruption::Cancelled);
     }
     let (partition, session) = (job.partition.0, job.session.0);

@@ -37,8 +37,8 @@ pub(crate) fn covers(
     };
     let rebalance = rebalance.clone();
     HandlerReply::Deferred(Box::pin(async move {
-        let (which, buckets) = match compare(&rebalance, partition, rows).await {
-            Ok(which) => which,
+        let (flags, buckets) = match compare(&rebalance, partition, rows).await {
+            Ok(flags) => flags,
             Err(error) => return failed(replica::storage_failure(&error)),
         };
         if let Err(error) = rebalance.replica.disk.synced().done().await {
@@ -55,7 +55,7 @@ pub(crate) fn covers(
             );
             return failed(Failure::refused(ErrorCode::StaleView, detail));
         }
-        Reply::Covering(CoverageReply { flags: which.into() })
+        Reply::Covering(CoverageReply { flags: flags.into() })
     }))
 }
 
@@ -65,29 +65,30 @@ async fn compare(
     partition: Partition,
     rows: Vec<(Bytes, [u8; 16])>,
 ) -> Result<(Vec<u8>, BTreeSet<BucketId>), StoreError> {
-    let mut which = Vec::with_capacity(rows.len());
+    let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
     let (mut bytes, mut started_at) = (0, rebalance.clock.now());
     for (row, digest) in rows {
         let bucket = bucket_of_row(&row);
-        let is_ours = rows::partition_of_data(&row) == Some(partition)
+        let is_owned = rows::partition_of_data(&row) == Some(partition)
             && fence::stores_bucket(&rebalance.replica, partition, bucket);
-        let own = match is_ours {
+        let local = match is_owned {
             true => replica::read(&rebalance.replica, &row)?,
             false => None,
         };
         let summary = rebalance.replica.trees.summary(&row)?;
-        let is_held = own.is_some() && summary.is_some_and(|summary| summary.digest.0 == digest);
-        which.push(u8::from(is_held));
-        if is_held {
+        let is_identical =
+            local.is_some() && summary.is_some_and(|summary| summary.digest.0 == digest);
+        flags.push(u8::from(is_identical));
+        if is_identical {
             buckets.insert(bucket);
         }
-        bytes += row.len() + own.map_or(0, |own| own.bytes.len());
+        bytes += row.len() + local.map_or(0, |local| local.bytes.len());
         if bytes >= SLICE_BYTES {
             let worked: Duration = rebalance.clock.now() - started_at;
             super::throttle(rebalance, worked).await;
             (bytes, started_at) = (0, rebalance.clock.now());
         }
     }
-    Ok((which, buckets))
+    Ok((flags, buckets))
 }

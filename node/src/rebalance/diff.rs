@@ -33,7 +33,7 @@ const PARTS: u32 = 4;
 pub(super) type TokenInterval = (u64, u64);
 
 /// Returns the token ranges that differ, in order.
-pub(super) async fn differing(
+pub(super) async fn differing_ranges(
     replica: &LocalReplica,
     job: &CopyJob,
     source: NodeId,
@@ -70,7 +70,7 @@ async fn differing_in(
     let trees = &replica.trees;
     let failed = |_: StoreError| CopyInterruption::WaitFor(replica.cluster.id);
     let depth = trees.depth(name).max(1);
-    let mut found: Vec<CellId> = Vec::new();
+    let mut to_copy: Vec<CellId> = Vec::new();
     let mut paths = vec![0u32];
     for level in 0..depth {
         let mut next = Vec::new();
@@ -79,10 +79,11 @@ async fn differing_in(
                 let cell = CellId { level, path: *path };
                 Ok((*path, trees.children(name, cell)?))
             };
-            let ours = chunk.iter().map(children).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+            let local =
+                chunk.iter().map(children).collect::<Result<Vec<_>, _>>().map_err(failed)?;
             let mut hashes = Vec::new();
             // Use full-width hashes: a missed difference would lose data.
-            CellBatch::new(HashWidth::Full, ours.iter().copied()).encode_into(&mut hashes);
+            CellBatch::new(HashWidth::Full, local.iter().copied()).encode_into(&mut hashes);
             let TreeName { partition, n } = name;
             let request =
                 CompareRequest { partition: partition.0, n, level, hashes: hashes.into() };
@@ -93,23 +94,23 @@ async fn differing_in(
             };
             let response = DifferingCells::decode(&response.which, chunk.len(), false);
             let response = response.map_err(|_| CopyInterruption::WaitFor(source))?;
-            for ((path, ours), differing) in ours.iter().zip(&response.children) {
+            for ((path, local), differing) in local.iter().zip(&response.children) {
                 for nibble in DifferingCells::indices(*differing) {
                     let child = CellId { level, path: *path }.child(nibble);
-                    match ours[nibble as usize] {
-                        0 => found.push(child),
+                    match local[nibble as usize] {
+                        0 => to_copy.push(child),
                         _ => next.push(child),
                     }
                 }
             }
         }
         if level + 1 == depth || next.len() > CELLS_MAX {
-            found.extend(next);
+            to_copy.extend(next);
             break;
         }
         paths = next.into_iter().map(|cell| cell.path).collect();
     }
-    Ok(found)
+    Ok(to_copy)
 }
 
 /// Sorts token ranges and merges adjacent ones.

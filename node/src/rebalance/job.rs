@@ -29,7 +29,7 @@ impl CopyJob {
         strong: &[u8],
     ) -> Option<CopyJob> {
         let PartitionOwners::Joint { old, .. } = view.owners(partition) else { return None };
-        let needed = needed(view, partition).into_iter().filter(|(_, to)| *to == node);
+        let needed = required_copies(view, partition).into_iter().filter(|(_, to)| *to == node);
         let needed: Vec<Option<NodeId>> = needed.map(|(from, _)| from).collect();
         if needed.is_empty() {
             return None;
@@ -50,7 +50,7 @@ impl CopyJob {
     }
 
     /// Returns true if the current view still requires exactly this copy.
-    pub(super) fn is_wanted(&self, replica: &LocalReplica) -> bool {
+    pub(super) fn is_required(&self, replica: &LocalReplica) -> bool {
         let view = replica.cluster.view();
         view.last_changed(self.partition) == self.session
             && CopyJob::for_partition(
@@ -66,7 +66,7 @@ impl CopyJob {
 
 /// Returns the (source, destination) copies that a partition's move requires. A source of `None`
 /// means every old owner.
-pub(crate) fn needed(view: &View, partition: Partition) -> Vec<(Option<NodeId>, NodeId)> {
+pub(crate) fn required_copies(view: &View, partition: Partition) -> Vec<(Option<NodeId>, NodeId)> {
     let PartitionOwners::Joint { old, new } = view.owners(partition) else { return Vec::new() };
     let mut needed = copies(old, new);
     if mutation::is_on(Mutation::CountBeforeCopy) {
@@ -130,23 +130,23 @@ mod tests {
     /// This also holds when two owners swap slots. No other node copies.
     #[test]
     fn new_slot_owner_copies_from_the_previous_slot_owner() {
-        let (view, at) = joint([3, 1, 2]);
-        assert_eq!(sources(&view, at[3]), Some(vec![at[0]]));
-        assert!([0, 1, 2, 4].iter().all(|index| sources(&view, at[*index]).is_none()));
-        let (view, at) = joint([1, 0, 2]);
-        assert_eq!(sources(&view, at[0]), Some(vec![at[1]]));
-        assert_eq!(sources(&view, at[1]), Some(vec![at[0]]));
-        assert_eq!(sources(&view, at[2]), None);
+        let (view, ids) = joint([3, 1, 2]);
+        assert_eq!(sources(&view, ids[3]), Some(vec![ids[0]]));
+        assert!([0, 1, 2, 4].iter().all(|index| sources(&view, ids[*index]).is_none()));
+        let (view, ids) = joint([1, 0, 2]);
+        assert_eq!(sources(&view, ids[0]), Some(vec![ids[1]]));
+        assert_eq!(sources(&view, ids[1]), Some(vec![ids[0]]));
+        assert_eq!(sources(&view, ids[2]), None);
     }
 
     /// Added slots are copied from all owners, and the data of removed slots goes to the remaining
     /// owners. With 5, then 3, then 5 owners, the returning fourth owner copies again.
     #[test]
     fn added_and_removed_slots_are_copied() {
-        let (view, at) = joint([3, 1, 2]);
+        let (view, ids) = joint([3, 1, 2]);
         let view = apply(&view, MembershipCommand::Cancel);
         let begin = |view: &View, nodes: &[usize]| {
-            let target: Vec<NodeId> = nodes.iter().map(|index| at[*index]).collect();
+            let target: Vec<NodeId> = nodes.iter().map(|index| ids[*index]).collect();
             let replicas = u8::try_from(nodes.len()).expect("the count fits in u8");
             let (base, change) = (view.epoch(), TopologyChange::Replicas { replicas });
             let moves = BTreeMap::from([(P, target)]);
@@ -157,25 +157,25 @@ mod tests {
             apply(view, MembershipCommand::Finish { partitions: vec![(P, view.last_changed(P))] })
         };
         let more = begin(&view, &[0, 1, 2, 3, 4]);
-        assert_eq!(sources(&more, at[3]), Some(at[..3].to_vec()));
-        assert_eq!(sources(&more, at[0]), None);
+        assert_eq!(sources(&more, ids[3]), Some(ids[..3].to_vec()));
+        assert_eq!(sources(&more, ids[0]), None);
         let fewer = begin(&finish(&more), &[0, 1, 2]);
-        let by_index = [0, 1, 2, 3, 4].map(|index| sources(&fewer, at[index]));
-        assert_eq!(by_index, [Some(vec![at[3]]), Some(vec![at[4]]), None, None, None]);
+        let by_index = [0, 1, 2, 3, 4].map(|index| sources(&fewer, ids[index]));
+        assert_eq!(by_index, [Some(vec![ids[3]]), Some(vec![ids[4]]), None, None, None]);
         let again = begin(&finish(&fewer), &[0, 1, 2, 3, 4]);
-        assert_eq!(sources(&again, at[3]), Some(at[..3].to_vec()));
+        assert_eq!(sources(&again, ids[3]), Some(ids[..3].to_vec()));
     }
 
     #[test]
     fn dead_source_is_replaced_by_all_live_old_owners() {
-        let (view, at) = joint([3, 1, 2]);
-        let moves = view.wanted().clone();
+        let (view, ids) = joint([3, 1, 2]);
+        let moves = view.scheduled_moves().clone();
         let dead = MembershipCommand::Change {
             base: view.epoch(),
-            change: TopologyChange::RemoveDead { node: at[0] },
+            change: TopologyChange::RemoveDead { node: ids[0] },
             moves: moves.clone(),
         };
         let view = apply(&view, dead);
-        assert_eq!(sources(&view, at[3]), Some(vec![at[1], at[2]]));
+        assert_eq!(sources(&view, ids[3]), Some(vec![ids[1], ids[2]]));
     }
 }

@@ -36,11 +36,11 @@ pub(super) fn join(
     job: &CopyJob,
     page: &[DumpedRow],
 ) -> Result<CommitTicket, JoinPageError> {
-    if !job.is_wanted(replica) {
+    if !job.is_required(replica) {
         return Err(JoinPageError::Cancelled);
     }
     replica.check_writable().map_err(|_| JoinPageError::RetryLater)?;
-    let states = page.iter().filter_map(|one| Some((&one.row, one.state.as_ref()?)));
+    let states = page.iter().filter_map(|dumped| Some((&dumped.row, dumped.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
     for (row, state) in states {
         let bucket = bucket_of_row(row);
@@ -75,17 +75,17 @@ pub(super) fn join(
             continue;
         }
         let incoming = incoming.state;
-        let own = replica::read(replica, row).map_err(|_| JoinPageError::RetryLater)?;
-        let (note, before, state) = match own {
+        let local = replica::read(replica, row).map_err(|_| JoinPageError::RetryLater)?;
+        let (note, before, state) = match local {
             None => (None, None, incoming),
             Some(record) => {
                 if record.state.covers(&incoming) {
                     continue;
                 }
                 let before = record.summary();
-                let StoredRecord { note, state: mut own, .. } = record;
-                own.join(incoming);
-                (note, Some(before), own)
+                let StoredRecord { note, state: mut local, .. } = record;
+                local.join(incoming);
+                (note, Some(before), local)
             }
         };
         let sealed = StoredRecord::build(row, note.as_ref(), &state);

@@ -31,9 +31,9 @@ use crate::{
 /// The interval between rounds: during moves, during moves under client load, and when idle. A
 /// round creates up to two views, and every node must validate, store, sync and apply each one.
 /// Many small views cost clients more than the copying does.
-const ROUND: Duration = Duration::from_millis(100);
-const ROUND_BUSY: Duration = Duration::from_secs(1);
-const IDLE: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL_BUSY: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL_IDLE: Duration = Duration::from_millis(500);
 
 /// Timeout for a node's move report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,16 +57,16 @@ const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
 /// Exponential backoff for changing to a particular voter set.
 #[derive(Default)]
 struct VoterChangeBackoff {
-    wanted: Vec<NodeId>,
+    target: Vec<NodeId>,
     failed: u32,
     not_before: Option<Instant>,
 }
 
 impl VoterChangeBackoff {
     /// Returns true if this voter set may be tried now. A different set resets the backoff.
-    fn may_try(&mut self, wanted: &[NodeId], now: Instant) -> bool {
-        if self.wanted != wanted {
-            *self = VoterChangeBackoff { wanted: wanted.to_vec(), ..VoterChangeBackoff::default() };
+    fn may_try(&mut self, target: &[NodeId], now: Instant) -> bool {
+        if self.target != target {
+            *self = VoterChangeBackoff { target: target.to_vec(), ..VoterChangeBackoff::default() };
         }
         self.not_before.is_none_or(|at| now >= at)
     }
@@ -87,11 +87,11 @@ pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
     let mut backoff = VoterChangeBackoff::default();
     loop {
         let view = rebalance.cluster.view();
-        let moves = !view.moves().is_empty() || !view.wanted().is_empty();
+        let moves = !view.moves().is_empty() || !view.scheduled_moves().is_empty();
         let pause = match (moves, rebalance::is_busy(&rebalance)) {
-            (true, true) => ROUND_BUSY,
-            (true, false) => ROUND,
-            (false, _) => IDLE,
+            (true, true) => ROUND_INTERVAL_BUSY,
+            (true, false) => ROUND_INTERVAL,
+            (false, _) => ROUND_INTERVAL_IDLE,
         };
         tokio::time::sleep(pause).await;
         track_down_members(&rebalance.cluster, &mut down_since);
@@ -106,19 +106,19 @@ pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
             }
         }
         let now = rebalance.clock.now();
-        let is_fit = |member| {
+        let is_eligible = |member| {
             down_since.get(&member).is_none_or(|since| now < *since + VOTER_REPLACEMENT_DELAY)
         };
-        let wanted = voters(&rebalance.cluster.view(), is_fit);
-        if wanted == rebalance.cluster.view().voters() {
+        let target = voters(&rebalance.cluster.view(), is_eligible);
+        if target == rebalance.cluster.view().voters() {
             backoff = VoterChangeBackoff::default();
             rebalance.set_voter_change_blocker(String::new());
-        } else if backoff.may_try(&wanted, now)
-            && let Err(reason) = rebalance.log.set_voters(wanted.clone()).await
+        } else if backoff.may_try(&target, now)
+            && let Err(reason) = rebalance.log.set_voters(target.clone()).await
         {
             let pause = backoff.record_failure(rebalance.clock.now());
             tracing::info!(%reason, ?pause, "cannot change the voters; will retry");
-            let names = wanted.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+            let names = target.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
             rebalance.set_voter_change_blocker(format!(
                 "cannot change the voters to {names}: {reason}; retrying every {} s",
                 pause.as_secs()
@@ -183,23 +183,28 @@ fn finish(rebalance: Arc<Rebalance>) -> RebalanceStep {
         }
         let mut waiting: BTreeMap<(NodeId, Partition), Epoch> = BTreeMap::new();
         for partition in view.moves().keys() {
-            for (_, joins) in job::needed(&view, *partition) {
-                waiting.insert((joins, *partition), view.last_changed(*partition));
+            for (_, node) in job::required_copies(&view, *partition) {
+                waiting.insert((node, *partition), view.last_changed(*partition));
             }
         }
-        let mut joining_nodes: Vec<NodeId> = waiting.keys().map(|(joins, _)| *joins).collect();
+        let mut joining_nodes: Vec<NodeId> = waiting.keys().map(|(node, _)| *node).collect();
         joining_nodes.dedup();
         let reports =
-            join_all(joining_nodes.iter().map(|joins| fetch_report(&rebalance, *joins))).await;
-        for (joins, report) in joining_nodes.into_iter().zip(reports) {
-            for one in report.as_ref().and_then(MovesReport::decode_moves).unwrap_or_default() {
-                let key = (joins, Partition(one.partition));
-                if one.done && one.is_joining && waiting.get(&key) == Some(&Epoch(one.session)) {
+            join_all(joining_nodes.iter().map(|node| fetch_report(&rebalance, *node))).await;
+        for (node, report) in joining_nodes.into_iter().zip(reports) {
+            for progress in report.as_ref().and_then(MovesReport::decode_moves).unwrap_or_default()
+            {
+                let key = (node, Partition(progress.partition));
+                if progress.done
+                    && progress.is_joining
+                    && waiting.get(&key) == Some(&Epoch(progress.session))
+                {
                     waiting.remove(&key);
                 }
             }
         }
-        let is_done = |partition: &Partition| !waiting.keys().any(|(_, open)| open == partition);
+        let is_done =
+            |partition: &Partition| !waiting.keys().any(|(_, pending)| pending == partition);
         let done: Vec<(Partition, Epoch)> = view
             .moves()
             .keys()
@@ -226,7 +231,8 @@ fn retire(rebalance: Arc<Rebalance>) -> RebalanceStep {
             };
             let owns = |partition: &Partition| view.owners(*partition).contains(member.id);
             let is_owner = view.partitions().all().any(|partition| owns(&partition));
-            if is_owner || !view.wanted().is_empty() || view.voters().contains(&member.id) {
+            if is_owner || !view.scheduled_moves().is_empty() || view.voters().contains(&member.id)
+            {
                 continue; // A voter must first be replaced by the voter selection.
             }
             let is_empty = is_dead

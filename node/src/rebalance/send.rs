@@ -67,7 +67,7 @@ pub(crate) fn send_page(
         }
         let session = atoll_ring::Epoch(request.session);
         rebalance.update_progress(Partition(request.partition), session, |progress| {
-            if !progress.joins {
+            if !progress.is_joining {
                 progress.keys += page.rows.len() as u64;
                 progress.bytes += page.bytes as u64;
             }
@@ -214,7 +214,7 @@ fn build_page(
     let mut page = CopyPage { rows: Vec::new(), bytes: 0, bytes_max, largest: 0, full: false };
     // Skip dropped buckets, and buckets whose replication factor does not include the peer.
     let view = rebalance.cluster.view();
-    let is_wanted = |row: &Bytes| {
+    let should_send = |row: &Bytes| {
         let bucket = bucket_of_row(row);
         let is_source = || {
             let n = rebalance.replica.buckets.copies(bucket);
@@ -235,7 +235,7 @@ fn build_page(
     if first > last {
         let unverified =
             rebalance.replica.quarantine.keys_of(partition, &request.after, DUMP_ROWS_MAX + 1);
-        for row in unverified.into_iter().filter(is_wanted) {
+        for row in unverified.into_iter().filter(should_send) {
             let value = rebalance.replica.disk.get(Keyspace::Data, &row)?;
             page.add(&rebalance.replica, row, value)?;
         }
@@ -244,31 +244,31 @@ fn build_page(
     let prefix = partition.0.to_be_bytes();
     while !page.full {
         let step = page.batch_rows();
-        let found =
+        let records =
             rebalance.replica.disk.scan_queued(Keyspace::Data, &prefix, Some(&after), step)?;
         let digests =
             rebalance.replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&after), step)?;
         let last_of = |rows: &[(Bytes, Bytes)]| rows.last().map(|(row, _)| row.clone());
         // More rows may follow the last row of a full scan.
-        let ends = [&found, &digests].into_iter().filter(|rows| rows.len() == step);
+        let ends = [&records, &digests].into_iter().filter(|rows| rows.len() == step);
         let batch_end = ends.filter_map(|rows| last_of(rows)).min();
         let in_batch = |row: &Bytes| batch_end.as_ref().is_none_or(|batch_end| row <= batch_end);
         // A digest without a record means that the record was lost.
         for (row, _) in digests.iter().filter(|(row, _)| in_batch(row)) {
-            if found.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
+            if records.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
                 replica::quarantine_record(&rebalance.replica, row, Bytes::new())?;
             }
         }
         let unverified = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
         let mut all: BTreeMap<Bytes, Option<Bytes>> =
             unverified.into_iter().filter(in_batch).map(|row| (row, None)).collect();
-        let found = found.into_iter().filter(|(row, _)| in_batch(row));
-        all.extend(found.map(|(row, value)| (row, Some(value))));
+        let records = records.into_iter().filter(|(row, _)| in_batch(row));
+        all.extend(records.map(|(row, value)| (row, Some(value))));
         for (row, value) in all {
             if rows::token_of_data(&row).is_none_or(|token| token.0 > last) {
                 return Ok(page);
             }
-            if is_wanted(&row) {
+            if should_send(&row) {
                 page.add(&rebalance.replica, row, value)?;
             }
         }

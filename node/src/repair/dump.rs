@@ -62,8 +62,8 @@ impl DumpPage {
         let record = value.and_then(|value| StoredRecord::decode(&row, value).ok());
         let state = record.map(|record| record.bytes);
         let bytes = 2 * row.len() + state.as_ref().map_or(0, Bytes::len);
-        let none_fits = self.bytes + bytes > PAGE_BYTES || self.rows.len() == DUMP_ROWS_MAX;
-        if self.full || (none_fits && !self.rows.is_empty()) {
+        let is_over_limit = self.bytes + bytes > PAGE_BYTES || self.rows.len() == DUMP_ROWS_MAX;
+        if self.full || (is_over_limit && !self.rows.is_empty()) {
             self.full = true;
             return;
         }
@@ -73,7 +73,7 @@ impl DumpPage {
             hint_for: (row.len() > data_row.len())
                 .then(|| rows::target_of_hint(&row))
                 .flatten()
-                .map(|at| at.0),
+                .map(|target| target.0),
             unverified: replica.unverified.covers(&data_row)
                 || replica.quarantine.covers(&data_row),
             row,
@@ -92,11 +92,11 @@ fn records(
     let mut page = DumpPage::default();
     let mut after = after.clone();
     while !page.full {
-        let found =
+        let batch =
             replica.disk.scan(Keyspace::Data, &prefix, scan_cursor(&after), SCAN_BATCH_ROWS)?;
         let last =
-            found.last().map(|(row, _)| row.clone()).filter(|_| found.len() == SCAN_BATCH_ROWS);
-        let mut both: BTreeMap<Bytes, Option<Bytes>> = replica
+            batch.last().map(|(row, _)| row.clone()).filter(|_| batch.len() == SCAN_BATCH_ROWS);
+        let mut merged: BTreeMap<Bytes, Option<Bytes>> = replica
             .quarantine
             .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
             .into_iter()
@@ -111,9 +111,9 @@ fn records(
         let ranges = replica.quarantine.overlapping(&partition_range).into_iter();
         let ranges = ranges.filter(|range| range.loss.copies().is_some());
         let ends = ranges.map(|range| range.rows.last.min(partition_range.last.clone()));
-        both.extend(ends.filter(|end| rest.contains(end)).map(|end| (end, None)));
-        both.extend(found.into_iter().map(|(row, value)| (row, Some(value))));
-        for (row, value) in both {
+        merged.extend(ends.filter(|end| rest.contains(end)).map(|end| (end, None)));
+        merged.extend(batch.into_iter().map(|(row, value)| (row, Some(value))));
+        for (row, value) in merged {
             page.add(replica, row.clone(), row, value.as_ref());
         }
         match last {
@@ -144,15 +144,15 @@ fn hints(
             after = Bytes::new();
         }
         while !page.full {
-            let found = replica.disk.scan(
+            let batch = replica.disk.scan(
                 Keyspace::Hints,
                 &prefix,
                 scan_cursor(&after),
                 SCAN_BATCH_ROWS,
             )?;
-            let Some((last, _)) = found.last() else { break };
+            let Some((last, _)) = batch.last() else { break };
             after = last.clone();
-            for (row, value) in &found {
+            for (row, value) in &batch {
                 page.add(replica, rows::data_of_hint(row), row.clone(), Some(value));
             }
         }

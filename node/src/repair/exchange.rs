@@ -193,20 +193,20 @@ impl<'a> MerkleExchange<'a> {
                 || self.recovering.contains(partition)
                 || !is_copied(&self.repair.cluster, self.peer, *partition)
         });
-        let found = self.differing_keys(differing).await?;
-        let is_equal = |found: &TreeDiff| found.complete && found.rows.is_empty();
-        let (equal, found): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            found.into_iter().partition(|(_, found)| is_equal(found));
+        let diffs = self.differing_keys(differing).await?;
+        let is_equal = |diff: &TreeDiff| diff.complete && diff.rows.is_empty();
+        let (equal, diffs): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            diffs.into_iter().partition(|(_, diff)| is_equal(diff));
         self.confirm(equal.into_keys().collect(), compared_at).await?;
-        if found.is_empty() {
+        if diffs.is_empty() {
             return Ok(ExchangeOutcome::Done);
         }
         if self.recovering.is_empty() {
             tokio::time::sleep(IN_FLIGHT_WAIT).await;
         }
         self.working_since = self.repair.clock.now();
-        let is_complete = found.values().all(|found| found.complete);
-        let complete = self.repair_all(found).await?;
+        let is_complete = diffs.values().all(|diff| diff.complete);
+        let complete = self.repair_all(diffs).await?;
         self.confirm(complete, compared_at).await?;
         Ok(if is_complete { ExchangeOutcome::Done } else { ExchangeOutcome::More })
     }
@@ -227,12 +227,12 @@ impl<'a> MerkleExchange<'a> {
             Some(_) | None => self.differing_trees().await?,
         };
         differing.retain(|tree, _| partitions.contains(&tree.partition));
-        let found = self.differing_keys(differing).await?;
-        let mut open: BTreeSet<TreeName> = found.keys().copied().collect();
-        for tree in self.repair_all(found).await? {
-            open.remove(&tree);
+        let diffs = self.differing_keys(differing).await?;
+        let mut unrepaired: BTreeSet<TreeName> = diffs.keys().copied().collect();
+        for tree in self.repair_all(diffs).await? {
+            unrepaired.remove(&tree);
         }
-        Ok(partitions - &open.into_iter().map(|tree| tree.partition).collect())
+        Ok(partitions - &unrepaired.into_iter().map(|tree| tree.partition).collect())
     }
 
     /// Records that these trees were equal at time `at`, apart from keys repaired since. A
@@ -246,7 +246,8 @@ impl<'a> MerkleExchange<'a> {
             shared.iter().all(|tree| self.equal.contains(tree))
         };
         let unverified = partitions.iter().filter(|partition| self.unverified.contains(partition));
-        let recovered: Vec<Partition> = unverified.copied().filter(|it| is_equal(it)).collect();
+        let recovered: Vec<Partition> =
+            unverified.copied().filter(|partition| is_equal(partition)).collect();
         if !recovered.is_empty() {
             let inherited = super::ranges::inherit(&self.repair.replica, self.peer, &recovered);
             if !inherited.await.map_err(failed)? {
@@ -259,17 +260,20 @@ impl<'a> MerkleExchange<'a> {
         for ended in join_all(ends).await {
             ended.map_err(|error| ExchangeError(error.to_string()))?;
         }
-        let recovered = partitions.iter().filter(|it| self.recovering.contains(it) && is_equal(it));
+        let recovered = partitions
+            .iter()
+            .filter(|partition| self.recovering.contains(partition) && is_equal(partition));
         let recovery = &self.repair.replica.lifecycle.recovery;
         recovery.synchronized(self.peer, recovered.copied(), self.epoch);
         recovery.skip_unreachable();
         if self.has_promises {
             let equal = partitions.iter().copied().filter(|partition| is_equal(partition));
-            let knows = |at: &Partition| self.repair.has_verified_strong_keys(self.peer, *at);
+            let is_peer_verified =
+                |partition: &Partition| self.repair.has_verified_strong_keys(self.peer, *partition);
             self.repair
                 .replica
                 .unverified
-                .confirm(equal.filter(knows).collect::<Vec<_>>(), self.peer);
+                .confirm(equal.filter(is_peer_verified).collect::<Vec<_>>(), self.peer);
         }
         self.repair.record_in_sync(self.peer, trees, at);
         Ok(())
@@ -334,10 +338,10 @@ impl<'a> MerkleExchange<'a> {
             let descents = stream::iter(chunk.to_vec())
                 .map(|(tree, depth)| self.descend(tree, depth, capacity))
                 .buffered(DESCENTS_MAX);
-            for (found, (tree, _)) in descents.collect::<Vec<_>>().await.into_iter().zip(chunk) {
-                let found = found?;
-                keys += found.rows.len();
-                all.insert(*tree, found);
+            for (diff, (tree, _)) in descents.collect::<Vec<_>>().await.into_iter().zip(chunk) {
+                let diff = diff?;
+                keys += diff.rows.len();
+                all.insert(*tree, diff);
             }
             self.throttle().await;
         }
@@ -366,13 +370,13 @@ impl<'a> MerkleExchange<'a> {
                 return Ok(TreeDiff { rows: Vec::new(), complete: true });
             }
         }
-        let mut found = self.differing_entries(tree, level, &paths, width, capacity).await?;
-        if found.rows.is_empty() && found.complete && width == HashWidth::Short {
-            found = self.differing_entries(tree, level, &paths, HashWidth::Full, capacity).await?;
+        let mut diff = self.differing_entries(tree, level, &paths, width, capacity).await?;
+        if diff.rows.is_empty() && diff.complete && width == HashWidth::Short {
+            diff = self.differing_entries(tree, level, &paths, HashWidth::Full, capacity).await?;
         }
-        found.rows.sort_unstable();
-        found.rows.dedup();
-        Ok(found)
+        diff.rows.sort_unstable();
+        diff.rows.dedup();
+        Ok(diff)
     }
 
     /// Returns the differing children of the given cells.
@@ -418,11 +422,11 @@ impl<'a> MerkleExchange<'a> {
         width: HashWidth,
         capacity: usize,
     ) -> Result<TreeDiff, ExchangeError> {
-        let mut found = TreeDiff { rows: Vec::new(), complete: true };
+        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
         let mut paths = paths.iter().peekable();
         while paths.peek().is_some() {
-            if found.rows.len() >= capacity {
-                found.complete = false;
+            if diff.rows.len() >= capacity {
+                diff.complete = false;
                 break;
             }
             let mut request = Fingerprints::new(width);
@@ -436,7 +440,7 @@ impl<'a> MerkleExchange<'a> {
                 if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
                     if sent.is_empty() {
                         // The tree is about to grow, which leaves fewer keys per cell.
-                        found.complete = false;
+                        diff.complete = false;
                         paths.next();
                         continue;
                     }
@@ -447,15 +451,15 @@ impl<'a> MerkleExchange<'a> {
                 paths.next();
             }
             let unmatched = self.compare_entries(tree, level, &request).await?;
-            found.complete &= !unmatched.truncated;
-            found.rows.extend(unmatched.missing.iter().map(|index| sent[*index as usize].clone()));
+            diff.complete &= !unmatched.truncated;
+            diff.rows.extend(unmatched.missing.iter().map(|index| sent[*index as usize].clone()));
             for (bucket, key) in unmatched.keys {
-                found.rows.push(self.row(tree.partition, BucketId(bucket), &key)?);
+                diff.rows.push(self.row(tree.partition, BucketId(bucket), &key)?);
             }
-            found.complete &= self.learn_buckets(&found.rows).await;
-            found.rows.retain(|row| self.needs_repair(tree, row));
+            diff.complete &= self.learn_buckets(&diff.rows).await;
+            diff.rows.retain(|row| self.needs_repair(tree, row));
         }
-        Ok(found)
+        Ok(diff)
     }
 
     async fn compare_entries(
@@ -492,10 +496,10 @@ impl<'a> MerkleExchange<'a> {
     /// buckets are purged separately on each side.
     fn needs_repair(&self, tree: TreeName, row: &Bytes) -> bool {
         let bucket = bucket_of_row(row);
-        let is_of_tree = self.repair.replica.trees.for_bucket(tree.partition, bucket) == Some(tree);
-        let matters =
+        let is_in_tree = self.repair.replica.trees.for_bucket(tree.partition, bucket) == Some(tree);
+        let is_relevant =
             !self.for_gc || self.repair.replica.kind_of(bucket).is_some_and(Kind::is_collectable);
-        is_of_tree && matters && !self.repair.replica.buckets.is_dropped(bucket)
+        is_in_tree && is_relevant && !self.repair.replica.buckets.is_dropped(bucket)
     }
 
     /// Validates a key reported by the peer and returns its row key.
@@ -560,9 +564,9 @@ impl<'a> MerkleExchange<'a> {
 fn is_copied(cluster: &Cluster, peer: NodeId, partition: Partition) -> bool {
     match cluster.view().owners(partition) {
         PartitionOwners::One(_) => false,
-        PartitionOwners::Joint { old, new } => {
-            changed_slots(old, new).iter().any(|(_, joins)| *joins == cluster.id || *joins == peer)
-        }
+        PartitionOwners::Joint { old, new } => changed_slots(old, new)
+            .iter()
+            .any(|(_, joining)| *joining == cluster.id || *joining == peer),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence, hints::PAGE},
+    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence, hints::PAGE_ROWS},
     storage::{Keyspace, StoreError, rows},
     threads::Scope,
 };
@@ -35,23 +35,23 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Initial retry delay for rejected hints, and the retry delay for an unresponsive owner.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Delay while a hint is queued for disk but not yet visible to scans.
 const QUEUED_HINT_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum number of rejected hints that are tracked and skipped until their retry. Beyond it, all
 /// hints wait.
-const REFUSED_MAX: usize = 1024;
+const REJECTED_MAX: usize = 1024;
 
 /// Maximum retry delay for rejected hints. The delay doubles with each rejection.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Delivers one owner's hints whenever it is up, or redirects them to the other owners if it is
 /// down for too long. Returns only if storage fails.
 pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
     let mut down_since: Option<Instant> = None;
-    let mut refused = RejectedHints::default();
+    let mut rejected = RejectedHints::default();
     loop {
         let added = repair.replica.hints.added.notified();
         let peer_up = repair.cluster.failure_detector.peer_up.notified();
@@ -59,7 +59,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         added.as_mut().enable();
         peer_up.as_mut().enable(); // Register before checking so that no change is missed.
         let now = repair.clock.now();
-        refused.clear_if_expired(now);
+        rejected.clear_if_expired(now);
         let up = repair.cluster.failure_detector.is_up(target);
         let redirect_at = match up {
             true => {
@@ -76,19 +76,19 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
             Some(until) if now >= until => HintDestination::AnyOtherOwner,
             Some(_) => HintDestination::Undecided,
         };
-        let has_new_hints = repair.replica.hints.count(target) > refused.rows.len() as u64;
+        let has_new_hints = repair.replica.hints.count(target) > rejected.rows.len() as u64;
         if to == HintDestination::Undecided || !has_new_hints {
             let wake_at =
-                if to == HintDestination::Undecided { redirect_at } else { refused.retry_at };
+                if to == HintDestination::Undecided { redirect_at } else { rejected.retry_at };
             tokio::select! { biased;
-                () = peer_up => refused = RejectedHints::default(),
+                () = peer_up => rejected = RejectedHints::default(),
                 () = added => {}
                 () = sleep_until(wake_at) => {}
             }
             continue;
         }
-        let refused_before = refused.rows.len();
-        let pass = deliver_all(&repair, target, to, &mut refused.rows);
+        let rejected_before = rejected.rows.len();
+        let pass = deliver_all(&repair, target, to, &mut rejected.rows);
         let Ok(pass) = Scope::Node.wrap(pass).await else {
             return; // Storage failed; the node is stopping.
         };
@@ -104,11 +104,11 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
             | HintDestination::AnyOtherOwner
             | HintDestination::Undecided => {}
         }
-        refused.start_backoff(repair.clock.now());
-        let nothing = pass.delivered == 0 && refused.rows.len() == refused_before;
+        rejected.start_backoff(repair.clock.now());
+        let made_no_progress = pass.delivered == 0 && rejected.rows.len() == rejected_before;
         let delay = match pass.complete {
-            false => PAUSE,
-            true if nothing => QUEUED_HINT_DELAY,
+            false => RETRY_DELAY,
+            true if made_no_progress => QUEUED_HINT_DELAY,
             true => continue,
         };
         tokio::select! { biased;
@@ -134,7 +134,7 @@ impl RejectedHints {
         if self.rows.is_empty() {
             *self = RejectedHints::default();
         } else if self.retry_at.is_none() {
-            self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
+            self.pause = (self.pause * 2).clamp(RETRY_DELAY, RETRY_DELAY_MAX);
             self.retry_at = Some(now + self.pause);
         }
     }
@@ -172,7 +172,7 @@ async fn deliver_all(
     repair: &AntiEntropy,
     target: NodeId,
     to: HintDestination,
-    refused: &mut BTreeSet<Bytes>,
+    rejected: &mut BTreeSet<Bytes>,
 ) -> Result<HandoffPass, StoreError> {
     let prefix = rows::hints_for(target);
     let mut after: Option<Bytes> = None;
@@ -183,11 +183,15 @@ async fn deliver_all(
     loop {
         while pass.complete && in_flight.len() < IN_FLIGHT_MAX {
             if waiting.is_empty() {
-                let page =
-                    repair.replica.disk.scan(Keyspace::Hints, &prefix, after.as_deref(), PAGE)?;
+                let page = repair.replica.disk.scan(
+                    Keyspace::Hints,
+                    &prefix,
+                    after.as_deref(),
+                    PAGE_ROWS,
+                )?;
                 let Some((last, _)) = page.last() else { break };
                 after = Some(last.clone());
-                waiting = page.into_iter().filter(|(row, _)| !refused.contains(row)).collect();
+                waiting = page.into_iter().filter(|(row, _)| !rejected.contains(row)).collect();
                 continue;
             }
             let bytes = waiting.front().map_or(0, |(_, value)| value.len());
@@ -209,7 +213,7 @@ async fn deliver_all(
                     {
                         Delivery::Done
                     }
-                    HintDestination::Target if owns_no_longer(&repair.replica, target, &row) => {
+                    HintDestination::Target if is_former_owner(&repair.replica, target, &row) => {
                         send_to_others(&repair.replica, target, &row, &value).await
                     }
                     HintDestination::Target => send(&repair.cluster, target, &row, &value).await,
@@ -230,13 +234,13 @@ async fn deliver_all(
                 pass.delivered +=
                     u64::from(repair.replica.hints.remove_delivered(target, &row, &value)?);
             }
-            Delivery::Damaged => {
+            Delivery::Corrupt => {
                 tracing::warn!(%target, "dropping a corrupt hint");
                 repair.replica.count_corrupt();
                 repair.replica.hints.discard(&row, &value)?;
             }
-            Delivery::Rejected if refused.len() < REFUSED_MAX => {
-                refused.insert(row);
+            Delivery::Rejected if rejected.len() < REJECTED_MAX => {
+                rejected.insert(row);
             }
             Delivery::Rejected | Delivery::Unreachable => pass.complete = false,
         }
@@ -244,7 +248,7 @@ async fn deliver_all(
 }
 
 /// Returns true if the target no longer owns the hint's key and would reject it.
-fn owns_no_longer(replica: &LocalReplica, target: NodeId, row: &Bytes) -> bool {
+fn is_former_owner(replica: &LocalReplica, target: NodeId, row: &Bytes) -> bool {
     let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_hint(row)) else { return false };
     !fence::node_stores_bucket(
         replica,
@@ -261,7 +265,7 @@ enum Delivery {
     /// The owner rejected this hint, e.g. because it has a different view. Other hints may proceed.
     Rejected,
     /// The stored hint is corrupt.
-    Damaged,
+    Corrupt,
     /// The owner did not respond or cannot accept any writes.
     Unreachable,
 }
@@ -276,7 +280,7 @@ async fn send_to_others(
     let data_row = rows::data_of_hint(row);
     let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::Rejected };
     let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
-        return Delivery::Damaged;
+        return Delivery::Corrupt;
     };
     let view = replica.cluster.view();
     let owners = view.owners(view.partition(Token::for_key(&bucket.0, &key)));
@@ -301,7 +305,7 @@ async fn send_to_others(
 /// Sends one hint to an owner and waits until it is fsynced there.
 async fn send(cluster: &Cluster, to: NodeId, row: &Bytes, value: &Bytes) -> Delivery {
     let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
-        return Delivery::Damaged;
+        return Delivery::Corrupt;
     };
     let data_row = rows::data_of_hint(row);
     let (bucket, key) =
@@ -313,7 +317,7 @@ async fn send(cluster: &Cluster, to: NodeId, row: &Bytes, value: &Bytes) -> Deli
         Ok(result) => {
             cluster.failure_detector.record_result(to, &result);
             match result {
-                Ok((_, Reply::Replicated(done))) if done.durable => Delivery::Done,
+                Ok((_, Reply::Replicated(ack))) if ack.durable => Delivery::Done,
                 Ok((_, Reply::Failed(failure))) => match failure.code {
                     ErrorCode::BucketDropped => Delivery::Done,
                     ErrorCode::Overloaded

@@ -1,9 +1,9 @@
 //! Recovery of quarantined keys.
 //!
-//! A corrupt record is moved to quarantine ([`crate::replica::set_aside`]). Its content survives,
-//! if at all, on the other owners. This task fetches the key from all of them and joins their
-//! states into a new record. Until that is on stable storage and the key is released, this node's
-//! responses for the key do not count.
+//! A corrupt record is moved to quarantine ([`crate::replica::quarantine_record`]). Its content
+//! survives, if at all, on the other owners. This task fetches the key from all of them and joins
+//! their states into a new record. Until that is on stable storage and the key is released, this
+//! node's responses for the key do not count.
 //!
 //! A key is released only when all of these hold:
 //! - **Every** other owner has responded, since any one of them may have the only copy of what was
@@ -41,15 +41,15 @@ const CONCURRENT_KEYS_MAX: usize = 4;
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Delay after the first attempt that did not release the key. It doubles with each attempt.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum retry delay.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The retry state of a quarantined key.
 struct QuarantinedKey {
     /// The ID of the corruption event.
-    damage: u64,
+    corruption_id: u64,
     /// The time at which this task first saw the corruption.
     since: Instant,
     retry_at: Instant,
@@ -80,7 +80,7 @@ pub(crate) async fn recovery_loop(replica: Arc<LocalReplica>) {
         let now = replica.clock.now();
         for (row, key) in &mut pending {
             if replica.quarantine.is_accepted(row) {
-                key.retry_at = key.retry_at.min(now + key.pause.min(PAUSE));
+                key.retry_at = key.retry_at.min(now + key.pause.min(RETRY_DELAY));
             }
         }
         update_pending(&mut pending, replica.quarantine.keys(), now);
@@ -94,8 +94,8 @@ pub(crate) async fn recovery_loop(replica: Arc<LocalReplica>) {
             tokio::select! { biased;
                 () = added => {}
                 () = peer_up => pending.values_mut().for_each(|key| {
-                    key.retry_at = key.retry_at.min(now + PAUSE);
-                    key.pause = PAUSE;
+                    key.retry_at = key.retry_at.min(now + RETRY_DELAY);
+                    key.pause = RETRY_DELAY;
                 }),
                 () = sleep_until(next) => {}
             }
@@ -115,13 +115,13 @@ fn update_pending(
     now: Instant,
 ) {
     let unverified: BTreeMap<Bytes, u64> = unverified.into_iter().collect();
-    pending.retain(|row, key| unverified.get(row) == Some(&key.damage));
-    for (row, damage) in unverified {
+    pending.retain(|row, key| unverified.get(row) == Some(&key.corruption_id));
+    for (row, corruption_id) in unverified {
         pending.entry(row).or_insert(QuarantinedKey {
-            damage,
+            corruption_id,
             since: now,
             retry_at: now,
-            pause: PAUSE,
+            pause: RETRY_DELAY,
         });
     }
 }
@@ -149,21 +149,21 @@ async fn compare_all(
         let compared = compared?;
         match compared {
             OwnerComparison::Complete if started_at >= release_at => {
-                replica.quarantine.release(&row, key.damage).await?;
+                replica.quarantine.release(&row, key.corruption_id).await?;
                 tracing::info!(row = %row.escape_ascii(), "corrupt record repaired");
             }
             OwnerComparison::AllUnverified if replica.quarantine.is_accepted(&row) => {
-                replica.quarantine.release(&row, key.damage).await?;
+                replica.quarantine.release(&row, key.corruption_id).await?;
                 tracing::warn!(row = %row.escape_ascii(), "data loss accepted for a corrupt key");
             }
             OwnerComparison::Complete => key.retry_at = release_at,
             OwnerComparison::AllUnverified | OwnerComparison::Incomplete => {
-                if compared == OwnerComparison::AllUnverified && key.pause == PAUSE {
+                if compared == OwnerComparison::AllUnverified && key.pause == RETRY_DELAY {
                     let row = row.escape_ascii();
                     tracing::error!(%row, "every replica of a key is corrupt or unverified");
                 }
                 key.retry_at = replica.clock.now() + key.pause;
-                key.pause = (key.pause * 2).min(PAUSE_MAX);
+                key.pause = (key.pause * 2).min(RETRY_DELAY_MAX);
             }
         }
     }
@@ -174,7 +174,7 @@ enum OwnerResponse {
     /// The owner's state, and whether it is unverified.
     State(WatermarkedState, bool),
     /// The owner's record is corrupt too.
-    Damaged,
+    Corrupt,
     NoResponse,
 }
 
@@ -188,7 +188,8 @@ pub(super) async fn compare(
     let (Some((bucket, key)), Some(partition)) =
         (rows::bucket_and_key(row), rows::partition_of_data(row))
     else {
-        return Ok(OwnerComparison::Incomplete); // The row key itself is corrupt, so it cannot be fetched.
+        // The row key itself is corrupt, so it cannot be fetched.
+        return Ok(OwnerComparison::Incomplete);
     };
     let view = replica.cluster.view();
     let bucket_owners = view.owners(partition).first(replica.buckets.copies(bucket));
@@ -217,7 +218,7 @@ pub(super) async fn compare(
                     None => joined = Some(remote),
                 }
             }
-            OwnerResponse::Damaged => {}
+            OwnerResponse::Corrupt => {}
             OwnerResponse::NoResponse => all_answered = false,
         }
     }
@@ -275,7 +276,7 @@ fn fetch_from_owner(
                 None => OwnerResponse::NoResponse,
             },
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Corrupt => {
-                OwnerResponse::Damaged
+                OwnerResponse::Corrupt
             }
             Ok(_) | Err(_) => OwnerResponse::NoResponse,
         }

@@ -32,7 +32,7 @@ use futures_util::{
 };
 use tokio::time::Instant;
 
-use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, PAUSE, PAUSE_MAX};
+use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, RETRY_DELAY, RETRY_DELAY_MAX};
 use crate::{
     clock::sleep_until,
     replica::{
@@ -74,7 +74,9 @@ pub(crate) async fn verify(replica: Arc<LocalReplica>) {
             for range in guard.ranges(|_| true) {
                 match partition_of(&replica, &range.rows) {
                     None => guard.replace(range.id, split(&replica, &range))?,
-                    Some(at) if range.loss.is_local() => verify_range(&replica, at, &range).await?,
+                    Some(partition) if range.loss.is_local() => {
+                        verify_range(&replica, partition, &range).await?
+                    }
                     Some(_) => {}
                 }
             }
@@ -98,7 +100,8 @@ fn partition_of(replica: &LocalReplica, range: &RowRange) -> Option<Partition> {
 /// Splits a range at the partition boundaries.
 fn split(replica: &LocalReplica, range: &DamagedRange) -> Vec<(RowRange, RangeLoss)> {
     let partitions = replica.cluster.view().partitions().all();
-    let parts = partitions.filter_map(|at| RowRange::for_partition(at).intersection(&range.rows));
+    let parts = partitions
+        .filter_map(|partition| RowRange::for_partition(partition).intersection(&range.rows));
     parts.map(|rows| (rows, range.loss)).collect()
 }
 
@@ -158,17 +161,19 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
         let (ids, origins): (BTreeSet<u64>, BTreeSet<u64>) =
             ranges.iter().map(|range| (range.id, range.origin)).unzip();
         retries.retain(|id, _| ids.contains(id));
-        found_at = origins.iter().map(|it| (*it, *found_at.get(it).unwrap_or(&now))).collect();
+        found_at =
+            origins.iter().map(|origin| (*origin, *found_at.get(origin).unwrap_or(&now))).collect();
         for range in &ranges {
             let Some(partition) = partition_of(&replica, &range.rows) else { continue };
             if replica.quarantine.has_unverified_digests(&range.rows) {
                 continue;
             }
             let started_at = replica.clock.now();
-            let retry = retries.entry(range.id).or_insert(Retry { at: started_at, pause: PAUSE });
+            let retry =
+                retries.entry(range.id).or_insert(Retry { at: started_at, pause: RETRY_DELAY });
             let is_accepted = replica.quarantine.is_range_accepted(partition, range);
             if is_accepted {
-                *retry = Retry { at: retry.at.min(started_at + PAUSE), pause: PAUSE };
+                *retry = Retry { at: retry.at.min(started_at + RETRY_DELAY), pause: RETRY_DELAY };
             }
             if retry.at > started_at {
                 continue;
@@ -181,20 +186,20 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
                 Ok(is_complete) => is_complete,
                 Err(error) => return replica.disk.fail_permanently(error),
             };
-            let again = replica.clock.now() + retry.pause;
+            let next_retry = replica.clock.now() + retry.pause;
             retry.at = match (is_final || is_accepted, is_complete) {
-                (true, _) => again,
+                (true, _) => next_retry,
                 (false, true) => final_from,
-                (false, false) => again.min(final_from),
+                (false, false) => next_retry.min(final_from),
             };
-            retry.pause = (retry.pause * 2).min(PAUSE_MAX);
+            retry.pause = (retry.pause * 2).min(RETRY_DELAY_MAX);
         }
         let now = replica.clock.now();
-        let next = retries.values().map(|retry| retry.at.max(now + PAUSE)).min();
+        let next = retries.values().map(|retry| retry.at.max(now + RETRY_DELAY)).min();
         tokio::select! { biased;
             () = changed => {}
             () = peer_up => retries.values_mut().for_each(|retry| {
-                *retry = Retry { at: retry.at.min(now + PAUSE), pause: PAUSE };
+                *retry = Retry { at: retry.at.min(now + RETRY_DELAY), pause: RETRY_DELAY };
             }),
             () = sleep_until(next) => {}
         }
@@ -221,10 +226,10 @@ impl RangeRepairPass<'_> {
             return guard.replace(self.range.id, Vec::new()).map(|()| true);
         }
         let promise = owner::promise_bound(replica, self.partition);
-        let mut left: Vec<(RowRange, RangeLoss)> = Vec::new();
-        let mut keep = |rows: RowRange, loss: RangeLoss| match left.last_mut() {
+        let mut remaining: Vec<(RowRange, RangeLoss)> = Vec::new();
+        let mut keep = |rows: RowRange, loss: RangeLoss| match remaining.last_mut() {
             Some(part) if part.0.last == rows.after && part.1 == loss => part.0.last = rows.last,
-            _ => left.push((rows, loss)),
+            _ => remaining.push((rows, loss)),
         };
         let (mut rest, mut is_complete) = (self.range.rows.clone(), true);
         while rest.after < rest.last {
@@ -236,7 +241,7 @@ impl RangeRepairPass<'_> {
             let rows = RowRange { after: rest.after, last: page.last.clone() };
             // An accepted loss need not wait if no replica can still receive what was lost.
             if self.is_final || (self.is_accepted && page.damaged_copies > 0) {
-                for row in page.strong_rows.iter().filter(|row| self.keeps(row)) {
+                for row in page.strong_rows.iter().filter(|row| self.stores_row(row)) {
                     owner::raise_promise(replica, row, promise)?;
                 }
                 if page.damaged_copies > 0 && !self.is_accepted {
@@ -247,15 +252,15 @@ impl RangeRepairPass<'_> {
             }
             rest.after = page.last;
         }
-        if self.is_final && is_complete && !left.is_empty() {
+        if self.is_final && is_complete && !remaining.is_empty() {
             let partition = self.partition;
             tracing::error!(%partition, "a corrupt key range has no intact replica");
         }
         replica.disk.synced().done().await?;
         let has_same_owners = replica.cluster.view().last_changed(self.partition)
             == view.last_changed(self.partition);
-        if has_same_owners && left != [(self.range.rows.clone(), self.range.loss)] {
-            guard.replace(self.range.id, left)?;
+        if has_same_owners && remaining != [(self.range.rows.clone(), self.range.loss)] {
+            guard.replace(self.range.id, remaining)?;
         }
         Ok(is_complete)
     }
@@ -274,9 +279,10 @@ impl RangeRepairPass<'_> {
         let Some(responses) = responses.into_iter().collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let Reply::Scanned(own) = handle_scan(replica, &request) else { return Ok(None) };
+        let Reply::Scanned(local) = handle_scan(replica, &request) else { return Ok(None) };
 
-        let ends = responses.iter().chain([&own]).map(|it| &it.last).filter(|it| !it.is_empty());
+        let ends =
+            responses.iter().chain([&local]).map(|page| &page.last).filter(|end| !end.is_empty());
         let last = ends.fold(&rest.last, Ord::min).clone();
         let affected = self.range.loss.copies().unwrap_or(0);
         // The owner at index i (from 0) stores the buckets with more than i copies.
@@ -290,10 +296,12 @@ impl RangeRepairPass<'_> {
         let mut damaged_copies = uncovered.fold(affected, u8::min);
 
         let mut digests: BTreeMap<Bytes, BTreeMap<NodeId, Digest>> = BTreeMap::new();
-        for (node, response) in peers.iter().zip(&responses).chain([(&replica.cluster.id, &own)]) {
+        for (node, response) in peers.iter().zip(&responses).chain([(&replica.cluster.id, &local)])
+        {
             let Some(mut listed) = response.decode_rows() else { return Ok(None) };
-            listed.retain(|it| it.row <= last && rest.contains(&it.row));
-            let is_unknown = |it: &ScannedRow| replica.buckets.is_unknown(bucket_of_row(&it.row));
+            listed.retain(|scanned| scanned.row <= last && rest.contains(&scanned.row));
+            let is_unknown =
+                |scanned: &ScannedRow| replica.buckets.is_unknown(bucket_of_row(&scanned.row));
             if *node != replica.cluster.id && listed.iter().any(is_unknown) {
                 gossip::pull(replica, *node, replica.clock.now() + FETCH_TIMEOUT).await;
                 if listed.iter().any(is_unknown) && !self.is_accepted {
@@ -307,14 +315,18 @@ impl RangeRepairPass<'_> {
         let copies_of = |row: &Bytes| replica.buckets.copies(bucket_of_row(row));
         digests.retain(|row, _| {
             let is_repairable = self.is_accepted || copies_of(row) > damaged_copies;
-            self.keeps(row) && is_repairable && copies_of(row) <= affected
+            self.stores_row(row) && is_repairable && copies_of(row) <= affected
         });
-        let differs = |(row, held): &(&Bytes, &BTreeMap<NodeId, Digest>)| {
-            let own = held.get(&replica.cluster.id).filter(|own| **own != ScannedRow::DAMAGED);
+        let differs = |(row, by_node): &(&Bytes, &BTreeMap<NodeId, Digest>)| {
+            let local_digest = by_node
+                .get(&replica.cluster.id)
+                .filter(|local_digest| **local_digest != ScannedRow::DAMAGED);
             let bucket_owners = view.live_owners(owners.first(copies_of(row)));
-            own.is_none() || bucket_owners.iter().any(|keeper| held.get(keeper) != own)
+            local_digest.is_none()
+                || bucket_owners.iter().any(|owner_id| by_node.get(owner_id) != local_digest)
         };
-        let differing: Vec<Bytes> = digests.iter().filter(differs).map(|it| it.0.clone()).collect();
+        let differing: Vec<Bytes> =
+            digests.iter().filter(differs).map(|entry| entry.0.clone()).collect();
         if !self.repair_keys(differing).await? {
             return Ok(None);
         }
@@ -342,10 +354,10 @@ impl RangeRepairPass<'_> {
         });
         let results: Vec<Result<bool, StoreError>> =
             repairs.buffered(CONCURRENT_KEYS_MAX).collect().await;
-        results.into_iter().try_fold(true, |all, one| Ok(all & one?))
+        results.into_iter().try_fold(true, |all, result| Ok(all & result?))
     }
 
-    fn keeps(&self, row: &Bytes) -> bool {
+    fn stores_row(&self, row: &Bytes) -> bool {
         let bucket = bucket_of_row(row);
         self.replica.buckets.active(bucket).is_ok()
             && fence::stores_bucket(self.replica, self.partition, bucket)
@@ -391,9 +403,9 @@ async fn scan_peer(
     }
 }
 
-/// Handles a [`Scan`] of a range: returns the keys of all buckets with their digests. The page ends
-/// at the next boundary of a quarantined range, so that [`Scanned::damaged_copies`] holds for all
-/// of it.
+/// Handles a [`ScanRequest`] for a range: returns the keys of all buckets with their digests. The
+/// page ends at the next boundary of a quarantined range, so that [`ScanReply::damaged_copies`]
+/// holds for all of it.
 pub(crate) fn handle_scan(replica: &LocalReplica, request: &ScanRequest) -> Reply {
     try_scan(replica, request).map_or_else(failed, Reply::Scanned)
 }
@@ -414,7 +426,9 @@ fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, 
         let prefix = partition.0.to_be_bytes();
         let stored = replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&page.after), limit);
         let stored = stored.map_err(|error| replica::storage_failure(&error))?;
-        digests.extend(stored.into_iter().map(|(row, it)| (row, RecordSummary::read(&it).digest)));
+        digests.extend(
+            stored.into_iter().map(|(row, value)| (row, RecordSummary::read(&value).digest)),
+        );
         let damaged = replica.quarantine.keys_of(partition, &page.after, limit);
         digests.extend(damaged.into_iter().map(|row| (row, ScannedRow::DAMAGED)));
         if let Some(last) = digests.keys().nth(limit - 1) {
@@ -465,10 +479,12 @@ pub(super) async fn inherit(
         let last = if page.last.is_empty() { rest.last.clone() } else { page.last };
         let rows = RowRange { after: std::mem::replace(&mut rest.after, last.clone()), last };
         let parts = partitions.iter().filter(|_| page.damaged_copies > 0);
-        for part in parts.filter_map(|at| RowRange::for_partition(*at).intersection(&rows)) {
+        for part in
+            parts.filter_map(|partition| RowRange::for_partition(*partition).intersection(&rows))
+        {
             let loss = RangeLoss::Keys { copies: page.damaged_copies };
-            let known = replica.quarantine.overlapping(&part);
-            if !known.iter().any(|range| range.rows == part && range.loss == loss) {
+            let existing = replica.quarantine.overlapping(&part);
+            if !existing.iter().any(|range| range.rows == part && range.loss == loss) {
                 replica.disk.guard().quarantine(part, loss)?;
             }
         }

@@ -56,16 +56,16 @@ impl MerkleExchange<'_> {
     /// local stable storage.
     pub(super) async fn repair_all(
         &mut self,
-        found: BTreeMap<TreeName, TreeDiff>,
+        diffs: BTreeMap<TreeName, TreeDiff>,
     ) -> Result<Vec<TreeName>, ExchangeError> {
-        for (TreeName { partition, .. }, found) in &found {
-            let backlog = u32::try_from(found.rows.len()).unwrap_or(u32::MAX);
+        for (TreeName { partition, .. }, diff) in &diffs {
+            let backlog = u32::try_from(diff.rows.len()).unwrap_or(u32::MAX);
             self.repair.update_stats(*partition, |stats| {
                 stats.backlog = stats.backlog.saturating_add(backlog)
             });
         }
-        let all = found.keys().copied().collect::<Vec<_>>();
-        let result = self.repair_each(found).await;
+        let all = diffs.keys().copied().collect::<Vec<_>>();
+        let result = self.repair_each(diffs).await;
         for tree in all {
             // The next exchange finds any remaining keys.
             self.repair.update_stats(tree.partition, |stats| stats.backlog = 0);
@@ -75,16 +75,16 @@ impl MerkleExchange<'_> {
 
     async fn repair_each(
         &mut self,
-        found: BTreeMap<TreeName, TreeDiff>,
+        diffs: BTreeMap<TreeName, TreeDiff>,
     ) -> Result<Vec<TreeName>, ExchangeError> {
         let mut incomplete = std::collections::BTreeSet::new();
         let mut rows = Vec::new();
-        let trees: Vec<TreeName> = found.keys().copied().collect();
-        for (tree, found) in found {
-            if !found.complete {
+        let trees: Vec<TreeName> = diffs.keys().copied().collect();
+        for (tree, diff) in diffs {
+            if !diff.complete {
                 incomplete.insert(tree);
             }
-            rows.extend(found.rows.into_iter().map(|row| (tree, row)));
+            rows.extend(diff.rows.into_iter().map(|row| (tree, row)));
         }
         let mut largest = VALUE_BYTES_MAX; // Assume the worst case until sizes are known.
         let mut rest = &rows[..];
@@ -130,7 +130,7 @@ impl MerkleExchange<'_> {
         }
         let synced = self.repair.replica.disk.synced().done().await;
         synced.map_err(|error| ExchangeError(error.to_string()))?;
-        Ok(trees.into_iter().filter(|one| !incomplete.contains(one)).collect())
+        Ok(trees.into_iter().filter(|tree| !incomplete.contains(tree)).collect())
     }
 
     /// Repairs one key: joins the peer's state into the local copy and sends the result back if the
@@ -203,9 +203,9 @@ impl MerkleExchange<'_> {
             ..ReplicateRequest::durable(key.clone(), state)
         };
         match self.call_for_bucket(bucket, Request::Replicate(replicate)).await? {
-            Reply::Replicated(done) if done.durable => Ok((KeyRepairOutcome::Repaired, bytes)),
-            Reply::Replicated(done) => {
-                if let Some(promised) = done.promised {
+            Reply::Replicated(ack) if ack.durable => Ok((KeyRepairOutcome::Repaired, bytes)),
+            Reply::Replicated(ack) => {
+                if let Some(promised) = ack.promised {
                     self.finish_paxos_round(kind, bucket, &key, promised);
                 }
                 Ok((KeyRepairOutcome::RepairedLocally, bytes))
@@ -224,9 +224,9 @@ impl MerkleExchange<'_> {
 
     /// Reads the local state. A corrupt record is quarantined and treated as missing.
     fn local_state(&self, row: &Bytes, kind: Kind) -> Result<CrdtState, ExchangeError> {
-        let own = replica::read(&self.repair.replica, row)
+        let local = replica::read(&self.repair.replica, row)
             .map_err(|error| ExchangeError(error.to_string()))?;
-        Ok(own.map_or_else(|| CrdtState::unknown(kind), |record| record.state))
+        Ok(local.map_or_else(|| CrdtState::unknown(kind), |record| record.state))
     }
 
     /// Handles a key whose record is corrupt on the peer. Normally the peer repairs it and a later

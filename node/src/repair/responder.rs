@@ -46,9 +46,9 @@ pub(crate) fn handle_request(
     };
     let response = match request {
         Request::CompareRoots(request) => compare_roots(repair, peer, envelope, request)
-            .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
+            .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
         Request::Compare(request) => compare_cells(&repair.replica, peer, request)
-            .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
+            .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
         Request::Entries(request) => compare_entries(&repair.replica, peer, request).map(|keys| {
             let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
             Reply::Unmatched(EntriesReply { entries })
@@ -65,7 +65,7 @@ fn compare_roots(
     envelope: &Envelope,
     request: &CompareRootsRequest,
 ) -> Result<DifferingCells, Failure> {
-    same_view(&repair.cluster, envelope)?;
+    check_same_view(&repair.cluster, envelope)?;
     let trees = &repair.replica.trees;
     let shared = trees.shared(peer);
     let local = MerkleTree::from_leaves(trees.roots(peer).into_iter());
@@ -76,7 +76,7 @@ fn compare_roots(
     let is_unverified = |rows| repair.replica.quarantine.has_unverified_digests(&rows);
     if is_unverified(RowRange::ALL) {
         hidden.extend(
-            shared.iter().filter(|it| is_unverified(RowRange::for_partition(it.partition))),
+            shared.iter().filter(|name| is_unverified(RowRange::for_partition(name.partition))),
         );
     }
     let mut response = DifferingCells::default();
@@ -89,7 +89,8 @@ fn compare_roots(
             let first = child.path as usize * span;
             shared.get(first.min(shared.len())..(first + span).min(shared.len())).unwrap_or(&[])
         };
-        let hides = |nibble: u32| below(cell.child(nibble)).iter().any(|one| hidden.contains(one));
+        let hides =
+            |nibble: u32| below(cell.child(nibble)).iter().any(|name| hidden.contains(name));
         let hiding =
             (0..16).filter(|nibble| hides(*nibble)).fold(0, |bits, nibble| bits | 1 << nibble);
         let differing = remote.differing(cells.width, &children) | hiding;
@@ -100,7 +101,7 @@ fn compare_roots(
         if cell.level + 1 == local.depth() {
             let differing =
                 DifferingCells::indices(differing).map(|nibble| below(cell.child(nibble)).first());
-            response.depths.extend(differing.map(|one| one.map_or(0, |one| trees.depth(*one))));
+            response.depths.extend(differing.map(|name| name.map_or(0, |name| trees.depth(*name))));
         }
     }
     repair.record_in_sync(peer, equal.into_iter().copied(), repair.clock.now());
@@ -113,7 +114,7 @@ fn compare_cells(
     peer: NodeId,
     request: &CompareRequest,
 ) -> Result<DifferingCells, Failure> {
-    let name = tree(replica, peer, request.partition, request.n)?;
+    let name = checked_tree(replica, peer, request.partition, request.n)?;
     let cells = CellBatch::decode(&request.hashes).map_err(|_| malformed())?;
     if request.level >= LEVEL_MAX {
         return Err(malformed());
@@ -139,27 +140,29 @@ fn compare_entries(
     peer: NodeId,
     request: &EntriesRequest,
 ) -> Result<Keys, Failure> {
-    let name = tree(replica, peer, request.partition, request.n)?;
+    let name = checked_tree(replica, peer, request.partition, request.n)?;
     let remote = Fingerprints::decode(&request.fingerprints).map_err(|_| malformed())?;
     let hidden = hidden(replica, name, remote.width)?;
     let mut response = Keys::default();
-    let mut at = 0;
+    let mut offset = 0;
     for (path, count) in remote.cells {
         let cell = checked_cell(request.level, path)?;
         let local = replica.trees.entries(name, cell);
         let local = local.map_err(|error| storage_failure(&error))?;
         let fingerprints: Vec<u64> = local.iter().map(|entry| entry.fingerprint).collect();
-        let (missing, left) =
-            unmatched(remote.width, &remote.fingerprints[at..at + count], &fingerprints);
-        let index =
-            |index: &usize| u32::try_from(at + index).expect("the message size bounds the index");
+        let (missing, local_only) =
+            unmatched(remote.width, &remote.fingerprints[offset..offset + count], &fingerprints);
+        let index = |index: &usize| {
+            u32::try_from(offset + index).expect("the message size bounds the index")
+        };
         response.missing.extend(missing.iter().map(index));
-        let named = left.iter().filter_map(|index| rows::bucket_and_key(&local[*index].row));
-        response.keys.extend(named.map(|(bucket, key)| (bucket.0, key)));
+        let local_keys =
+            local_only.iter().filter_map(|index| rows::bucket_and_key(&local[*index].row));
+        response.keys.extend(local_keys.map(|(bucket, key)| (bucket.0, key)));
         let is_here = |row: &&Bytes| replica.trees.cell_of(row, request.level) == Some(cell);
         let hiding = hidden.iter().filter(is_here).filter_map(rows::bucket_and_key);
         response.keys.extend(hiding.map(|(bucket, key)| (bucket.0, key)));
-        at += count;
+        offset += count;
     }
     Ok(response)
 }
@@ -196,17 +199,22 @@ fn trees_with_hidden(
     };
     let unverified: BTreeSet<TreeName> =
         replica.quarantine.keys().iter().filter_map(|(row, _)| name(row)).collect();
-    let mut found = BTreeSet::new();
+    let mut trees = BTreeSet::new();
     for name in unverified {
         if !hidden(replica, name, width)?.is_empty() {
-            found.insert(name);
+            trees.insert(name);
         }
     }
-    Ok(found)
+    Ok(trees)
 }
 
 /// Returns the requested tree if it is shared with the peer and its digests are verified.
-fn tree(replica: &LocalReplica, peer: NodeId, partition: u16, n: u8) -> Result<TreeName, Failure> {
+fn checked_tree(
+    replica: &LocalReplica,
+    peer: NodeId,
+    partition: u16,
+    n: u8,
+) -> Result<TreeName, Failure> {
     let name = TreeName { partition: Partition(partition), n };
     if replica.trees.shared(peer).binary_search(&name).is_err() {
         let detail = format!(
@@ -228,7 +236,7 @@ fn checked_cell(level: u8, path: u32) -> Result<CellId, Failure> {
     Ok(CellId { level, path })
 }
 
-fn same_view(cluster: &Cluster, envelope: &Envelope) -> Result<(), Failure> {
+fn check_same_view(cluster: &Cluster, envelope: &Envelope) -> Result<(), Failure> {
     let epoch = cluster.view().epoch();
     if envelope.epoch != epoch {
         let detail = format!(

@@ -237,7 +237,7 @@ fn check_digest(
     let stored_summary = trees.summary(row)?;
     let correct_summary = record.summary();
     let is_current =
-        || replica.disk.get(Keyspace::Data, row).map(|now| now.as_ref() == Some(value));
+        || replica.disk.get(Keyspace::Data, row).map(|current| current.as_ref() == Some(value));
     if stored_summary != Some(correct_summary) && is_current()? {
         replica.count_corrupt();
         tracing::warn!(row = %row.escape_ascii(), "the stored digest of a record was wrong; rewriting it");

@@ -42,23 +42,23 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
                 if replica.can_serve_now(&envelope, replica.cluster.id, &request.key) =>
             {
                 match accept_write(replica, &envelope, &request, ctx) {
-                    Ok((state, _)) => accepted.push((frame.id, state)),
+                    Ok((write, _)) => accepted.push((frame.id, write)),
                     Err(refusal) => replies.add(MessageKind::Replicate, frame.id, &failed(refusal)),
                 }
             }
             _ => {}
         });
     }
-    let latest = accepted.iter().map(|(_, state)| state.ctx.deadline).max();
-    let strongest_ack = accepted.iter().map(|(_, state)| state.ack).max();
+    let latest = accepted.iter().map(|(_, write)| write.ctx.deadline).max();
+    let strongest_ack = accepted.iter().map(|(_, write)| write.ack).max();
     let (Some(latest), Some(strongest_ack)) = (latest, strongest_ack) else {
         return HandlerReply::Ready(replies.into_reply());
     };
     let all = replica.disk.all_queued(strongest_ack);
     HandlerReply::Deferred(Box::pin(async move {
         let written = tokio::time::timeout_at(latest, all.done()).await.ok();
-        for (id, state) in accepted {
-            let reply = state.into_reply(&replies.replica, written.clone());
+        for (id, write) in accepted {
+            let reply = write.into_reply(&replies.replica, written.clone());
             replies.add(MessageKind::Replicate, id, &reply);
         }
         replies.into_reply()

@@ -287,11 +287,11 @@ impl BucketCatalog {
     /// Changes the access state. The ticket completes when the change is durable.
     fn change_access<E>(
         &self,
-        make: impl FnOnce(&mut AccessControl) -> Result<bool, E>,
+        apply: impl FnOnce(&mut AccessControl) -> Result<bool, E>,
     ) -> Result<(bool, CommitTicket), E> {
         let mut state = self.state.write();
         let mut access = AccessControl::clone(state.registry.access());
-        let changed = make(&mut access)?;
+        let changed = apply(&mut access)?;
         if changed {
             state.registry.set_access(access);
         }
@@ -307,14 +307,14 @@ impl BucketCatalog {
         }
     }
 
-    /// Applies `make`, which returns the bucket that it changed, if any. The ticket completes when
+    /// Runs `apply`, which returns the bucket that it changed, if any. The ticket completes when
     /// the change is durable.
     fn change<T, E>(
         &self,
-        make: impl FnOnce(&mut Registry) -> Result<(T, Option<BucketId>), E>,
+        apply: impl FnOnce(&mut Registry) -> Result<(T, Option<BucketId>), E>,
     ) -> Result<(T, CommitTicket), E> {
         let mut state = self.state.write();
-        let (result, changed) = make(&mut state.registry)?;
+        let (result, changed) = apply(&mut state.registry)?;
         Ok((result, self.persist(&mut state, changed.as_slice())))
     }
 
@@ -323,12 +323,12 @@ impl BucketCatalog {
     fn persist(&self, state: &mut CatalogState, changed: &[BucketId]) -> CommitTicket {
         Scope::Node.assert_held();
         let access = state.registry.access().clone();
-        let is_other = |known: &mut Arc<AccessControl>| {
-            let is_other = !Arc::ptr_eq(known, &access) && *known != access;
-            *known = access.clone();
-            is_other
+        let replace_if_changed = |current: &mut Arc<AccessControl>| {
+            let is_changed = !Arc::ptr_eq(current, &access) && *current != access;
+            *current = access.clone();
+            is_changed
         };
-        let access_changed = self.access.send_if_modified(is_other);
+        let access_changed = self.access.send_if_modified(replace_if_changed);
         let min_revision = state.registry.min_revision();
         let min_revision_changed =
             std::mem::replace(&mut state.stored_min_revision, min_revision) != min_revision;

@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// Maximum number of hints read per scan. Small, because each may be as large as the per-key limit.
-pub(crate) const PAGE: usize = 64;
+pub(crate) const PAGE_ROWS: usize = 64;
 
 /// The hints of a node.
 pub(crate) struct Hints {
@@ -74,7 +74,7 @@ impl Hints {
         let mut usage: BTreeMap<NodeId, HintUsage> = BTreeMap::new();
         let mut after: Option<Bytes> = None;
         loop {
-            let page = self.disk.scan_queued(Keyspace::Hints, &[], after.as_deref(), PAGE)?;
+            let page = self.disk.scan_queued(Keyspace::Hints, &[], after.as_deref(), PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             for (row, value) in &page {
@@ -169,7 +169,7 @@ impl Hints {
             // delivered again.
             return Ok(false);
         }
-        self.removed(target, value);
+        self.subtract_usage(target, value);
         let write = RowWrite { space: Keyspace::Hints, row: row.clone(), value: None };
         self.disk.write(vec![write], AckLevel::Written);
         Ok(true)
@@ -184,7 +184,7 @@ impl Hints {
         }
     }
 
-    fn removed(&self, target: NodeId, value: &Bytes) {
+    fn subtract_usage(&self, target: NodeId, value: &Bytes) {
         let mut all = self.usage.lock();
         let usage = all.entry(target).or_default();
         usage.count = usage.count.saturating_sub(1);

@@ -122,9 +122,9 @@ impl Lifecycle {
         let random = match renewals {
             0 => self.boot_info.id,
             _ => {
-                let more =
+                let input =
                     [self.boot_info.id.to_be_bytes(), u64::from(renewals).to_be_bytes()].concat();
-                let hash = blake3::hash(&more);
+                let hash = blake3::hash(&input);
                 u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
             }
         };
@@ -165,7 +165,8 @@ impl Lifecycle {
         NodeStart { number: self.start_number.load(Ordering::Relaxed), id: self.boot_info.id }
     }
 
-    /// Raises the number of this start above one that a peer knows from a lost history.
+    /// Raises this start's sequence number above `known`, the number of a lost start that a peer
+    /// remembers.
     pub(crate) fn number_start_above(&self, known: u64) {
         if self.start_number.fetch_max(known.saturating_add(1), Ordering::Relaxed) > known {
             return;

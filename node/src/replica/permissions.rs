@@ -62,12 +62,12 @@ impl Permissions {
     }
 
     /// Returns true if these certificates have connected, or occur in a grant or a revocation.
-    fn knows(&self, certificates: &CertificateSelector) -> bool {
+    fn is_known(&self, certificates: &CertificateSelector) -> bool {
         let access = self.buckets.access().borrow().clone();
-        let names_it =
+        let is_grantee =
             |grant: &Grant| CertificateSelector::ByName(grant.grantee.clone()) == *certificates;
         self.connected.lock().contains(certificates)
-            || access.grants().chain(access.removed_grants()).any(names_it)
+            || access.grants().chain(access.removed_grants()).any(is_grantee)
             || access.revoked().any(|(revoked, _)| revoked == *certificates)
     }
 
@@ -142,7 +142,7 @@ pub(crate) fn check_right(
     if !Arc::ptr_eq(&cache.access, &access) || cache.rights.len() >= CACHE_ENTRIES_MAX {
         *cache = RightsCache { access: access.clone(), rights: BTreeMap::new() };
     }
-    if cache.rights.get(&(holder.id, bucket)).is_some_and(|held| *held >= Some(right)) {
+    if cache.rights.get(&(holder.id, bucket)).is_some_and(|granted| *granted >= Some(right)) {
         return Ok(()); // The common case.
     }
     let Some(entry) = permissions.buckets.entry(bucket) else {
@@ -152,9 +152,13 @@ pub(crate) fn check_right(
         return check_right(permissions, caller, right, bucket);
     };
     let name = entry.definition.name.as_str();
-    let held = access.right(&holder.name, name);
-    cache.rights.insert((holder.id, bucket), held);
-    if held >= Some(right) { Ok(()) } else { Err(missing_grant(permissions, caller, right, name)) }
+    let granted = access.right(&holder.name, name);
+    cache.rights.insert((holder.id, bucket), granted);
+    if granted >= Some(right) {
+        Ok(())
+    } else {
+        Err(missing_grant(permissions, caller, right, name))
+    }
 }
 
 /// Sets the write's user to the caller. Only nodes are trusted to specify another user.
@@ -180,9 +184,9 @@ pub(crate) fn check_bucket_change(
             check_right(permissions, caller, Right::Manage, *bucket)
         }
         RegistryChange::Create(_) if holder.roles.contains(Role::Operator) => Ok(()),
-        RegistryChange::Create(wanted) => {
+        RegistryChange::Create(spec) => {
             let registry = permissions.buckets.registry();
-            let (access, name) = (registry.access(), wanted.name.as_str());
+            let (access, name) = (registry.access(), spec.name.as_str());
             permissions.check_current(access)?;
             if access.right(&holder.name, name).is_some() && registry.resolve(name).is_ok() {
                 // Nothing is created: the bucket already exists, as requested or in conflict.
@@ -200,9 +204,9 @@ pub(crate) fn check_bucket_change(
                 }
                 Privilege::Role(_) => 0,
             };
-            let reasons = access.matching_grants(&holder.name, name);
-            let fewest = reasons.filter(|(right, _)| *right == Right::Manage);
-            match fewest.map(|(_, grant)| bucket_count(grant)).min() {
+            let grants = access.matching_grants(&holder.name, name);
+            let manage_grants = grants.filter(|(right, _)| *right == Right::Manage);
+            match manage_grants.map(|(_, grant)| bucket_count(grant)).min() {
                 None => Err(missing_grant(permissions, caller, Right::Manage, name)),
                 Some(bucket_count) if bucket_count >= BUCKETS_PER_GRANT_MAX => {
                     let detail = format!(
@@ -249,7 +253,7 @@ fn check_revocation(
              it: atoll cluster leave {me}"
         ));
     }
-    if revocation.only_if_known && !permissions.knows(certificates) {
+    if revocation.only_if_known && !permissions.is_known(certificates) {
         return Err(format!("{} {certificates}", Revocation::UNKNOWN));
     }
     Ok(())

@@ -42,7 +42,7 @@ use crate::{
 pub const QUARANTINE_MAX: usize = 65_536;
 
 /// Rows read per scan at startup. Small, because each may be as large as a record.
-const PAGE: usize = 64;
+const PAGE_ROWS: usize = 64;
 
 /// The quarantined keys and ranges of a node.
 pub(crate) struct Quarantine {
@@ -59,7 +59,7 @@ struct QuarantineState {
     /// The rows of quarantined keys, each with the ID of its latest corruption event. A repair
     /// releases a key only if it began after that event.
     keys: BTreeMap<Bytes, u64>,
-    damages: u64,
+    last_corruption_id: u64,
     /// Partitions in which an operator has accepted the loss of quarantined keys.
     accepted: BTreeSet<Partition>,
     /// Like `accepted`, for ranges. Applies to the ranges whose origin is below the stored number.
@@ -72,24 +72,24 @@ impl Quarantine {
         disk: Arc<CommitQueue>,
         buckets: Arc<BucketCatalog>,
     ) -> Result<Self, StoreError> {
-        let named = disk.scan(Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
-        let mut named: BTreeSet<Bytes> =
-            named.into_iter().map(|(row, _)| row.slice(rows::QUARANTINED.len()..)).collect();
+        let marked = disk.scan(Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
+        let mut marked: BTreeSet<Bytes> =
+            marked.into_iter().map(|(row, _)| row.slice(rows::QUARANTINED.len()..)).collect();
         let mut state = QuarantineState::default();
-        state.keys.extend(named.iter().map(|row| (row.clone(), 0)));
+        state.keys.extend(marked.iter().map(|row| (row.clone(), 0)));
         let (mut writes, mut after) = (Vec::new(), None::<Bytes>);
         loop {
-            let page = disk.scan(Keyspace::Quarantine, b"", after.as_deref(), PAGE)?;
+            let page = disk.scan(Keyspace::Quarantine, b"", after.as_deref(), PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            for (row, _) in page.into_iter().filter(|(row, _)| !named.remove(row)) {
+            for (row, _) in page.into_iter().filter(|(row, _)| !marked.remove(row)) {
                 writes.push(meta::write(rows::quarantined(&row), &[]));
                 state.keys.insert(row, 0);
             }
         }
         let restored =
             |row| RowWrite { space: Keyspace::Quarantine, row, value: Some(Bytes::new()) };
-        writes.extend(named.into_iter().map(restored));
+        writes.extend(marked.into_iter().map(restored));
         if !writes.is_empty() {
             drop(disk.write(writes, AckLevel::Written));
         }
@@ -140,7 +140,7 @@ impl Quarantine {
 
     /// Returns the rows of the individually quarantined keys, with their corruption event IDs.
     pub(crate) fn keys(&self) -> Vec<(Bytes, u64)> {
-        self.state.lock().keys.iter().map(|(row, damage)| (row.clone(), *damage)).collect()
+        self.state.lock().keys.iter().map(|(row, id)| (row.clone(), *id)).collect()
     }
 
     /// Returns up to `limit` rows of a partition's quarantined keys that follow `after`, in order.
@@ -155,16 +155,16 @@ impl Quarantine {
         rows.take_while(|row| row.starts_with(&prefix)).take(limit).cloned().collect()
     }
 
-    /// Quarantines a newly corrupt key, keeping `damaged` for inspection. `writes` go into the same
-    /// batch. Writes queued later become durable no earlier than the quarantine.
+    /// Quarantines a newly corrupt key, keeping `corrupt_bytes` for inspection. `writes` go into
+    /// the same batch. Writes queued later become durable no earlier than the quarantine.
     pub(crate) fn add(
         &self,
         row: &Bytes,
-        damaged: Bytes,
+        corrupt_bytes: Bytes,
         mut writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
         if self.insert(row) {
-            writes.extend(key_rows(row, Some(damaged)));
+            writes.extend(key_rows(row, Some(corrupt_bytes)));
         } else if let Some(partition) = rows::partition_of_data(row) {
             let result = self
                 .disk
@@ -195,9 +195,9 @@ impl Quarantine {
         let mut state = self.state.lock();
         let has_capacity = state.keys.len() < self.keys_max || state.keys.contains_key(row);
         if has_capacity {
-            state.damages += 1;
-            let damage = state.damages;
-            state.keys.insert(row.clone(), damage);
+            state.last_corruption_id += 1;
+            let corruption_id = state.last_corruption_id;
+            state.keys.insert(row.clone(), corruption_id);
         }
         has_capacity
     }
@@ -232,14 +232,14 @@ impl Quarantine {
     }
 
     /// Releases a key once its queued repair is durable. The key stays quarantined if its record
-    /// was corrupted again after the event `damage`.
-    pub(crate) async fn release(&self, row: &Bytes, damage: u64) -> Result<(), StoreError> {
-        if self.state.lock().keys.get(row) != Some(&damage) {
+    /// was corrupted again after the event `corruption_id`.
+    pub(crate) async fn release(&self, row: &Bytes, corruption_id: u64) -> Result<(), StoreError> {
+        if self.state.lock().keys.get(row) != Some(&corruption_id) {
             return Ok(());
         }
         self.disk.write(key_rows(row, None), AckLevel::Durable).done().await?;
         let mut state = self.state.lock();
-        if state.keys.get(row) == Some(&damage) {
+        if state.keys.get(row) == Some(&corruption_id) {
             state.keys.remove(row);
         }
         drop(state);
@@ -258,10 +258,10 @@ fn affects(range: &DamagedRange, copies: u8) -> bool {
 }
 
 /// Returns the writes that quarantine a key or, without a value, release it.
-fn key_rows(row: &Bytes, damaged: Option<Bytes>) -> Vec<RowWrite> {
-    let name = meta::write(rows::quarantined(row), &[]);
-    let name = RowWrite { value: name.value.filter(|_| damaged.is_some()), ..name };
-    vec![name, RowWrite { space: Keyspace::Quarantine, row: row.clone(), value: damaged }]
+fn key_rows(row: &Bytes, corrupt_bytes: Option<Bytes>) -> Vec<RowWrite> {
+    let marker = meta::write(rows::quarantined(row), &[]);
+    let marker = RowWrite { value: marker.value.filter(|_| corrupt_bytes.is_some()), ..marker };
+    vec![marker, RowWrite { space: Keyspace::Quarantine, row: row.clone(), value: corrupt_bytes }]
 }
 
 /// Quarantines all keys of the buckets with one replica after the node has lost data. No other
@@ -275,7 +275,8 @@ pub(crate) fn quarantine_single_replica_buckets(replica: &LocalReplica) {
         return;
     }
     let view = replica.cluster.view();
-    let is_first = |at: &Partition| view.owners(*at).first(1).contains(replica.cluster.id);
+    let is_first =
+        |partition: &Partition| view.owners(*partition).first(1).contains(replica.cluster.id);
     for rows in view.partitions().all().filter(is_first).map(RowRange::for_partition) {
         if let Err(error) = replica.disk.guard().quarantine(rows, RangeLoss::Keys { copies: 1 }) {
             return replica.disk.fail_permanently(error);
@@ -293,7 +294,7 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
     if !covering().iter().any(|range| range.loss.is_local()) {
         return Ok(false);
     }
-    let own = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
+    let local = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
     let digest = replica.trees.summary(row)?;
     let (ranges, copies) = (covering(), replica.buckets.copies(bucket_of_row(row)));
     let trusts_record = !ranges.iter().any(|range| affects(range, copies));
@@ -302,7 +303,7 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
         RangeLoss::Digests => true,
         RangeLoss::Keys { .. } => affects(range, copies),
     });
-    match (own, digest) {
+    match (local, digest) {
         (LocalCopy::Present(record), _) if Some(record.summary()) == digest => return Ok(false),
         // The row was deleted, and the deletion of the record was lost.
         (LocalCopy::Present(_), None) if trusts_digest && !trusts_record => {
@@ -319,7 +320,8 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
                 drop(replica.disk.write(writes, AckLevel::Written));
             }
         }
-        (LocalCopy::Missing | LocalCopy::Corrupt, _) => return Ok(false), // The caller quarantines it.
+        // The caller quarantines it.
+        (LocalCopy::Missing | LocalCopy::Corrupt, _) => return Ok(false),
     }
     Ok(true)
 }

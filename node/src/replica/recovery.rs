@@ -204,7 +204,9 @@ impl StartupRecovery {
     ) {
         let view = self.cluster.view();
         self.update(|partitions| {
-            for partition in done.into_iter().filter(|it| view.last_changed(*it) <= epoch) {
+            for partition in
+                done.into_iter().filter(|candidate| view.last_changed(*candidate) <= epoch)
+            {
                 let Some(pending) = partitions.get_mut(&partition) else { continue };
                 if pending.owners.remove(&peer) && pending.owners.is_empty() {
                     partitions.remove(&partition);
@@ -233,7 +235,7 @@ impl StartupRecovery {
                 if let Some(pending) = self.partitions.lock().get_mut(&partition) {
                     let detector = &self.cluster.failure_detector;
                     pending.is_waived |=
-                        pending.owners.iter().all(|it| detector.is_unreachable(*it));
+                        pending.owners.iter().all(|owner| detector.is_unreachable(*owner));
                 }
             }
         }
@@ -274,8 +276,12 @@ impl StartupRecovery {
     /// Returns the unreachable peers without which the node does not count in some partition.
     pub(crate) fn waits_for(&self) -> BTreeSet<NodeId> {
         let view = self.cluster.view();
-        let pending: Vec<_> =
-            self.partitions.lock().iter().map(|(at, it)| (*at, it.owners.clone())).collect();
+        let pending: Vec<_> = self
+            .partitions
+            .lock()
+            .iter()
+            .map(|(partition, recovery)| (*partition, recovery.owners.clone()))
+            .collect();
         let blocked = pending.into_iter().filter(|(partition, _)| {
             let owners = view.owners(*partition);
             (1..=owners.max_len())

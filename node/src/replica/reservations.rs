@@ -88,9 +88,9 @@ impl CounterReservations {
         actor: Actor,
         disk: &CommitQueue,
     ) -> Result<Vec<RowWrite>, StoreError> {
-        let own = rows::reservations_prefix(actor);
+        let current_prefix = rows::reservations_prefix(actor);
         let all = disk.scan(Keyspace::Meta, rows::RESERVATION, None, usize::MAX)?;
-        let others = all.into_iter().filter(|(row, _)| !row.starts_with(&own));
+        let others = all.into_iter().filter(|(row, _)| !row.starts_with(&current_prefix));
         Ok(others.map(|(row, _)| RowWrite { space: Keyspace::Meta, row, value: None }).collect())
     }
 

@@ -5,7 +5,7 @@
 //!   owner.rs          accepting, promising and reporting records
 //!   moves.rs          the sources from which owners copy while a partition moves
 //!   min_revision.rs   raising the minimum revision, so that none is reused after data loss
-//!   steps.rs          the highest step and round that detect node has seen
+//!   steps.rs          the highest step and round that this node has seen
 //!   watches.rs        the keys on which clients wait for a change
 //! ```
 
@@ -32,7 +32,7 @@ pub(crate) struct StrongState(pub(crate) CrdtState);
 
 impl Stamped for StrongState {
     fn stamp(&self) -> Stamp {
-        self.0.paxos_record().map_or_else(Stamp::default, |agreed| Stamp::from_bytes(&agreed.stamp))
+        self.0.paxos_record().map_or_else(Stamp::default, |record| Stamp::from_bytes(&record.stamp))
     }
 }
 
@@ -47,7 +47,7 @@ impl StrongState {
             stamp: record.stamp.to_bytes(),
             revision: record.revision,
             value: record.value.clone(),
-            operations: record.operations().into(),
+            operations: record.encode_history().into(),
         }))
     }
 
@@ -66,14 +66,14 @@ impl StrongState {
     }
 
     pub(crate) fn revision(&self) -> u64 {
-        self.0.paxos_record().map_or(0, |agreed| agreed.revision)
+        self.0.paxos_record().map_or(0, |record| record.revision)
     }
 
     /// Returns the record's header, which a reader needs in addition to the value.
     pub(crate) fn header(&self) -> RecordHeader {
         self.0
             .paxos_record()
-            .map_or_else(RecordHeader::default, |agreed| RegisterRecord::header(&agreed.operations))
+            .map_or_else(RecordHeader::default, |record| RegisterRecord::header(&record.operations))
     }
 }
 

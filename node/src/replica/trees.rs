@@ -21,7 +21,7 @@ use std::{
 
 use atoll_antientropy::{
     ClusterSecret,
-    merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, labelled},
+    merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, partition_hash},
 };
 use atoll_ring::{NodeId, Partition, PartitionOwners, Partitions, View};
 use atoll_wire::BucketId;
@@ -42,10 +42,10 @@ mod stats;
 use stats::TreeStats;
 
 /// Rows read per page while building a tree. A background rebuild yields between pages.
-const PAGE: usize = 512;
+const PAGE_ROWS: usize = 512;
 
 /// Rows read per page at startup.
-const PAGE_AT_START: usize = 4096;
+const STARTUP_PAGE_ROWS: usize = 4096;
 
 /// Identifies a tree: the rows of one partition whose buckets are stored by its first `n` owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -164,8 +164,8 @@ impl MerkleTrees {
                 (None, _) => None,
                 // Reuse the trees unless a bucket exists that is newly stored here and may have
                 // rows.
-                (Some(mut next), Some((from, most)))
-                    if next.n.1 == most && !self.buckets.any_with_copies(next.n.0..from) =>
+                (Some(mut next), Some((min_n, max_n)))
+                    if next.n.1 == max_n && !self.buckets.any_with_copies(next.n.0..min_n) =>
                 {
                     let previous = self.state.lock().owned[index]
                         .take()
@@ -226,7 +226,7 @@ impl MerkleTrees {
         }
         for (n, rows) in by_tree {
             let mut counted = self.empty(rows.len() as u64);
-            self.feed(&mut counted, &rows);
+            self.add_rows(&mut counted, &rows);
             owned.trees.insert(n, counted);
         }
     }
@@ -303,7 +303,7 @@ impl MerkleTrees {
         let state = self.state.lock();
         let root = |name: &TreeName| {
             let root = state.get(*name).map_or(0, |counted| counted.tree.root());
-            labelled(u16::from(name.n), labelled(name.partition.0, root))
+            partition_hash(u16::from(name.n), partition_hash(name.partition.0, root))
         };
         self.shared(peer).iter().map(root).collect()
     }
@@ -389,9 +389,9 @@ impl MerkleTrees {
                 Keyspace::Digests,
                 &partition.0.to_be_bytes(),
                 Some(&after),
-                LEAF_PAGE,
+                LEAF_PAGE_ROWS,
             )?;
-            let full = page.len() == LEAF_PAGE;
+            let full = page.len() == LEAF_PAGE_ROWS;
             for (row, value) in page {
                 if !rows::token_of_data(&row).is_some_and(|token| tokens.contains(&token.0)) {
                     break 'pages;
@@ -429,11 +429,11 @@ impl MerkleTrees {
 
     async fn grow(&self) -> Result<(), StoreError> {
         loop {
-            let wanted = self.rebuild_requested.notified();
+            let requested = self.rebuild_requested.notified();
             let next = self.state.lock().to_rebuild.first().copied();
             match next {
                 Some(name) => self.rebuild_tree(name).await?,
-                None => wanted.await,
+                None => requested.await,
             }
         }
     }
@@ -464,7 +464,7 @@ impl MerkleTrees {
         let mut state = self.state.lock();
         let TreesState { owned, to_rebuild, rebuilding } = &mut *state;
         let Some((_, mut counted, _)) = rebuilding.take() else { return Ok(false) };
-        self.feed(&mut counted, &page);
+        self.add_rows(&mut counted, &page);
         if let Some(row) = last {
             *rebuilding = Some((name, counted, Some(row)));
             return Ok(true);
@@ -486,9 +486,13 @@ impl MerkleTrees {
         let mut after: Option<Bytes> = None;
         let mut partition_rows: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
-            let page =
-                self.disk.scan_queued(Keyspace::Digests, b"", after.as_deref(), PAGE_AT_START)?;
-            let ends = page.len() < PAGE_AT_START;
+            let page = self.disk.scan_queued(
+                Keyspace::Digests,
+                b"",
+                after.as_deref(),
+                STARTUP_PAGE_ROWS,
+            )?;
+            let is_last_page = page.len() < STARTUP_PAGE_ROWS;
             after = page.last().map(|(row, _)| row.clone());
             for (row, value) in page {
                 if partition_rows.last().is_some_and(|(last, _)| last.get(..2) != row.get(..2)) {
@@ -496,7 +500,7 @@ impl MerkleTrees {
                 }
                 partition_rows.push((row, value));
             }
-            if ends {
+            if is_last_page {
                 self.build_from_rows(&mut partition_rows, owned);
                 return Ok(());
             }
@@ -522,10 +526,10 @@ impl MerkleTrees {
         partition: Partition,
         after: Option<&[u8]>,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.disk.scan_queued(Keyspace::Digests, &partition.0.to_be_bytes(), after, PAGE)
+        self.disk.scan_queued(Keyspace::Digests, &partition.0.to_be_bytes(), after, PAGE_ROWS)
     }
 
-    fn feed(&self, counted: &mut CountedTree, page: &[(Bytes, Bytes)]) {
+    fn add_rows(&self, counted: &mut CountedTree, page: &[(Bytes, Bytes)]) {
         for (row, value) in page {
             let summary = RecordSummary::read(value);
             let Some(token) = rows::token_of_data(row) else { continue };
@@ -550,8 +554,8 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
         let Some(local_min_n) = owners.min_n(me) else { continue };
         for owner in owners.all().into_iter().filter(|owner| *owner != me) {
             let peer_min_n = owners.min_n(owner).expect("the node is an owner");
-            let both = local_min_n.max(peer_min_n)..=owners.max_len();
-            shared.entry(owner).or_default().extend(both.map(|n| TreeName { partition, n }));
+            let shared_n = local_min_n.max(peer_min_n)..=owners.max_len();
+            shared.entry(owner).or_default().extend(shared_n.map(|n| TreeName { partition, n }));
         }
     }
     shared.into_iter().map(|(peer, trees)| (peer, trees.into())).collect()
@@ -563,7 +567,7 @@ pub(crate) async fn grow(replica: Arc<LocalReplica>) {
 }
 
 /// Rows read per scan of a leaf: slightly more than a typical leaf has.
-const LEAF_PAGE: usize = 40;
+const LEAF_PAGE_ROWS: usize = 40;
 
 /// The deepest level. Cells on it have no children.
 pub(crate) const LEVEL_MAX: u8 = DEPTH_MAX;

@@ -86,7 +86,8 @@ impl UnverifiedSet {
     /// Returns true if the data row is in an unverified partition.
     pub(crate) fn covers(&self, row: &Bytes) -> bool {
         let state = self.state.lock();
-        rows::partition_of_data(row).is_some_and(|at| state.partitions.contains_key(&at))
+        rows::partition_of_data(row)
+            .is_some_and(|partition| state.partitions.contains_key(&partition))
     }
 
     /// Returns true if the entire partition is unverified.
@@ -112,7 +113,7 @@ impl UnverifiedSet {
     pub(crate) fn partition_count(&self, any_strong: bool) -> usize {
         let state = self.state.lock();
         let strong_only =
-            state.unconfirmed.keys().filter(|one| !state.partitions.contains_key(one));
+            state.unconfirmed.keys().filter(|partition| !state.partitions.contains_key(partition));
         state.partitions.len() + if any_strong { strong_only.count() } else { 0 }
     }
 
@@ -269,7 +270,7 @@ impl UnverifiedSet {
     pub(crate) async fn record_comparison(
         &self,
         partition: Partition,
-        with: NodeId,
+        peer: NodeId,
         started_at: Instant,
     ) -> Result<(), StoreError> {
         let too_early = |state: &UnverifiedState| {
@@ -285,7 +286,7 @@ impl UnverifiedSet {
             let Some(mut pending) = state.partitions.get(&partition).cloned() else {
                 return Ok(());
             };
-            state.ending.insert((partition, with));
+            state.ending.insert((partition, peer));
             // Two comparisons may finish concurrently, and the later row must reflect both.
             pending.retain(|owner| !state.ending.contains(&(partition, *owner)));
             self.disk.write(vec![partition_write(partition, &pending)], AckLevel::Durable)
@@ -295,9 +296,9 @@ impl UnverifiedSet {
         if too_early(&state) {
             return Ok(()); // The partition was marked as unverified again.
         }
-        state.ending.remove(&(partition, with));
+        state.ending.remove(&(partition, peer));
         if let Some(owners) = state.partitions.get_mut(&partition) {
-            owners.remove(&with);
+            owners.remove(&peer);
             if owners.is_empty() {
                 state.partitions.remove(&partition);
             }

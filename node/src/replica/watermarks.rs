@@ -81,8 +81,8 @@ impl KeyWatermark {
     pub(crate) fn is_irrelevant_to(&self, incoming: &WatermarkedState) -> bool {
         let nothing = CrdtState::unknown(incoming.state.kind());
         self.current.covers(&incoming.watermark)
-            && !incoming.holds_obsolete(&nothing, &self.current)
-            && !incoming.holds_obsolete(&nothing, &self.awaited)
+            && !incoming.has_obsolete(&nothing, &self.current)
+            && !incoming.has_obsolete(&nothing, &self.awaited)
             && !mutation::is_on(Mutation::WatermarkAgainstOwners)
     }
 
@@ -93,24 +93,24 @@ impl KeyWatermark {
     /// whether it is obsolete, so the sender must keep it.
     pub(crate) fn join(
         &self,
-        own: CrdtState,
+        local: CrdtState,
         mut incoming: WatermarkedState,
     ) -> Result<WatermarkedState, Failure> {
-        if incoming.holds_obsolete(&own, &self.awaited) {
+        if incoming.has_obsolete(&local, &self.awaited) {
             let detail =
                 "this owner is catching up and cannot determine yet whether the value was deleted";
             let failure = Failure::refused(ErrorCode::StaleView, detail);
             return Err(Failure { retry_after_ms: 100, ..failure });
         }
-        if mutation::is_on(Mutation::WatermarkForAbsentOnly) && !own.is_unknown() {
+        if mutation::is_on(Mutation::WatermarkForAbsentOnly) && !local.is_unknown() {
             incoming.watermark.join(&self.current);
         }
         if mutation::is_on(Mutation::WatermarkAgainstOwners) {
             incoming.watermark = GcWatermark::default();
         }
-        let mut own = WatermarkedState { state: own, watermark: self.current.clone() };
-        own.join(incoming);
-        Ok(own)
+        let mut local = WatermarkedState { state: local, watermark: self.current.clone() };
+        local.join(incoming);
+        Ok(local)
     }
 }
 
@@ -168,7 +168,7 @@ impl WatermarkStore {
         self.tables.lock().corruptions += 1;
     }
 
-    /// Returns the value for [`atoll_wire::Collected::continuity`].
+    /// Returns the value for [`atoll_wire::GcReply::continuity`].
     pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
         let incarnation_id =
             replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
@@ -225,17 +225,17 @@ impl WatermarkStore {
         AwaitGuard { watermarks: self, attempt }
     }
 
-    pub(crate) fn drop_where(&self, is_void: impl Fn(Shard) -> bool) {
+    pub(crate) fn drop_where(&self, should_drop: impl Fn(Shard) -> bool) {
         let mut writes = Vec::new();
         self.tables.lock().current.retain(|shard, _| {
-            if is_void(*shard) {
+            if should_drop(*shard) {
                 writes.push(RowWrite {
                     space: Keyspace::Meta,
                     row: rows::watermark(*shard),
                     value: None,
                 });
             }
-            !is_void(*shard)
+            !should_drop(*shard)
         });
         self.write(writes);
     }

@@ -67,14 +67,14 @@ pub(crate) enum Admission {
 impl Admission {
     /// Waits for the permit. Returns `None` if the deadline passes first.
     pub(crate) async fn wait(self, deadline: Instant) -> Option<UserPermit> {
-        let share = match self {
-            Admission::Now(share) | Admission::AfterYield(share) => share,
+        let permit = match self {
+            Admission::Now(permit) | Admission::AfterYield(permit) => permit,
             Admission::Queued(waiter) => {
                 tokio::time::timeout_at(deadline, waiter).await.ok()?.ok()?
             }
         };
         tokio::task::yield_now().await;
-        Some(share)
+        Some(permit)
     }
 }
 
@@ -82,13 +82,13 @@ impl FairShares {
     /// Requests a permit for a user. `keeps_up` is false if the node is overloaded.
     pub(crate) fn request(self: &Arc<Self>, user: u128, keeps_up: bool, now: Instant) -> Admission {
         let mut state = self.0.lock();
-        state.note(user, now);
+        state.record_request(user, now);
         let is_free = keeps_up || state.is_alone(user);
         let queue = state.users.entry(user).or_default();
         if queue.in_flight < USER_CONCURRENCY || (is_free && queue.waiting.is_empty()) {
             queue.in_flight += 1;
-            let share = UserPermit { scheduler: self.clone(), user };
-            return if is_free { Admission::Now(share) } else { Admission::AfterYield(share) };
+            let permit = UserPermit { scheduler: self.clone(), user };
+            return if is_free { Admission::Now(permit) } else { Admission::AfterYield(permit) };
         }
         let (waiter, receiver) = oneshot::channel();
         queue.waiting.push_back(waiter);
@@ -109,8 +109,8 @@ impl Drop for UserPermit {
                 continue; // The request was abandoned.
             }
             queue.in_flight += 1;
-            let share = UserPermit { scheduler: self.scheduler.clone(), user: self.user };
-            unclaimed.extend(waiter.send(share).err());
+            let permit = UserPermit { scheduler: self.scheduler.clone(), user: self.user };
+            unclaimed.extend(waiter.send(permit).err());
         }
         if queue.in_flight == 0 {
             state.users.remove(&self.user);
@@ -120,7 +120,7 @@ impl Drop for UserPermit {
 }
 
 impl FairShareState {
-    fn note(&mut self, user: u128, now: Instant) {
+    fn record_request(&mut self, user: u128, now: Instant) {
         if let Some(last) = self.last
             && last.0 != user
         {
@@ -158,7 +158,7 @@ mod tests {
         let (mut in_flight, mut waiting) = (Vec::new(), Vec::new());
         for _ in 0..times {
             match shares.request(user, false, now) {
-                Admission::Now(share) | Admission::AfterYield(share) => in_flight.push(share),
+                Admission::Now(permit) | Admission::AfterYield(permit) => in_flight.push(permit),
                 Admission::Queued(receiver) => waiting.push(receiver),
             }
         }
@@ -168,7 +168,7 @@ mod tests {
     /// Removes and returns the permits that have been granted.
     fn take_granted(waiting: &mut Vec<oneshot::Receiver<UserPermit>>) -> Vec<UserPermit> {
         let mut granted = Vec::new();
-        waiting.retain_mut(|waiter| waiter.try_recv().map(|share| granted.push(share)).is_err());
+        waiting.retain_mut(|waiter| waiter.try_recv().map(|permit| granted.push(permit)).is_err());
         granted
     }
 

@@ -56,8 +56,8 @@ impl HedgePolicy {
     /// Takes one hedge from the budget. Returns false if the budget is exhausted.
     pub(crate) fn try_acquire(&self) -> bool {
         let mut state = self.state.lock();
-        let Some(left) = state.budget.checked_sub(READS_PER_HEDGE) else { return false };
-        state.budget = left;
+        let Some(remaining) = state.budget.checked_sub(READS_PER_HEDGE) else { return false };
+        state.budget = remaining;
         self.sent.fetch_add(1, Ordering::Relaxed);
         true
     }

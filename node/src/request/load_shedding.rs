@@ -132,13 +132,13 @@ impl ShedderState {
     fn sample(&mut self, now: Instant, busy_time: Duration) {
         let time = now - self.sampled_at;
         let idle = time.saturating_sub(busy_time.saturating_sub(self.busy_time));
-        let was_bound = self.limit < usize::MAX;
+        let was_limited = self.limit < usize::MAX;
         self.busy_since = match idle * IDLE_FRACTION_DIVISOR >= time {
             true => None,
             false => self.busy_since.or(Some(self.sampled_at)),
         };
         let was_recently_overloaded = now < self.recently_overloaded_until;
-        let is_busy = |since| was_bound || was_recently_overloaded || now - since >= BUSY_MAX;
+        let is_busy = |since| was_limited || was_recently_overloaded || now - since >= BUSY_MAX;
         let completed = self.completed as u128 * SAMPLE_INTERVAL.as_nanos() / time.as_nanos();
         // Use the peak: an interval in which other processes had the core understates the node's
         // capacity.
@@ -151,7 +151,7 @@ impl ShedderState {
         } else {
             self.peak_throughput.max(IN_FLIGHT_LIMIT_MIN)
         };
-        match (was_bound, self.limit < usize::MAX) {
+        match (was_limited, self.limit < usize::MAX) {
             (false, true) => {
                 tracing::warn!(limit = self.limit, "overloaded: shedding client requests")
             }

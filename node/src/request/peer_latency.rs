@@ -89,15 +89,15 @@ impl PeerLatencies {
     }
 
     /// Drops the histograms of nodes that are no longer members.
-    pub(crate) fn follow(&self, members: impl Fn(NodeId) -> bool) {
-        self.nodes.lock().retain(|node, _| members(*node));
+    pub(crate) fn follow(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.nodes.lock().retain(|node, _| is_member(*node));
     }
 }
 
-/// A histogram of recent latencies, with the buckets of [`atoll_wire::times`]. All counts are
+/// A histogram of recent latencies, with the buckets of [`atoll_wire::histogram`]. All counts are
 /// halved whenever the total reaches [`SAMPLES_MAX`].
 pub(crate) struct DecayingHistogram {
-    /// The sample count per bucket; see [`atoll_wire::times`].
+    /// The sample count per bucket; see [`atoll_wire::histogram`].
     counts: [u16; HISTOGRAM_BUCKETS],
     total: u16,
 }
@@ -156,8 +156,11 @@ mod tests {
             for one_in in [2, 20, 100] {
                 let exact = times[500 - 500 / usize::from(one_in) - 1];
                 let exact = Duration::from_micros(exact);
-                let found = histogram.tail_quantile(one_in).expect("500 samples");
-                assert!(exact <= found && found <= exact * 5 / 4, "{exact:?} {found:?} {one_in}");
+                let estimate = histogram.tail_quantile(one_in).expect("500 samples");
+                assert!(
+                    exact <= estimate && estimate <= exact * 5 / 4,
+                    "{exact:?} {estimate:?} {one_in}"
+                );
             }
         }
     }
@@ -172,14 +175,14 @@ mod tests {
             measured.add(near, Hop::Fetch, ms(1));
             measured.add(far, Hop::Durable, ms(50));
         }
-        let close = |found: Option<LatencySummary>, expected: Duration| {
-            let found = Duration::from_micros(found.expect("measured").p50_micros.into());
-            expected <= found && found <= expected * 5 / 4
+        let close = |summary: Option<LatencySummary>, expected: Duration| {
+            let p50 = Duration::from_micros(summary.expect("measured").p50_micros.into());
+            expected <= p50 && p50 <= expected * 5 / 4
         };
         assert!(close(measured.get(near, Hop::Fetch), ms(1)));
         assert!(close(measured.get(far, Hop::Durable), ms(50)));
         assert_eq!(measured.get(far, Hop::Fetch), None);
-        assert_eq!(measured.get(far, Hop::Durable).map(|it| it.samples), Some(10));
+        assert_eq!(measured.get(far, Hop::Durable).map(|summary| summary.samples), Some(10));
         let report = measured.report().nodes;
         let totals = |hops: &NodeHopLatencies| {
             (hops.node, hops.fetch.total(), hops.written.total(), hops.durable.total())

@@ -52,9 +52,10 @@ impl RequestStats {
     }
 
     /// Records the latency of a successful read, and whether a replica was stale.
-    pub(crate) fn record_read(&self, latency: Duration, found: &ReadResponse) {
+    pub(crate) fn record_read(&self, latency: Duration, response: &ReadResponse) {
         self.reads.add(latency);
-        if found.receipt.replicas.iter().any(|replica| replica.outcome == ReplicaOutcome::Behind) {
+        if response.receipt.replicas.iter().any(|replica| replica.outcome == ReplicaOutcome::Behind)
+        {
             self.reads_behind.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -76,7 +76,7 @@ impl Traces {
     /// Adds the steps that another node recorded for the request.
     pub(crate) fn merge_remote(&self, ctx: RequestContext, remote: Option<Box<Trace>>) {
         if let (TraceHandle::Active(number), Some(remote)) = (ctx.traced, remote) {
-            self.change(number, |trace, _| trace.absorb(*remote));
+            self.change(number, |trace, _| trace.merge(*remote));
         }
     }
 
@@ -130,7 +130,7 @@ impl TraceGuard {
     /// Ends the trace and attaches it to the reply.
     pub(crate) fn end(self, mut reply: Reply) -> Reply {
         self.traces.push_event(self.traced, TraceEvent::Replied, None);
-        let own = match self.traced {
+        let local = match self.traced {
             TraceHandle::Active(number) => self.traces.end(number).unwrap_or_default(),
             TraceHandle::Off | TraceHandle::LimitReached => {
                 Trace { untraced: vec![self.traces.id.0], ..Trace::default() }
@@ -138,8 +138,8 @@ impl TraceGuard {
         };
         if let Some(slot) = trace_slot(&mut reply) {
             let remote = slot.take();
-            let trace = slot.insert(Box::new(own));
-            trace.absorb(remote.map(|trace| *trace).unwrap_or_default());
+            let trace = slot.insert(Box::new(local));
+            trace.merge(remote.map(|trace| *trace).unwrap_or_default());
         }
         reply
     }

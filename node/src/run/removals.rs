@@ -9,7 +9,7 @@ use atoll_transport::{Handler as _, removal_record};
 
 use crate::{config::NodeConfig, node::Node, storage::StoreError};
 
-/// Applies the record to a node that does not serve yet, and spawns the task that updates it.
+/// Applies the record to a node that is not serving yet, and spawns the task that updates it.
 pub(super) async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreError> {
     let dir = removal_record::parent_dir(&config.key);
     let path: PathBuf = removal_record::path(dir, node.view().cluster());

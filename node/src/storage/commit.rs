@@ -40,8 +40,8 @@ use super::{
     meta, rows,
 };
 use crate::{
+    fast_paths,
     mutation::{self, Mutation},
-    short_paths,
     threads::Scope,
 };
 
@@ -211,11 +211,12 @@ impl CommitQueue {
         mark: Option<DurableMark>,
     ) -> Result<(Self, mpsc::UnboundedReceiver<QueuedBatch>), StoreError> {
         let store = GuardedStore::open(store)?;
-        let found = match store.get(Keyspace::Meta, rows::SEQUENCE)? {
+        let last_commit = match store.get(Keyspace::Meta, rows::SEQUENCE)? {
             Some(value) => meta::open_number(rows::SEQUENCE, &value)?,
             None => 0,
         };
-        let behind = mark.as_ref().and_then(|mark| mark::describe_lost_commits(found, mark.read()));
+        let behind =
+            mark.as_ref().and_then(|mark| mark::describe_lost_commits(last_commit, mark.read()));
         let lost = behind.or_else(|| store.lost());
         let (sender, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(CommitState {
@@ -226,7 +227,7 @@ impl CommitQueue {
             total_queued_bytes: AtomicU64::new(0),
             last_assigned: AtomicU64::new(0),
             last_durable: AtomicU64::new(0),
-            fsynced: Mutex::new(found),
+            fsynced: Mutex::new(last_commit),
             mark,
             wakes: OnceLock::new(),
             failure: OnceLock::new(),
@@ -329,7 +330,7 @@ impl CommitQueue {
     /// Caches the causal summary of a record that was just queued or read. The next write to the
     /// record invalidates it.
     pub fn cache_causal_summary(&self, row: &[u8], causal_summary: Option<CausalSummary>) {
-        if let Some(causal_summary) = causal_summary.filter(|_| short_paths::are_on()) {
+        if let Some(causal_summary) = causal_summary.filter(|_| fast_paths::are_on()) {
             self.causal_cache.insert(row, &causal_summary);
         }
     }

@@ -35,7 +35,8 @@ impl StoreDamage {
     /// within a keyspace, or `None` if the keyspace is not affected.
     pub fn range_in(&self, space: Keyspace) -> Option<(Bytes, Option<Bytes>)> {
         let prefix = [space as u8];
-        let row = |name: &Bytes| name.starts_with(&prefix).then(|| name.slice(1..));
+        let row =
+            |engine_key: &Bytes| engine_key.starts_with(&prefix).then(|| engine_key.slice(1..));
         let starts_later = self.first.first().is_some_and(|byte| *byte > prefix[0]);
         let ends_earlier = self.last.as_ref().is_some_and(|last| last[..] < prefix[..]);
         let range = (row(&self.first).unwrap_or_default(), self.last.as_ref().and_then(row));

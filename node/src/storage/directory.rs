@@ -180,12 +180,12 @@ pub enum DirectoryError {
 /// Creates a directory that only its owner can access. For an existing directory, removes the
 /// permissions of other users if possible, and leaves the group's permissions to the operator.
 fn make_private(path: &Path) -> io::Result<()> {
-    if let Some(above) = path.parent() {
-        fs::create_dir_all(above)?;
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
     }
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        made => return made,
+        result => return result,
     }
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & 0o007 != 0 {
@@ -206,7 +206,8 @@ impl DataDirectory {
     pub fn check_format(path: &Path) -> Result<(), DirectoryError> {
         let identity = read_identity(path).ok();
         let identity = identity.and_then(|text| text.parse::<toml::Table>().ok());
-        let is_fjall = ["store/version", "store/keyspaces"].iter().any(|it| path.join(it).exists());
+        let is_fjall =
+            ["store/version", "store/keyspaces"].iter().any(|name| path.join(name).exists());
         let found = match identity.and_then(|table| table.get("format")?.as_integer()) {
             Some(format) if format != i64::from(FORMAT) => format.to_string(),
             _ if is_fjall => "2 or older (a fjall store)".to_owned(),
@@ -239,19 +240,19 @@ impl DataDirectory {
         make_private(path).map_err(io)?;
         let lock = lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })?;
         // Check only after locking: the previous lock holder may have written it.
-        let known = identity.exists();
+        let has_identity = identity.exists();
         let expected = IdentityFile {
             format: FORMAT,
             cluster,
             node,
             location: DirectoryLocation::for_path(path).map_err(io)?,
         };
-        let prior_state = if known {
+        let prior_state = if has_identity {
             let text = read_identity(path).map_err(io)?;
-            let found = check(path, &text, &expected)?;
+            let stored = parse_identity(path, &text, &expected)?;
             match is_empty(&path.join("store")) {
-                _ if !found.location.is_same(&expected.location) => {
-                    PriorDirectoryState::Relocated(found.location)
+                _ if !stored.location.is_same(&expected.location) => {
+                    PriorDirectoryState::Relocated(stored.location)
                 }
                 true => PriorDirectoryState::NoStore,
                 false => PriorDirectoryState::Intact,
@@ -274,7 +275,7 @@ impl DataDirectory {
         first_start: bool,
     ) -> Result<Self, DirectoryError> {
         let directory = DataDirectory::open(path, cluster, node, first_start)?;
-        match path.join(RESTORING).exists() {
+        match path.join(RESTORING_MARKER).exists() {
             true => Err(DirectoryError::HalfRestored { path: path.into() }),
             false => Ok(directory),
         }
@@ -288,7 +289,7 @@ impl DataDirectory {
     /// The marker file cannot be written.
     pub fn mark_restoring(path: &Path) -> io::Result<()> {
         make_private(path)?;
-        File::create(path.join(RESTORING))?.sync_all()?;
+        File::create(path.join(RESTORING_MARKER))?.sync_all()?;
         File::open(path)?.sync_all()
     }
 
@@ -341,8 +342,8 @@ impl DataDirectory {
                 write_durably(&file, &self.expected).map_err(io)?;
             }
         }
-        for note in [UNSETTLED, RESTORING] {
-            match fs::remove_file(self.path.join(note)) {
+        for marker in [UNINITIALIZED_MARKER, RESTORING_MARKER] {
+            match fs::remove_file(self.path.join(marker)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
                 Ok(()) | Err(_) => {}
             }
@@ -383,10 +384,10 @@ impl DataDirectory {
 }
 
 /// The marker file of a directory that has not served any request yet.
-const UNSETTLED: &str = "unsettled";
+const UNINITIALIZED_MARKER: &str = "unsettled";
 
 /// The marker file of an unfinished restore.
-const RESTORING: &str = "restoring";
+const RESTORING_MARKER: &str = "restoring";
 
 /// The files allowed in a directory without an identity, besides those created by [`set_aside`].
 /// Any other file is foreign.
@@ -396,19 +397,19 @@ const KNOWN_FILES: [&str; 11] = [
     "identity.new",
     "durable-mark",
     "store",
-    UNSETTLED,
-    RESTORING,
+    UNINITIALIZED_MARKER,
+    RESTORING_MARKER,
     "faults.toml",
     "faults.toml.new",
     "audit.jsonl",
     "audit.1.jsonl",
 ];
-const ASIDE: &str = "store.aside-";
+const ASIDE_PREFIX: &str = "store.aside-";
 
 fn has_foreign_files(path: &Path) -> bool {
     let Ok(entries) = fs::read_dir(path) else { return false };
     let names = entries.flatten().map(|entry| entry.file_name());
-    let is_known = |name: &str| KNOWN_FILES.contains(&name) || name.starts_with(ASIDE);
+    let is_known = |name: &str| KNOWN_FILES.contains(&name) || name.starts_with(ASIDE_PREFIX);
     names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
 }
 
@@ -420,9 +421,9 @@ fn is_empty(dir: &Path) -> bool {
 /// nothing and is deleted. A store that was in use and has lost its identity is moved aside for
 /// inspection.
 fn reset_directory(path: &Path) -> io::Result<()> {
-    let (store, unsettled) = (path.join("store"), path.join(UNSETTLED));
+    let (store, marker) = (path.join("store"), path.join(UNINITIALIZED_MARKER));
     if store.exists() {
-        if unsettled.exists() {
+        if marker.exists() {
             fs::remove_dir_all(&store)?;
         } else {
             set_aside(path, &store)?;
@@ -433,17 +434,21 @@ fn reset_directory(path: &Path) -> io::Result<()> {
         Ok(()) | Err(_) => {}
     }
     // If a power loss removes the marker, the store is moved aside instead.
-    File::create(&unsettled).map(drop)
+    File::create(&marker).map(drop)
 }
 
 /// Renames a store to the first free `store.aside-N`.
 fn set_aside(path: &Path, store: &Path) -> io::Result<()> {
-    let mut names = (1..).map(|number| path.join(format!("{ASIDE}{number}")));
+    let mut names = (1..).map(|number| path.join(format!("{ASIDE_PREFIX}{number}")));
     let free = names.find(|aside| !aside.exists()).expect("the sequence is infinite");
     fs::rename(store, free)
 }
 
-fn check(path: &Path, text: &str, expected: &IdentityFile) -> Result<IdentityFile, DirectoryError> {
+fn parse_identity(
+    path: &Path,
+    text: &str,
+    expected: &IdentityFile,
+) -> Result<IdentityFile, DirectoryError> {
     let malformed = |found: String| DirectoryError::Format { path: path.into(), found };
     let table: toml::Table = text.parse().map_err(|_| malformed("unreadable".into()))?;
     match table.get("format").and_then(toml::Value::as_integer) {
@@ -451,15 +456,15 @@ fn check(path: &Path, text: &str, expected: &IdentityFile) -> Result<IdentityFil
         Some(found) => return Err(malformed(found.to_string())),
         None => return Err(malformed("unreadable".into())),
     }
-    let found: IdentityFile = table.try_into().map_err(|_| malformed("unreadable".into()))?;
-    if (found.cluster, found.node) != (expected.cluster, expected.node) {
+    let stored: IdentityFile = table.try_into().map_err(|_| malformed("unreadable".into()))?;
+    if (stored.cluster, stored.node) != (expected.cluster, expected.node) {
         return Err(DirectoryError::OtherNode {
             path: path.into(),
-            node: found.node,
-            cluster: found.cluster,
+            node: stored.node,
+            cluster: stored.cluster,
         });
     }
-    Ok(found)
+    Ok(stored)
 }
 
 /// The two copies of the identity, in the order in which they are written. The presence of
@@ -489,10 +494,10 @@ fn with_checksum(text: &str) -> String {
 /// Writes the file atomically and durably.
 fn write_durably(path: &Path, content: &IdentityFile) -> io::Result<()> {
     let text = with_checksum(&toml::to_string(content).expect("serialization cannot fail"));
-    let next = path.with_extension("new");
-    let mut file = File::create(&next)?;
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&next, path)?;
+    fs::rename(&temp_path, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }

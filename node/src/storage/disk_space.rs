@@ -44,11 +44,11 @@ const HYSTERESIS_DIVISOR: u64 = 4;
 
 /// Disk bytes that a queued byte may need: one in the log and, for a short value, one in an
 /// SSTable.
-const COPIES: u64 = 2;
+const WRITE_AMPLIFICATION: u64 = 2;
 
 /// Free space is rechecked early once 1/N of the reserve (an eighth) has been queued. Writes
-/// between two checks thus use at most a quarter of the reserve ([`COPIES`]), leaving the rest for
-/// the engine. Each check counts queued, unwritten bytes as used.
+/// between two checks thus use at most a quarter of the reserve ([`WRITE_AMPLIFICATION`]), leaving
+/// the rest for the engine. Each check counts queued, unwritten bytes as used.
 const REFRESH_DIVISOR: u64 = 8;
 
 /// Number of checks between requests to the engine to reclaim deleted data.
@@ -66,7 +66,7 @@ struct DiskUsage {
     /// The reason that the node is read-only, if it is.
     read_only: Option<String>,
     /// True if data was deleted and its space has not been reclaimed since.
-    removed: bool,
+    has_unreclaimed_space: bool,
     /// The total bytes queued since startup, as of the last check.
     total_queued_bytes: u64,
 }
@@ -75,9 +75,9 @@ impl DiskSpace {
     /// Creates the monitor and runs the first check, so that a node on a full disk starts
     /// read-only.
     pub(crate) fn new(disk: Arc<CommitQueue>) -> Self {
-        let headroom = DiskSpace { disk, usage: Mutex::default() };
-        headroom.refresh();
-        headroom
+        let disk_space = DiskSpace { disk, usage: Mutex::default() };
+        disk_space.refresh();
+        disk_space
     }
 
     /// Checks free space and updates the read-only state.
@@ -106,13 +106,13 @@ impl DiskSpace {
 
     /// Records a deletion, whose space must be reclaimed explicitly if the disk is full.
     pub(crate) fn record_removal(&self) {
-        self.usage.lock().removed = true;
+        self.usage.lock().has_unreclaimed_space = true;
     }
 
     /// Makes the engine reclaim deleted data if the node is read-only.
     fn reclaim(&self) {
         let mut usage = self.usage.lock();
-        if usage.read_only.is_some() && std::mem::take(&mut usage.removed) {
+        if usage.read_only.is_some() && std::mem::take(&mut usage.has_unreclaimed_space) {
             self.disk.reclaim();
         }
     }
@@ -135,14 +135,14 @@ impl DiskSpace {
         usage.total_queued_bytes = self.disk.total_queued_bytes();
         usage.capacity = self.disk.capacity();
         let left = usage.capacity.map(|capacity| DiskCapacity {
-            free_bytes: capacity.free_bytes.saturating_sub(queued_bytes * COPIES),
+            free_bytes: capacity.free_bytes.saturating_sub(queued_bytes * WRITE_AMPLIFICATION),
             ..capacity
         });
         let read_only = left.and_then(|left| read_only_reason(usage.read_only.is_some(), left));
         match (&usage.read_only, &read_only) {
             (None, Some(reason)) => {
                 tracing::warn!(reason, "disk is nearly full; the node is read-only");
-                usage.removed = true; // Earlier overwrites may also have left reclaimable space.
+                usage.has_unreclaimed_space = true; // Earlier overwrites may also have left reclaimable space.
             }
             (Some(_), None) => tracing::info!("disk space recovered; accepting writes again"),
             (None, None) | (Some(_), Some(_)) => {}

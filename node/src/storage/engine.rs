@@ -70,7 +70,7 @@ impl EngineStore {
         } else if mutation::is_on(Mutation::HideDamagedBlock) {
             settings.mutation = Some(atoll_engine::EngineMutation::HideDamagedBlock);
         }
-        Ok(EngineStore { engine: Engine::open(dir, settings).map_err(failed)?, path: None })
+        Ok(EngineStore { engine: Engine::open(dir, settings).map_err(to_store_error)?, path: None })
     }
 
     /// Runs one step of background work for a store that was opened without threads. Returns
@@ -79,7 +79,7 @@ impl EngineStore {
     /// # Errors
     /// The engine failed.
     pub fn maintain(&self) -> Result<bool, StoreError> {
-        self.engine.maintain().map_err(failed)
+        self.engine.maintain().map_err(to_store_error)
     }
 
     fn entries(
@@ -94,7 +94,7 @@ impl EngineStore {
             Some(after) if *after >= begin => Bound::Excluded(&after[..]),
             _ => Bound::Included(&begin[..]),
         };
-        self.engine.rows(&begin, from).map(entry)
+        self.engine.rows(&begin, from).map(strip_keyspace)
     }
 }
 
@@ -114,7 +114,7 @@ impl Store for EngineStore {
     }
 
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
-        self.engine.get(&engine_key(space, row)).map_err(unreadable)
+        self.engine.get(&engine_key(space, row)).map_err(to_read_error)
     }
 
     fn read_page(
@@ -137,28 +137,28 @@ impl Store for EngineStore {
     }
 
     fn damage(&self) -> Vec<StoreDamage> {
-        self.engine.damage().into_iter().map(damage_of).collect()
+        self.engine.damage().into_iter().map(to_store_damage).collect()
     }
 
     fn damage_found(&self) -> u64 {
-        self.engine.damage_found()
+        self.engine.damage_count()
     }
 
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
-        self.engine.resolve_damage(ids).map_err(failed)
+        self.engine.resolve_damage(ids).map_err(to_store_error)
     }
 
     fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
-        self.engine.verify(budget_bytes).map_err(failed)
+        self.engine.verify(budget_bytes).map_err(to_store_error)
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         let changes = writes.iter().map(RowChange::from).collect();
-        self.engine.apply(changes).map_err(failed)
+        self.engine.apply(changes).map_err(to_store_error)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.engine.sync().map_err(failed)
+        self.engine.sync().map_err(to_store_error)
     }
 
     fn lost(&self) -> Option<String> {
@@ -171,7 +171,7 @@ impl Store for EngineStore {
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.path.as_deref().map_or(0, blocks_under)
+        self.path.as_deref().map_or(0, allocated_bytes)
     }
 
     fn capacity(&self) -> Option<DiskCapacity> {
@@ -188,7 +188,7 @@ impl Store for EngineStore {
     }
 
     fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        Arc::new(EngineStoreSnapshot(self.engine.snapshot().map_err(failed)))
+        Arc::new(EngineStoreSnapshot(self.engine.snapshot().map_err(to_store_error)))
     }
 }
 
@@ -210,7 +210,7 @@ impl StoreSnapshot for EngineStoreSnapshot {
             Some(_) => Bound::Excluded(&begin[..]),
             None => Bound::Included(&begin[..]),
         };
-        Box::new(snapshot.rows(&[space as u8], from).map(entry))
+        Box::new(snapshot.rows(&[space as u8], from).map(strip_keyspace))
     }
 }
 
@@ -221,10 +221,10 @@ impl From<&RowWrite> for RowChange {
 }
 
 fn engine_key(space: Keyspace, row: &[u8]) -> Vec<u8> {
-    let mut name = Vec::with_capacity(1 + row.len());
-    name.push(space as u8);
-    name.extend_from_slice(row);
-    name
+    let mut key = Vec::with_capacity(1 + row.len());
+    key.push(space as u8);
+    key.extend_from_slice(row);
+    key
 }
 
 /// Picks this node's value from a range. The fractional parts of multiples of the golden ratio are
@@ -237,14 +237,14 @@ fn size_for_node(node: NodeId, range: Range<usize>) -> usize {
 
 /// Returns the bytes allocated to the files under a directory. File lengths are misleading because
 /// some files are preallocated. A file that is deleted concurrently counts as 0.
-fn blocks_under(dir: &Path) -> u64 {
+fn allocated_bytes(dir: &Path) -> u64 {
     // The unit of st_blocks, regardless of the file system's block size.
     const BLOCK_BYTES: u64 = 512;
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     entries
         .flatten()
         .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => blocks_under(&entry.path()),
+            Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
             Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
             Err(_) => 0,
         })
@@ -252,23 +252,25 @@ fn blocks_under(dir: &Path) -> u64 {
 }
 
 /// Strips the keyspace prefix from an engine key.
-fn entry(row: Result<(Bytes, Bytes), EngineError>) -> Result<(Bytes, Bytes), StoreReadError> {
-    row.map(|(name, value)| (name.slice(1..), value)).map_err(unreadable)
+fn strip_keyspace(
+    row: Result<(Bytes, Bytes), EngineError>,
+) -> Result<(Bytes, Bytes), StoreReadError> {
+    row.map(|(key, value)| (key.slice(1..), value)).map_err(to_read_error)
 }
 
-fn damage_of(damage: atoll_engine::Damage) -> StoreDamage {
+fn to_store_damage(damage: atoll_engine::Damage) -> StoreDamage {
     let atoll_engine::Damage { id, first, last, cause } = damage;
     StoreDamage { id, first, last, cause }
 }
 
-fn unreadable(error: EngineError) -> StoreReadError {
+fn to_read_error(error: EngineError) -> StoreReadError {
     match error.damage() {
-        Some(damage) => StoreReadError::Damaged(damage_of(damage.clone())),
-        None => StoreReadError::Failed(failed(error)),
+        Some(damage) => StoreReadError::Damaged(to_store_damage(damage.clone())),
+        None => StoreReadError::Failed(to_store_error(error)),
     }
 }
 
-fn failed(error: EngineError) -> StoreError {
+fn to_store_error(error: EngineError) -> StoreError {
     StoreError(error.to_string())
 }
 
@@ -285,7 +287,7 @@ mod tests {
                 .collect();
             sizes.sort_unstable();
             assert!(sizes.iter().all(|size| MEMTABLE_BYTES.contains(size)));
-            assert!(sizes.windows(2).all(|two| two[1] - two[0] > 1 << 19), "{first}: {sizes:?}");
+            assert!(sizes.windows(2).all(|pair| pair[1] - pair[0] > 1 << 19), "{first}: {sizes:?}");
         }
     }
 }

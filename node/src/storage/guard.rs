@@ -8,7 +8,7 @@
 //! | corrupt keyspace | consequence |
 //! |---|---|
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
-//! | `Meta`, `Mirror` | repaired from the other; if both are corrupt, [`Store::lost`] at next start |
+//! | `Meta`, `Mirror` | copied from the other; if both are bad, [`Store::lost`] at next start |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
 //! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
 //!
@@ -83,8 +83,10 @@ impl GuardState {
 
     /// Adds a corrupt range. Where both records and digests are corrupt, the keys are unknown.
     fn add_damage(&mut self, rows: &RowRange, loss: RangeLoss) -> Vec<RowWrite> {
-        let others = self.ranges.values().filter(|it| it.loss.is_local() && it.loss != loss);
-        let both: Vec<RowRange> = others.filter_map(|it| it.rows.intersection(rows)).collect();
+        let others =
+            self.ranges.values().filter(|range| range.loss.is_local() && range.loss != loss);
+        let both: Vec<RowRange> =
+            others.filter_map(|range| range.rows.intersection(rows)).collect();
         let mut writes = vec![self.insert(rows.clone(), loss, None)];
         writes.extend(both.into_iter().map(|rows| self.insert(rows, RangeLoss::ALL_KEYS, None)));
         writes
@@ -143,7 +145,7 @@ impl GuardedStore {
                 return Ok(());
             }
         }
-        Err(endless_damage())
+        Err(too_much_damage_error())
     }
 
     /// Persists the store's corruption reports and then resolves them in the store.
@@ -164,7 +166,7 @@ impl GuardedStore {
         }
         self.apply_own(writes)?;
         self.inner.sync()?;
-        self.inner.resolve_damage(&reported.iter().map(|it| it.id).collect::<Vec<_>>())
+        self.inner.resolve_damage(&reported.iter().map(|damage| damage.id).collect::<Vec<_>>())
     }
 
     /// Repairs the metadata, loads the quarantined ranges and processes the recorded corruption.
@@ -179,8 +181,8 @@ impl GuardedStore {
         let mut reports = take_reports(&mut primary);
         reports.extend(take_reports(&mut mirror));
         let damaged_in = |space: Keyspace| -> Vec<RowRange> {
-            let of_space = reports.iter().filter(|(row, _)| row.last() == Some(&(space as u8)));
-            of_space.filter_map(|(_, range)| range.clone()).collect()
+            let in_keyspace = reports.iter().filter(|(row, _)| row.last() == Some(&(space as u8)));
+            in_keyspace.filter_map(|(_, range)| range.clone()).collect()
         };
         primary.damaged = damaged_in(Keyspace::Meta);
         // A store that was just restored has no mirror yet.
@@ -203,7 +205,8 @@ impl GuardedStore {
             writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), reason.as_bytes()));
         }
         let quarantine = [rows::RANGE, rows::QUARANTINED].map(RowRange::for_prefix);
-        let is_quarantine = |lost| quarantine.iter().any(|it| it.intersection(lost).is_some());
+        let is_quarantine =
+            |lost| quarantine.iter().any(|range| range.intersection(lost).is_some());
         if reconciled.lost.iter().any(is_quarantine) {
             // The record of earlier corruption is lost, so any row may be affected.
             writes.extend(state.add_damage(&RowRange::ALL, RangeLoss::Records));
@@ -331,7 +334,7 @@ impl GuardedStore {
             drop(repaired);
             self.process_damage()?;
         }
-        Err(endless_damage())
+        Err(too_much_damage_error())
     }
 }
 
@@ -437,7 +440,7 @@ fn removal(row: Bytes) -> RowWrite {
     RowWrite { space: Keyspace::Meta, row, value: None }
 }
 
-fn endless_damage() -> StoreError {
+fn too_much_damage_error() -> StoreError {
     StoreError(format!(
         "a read found new corruption {ATTEMPTS_MAX} times in a row; replace the disk"
     ))

@@ -41,9 +41,9 @@ impl DurableMark {
             MarkStorage::Memory(marked) => marked.load(Ordering::Relaxed),
             MarkStorage::File(file) => {
                 let mut bytes = [0; 16];
-                let is_read = file.read_exact_at(&mut bytes, 0).is_ok();
+                let was_read = file.read_exact_at(&mut bytes, 0).is_ok();
                 let commit = (u128::from_be_bytes(bytes) >> 64) as u64;
-                if is_read && bytes == encode(commit) { commit } else { 0 }
+                if was_read && bytes == encode(commit) { commit } else { 0 }
             }
         }
     }
@@ -63,10 +63,10 @@ fn encode(commit: u64) -> [u8; 16] {
 }
 
 /// Describes the loss if the store's last commit is older than the marked one.
-pub(super) fn describe_lost_commits(found: u64, marked: u64) -> Option<String> {
-    (found < marked).then(|| {
+pub(super) fn describe_lost_commits(last_commit: u64, marked: u64) -> Option<String> {
+    (last_commit < marked).then(|| {
         format!(
-            "the store has lost its newest commits: its last commit is {found}, but commit \
+            "the store has lost its newest commits: its last commit is {last_commit}, but commit \
              {marked} was fsynced"
         )
     })
@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn only_a_store_behind_the_mark_has_lost_commits() {
-        for (found, is_lost) in [(0, true), (4, true), (5, false), (6, false)] {
-            assert_eq!(describe_lost_commits(found, 5).is_some(), is_lost, "{found}");
+        for (last_commit, is_lost) in [(0, true), (4, true), (5, false), (6, false)] {
+            assert_eq!(describe_lost_commits(last_commit, 5).is_some(), is_lost, "{last_commit}");
         }
     }
 

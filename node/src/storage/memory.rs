@@ -75,10 +75,10 @@ impl MemoryStore {
         state.unsynced.clear();
         let retained = state.tail.len().saturating_sub(batches);
         let lost = state.tail.split_off(retained);
-        for (name, before) in lost.iter().rev().flat_map(|undo| undo.iter().rev()) {
+        for (key, before) in lost.iter().rev().flat_map(|undo| undo.iter().rev()) {
             match before {
-                Some(value) => state.synced.insert(name.clone(), value.clone()),
-                None => state.synced.remove(name),
+                Some(value) => state.synced.insert(key.clone(), value.clone()),
+                None => state.synced.remove(key),
             };
         }
         state.visible = state.synced.clone();
@@ -143,14 +143,14 @@ impl MemoryStore {
     /// Returns false if the row does not exist.
     pub fn damage(&self, space: Keyspace, row: &[u8]) -> bool {
         let mut state = self.state.lock();
-        let name = (space, Bytes::copy_from_slice(row));
-        let Some(value) = state.visible.get(&name) else { return false };
+        let key = (space, Bytes::copy_from_slice(row));
+        let Some(value) = state.visible.get(&key) else { return false };
         let mut bytes = value.to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;
         let bytes = Bytes::from(bytes);
-        state.synced.insert(name.clone(), bytes.clone());
-        state.visible.insert(name, bytes);
+        state.synced.insert(key.clone(), bytes.clone());
+        state.visible.insert(key, bytes);
         true
     }
 
@@ -164,14 +164,14 @@ impl MemoryStore {
         last: Option<&[u8]>,
         older: Option<&Self>,
     ) {
-        let name = |row: &[u8]| Bytes::from([&[space as u8], row].concat());
+        let engine_key = |row: &[u8]| Bytes::from([&[space as u8], row].concat());
         let older = older.map(|older| older.synced(space)).unwrap_or_default();
         let state = &mut *self.state.lock();
         state.losses += 1;
         let damage = StoreDamage {
             id: state.losses,
-            first: name(first),
-            last: Some(name(last.unwrap_or(&[0xff; 34]))),
+            first: engine_key(first),
+            last: Some(engine_key(last.unwrap_or(&[0xff; 34]))),
             cause: "rows were lost by fault injection".into(),
         };
         let older = older.into_iter().filter(|(row, _)| damage.covers(space, row));
@@ -245,8 +245,8 @@ impl Store for MemoryStore {
             write_one(&mut state.visible, write);
         }
         if let Some(capacity) = &mut state.capacity {
-            let taken: usize = writes.iter().map(RowWrite::bytes).sum();
-            capacity.free_bytes = capacity.free_bytes.saturating_sub(taken as u64);
+            let used_bytes: usize = writes.iter().map(RowWrite::bytes).sum();
+            capacity.free_bytes = capacity.free_bytes.saturating_sub(used_bytes as u64);
         }
         state.unsynced.push(writes.to_vec());
         Ok(())
@@ -310,9 +310,9 @@ impl MemoryState {
 
 /// Applies one write and returns the row's previous value.
 fn write_one(rows: &mut MemoryRows, write: &RowWrite) -> Option<Bytes> {
-    let name = (write.space, write.row.clone());
+    let key = (write.space, write.row.clone());
     match &write.value {
-        Some(value) => rows.insert(name, value.clone()),
-        None => rows.remove(&name),
+        Some(value) => rows.insert(key, value.clone()),
+        None => rows.remove(&key),
     }
 }

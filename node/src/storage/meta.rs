@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!  0          length - 16
-//!  +----------+-------------+
-//!  | value    | checksum    |
-//!  |          | 16 of blake3|
-//!  +----------+-------------+
+//!  +----------+--------------------+
+//!  | value    | checksum           |
+//!  |          | 16 bytes of BLAKE3 |
+//!  +----------+--------------------+
 //! ```
 //!
 //! If a counter reservation reads too low, counters are reused, and the second write with the same
@@ -75,9 +75,9 @@ pub fn write_numbers(row: Bytes, numbers: &[u64]) -> RowWrite {
 pub fn open_numbers<const N: usize>(row: &[u8], sealed: &Bytes) -> Result<[u64; N], StoreError> {
     let value = open(row, sealed)?;
     if value.len() != 8 * N {
-        let (row, found) = (row.escape_ascii(), value.len());
+        let (row, length) = (row.escape_ascii(), value.len());
         return Err(StoreError(format!(
-            "the metadata row {row} has {found} bytes, expected {}",
+            "the metadata row {row} has {length} bytes, expected {}",
             8 * N
         )));
     }

@@ -93,15 +93,16 @@ impl LocalNote {
         match bytes.len() {
             0 => Ok(None),
             length @ (LocalNote::PROMISE_BYTES | LocalNote::COPIED_BYTES) => {
-                let long = |at| u64::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
-                let short = |at| u32::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
-                let (partition_epoch, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
+                let u64_at = |at| u64::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
+                let u32_at = |at| u32::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
+                let (partition_epoch, round, node) =
+                    (Epoch(u64_at(0)), u32_at(8), NodeId(u32_at(12)));
                 let note = if length == LocalNote::COPIED_BYTES {
                     LocalNote::Copied
                 } else {
                     LocalNote::Promise
                 };
-                Ok(Some(note(Ballot { partition_epoch, round, node, start: long(16) })))
+                Ok(Some(note(Ballot { partition_epoch, round, node, start: u64_at(16) })))
             }
             _ => DotNote::decode(bytes)
                 .map(|note| Some(LocalNote::Dot(note)))
@@ -163,7 +164,7 @@ impl StoredRecord {
         let state_at = NOTE_AT + note_bytes.ok_or(CorruptRecord)?;
         if value.len() < state_at
             || value[0] != FORMAT
-            || value[CHECKSUM_AT] != quick_checksum(row, &value[NOTE_FLAG_AT..])
+            || value[CHECKSUM_AT] != record_checksum(row, &value[NOTE_FLAG_AT..])
         {
             return Err(CorruptRecord);
         }
@@ -191,12 +192,12 @@ fn encode_header(note: Option<&LocalNote>) -> Vec<u8> {
 }
 
 fn seal(row: &[u8], mut out: Vec<u8>) -> Bytes {
-    let checksum = quick_checksum(row, &out[NOTE_FLAG_AT..]);
+    let checksum = record_checksum(row, &out[NOTE_FLAG_AT..]);
     out[CHECKSUM_AT].copy_from_slice(&checksum);
     out.into()
 }
 
 /// Computes the checksum of a record's content, seeded with its row key.
-fn quick_checksum(row: &[u8], content: &[u8]) -> [u8; 16] {
+fn record_checksum(row: &[u8], content: &[u8]) -> [u8; 16] {
     xxh3_128_with_seed(content, xxh3_64(row)).to_be_bytes()
 }

@@ -189,7 +189,7 @@ pub fn quarantined(data_row: &[u8]) -> Bytes {
 pub fn belongs_in_backup(row: &[u8]) -> bool {
     [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED]
         .iter()
-        .any(|begin| row.starts_with(begin))
+        .any(|prefix| row.starts_with(prefix))
         || [VIEW, ACCESS, MIN_REVISION].contains(&row)
 }
 

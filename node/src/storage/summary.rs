@@ -1,11 +1,13 @@
 //! The digest row of a record, which allows replicas to be compared without reading values.
 //!
 //! ```text
-//!  0                       16         17
-//!  +-----------------------+----------+---------------------------+
-//!  | digest of the state   | lifetime | when it expires, if so    |     lifetime: 0 alive, 1 tombstone,
-//!  | 16 bytes              | 1 byte   | milliseconds, u64         |     2 permanent tombstone, 3 expires
-//!  +-----------------------+----------+---------------------------+
+//!  0                     16         17
+//!  +---------------------+----------+---------------------+
+//!  | digest of the state | lifetime | expiry time, if any |
+//!  | 16 bytes            | 1 byte   | milliseconds, u64   |
+//!  +---------------------+----------+---------------------+
+//!
+//!  lifetime: 0 alive, 1 tombstone, 2 permanent tombstone, 3 expires
 //! ```
 //!
 //! It is stored in [`Keyspace::Digests`] under the record's row key and written in the same batch,

@@ -326,14 +326,14 @@ impl<'a> ProposerRound<'a> {
             reports.update(me, ReplicaOutcome::Pending, strong.clock.now());
         }
         strong.traces.record(ctx, TraceEvent::Decided);
-        let agreement = ConsensusResult {
+        let consensus = ConsensusResult {
             revision: record.revision(),
             previous_revision: None,
             sum: None,
             ballot,
             round_trips: self.round_trips,
         };
-        let receipt = receipt(&strong.cluster, &route, reports, agreement);
+        let receipt = receipt(&strong.cluster, &route, reports, consensus);
         drain_votes(votes.responses, &strong.cluster, &route, ctx);
         Ok((outcomes, RoundDecision { outcome: None, was_sent, receipt }))
     }
@@ -483,14 +483,14 @@ impl<'a> ProposerRound<'a> {
     /// Waits for the next vote from an owner.
     async fn next_vote(
         &self,
-        steps: &mut FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+        responses: &mut FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
         route: &KeyRoute,
         ctx: RequestContext,
         reports: &mut ReplicaReports,
     ) -> Result<(NodeId, OwnerVote), AttemptError> {
-        let next = tokio::time::timeout_at(ctx.deadline, steps.next()).await;
+        let next = tokio::time::timeout_at(ctx.deadline, responses.next()).await;
         let cluster = &self.strong.cluster;
-        if route.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
+        if route.is_stale(cluster) || cluster.restart_fence.has_changed_since(self.fence) {
             return Err(AttemptError::Retry);
         }
         let Ok(Some((owner, vote))) = next else {
@@ -513,7 +513,8 @@ impl<'a> ProposerRound<'a> {
     /// Returns the error for an attempt that missed its majority. The attempt is retried if the
     /// cause is a higher ballot.
     fn majority_error(&self, reports: &ReplicaReports) -> AttemptError {
-        let is_outbid = reports.lines.iter().any(|line| line.outcome == ReplicaOutcome::Refused);
+        let is_outbid =
+            reports.entries.iter().any(|entry| entry.outcome == ReplicaOutcome::Refused);
         if is_outbid { AttemptError::Retry } else { AttemptError::Failed(no_majority(reports)) }
     }
 }
@@ -604,18 +605,19 @@ pub(super) fn request_vote(
                     None => OwnerVote::Accepted,
                 }
             }
-            Ok((_, Reply::Fetched(found))) => {
-                strong.cluster.restart_fence.observe(to, found.fence);
-                strong.traces.merge_remote(ctx, found.trace);
-                let make_vote = if found.copied { OwnerVote::Copied } else { OwnerVote::Promised };
-                match (found.promised, found.recovery_status) {
+            Ok((_, Reply::Fetched(fetched))) => {
+                strong.cluster.restart_fence.observe(to, fetched.fence);
+                strong.traces.merge_remote(ctx, fetched.trace);
+                let make_vote =
+                    if fetched.copied { OwnerVote::Copied } else { OwnerVote::Promised };
+                match (fetched.promised, fetched.recovery_status) {
                     (Some(promised), _) => outbid(promised),
-                    (None, RecoveryStatus::Verified) if found.digest_matches => make_vote(None),
-                    (None, RecoveryStatus::Verified) if !found.exists => {
+                    (None, RecoveryStatus::Verified) if fetched.digest_matches => make_vote(None),
+                    (None, RecoveryStatus::Verified) if !fetched.exists => {
                         OwnerVote::Promised(Some(StrongState::empty()))
                     }
                     (None, RecoveryStatus::Verified) => {
-                        match strong.replica.decode_state(bucket, &found.state) {
+                        match strong.replica.decode_state(bucket, &fetched.state) {
                             Some(state) => make_vote(Some(StrongState(state))),
                             None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
                         }
@@ -656,7 +658,7 @@ pub(super) fn receipt(
     cluster: &Cluster,
     route: &KeyRoute,
     reports: ReplicaReports,
-    agreement: ConsensusResult,
+    consensus: ConsensusResult,
 ) -> Receipt {
     let n = route.bucket_n();
     let needed = n / 2 + 1;
@@ -667,18 +669,18 @@ pub(super) fn receipt(
         needed,
         owners_needed: needed,
         durable_needed: needed,
-        replicas: reports.lines,
+        replicas: reports.entries,
         hinted: Vec::new(),
         unhinted: Vec::new(),
         repaired: Vec::new(),
         trace: None,
-        consensus: Some(Box::new(agreement)),
+        consensus: Some(Box::new(consensus)),
     }
 }
 
 /// Returns the failure for a write that cannot reach a majority of the owners.
 fn no_majority(reports: &ReplicaReports) -> Failure {
-    let owners = reports.lines.len();
+    let owners = reports.entries.len();
     let detail = format!(
         "a write to a strong key needs a majority of its {owners} owners, but too many are \
          unavailable ({}); restart or replace them (see `atoll status`)",

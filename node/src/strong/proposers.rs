@@ -122,7 +122,7 @@ impl Proposers {
     /// Records that all keys of a transaction have learned of its commit at this anchor.
     pub(super) fn mark_finished(&self, row: &Bytes, transaction: u128) {
         if let Some(key) = self.0.lock().keys.get_mut(row) {
-            key.proposer.finished(transaction);
+            key.proposer.mark_finished(transaction);
         }
     }
 
@@ -158,7 +158,7 @@ impl ProposerTable {
     fn mark_idle(&mut self, row: &Bytes) {
         self.idle_sequence += 1;
         let key = self.keys.entry(row.clone()).or_default();
-        let operations = 1 + key.proposer.remembered_count();
+        let operations = 1 + key.proposer.cached_count();
         (key.is_busy, key.idle) = (false, Some((self.idle_sequence, operations)));
         self.idle.insert(self.idle_sequence, row.clone());
         self.idle_operations += operations;

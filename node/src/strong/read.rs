@@ -19,9 +19,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    ReplicaReports, StrongCoordinator, check_levels,
+    ReplicaReports, StrongCoordinator,
     proposer::{self, OwnerVote},
-    transact,
+    reject_quorum_options, transact,
 };
 use crate::{
     cluster::restart_fence::FenceMark,
@@ -33,7 +33,7 @@ use crate::{
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
 
-/// The number of read attempts after which the proposer is made to complete the unfinished round.
+/// The number of read attempts after which the read forces a new Paxos round.
 const MAX_PLAIN_READ_ATTEMPTS: u32 = 2;
 
 /// The base delay before another attempt.
@@ -45,24 +45,24 @@ pub(crate) async fn get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    check_levels(&get.quorum)?;
+    reject_quorum_options(&get.quorum)?;
     let (started_at, mut round_trips) = (strong.clock.now(), 0);
     loop {
         let (read, record) = read_newest(strong, get.key.clone(), ctx, started_at).await?;
         round_trips += read.round_trips;
         let header = record.header();
-        let (record, before) = match header.is_held {
+        let (record, previous_revision) = match header.has_intent {
             false => (record, header.before),
             true => match transact::read_through_intent(strong, &read.route, record, ctx).await? {
                 Some(record) => {
-                    let before = record.header().before;
-                    (record, before)
+                    let previous_revision = record.header().before;
+                    (record, previous_revision)
                 }
                 None => continue,
             },
         };
         strong.request_stats.count_read();
-        return Ok(read.into_found(&record, before, round_trips));
+        return Ok(read.into_response(&record, previous_revision, round_trips));
     }
 }
 
@@ -269,17 +269,17 @@ impl<'a> MajorityRead<'a> {
                 }
             };
             let cluster = &self.strong.cluster;
-            if self.route.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
+            if self.route.is_stale(cluster) || cluster.restart_fence.has_changed_since(self.fence) {
                 return Ok(None);
             }
             match self.count_vote(next) {
                 ReadStep::Wait => {}
-                ReadStep::Answer(record) => return Ok(Some(record)),
+                ReadStep::Return(record) => return Ok(Some(record)),
                 ReadStep::Retry => return self.retry_or_fail(),
-                ReadStep::Complete(record) if mutation::is_on(Mutation::ReadUnfinished) => {
+                ReadStep::WriteBack(record) if mutation::is_on(Mutation::ReadUnfinished) => {
                     return Ok(Some(record));
                 }
-                ReadStep::Complete(record) => self.write_back(&record),
+                ReadStep::WriteBack(record) => self.write_back(&record),
             }
         }
     }
@@ -376,16 +376,16 @@ impl<'a> MajorityRead<'a> {
     fn retry_or_fail(&self) -> Result<Option<StrongState>, Failure> {
         let is_refused =
             |outcome| matches!(outcome, ReplicaOutcome::Refused | ReplicaOutcome::Behind);
-        match self.reports.lines.iter().any(|line| is_refused(line.outcome)) {
+        match self.reports.entries.iter().any(|entry| is_refused(entry.outcome)) {
             true => Ok(None),
             false => Err(self.quorum_failure(ErrorCode::ReadQuorumNotMet)),
         }
     }
 
     fn quorum_failure(&self, code: ErrorCode) -> Failure {
-        let owners = self.reports.lines.len();
+        let owners = self.reports.entries.len();
         let damaged =
-            self.reports.lines.iter().filter(|line| line.outcome == ReplicaOutcome::Corrupt);
+            self.reports.entries.iter().filter(|entry| entry.outcome == ReplicaOutcome::Corrupt);
         if 2 * damaged.count() > owners {
             let detail = format!(
                 "the key is corrupt on a majority of its {owners} replicas. It will be repaired if \
@@ -407,13 +407,13 @@ impl<'a> MajorityRead<'a> {
         Failure::refused(code, detail)
     }
 
-    fn into_found(self, record: &StrongState, before: u64, round_trips: u8) -> ReadResponse {
+    fn into_response(self, record: &StrongState, before: u64, round_trips: u8) -> ReadResponse {
         let (ballot, revision) = (record.stamp().ballot, record.revision());
         let before = Some(before);
-        let agreement =
+        let consensus =
             ConsensusResult { revision, previous_revision: before, sum: None, ballot, round_trips };
         let mut receipt =
-            proposer::receipt(&self.strong.cluster, &self.route, self.reports, agreement);
+            proposer::receipt(&self.strong.cluster, &self.route, self.reports, consensus);
         receipt.durable_needed = 0;
         ReadResponse {
             context: self.strong.replica.paxos.seal(&self.strong.cluster),

@@ -23,7 +23,7 @@ use atoll_ring::QuorumRequest;
 use atoll_wire::{
     ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
     WriteEffect, WriteRequest, WriteResponse,
-    limits::{TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX},
+    limits::{TRANSACTION_KEY_BYTES_MAX, TRANSACTION_KEYS_MAX},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -99,7 +99,7 @@ async fn try_transact(
     let operation_id = ctx.operation.to_be_bytes();
     let id = blake3::Hasher::new().update(&operation_id).update(&request.parts).finalize();
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
-    let (since, tried) =
+    let (since, is_retry) =
         (PaxosCounters::step_from_token(&strong.cluster, request.context)?, request.is_retry);
     let transaction =
         TransactionHandle { id, since, ctx: RequestContext { traced: TraceHandle::Off, ..ctx } };
@@ -107,7 +107,7 @@ async fn try_transact(
     let (anchor, others) =
         parts.split_first().expect("a validated transaction has at least one key");
     if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
-        let effect = if tried { WriteEffect::Unknown } else { WriteEffect::NotApplied };
+        let effect = if is_retry { WriteEffect::Unknown } else { WriteEffect::NotApplied };
         let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;
         checked.map_err(|failure| Failure { effect, ..with_key(&anchor.key, failure) })?;
     }
@@ -135,7 +135,11 @@ async fn try_transact(
         // attempt only learns of it now.
         Ok(changed) => {
             let changed = std::iter::once(Some(changed)).chain(prepared);
-            Ok(parts.iter().zip(changed).map(|(part, stored)| key_reply(part, stored)).collect())
+            Ok(parts
+                .iter()
+                .zip(changed)
+                .map(|(part, response)| key_reply(part, response))
+                .collect())
         }
         Err(anchor_failure) if is_aborted(&anchor_failure) => {
             release_keys(keys);
@@ -154,13 +158,13 @@ async fn try_transact(
         // operations to resolve through the anchor, because the client may have retried on another
         // node in the meantime.
         Err(anchor_failure)
-            if !tried
+            if !is_retry
                 && (failure.is_some() || anchor_failure.effect == WriteEffect::NotApplied) =>
         {
             if is_forgotten(&anchor_failure) {
                 release_keys(keys);
             }
-            let aborted = || Failure::refused(ErrorCode::TransactionAborted, write::ABORTED);
+            let aborted = || Failure::refused(ErrorCode::TransactionAborted, write::ABORTED_DETAIL);
             let reason = failure.filter(|reason| !is_aborted(reason) && !is_forgotten(reason));
             Err(Failure { effect: WriteEffect::NotApplied, ..reason.unwrap_or_else(aborted) })
         }
@@ -215,9 +219,9 @@ fn validate(
         );
     }
     let key_bytes: usize = parts.iter().map(|part| part.key.len()).sum();
-    if key_bytes > TRANSACTION_NAMES_BYTES_MAX {
+    if key_bytes > TRANSACTION_KEY_BYTES_MAX {
         let detail = format!(
-            "the keys of a transaction may total at most {TRANSACTION_NAMES_BYTES_MAX} bytes, but \
+            "the keys of a transaction may total at most {TRANSACTION_KEY_BYTES_MAX} bytes, but \
              these total {key_bytes}"
         );
         return refuse(ErrorCode::KeyLength, detail);
@@ -274,7 +278,7 @@ impl TransactionHandle {
         let mut results = vec![None; parts.len()];
         while let Some((index, answer)) = steps.next().await {
             match answer {
-                Ok(stored) => results[index] = Some(stored),
+                Ok(response) => results[index] = Some(response),
                 Err(failure) => return (results, Some(with_key(&parts[index].key, failure))),
             }
         }
@@ -322,7 +326,7 @@ impl TransactionHandle {
         // Boxed because of recursion: a step may encounter another transaction and execute one of
         // its steps.
         match Box::pin(scope.wrap(write::write(strong, request, ctx))).await? {
-            Reply::Written(stored) => Ok(stored),
+            Reply::Written(response) => Ok(response),
             _ => {
                 Err(Failure::refused(ErrorCode::Internal, "unexpected reply to a transaction step"))
             }
@@ -376,21 +380,21 @@ pub(super) fn on_committed(
         since: proposal.since.max(revision),
         ctx: background_context(&strong.cluster, &route),
     };
-    let proposer = strong.clone();
+    let coordinator = strong.clone();
     strong.tasks.spawn_in(route.scope(), async move {
         // Keys that cannot be notified now query the anchor when they are next accessed, or are
         // notified when the anchor's list of commits is full.
-        if transaction.propagate_commit(&proposer, &route.row, &others).await.is_ok() {
+        if transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok() {
             // The key's next change drops the commit record. If no change arrives soon, run an
             // empty round to drop it.
             tokio::time::sleep(FORGET_AFTER).await;
-            if proposer.proposers.has_finished(&route.row, transaction.id) {
+            if coordinator.proposers.has_finished(&route.row, transaction.id) {
                 drop(
                     proposer::decide(
-                        &proposer,
+                        &coordinator,
                         &route,
                         None,
-                        background_context(&proposer.cluster, &route),
+                        background_context(&coordinator.cluster, &route),
                     )
                     .await,
                 );
@@ -524,7 +528,9 @@ async fn resolve_intent(
     }
     let (commit, revision) = match transaction.step(strong, anchor, TransactionPhase::Cancel).await
     {
-        Ok(stored) => (true, stored.receipt.consensus.map_or(0, |agreement| agreement.revision)),
+        Ok(response) => {
+            (true, response.receipt.consensus.map_or(0, |consensus| consensus.revision))
+        }
         // A transaction that the anchor has forgotten counts as aborted: had it committed, this key
         // would have been notified first.
         Err(Failure {
@@ -543,8 +549,8 @@ fn background_context(cluster: &Cluster, route: &KeyRoute) -> RequestContext {
 }
 
 /// Returns the reply for one key of a committed transaction.
-fn key_reply(part: &TransactionPart, stored: Option<WriteResponse>) -> Reply {
-    stored.map(Reply::Written).unwrap_or_else(|| {
+fn key_reply(part: &TransactionPart, response: Option<WriteResponse>) -> Reply {
+    response.map(Reply::Written).unwrap_or_else(|| {
         let detail = "an earlier attempt applied the change, but its result is no longer available";
         failed(with_key(&part.key, Failure::refused(ErrorCode::OutcomeForgotten, detail)))
     })

@@ -64,7 +64,7 @@ pub(crate) async fn wait_for_newer(
     let after_revision =
         after_revision.saturating_sub(mutation::is_on(Mutation::WatchRepeats).into());
     match try_wait_for_newer(&strong, get, after_revision, ctx).await {
-        Ok(found) => Reply::Found(found),
+        Ok(response) => Reply::Found(response),
         Err(failure) => failed(failure),
     }
 }
@@ -80,7 +80,7 @@ async fn try_wait_for_newer(
                       have no total order";
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
-    super::check_levels(&get.quorum)?;
+    super::reject_quorum_options(&get.quorum)?;
     let route = KeyRoute::new(&strong.replica, ctx.bucket, get.key.clone())?;
     let _permit = strong.replica.watches.enter()?;
     let (latest, poll_trigger) =
@@ -97,13 +97,15 @@ async fn try_wait_for_newer(
     loop {
         let next = changed.notified();
         let is_ahead =
-            matches!(&*latest.borrow(), Some(Ok(found)) if revision(found) < after_revision);
+            matches!(&*latest.borrow(), Some(Ok(response)) if revision(response) < after_revision);
         if is_ahead && !is_verified {
             verify_revision(strong, &get, after_revision, ctx).await?;
             is_verified = true;
         }
         match &*latest.borrow() {
-            Some(Ok(found)) if revision(found) > after_revision => return Ok(found.clone()),
+            Some(Ok(response)) if revision(response) > after_revision => {
+                return Ok(response.clone());
+            }
             // A failure from before this request arrived may be outdated.
             Some(Err(failure)) if was_notified => return Err(failure.clone()),
             Some(_) | None => {}
@@ -148,7 +150,7 @@ async fn poll_key(
     row: Bytes,
     poll_trigger: Arc<Notify>,
 ) {
-    while strong.replica.watches.is_wanted(&row) {
+    while strong.replica.watches.has_watchers(&row) {
         let ctx = RequestContext {
             deadline: strong.clock.now() + HOP_TIMEOUT,
             operation: 0,
@@ -162,9 +164,9 @@ async fn poll_key(
             repair: ReadRepairMode::default(),
             newer_than: None,
         };
-        let found = read::get(&strong, get, ctx).await;
-        let is_notified = found.is_ok() && is_acceptor(&strong.replica, bucket, &key);
-        let watcher_count = strong.replica.watches.publish(&row, found, strong.clock.now());
+        let response = read::get(&strong, get, ctx).await;
+        let is_notified = response.is_ok() && is_acceptor(&strong.replica, bucket, &key);
+        let watcher_count = strong.replica.watches.publish(&row, response, strong.clock.now());
         let excess_watchers = watcher_count.saturating_sub(WATCHERS_UNPACED);
         if excess_watchers > 0 {
             sleep(MAX_POLL_DELAY.min(DELAY_PER_WATCHER * excess_watchers as u32)).await;

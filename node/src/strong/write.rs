@@ -6,8 +6,8 @@
 //!
 //! Each request has an ID and takes effect at most once, however often and to whichever node it is
 //! sent, so a node that gets no reply tries the next owner. *Not applied* is reported only for a
-//! request that was not sent to another node before. The outcome of a request that was already
-//! [tried](atoll_wire::WriteRequest::is_retry) is unknown.
+//! request that was not sent to another node before. The outcome of a failed
+//! [retry](atoll_wire::WriteRequest::is_retry) is unknown.
 //!
 //! The steps of a transaction take the same path ([`transact`]).
 
@@ -26,9 +26,9 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    StrongCoordinator, check_levels,
+    StrongCoordinator,
     proposer::{self, RoundDecision},
-    transact,
+    reject_quorum_options, transact,
 };
 use crate::{
     cluster::Cluster,
@@ -89,12 +89,16 @@ pub(super) async fn write(
         let route = route.refresh(&strong.cluster);
         strong.traces.record(ctx, TraceEvent::Planned);
         for owner in proposer_candidates(&strong.replica, &route, hops) {
-            let tried = &mut request.write.is_retry;
+            let was_attempted = &mut request.write.is_retry;
             let failure = match owner == strong.cluster.id {
-                true => match propose_locally(strong, &route, &proposal, tried, ctx).await {
-                    Ok(decided) => return build_reply(strong, &proposal, decided, *tried),
-                    Err(failure) => failure,
-                },
+                true => {
+                    match propose_locally(strong, &route, &proposal, was_attempted, ctx).await {
+                        Ok(decided) => {
+                            return build_reply(strong, &proposal, decided, *was_attempted);
+                        }
+                        Err(failure) => failure,
+                    }
+                }
                 false => {
                     match Box::pin(forward(&strong.replica, owner, &route, &request, ctx)).await {
                         Ok(reply) => return Ok(reply),
@@ -102,11 +106,11 @@ pub(super) async fn write(
                     }
                 }
             };
-            let tried = &mut request.write.is_retry;
+            let was_attempted = &mut request.write.is_retry;
             if !should_try_next_owner(&failure) {
-                return Err(adjust_effect(failure, *tried));
+                return Err(adjust_effect(failure, *was_attempted));
             }
-            *tried |= failure.effect != WriteEffect::NotApplied;
+            *was_attempted |= failure.effect != WriteEffect::NotApplied;
             last_failure = Some(failure);
         }
         let view_changed = route.is_stale(&strong.cluster);
@@ -132,14 +136,14 @@ async fn propose_locally(
     strong: &Arc<StrongCoordinator>,
     route: &KeyRoute,
     proposal: &ProposalRequest,
-    tried: &mut bool,
+    was_attempted: &mut bool,
     ctx: RequestContext,
 ) -> Result<RoundDecision, Failure> {
     loop {
         let decided = proposer::decide(strong, route, Some(proposal.clone()), ctx).await?;
-        *tried |= decided.was_sent;
+        *was_attempted |= decided.was_sent;
         match decided.outcome {
-            Some(Err(ProposalError::Held(holder))) => {
+            Some(Err(ProposalError::BlockedByIntent(holder))) => {
                 Box::pin(transact::wait_for_unlock(strong, route, holder, proposal, ctx)).await?;
             }
             Some(Err(ProposalError::TooManyUnfinished)) => {
@@ -168,7 +172,7 @@ fn build_proposal(
     let StrongWrite { token, phase, since, write } = request;
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
-    check_levels(&write.quorum)?;
+    reject_quorum_options(&write.quorum)?;
     if write.ttl_ms.is_some_and(|ttl| ttl != WriteRequest::NO_EXPIRY) {
         let detail = "values in a strong bucket cannot have a TTL, because expiry depends on \
                       clocks; use a delete that is conditional on the revision instead";
@@ -255,11 +259,13 @@ fn should_try_next_owner(failure: &Failure) -> bool {
 }
 
 /// Changes "not applied" to "unknown" if an earlier attempt may have been applied, unless the
-/// failure is the key's own decision.
-fn adjust_effect(failure: Failure, tried: bool) -> Failure {
+/// failure is an outcome that Paxos decided, such as an unmet condition.
+fn adjust_effect(failure: Failure, was_attempted: bool) -> Failure {
     match failure.effect {
         _ if failure.code.is_outcome() => failure,
-        WriteEffect::NotApplied if tried => Failure { effect: WriteEffect::Unknown, ..failure },
+        WriteEffect::NotApplied if was_attempted => {
+            Failure { effect: WriteEffect::Unknown, ..failure }
+        }
         _ => failure,
     }
 }
@@ -325,7 +331,7 @@ async fn is_responsive(cluster: &Cluster, node: NodeId, within: Duration) -> boo
 }
 
 /// The error detail for a valid transaction that was aborted.
-pub(super) const ABORTED: &str = "the transaction was aborted because it conflicted with another \
+pub(super) const ABORTED_DETAIL: &str = "the transaction was aborted because it conflicted with another \
                                   request or took too long; nothing was changed, and it can be \
                                   retried";
 
@@ -334,45 +340,53 @@ fn build_reply(
     strong: &StrongCoordinator,
     proposal: &ProposalRequest,
     decided: RoundDecision,
-    tried: bool,
+    was_attempted: bool,
 ) -> Result<Reply, Failure> {
     let RoundDecision { outcome, was_sent, mut receipt } = decided;
-    let agreement =
-        receipt.consensus.take().expect("the receipt of a decision contains an agreement");
-    let with_agreement = |receipt: Receipt, agreement: ConsensusResult| Receipt {
-        consensus: Some(Box::new(agreement)),
+    let consensus =
+        receipt.consensus.take().expect("the receipt of a decision contains a consensus result");
+    let with_consensus = |receipt: Receipt, consensus: ConsensusResult| Receipt {
+        consensus: Some(Box::new(consensus)),
         ..receipt
     };
     let refuse = |code, detail: String, revision, receipt| Failure {
-        receipt: Some(Box::new(with_agreement(
+        receipt: Some(Box::new(with_consensus(
             receipt,
-            ConsensusResult { revision, ..*agreement },
+            ConsensusResult { revision, ..*consensus },
         ))),
         ..Failure::refused(code, detail)
     };
     match outcome {
-        None | Some(Err(ProposalError::Forgotten)) => {
+        None | Some(Err(ProposalError::OutcomeEvicted)) => {
             let detail = "the key has changed too often since the request was first sent, so its \
                           owners cannot determine whether it was applied; read the key and retry \
                           with the context of that read";
-            let effect =
-                if tried || was_sent { WriteEffect::Unknown } else { WriteEffect::NotApplied };
+            let effect = if was_attempted || was_sent {
+                WriteEffect::Unknown
+            } else {
+                WriteEffect::NotApplied
+            };
             let failure =
-                refuse(ErrorCode::OutcomeForgotten, detail.into(), agreement.revision, receipt);
+                refuse(ErrorCode::OutcomeForgotten, detail.into(), consensus.revision, receipt);
             Err(Failure { effect, ..failure })
         }
         Some(Err(ProposalError::OperationIdReused)) => Err(Failure::refused(
             ErrorCode::BadOperation,
             ChangeError::OperationIdReused.to_string(),
         )),
-        Some(Err(ProposalError::Cancelled)) => {
-            Err(refuse(ErrorCode::TransactionAborted, ABORTED.into(), agreement.revision, receipt))
-        }
-        Some(Err(blocked @ (ProposalError::Held(_) | ProposalError::TooManyUnfinished))) => {
+        Some(Err(ProposalError::Cancelled)) => Err(refuse(
+            ErrorCode::TransactionAborted,
+            ABORTED_DETAIL.into(),
+            consensus.revision,
+            receipt,
+        )),
+        Some(Err(
+            blocked @ (ProposalError::BlockedByIntent(_) | ProposalError::TooManyUnfinished),
+        )) => {
             unreachable!("the proposer waits until the key is no longer blocked: {blocked:?}")
         }
         Some(Ok(ProposalOutcome::Outdated { token }))
-            if LockNumber::differs(proposal.token, token) =>
+            if LockNumber::are_different_locks(proposal.token, token) =>
         {
             let detail = format!(
                 "fencing token {} belongs to a different lock than {token}, which the key has \
@@ -380,7 +394,7 @@ fn build_reply(
                  that lock (its tokens end in the same three digits), or use another key",
                 proposal.token
             );
-            Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
+            Err(refuse(ErrorCode::TokenTooOld, detail, consensus.revision, receipt))
         }
         Some(Ok(ProposalOutcome::Outdated { token })) => {
             let detail = format!(
@@ -388,7 +402,7 @@ fn build_reply(
                  lock has a new holder; nothing was changed",
                 proposal.token
             );
-            Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
+            Err(refuse(ErrorCode::TokenTooOld, detail, consensus.revision, receipt))
         }
         Some(Ok(outcome @ (ProposalOutcome::Done { .. } | ProposalOutcome::Unchanged { .. }))) => {
             let (revision, before, sum) = match outcome {
@@ -399,14 +413,14 @@ fn build_reply(
             if proposal.phase == TransactionPhase::Standalone {
                 strong.request_stats.count_write();
             }
-            let agreement =
-                ConsensusResult { revision, previous_revision: before, sum, ..*agreement };
+            let consensus =
+                ConsensusResult { revision, previous_revision: before, sum, ..*consensus };
             let context = strong.replica.paxos.seal(&strong.cluster);
             Ok(Reply::Written(WriteResponse {
                 session: context.clone(),
                 context,
-                dot: (agreement.ballot.node.0, 0, revision),
-                receipt: with_agreement(receipt, agreement),
+                dot: (consensus.ballot.node.0, 0, revision),
+                receipt: with_consensus(receipt, consensus),
                 returned: Default::default(),
             }))
         }

@@ -312,8 +312,8 @@ mod tests {
     fn truncated_wal_is_detected_by_the_durable_mark() {
         for bytes in [1, 4096, u64::MAX] {
             let dir = directory(60);
-            let cut = truncate_wal(dir.path(), bytes).expect("the WAL is not empty");
-            assert_eq!(cut.bytes_after, cut.bytes_before.saturating_sub(bytes));
+            let truncated = truncate_wal(dir.path(), bytes).expect("the WAL is not empty");
+            assert_eq!(truncated.bytes_after, truncated.bytes_before.saturating_sub(bytes));
             let store = Arc::new(
                 EngineStore::open(&dir.path().join(STORE))
                     .expect("the engine opens a truncated WAL"),
@@ -331,9 +331,10 @@ mod tests {
     fn directory_of_an_older_format_is_not_damaged() {
         let dir = directory(3);
         fs::write(dir.path().join("identity"), "format = 4").expect("writable");
-        let (one, other) = (corrupt_records(dir.path(), 1, 1), truncate_wal(dir.path(), 1));
-        assert!(matches!(one, Err(DamageError::Format(_))), "{one:?}");
-        assert!(matches!(other, Err(DamageError::Format(_))), "{other:?}");
+        let (corrupted, truncated) =
+            (corrupt_records(dir.path(), 1, 1), truncate_wal(dir.path(), 1));
+        assert!(matches!(corrupted, Err(DamageError::Format(_))), "{corrupted:?}");
+        assert!(matches!(truncated, Err(DamageError::Format(_))), "{truncated:?}");
         assert!(!dir.path().join("lock").exists());
         assert_eq!(count_corrupt(dir.path()), 0);
     }
@@ -343,9 +344,10 @@ mod tests {
         let dir = directory(3);
         let lock_file = File::create(dir.path().join("lock")).expect("create the lock file");
         lock_file.try_lock().expect("the lock is free");
-        let (one, other) = (corrupt_records(dir.path(), 1, 1), truncate_wal(dir.path(), 1));
-        assert!(matches!(one, Err(DamageError::InUse { .. })), "{one:?}");
-        assert!(matches!(other, Err(DamageError::InUse { .. })), "{other:?}");
+        let (corrupted, truncated) =
+            (corrupt_records(dir.path(), 1, 1), truncate_wal(dir.path(), 1));
+        assert!(matches!(corrupted, Err(DamageError::InUse { .. })), "{corrupted:?}");
+        assert!(matches!(truncated, Err(DamageError::InUse { .. })), "{truncated:?}");
         drop(lock_file);
         assert_eq!(count_corrupt(dir.path()), 0);
         let empty = tempfile::tempdir().expect("a directory");

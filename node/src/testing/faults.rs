@@ -221,7 +221,7 @@ mod tests {
             self.store.capacity().expect("disk space is known").free_bytes
         }
 
-        fn held(&self) -> [bool; 4] {
+        fn paused_steps(&self) -> [bool; 4] {
             MoveStep::ALL.map(|step| self.faults.holds(step))
         }
     }
@@ -239,13 +239,13 @@ mod tests {
     async fn steps_are_paused_while_listed_in_the_file() {
         let fixture = FaultFixture::new();
         assert!(fixture.write_and_reload("hold = [\"copy\", \"done\"]"));
-        assert_eq!(fixture.held(), [true, false, true, false]);
+        assert_eq!(fixture.paused_steps(), [true, false, true, false]);
         assert!(!fixture.write_and_reload("hold = [\"copy\", \"dine\"]"));
-        assert_eq!(fixture.held(), [true, false, true, false]);
+        assert_eq!(fixture.paused_steps(), [true, false, true, false]);
         assert!(fixture.write_and_reload("hold = [\"page\", \"clean\"]"));
-        assert_eq!(fixture.held(), [false, true, false, true]);
+        assert_eq!(fixture.paused_steps(), [false, true, false, true]);
         assert!(fixture.write_and_reload(""));
-        assert_eq!(fixture.held(), [false; 4]);
+        assert_eq!(fixture.paused_steps(), [false; 4]);
     }
 
     /// An invalid file is reported as an error and changes nothing.

@@ -56,7 +56,7 @@ pub struct StoreFaults {
     /// The injected error that made the disk fail.
     broken: OnceLock<StoreError>,
     free_bytes: Mutex<Option<u64>>,
-    held: Mutex<BTreeSet<MoveStep>>,
+    paused_steps: Mutex<BTreeSet<MoveStep>>,
     sync_delay: Mutex<Duration>,
     sync_delay_changed: Condvar,
 }
@@ -121,12 +121,12 @@ impl StoreFaults {
 
     /// Pauses these steps until the next call.
     pub fn hold(&self, steps: impl IntoIterator<Item = MoveStep>) {
-        *self.held.lock() = steps.into_iter().collect();
+        *self.paused_steps.lock() = steps.into_iter().collect();
     }
 
     /// Returns true if the step is paused.
     pub fn holds(&self, step: MoveStep) -> bool {
-        self.held.lock().contains(&step)
+        self.paused_steps.lock().contains(&step)
     }
 
     /// Counts one attempt of an operation, and fails it if it is scheduled to fail or the disk has

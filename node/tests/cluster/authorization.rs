@@ -35,7 +35,7 @@ async fn invite(cluster: &TestCluster, via: NodeId) {
         cluster.log.handle_for(via).propose(command).await.expect("a new id");
     }
     cluster.settle().await;
-    assert!(cluster.node(via).view().removed_since(REMOVED).is_some());
+    assert!(cluster.node(via).view().removal_epoch(REMOVED).is_some());
 }
 
 fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {

@@ -62,7 +62,7 @@ async fn remaining_rows(
 }
 
 fn keys(rows: &[BackupRow], space: Keyspace) -> Vec<&[u8]> {
-    rows.iter().filter(|row| row.space == space as u8).map(|row| &row.row[..]).collect()
+    rows.iter().filter(|row| row.keyspace == space as u8).map(|row| &row.key[..]).collect()
 }
 
 /// Each row appears once, regardless of the number of pages and of concurrent writes. State that is
@@ -90,8 +90,8 @@ async fn backup_is_a_point_in_time_snapshot() {
 
     assert_eq!(keys(&rows, Keyspace::Data).len(), 12);
     assert_eq!(keys(&rows, Keyspace::Digests).len(), 0, "a restore recomputes them");
-    let by_name: BTreeMap<_, _> = rows.iter().map(|row| ((row.space, &row.row), row)).collect();
-    assert_eq!(by_name.len(), rows.len(), "no row twice");
+    let by_key: BTreeMap<_, _> = rows.iter().map(|row| ((row.keyspace, &row.key), row)).collect();
+    assert_eq!(by_key.len(), rows.len(), "no row twice");
     let meta_rows = keys(&rows, Keyspace::Meta);
     assert!(
         meta_rows.contains(&rows::VIEW) && meta_rows.iter().all(|row| rows::belongs_in_backup(row))

@@ -62,7 +62,7 @@ impl<F: AsyncFn(NodeId, BackupStep)> BackupTransport for TestBackupClient<'_, F>
     }
 }
 
-pub(crate) fn about() -> BackupMetadata {
+pub(crate) fn test_metadata() -> BackupMetadata {
     BackupMetadata { testnet: None, taken: ("now".into(), 1) }
 }
 
@@ -74,7 +74,7 @@ async fn back_up_with(
     let (nodes, dir) = (TestBackupClient { cluster, before }, tempfile::tempdir().unwrap());
     let set = BackupSetWriter::create(dir.path(), cluster.client().next_operation()).unwrap();
     let cut = ConsistentCut::take(&nodes, set.backup, without, Duration::from_millis(500)).await?;
-    let written = cut.write(&nodes, &set, about(), |_| ()).await;
+    let written = cut.write(&nodes, &set, test_metadata(), |_| ()).await;
     assert_eq!(dir.path().join(MANIFEST).exists(), written.is_ok());
     written.map(|_| dir)
 }
@@ -96,7 +96,7 @@ async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
     );
     fs::write(&path, settings).unwrap();
     let config = NodeConfig::load(&path).unwrap();
-    RestorePlan::plan(set, &config, RestoreScope::Cluster).unwrap().run(|_| ()).await.unwrap();
+    RestorePlan::new(set, &config, RestoreScope::Cluster).unwrap().run(|_| ()).await.unwrap();
     let store = EngineStore::open(&config.data.join("store")).unwrap();
     let writes = |space| {
         let rows = store.scan(space, b"", None, usize::MAX).unwrap().into_iter();
@@ -149,9 +149,9 @@ async fn transfers_during_a_backup_add_up_after_the_restore() {
     cluster.settle().await;
     let bank = StrongBucket::create(&cluster).await;
     let account = |worker: usize, index: usize| format!("account/{worker}/{}", index % 3);
-    let (acknowledged, is_over) = (vec![Cell::new(0); WORKERS], Cell::new(false));
+    let (acknowledged, is_finished) = (vec![Cell::new(0); WORKERS], Cell::new(false));
     let work = async |worker: usize| {
-        while !is_over.get() {
+        while !is_finished.get() {
             let count = acknowledged[worker].get();
             let transfer = [
                 part(&account(worker, count), ChangeCondition::None, by(-1)),
@@ -167,7 +167,7 @@ async fn transfers_during_a_backup_add_up_after_the_restore() {
         let before: Vec<usize> = acknowledged.iter().map(Cell::get).collect();
         let stagger = async |node: NodeId, _| sleep(Duration::from_millis(20) * node.0).await;
         let backup = back_up_with(&cluster, &[], stagger).await.unwrap();
-        is_over.set(true);
+        is_finished.set(true);
         (before, backup)
     };
     let ((before, backup), _) = tokio::join!(backing_up, join_all((0..WORKERS).map(work)));
@@ -206,7 +206,7 @@ async fn majority_without_the_newest_copy_does_not_serve_an_older_one() {
     bucket.get(N[1], "key").await.expect_err("only n1 has the newest record");
     cluster.heal();
     recover(&mut cluster).await;
-    bucket.assert_is(N[1], "key", "new").await;
+    bucket.assert_value(N[1], "key", "new").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -311,7 +311,7 @@ async fn owner_with_a_damaged_range_does_not_count_towards_coverage() {
 
     let error = back_up(&cluster, &[N[2]]).await.unwrap_err();
     assert!(
-        matches!(&error, BackupError::Uncovered(found) if found.incomplete == [N[1]].into()),
+        matches!(&error, BackupError::Uncovered(coverage) if coverage.incomplete == [N[1]].into()),
         "{error:?}"
     );
     let backup = back_up(&cluster, &[]).await.expect("n1 and n3 have the key");

@@ -16,7 +16,7 @@ use atoll_ring::NodeId;
 use atoll_wire::{BackupPage, BackupRow};
 
 use crate::{
-    backup_cut::{about, back_up},
+    backup_cut::{back_up, test_metadata},
     cluster::{TestCluster, blind, w},
     strong::{N, StrongBucket},
     transactions::{by, part},
@@ -34,13 +34,13 @@ fn problems(dir: &Path) -> String {
 }
 
 /// Returns all rows in the file of a node.
-fn rows_of(dir: &Path, node: NodeId) -> Vec<BackupRow> {
+fn read_rows(dir: &Path, node: NodeId) -> Vec<BackupRow> {
     let mut file = BackupFileReader::open(&dir.join(format!("{node}.rows"))).unwrap();
     std::iter::from_fn(|| file.next_rows().unwrap()).flatten().collect()
 }
 
 /// Writes a backup with valid file checksums from arbitrary rows, and returns its problems.
-fn problems_of(
+fn problems_with_rows(
     cluster: &TestCluster,
     nodes: &[NodeId],
     rows: impl Fn(NodeId) -> Vec<BackupRow>,
@@ -48,13 +48,13 @@ fn problems_of(
     let dir = tempfile::tempdir().unwrap();
     let set = BackupSetWriter::create(dir.path(), 1).unwrap();
     let write = |node: &NodeId| {
-        let head = BackupFileHeader { cluster: cluster.view.cluster(), node: *node, backup: 1 };
-        let mut writer = BackupFileWriter::create(&set.file(*node), head).unwrap();
+        let header = BackupFileHeader { cluster: cluster.view.cluster(), node: *node, backup: 1 };
+        let mut writer = BackupFileWriter::create(&set.file(*node), header).unwrap();
         writer.add(&BackupPage::default().with_rows(&rows(*node))).unwrap();
         (*node, writer.finish().unwrap())
     };
     let written: BTreeMap<_, _> = nodes.iter().map(write).collect();
-    set.finish(&written, &BackupCoverage::default(), about()).unwrap();
+    set.finish(&written, &BackupCoverage::default(), test_metadata()).unwrap();
     problems(dir.path())
 }
 
@@ -66,8 +66,8 @@ async fn damaged_missing_or_foreign_file_is_named() {
         (back_up(&cluster, &[]).await.unwrap(), back_up(&cluster, &[]).await.unwrap());
     let dir = backup.path();
     let assert_named = |name: &str, case: &str| {
-        let found = problems(dir);
-        assert!(found.contains(name), "{name}, {case}: {found:?}");
+        let report = problems(dir);
+        assert!(report.contains(name), "{name}, {case}: {report:?}");
     };
     for (name, stride) in [("backup.toml", 1), ("view.json", 13), ("n2.rows", 7)] {
         let path = dir.join(name);
@@ -112,31 +112,31 @@ async fn inconsistent_contents_are_found_despite_valid_file_checksums() {
     let earlier = back_up(&cluster, &[]).await.unwrap();
     bank.transact(N[0], &transfer).await.unwrap();
     let later = back_up(&cluster, &[]).await.unwrap();
-    let intact = |node| rows_of(later.path(), node);
-    assert_eq!(problems_of(&cluster, &N[..3], intact), "");
+    let intact = |node| read_rows(later.path(), node);
+    assert_eq!(problems_with_rows(&cluster, &N[..3], intact), "");
 
-    let is_ben = |row: &BackupRow| row.row.ends_with(b"ben");
-    let found = problems_of(&cluster, &N[..3], |node| {
-        let stale = rows_of(earlier.path(), node).into_iter().filter(is_ben);
+    let is_ben = |row: &BackupRow| row.key.ends_with(b"ben");
+    let report = problems_with_rows(&cluster, &N[..3], |node| {
+        let stale = read_rows(earlier.path(), node).into_iter().filter(is_ben);
         intact(node).into_iter().filter(|row| !is_ben(row)).chain(stale).collect()
     });
-    assert!(found.contains("is partial") && found.contains("key `ben` is older"), "{found}");
+    assert!(report.contains("is partial") && report.contains("key `ben` is older"), "{report}");
 
-    let found = problems_of(&cluster, &N[..1], intact);
-    assert!(found.contains("64 partitions of strong buckets"), "{found}");
+    let report = problems_with_rows(&cluster, &N[..1], intact);
+    assert!(report.contains("64 partitions of strong buckets"), "{report}");
 
-    let found = problems_of(&cluster, &N[..3], |node| {
+    let report = problems_with_rows(&cluster, &N[..3], |node| {
         let mut rows = intact(node);
-        rows.retain(|row| node != N[1] || row.row != rows::VIEW);
+        rows.retain(|row| node != N[1] || row.key != rows::VIEW);
         rows
     });
-    assert!(found.contains("n2.rows belongs to another cut"), "{found}");
+    assert!(report.contains("n2.rows belongs to another cut"), "{report}");
 
-    let found = problems_of(&cluster, &N[..3], |node| {
+    let report = problems_with_rows(&cluster, &N[..3], |node| {
         let mut rows = intact(node);
-        let record = rows.iter_mut().find(|row| row.space == Keyspace::Data as u8).unwrap();
+        let record = rows.iter_mut().find(|row| row.keyspace == Keyspace::Data as u8).unwrap();
         record.value.truncate(record.value.len() - usize::from(node == N[2]));
         rows
     });
-    assert!(found.contains("n3.rows contains an invalid row"), "{found}");
+    assert!(report.contains("n3.rows contains an invalid row"), "{report}");
 }

@@ -115,7 +115,7 @@ async fn receipt_of_a_blocking_read_lists_the_repaired_owners() {
     assert_eq!(found.receipt.repaired, [owners[1].0, owners[2].0]);
     let behind = replica_outcomes(&found.receipt)
         .iter()
-        .filter(|line| line.2 == ReplicaOutcome::Behind)
+        .filter(|replica| replica.2 == ReplicaOutcome::Behind)
         .count();
     assert_eq!(behind, 2);
     cluster.crash_all(&owners);
@@ -206,17 +206,19 @@ async fn blocking_read_repairs_another_owner_if_one_is_unreachable() {
         .get(owners[0], "k", &read(2, ReadRepairMode::None))
         .await
         .expect("the owners are up");
-    let queried =
-        replica_outcomes(&usual.receipt).into_iter().find(|line| line.2 == ReplicaOutcome::Behind);
+    let queried = replica_outcomes(&usual.receipt)
+        .into_iter()
+        .find(|replica| replica.2 == ReplicaOutcome::Behind);
     let queried = queried.expect("the other one has nothing").0;
     cluster.network.set_delay(queried, owners[0], ms(20)); // Delay its reply.
     let client = cluster.client();
     let via = owners[0];
-    let reading =
+    let read_task =
         tokio::spawn(async move { client.get(via, "k", &read(2, ReadRepairMode::Blocking)).await });
     tokio::time::sleep(ms(10)).await;
-    cluster.network.cut(owners[0], queried); // It has been queried, but will not receive the repair.
-    let found = reading.await.expect("no panic");
+    // It has been queried, but will not receive the repair.
+    cluster.network.cut(owners[0], queried);
+    let found = read_task.await.expect("no panic");
     let found = found.unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!(values(&found), ["v"]);
     let third = owners[1..].iter().find(|owner| **owner != queried).expect("a third");

@@ -135,7 +135,7 @@ impl TestBucket {
             assert_eq!(state, first, "{} at {owner}", self.kind);
             let state = state.unwrap_or_else(|| CrdtState::unknown(self.kind));
             assert_eq!(
-                &VisibleValue::from_reading(&state.read(0)),
+                &VisibleValue::from_read_value(&state.read(0)),
                 expected,
                 "{} at {owner}",
                 self.kind
@@ -174,7 +174,7 @@ impl TestBucket {
             .expect("enough are up")
     }
 
-    pub async fn find(
+    pub async fn get(
         &self,
         via: NodeId,
         key: &str,
@@ -197,7 +197,7 @@ impl TestBucket {
 
     /// Reads a key from all owners.
     pub async fn read_value(&self, via: NodeId, key: &str) -> VisibleValue {
-        visible_value(&self.find(via, key, None, &r(3)).await.expect("all owners are up"))
+        visible_value(&self.get(via, key, None, &r(3)).await.expect("all owners are up"))
     }
 }
 
@@ -209,28 +209,28 @@ pub enum VisibleValue {
     Number(i128),
     Elements(Vec<String>),
     IsOn(bool),
-    Greatest(Option<i64>),
+    Max(Option<i64>),
     /// The field names in ascending order, with their values.
     Fields(Vec<(String, VisibleValue)>),
 }
 
 impl VisibleValue {
-    pub fn from_reading(reading: &ReadValue) -> VisibleValue {
+    pub fn from_read_value(read_value: &ReadValue) -> VisibleValue {
         let texts = |siblings: &mut dyn Iterator<Item = &Sibling>| {
-            let mut texts: Vec<String> = siblings.map(|one| text(&one.value)).collect();
+            let mut texts: Vec<String> = siblings.map(|sibling| text(&sibling.value)).collect();
             texts.sort();
             texts
         };
-        match reading {
+        match read_value {
             ReadValue::Register(siblings) => VisibleValue::Values(texts(&mut siblings.iter())),
             ReadValue::Lww(latest) => VisibleValue::Values(texts(&mut latest.iter())),
             ReadValue::Counter(number) => VisibleValue::Number(*number),
             ReadValue::Set(elements) => VisibleValue::Elements(elements.iter().map(text).collect()),
             ReadValue::Flag(is_on) => VisibleValue::IsOn(*is_on),
-            ReadValue::Max(greatest) => VisibleValue::Greatest(*greatest),
+            ReadValue::Max(greatest) => VisibleValue::Max(*greatest),
             ReadValue::Map(fields) => {
-                let convert = |(field, reading): &(MapField, ReadValue)| {
-                    (text(&field.name), VisibleValue::from_reading(reading))
+                let convert = |(field, read_value): &(MapField, ReadValue)| {
+                    (text(&field.name), VisibleValue::from_read_value(read_value))
                 };
                 VisibleValue::Fields(fields.iter().map(convert).collect())
             }
@@ -251,7 +251,7 @@ impl VisibleValue {
 
 /// Returns the visible value of a read.
 pub fn visible_value(found: &ReadResponse) -> VisibleValue {
-    VisibleValue::from_reading(&ReadValue::decode(&found.reading).expect("a reading"))
+    VisibleValue::from_read_value(&ReadValue::decode(&found.reading).expect("a valid read value"))
 }
 
 fn text(bytes: &Bytes) -> String {
@@ -263,11 +263,15 @@ pub fn put(value: &str) -> Operation {
 }
 
 pub fn add(elements: &[&str]) -> Operation {
-    Operation::Add(elements.iter().map(|one| Bytes::copy_from_slice(one.as_bytes())).collect())
+    Operation::Add(
+        elements.iter().map(|element| Bytes::copy_from_slice(element.as_bytes())).collect(),
+    )
 }
 
 pub fn remove(elements: &[&str]) -> Operation {
-    Operation::Remove(elements.iter().map(|one| Bytes::copy_from_slice(one.as_bytes())).collect())
+    Operation::Remove(
+        elements.iter().map(|element| Bytes::copy_from_slice(element.as_bytes())).collect(),
+    )
 }
 
 /// Returns an increment that is not idempotent.
@@ -307,7 +311,7 @@ impl TestSession {
         key: &str,
         options: &RequestOptions,
     ) -> Result<VisibleValue, Failure> {
-        let found = bucket.find(via, key, Some(self.context_for(key)), options).await?;
+        let found = bucket.get(via, key, Some(self.context_for(key)), options).await?;
         self.contexts.insert(key.to_owned(), found.context.clone());
         Ok(visible_value(&found))
     }

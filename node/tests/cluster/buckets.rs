@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{
-        DEFAULT, RequestOptions, SLOPPY, SYNC, TestClient, TestCluster, blind, sloppy_w, texts,
-        values,
+        DEFAULT, RequestOptions, SLOPPY, SYNC_TIME, TestClient, TestCluster, blind, sloppy_w,
+        texts, values,
     },
     exchange::assert_trees,
 };
@@ -84,7 +84,7 @@ async fn agreed_registry(cluster: &TestCluster) -> Registry {
     for node in cluster.up() {
         all.push(registry_of(cluster, node).await);
     }
-    assert!(all.windows(2).all(|two| two[0] == two[1]), "{all:?}");
+    assert!(all.windows(2).all(|pair| pair[0] == pair[1]), "{all:?}");
     all.remove(0)
 }
 
@@ -122,7 +122,7 @@ fn holders(cluster: &TestCluster, bucket: BucketId, key: &str) -> BTreeSet<NodeI
 }
 
 /// Counts the rows of a bucket on a node's disk, including hints.
-fn rows_of(cluster: &TestCluster, node: NodeId, bucket: BucketId) -> usize {
+fn count_rows(cluster: &TestCluster, node: NodeId, bucket: BucketId) -> usize {
     let count = |space, data_row: fn(&Bytes) -> Bytes| {
         let rows = cluster
             .store(node)
@@ -262,14 +262,14 @@ async fn rows_move_when_owners_are_reordered() {
         let partition_of_key = |bucket| partition(&cluster, bucket, "k");
         let moved = partition_of_key(two);
         let keys: Vec<String> = (0..4000).map(|number| format!("k{number}")).collect();
-        let of_partition = |bucket: BucketId| -> Vec<String> {
+        let keys_in_partition = |bucket: BucketId| -> Vec<String> {
             let is_in = |key: &&String| partition(&cluster, bucket, key) == moved;
             keys.iter().filter(is_in).cloned().collect()
         };
         let all = [
-            (one, 1, of_partition(one)),
-            (two, 2, of_partition(two)),
-            (three, 3, of_partition(three)),
+            (one, 1, keys_in_partition(one)),
+            (two, 2, keys_in_partition(two)),
+            (three, 3, keys_in_partition(three)),
         ];
         for (bucket, _, keys) in &all {
             assert!(keys.len() > 20);
@@ -431,7 +431,7 @@ async fn first_request_fetches_a_missed_bucket_definition() {
     };
     let (client, request) = (cluster.client(), Request::BucketChange(request));
     let creation_task = tokio::spawn(async move { client.call(N1, request, 1000).await });
-    tokio::time::sleep(20 * SYNC).await; // n1 is still waiting for n5; the others have the bucket.
+    tokio::time::sleep(20 * SYNC_TIME).await; // n1 is still waiting for n5; the others have the bucket.
     let registry = registry_of(&cluster, N2).await;
     let (bucket, _) = registry.resolve("a").expect("n2 has the bucket");
     cluster.bucket_replicas.insert(bucket, 3);
@@ -478,7 +478,7 @@ async fn dropped_bucket_stays_empty_after_being_recreated() {
     assert_ne!(old, new);
     cluster.settle().await;
     for node in cluster.up() {
-        assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
+        assert_eq!(count_rows(&cluster, node, old), 0, "{node}");
     }
 
     cluster.enable_anti_entropy();
@@ -487,7 +487,7 @@ async fn dropped_bucket_stays_empty_after_being_recreated() {
     let registry = agreed_registry(&cluster).await;
     assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(new));
     for node in cluster.up() {
-        assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
+        assert_eq!(count_rows(&cluster, node, old), 0, "{node}");
         for key in keys.iter().step_by(7) {
             let found = client(&cluster, new)
                 .get(node, key, &BUCKET_DEFAULTS)
@@ -504,14 +504,14 @@ async fn dropped_bucket_stays_empty_after_being_recreated() {
 /// first bucket, of which the others retain only the ID.
 #[tokio::test(start_paused = true)]
 async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
-    let (mut cluster, away) = (TestCluster::start(3).await, NodeId(3));
+    let (mut cluster, down_node) = (TestCluster::start(3).await, NodeId(3));
     let old = create_bucket(&mut cluster, "a", 3).await;
     client(&cluster, old)
-        .put(away, "key", "old", &blind(), &sloppy_w(3))
+        .put(down_node, "key", "old", &blind(), &sloppy_w(3))
         .await
         .expect("the owners are up");
     cluster.settle().await;
-    cluster.crash(away);
+    cluster.crash(down_node);
     change(&cluster, N1, RegistryChange::Drop(old)).await.expect("it exists");
     // It catches up in one step later; otherwise each change would send it the entire registry.
     cluster.crash(N2);
@@ -522,9 +522,9 @@ async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
         change(&cluster, N1, RegistryChange::Drop(bucket)).await.expect("it exists");
     }
     cluster.crash(N1);
-    assert!(rows_of(&cluster, away, old) > 0);
+    assert!(count_rows(&cluster, down_node, old) > 0);
     cluster.enable_anti_entropy();
-    cluster.boot_all(&[N1, N2, away]).await;
+    cluster.boot_all(&[N1, N2, down_node]).await;
     let new = create_bucket(&mut cluster, "a", 3).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
 
@@ -532,7 +532,7 @@ async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
     assert!(registry.retired().contains_key(&old) && !ids.contains(&new));
     assert_eq!(registry.entries().filter(|(_, entry)| !entry.dropped).count(), 2, "default and a");
     for node in cluster.up() {
-        assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
+        assert_eq!(count_rows(&cluster, node, old), 0, "{node}");
         let late = client(&cluster, old).put(node, "key", "late", &blind(), &DEFAULT).await;
         assert_eq!(late.expect_err("it is gone").code, ErrorCode::BucketDropped);
         let found =
@@ -560,7 +560,7 @@ async fn bucket_drop_survives_a_power_loss() {
     cluster.boot_all(&(1..=5).map(NodeId).collect::<Vec<_>>()).await;
     cluster.settle().await;
     for node in cluster.up() {
-        assert_eq!(rows_of(&cluster, node, bucket), 0, "{node}");
+        assert_eq!(count_rows(&cluster, node, bucket), 0, "{node}");
     }
     assert!(agreed_registry(&cluster).await.entry(bucket).is_some_and(|entry| entry.dropped));
     assert_trees(&cluster);

@@ -5,7 +5,8 @@
 //! encoding the entire record:
 //!
 //! ```text
-//! ATOLL_CHANGES=20000 cargo test --release -p atoll-node-tests change_cost:: -- --nocapture --test-threads 1
+//! ATOLL_CHANGES=20000 cargo test --release -p atoll-node-tests change_cost:: \
+//!     -- --nocapture --test-threads 1
 //! ```
 //!
 //! Sizes are those of complete frames, excluding QUIC overhead.
@@ -58,7 +59,7 @@ impl Transport for MeasuringTransport {
         request: Request,
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         if matches!(request, Request::Replicate(_)) {
-            let frame = encode_request(1, &envelope, &request).expect("it is sent");
+            let frame = encode_request(1, &envelope, &request).expect("within the frame limit");
             let bytes = frame.iter().map(Bytes::len).sum();
             self.frames.lock().expect("the mutex is not poisoned").push(bytes);
         }

@@ -46,7 +46,7 @@ pub struct TestCluster {
     marks: BTreeMap<NodeId, DurableMark>,
     /// The disk faults of each running node.
     faults: BTreeMap<NodeId, Arc<StoreFaults>>,
-    /// Nodes whose sync takes longer than [`SYNC`].
+    /// Nodes whose sync takes longer than [`SYNC_TIME`].
     slow_disks: BTreeMap<NodeId, Duration>,
     /// Applies to nodes that are started afterwards.
     pub hint_limits: HintLimits,
@@ -56,7 +56,7 @@ pub struct TestCluster {
     pub unverified_start: UnverifiedStart,
     /// Applies to nodes that are started afterwards. Most tests use `None`, so that tombstones and
     /// expired values remain for inspection.
-    pub collection_period: Option<Duration>,
+    pub gc_period: Option<Duration>,
     /// True while anti-entropy is paused; see [`TestCluster::enable_anti_entropy`].
     anti_entropy_paused: bool,
     /// The N of each bucket that a test has created with fewer replicas than the cluster default.
@@ -75,7 +75,7 @@ pub struct TestCluster {
 pub const CLIENT: NodeId = NodeId(99);
 
 /// The duration of a disk sync.
-pub const SYNC: Duration = Duration::from_millis(2);
+pub const SYNC_TIME: Duration = Duration::from_millis(2);
 
 /// A client of the cluster. It borrows nothing, so it can wait for a reply while nodes are stopped
 /// and started.
@@ -208,7 +208,7 @@ impl TestCluster {
             hint_limits,
             scrub_period: SCRUB_PERIOD,
             unverified_start: UnverifiedStart::Serve,
-            collection_period: None,
+            gc_period: None,
         };
         for id in 1..=nodes {
             cluster.stores.insert(NodeId(id), Arc::new(MemoryStore::new()));
@@ -238,7 +238,7 @@ impl TestCluster {
         id: NodeId,
         faults: Arc<StoreFaults>,
     ) -> Result<(), StoreError> {
-        self.start_only(id, faults).await?;
+        self.start_without_serving(id, faults).await?;
         self.node(id).clone().start_serving().await
     }
 
@@ -251,16 +251,20 @@ impl TestCluster {
     ) -> Result<(), StoreError> {
         let store = MemoryStore::new();
         store.apply(copy).and_then(|()| store.sync()).expect("the in-memory store does not fail");
-        let (disk, _writer) = CommitQueue::on_task(Arc::new(store), SYNC, None)?;
+        let (disk, _writer) = CommitQueue::on_task(Arc::new(store), SYNC_TIME, None)?;
         let node = Node::start(self.parts(id, disk, DiskHistory::Intact)).await?;
         let outcome = node.start_serving().await;
         node.halt();
         outcome
     }
 
-    async fn start_only(&mut self, id: NodeId, faults: Arc<StoreFaults>) -> Result<(), StoreError> {
+    async fn start_without_serving(
+        &mut self,
+        id: NodeId,
+        faults: Arc<StoreFaults>,
+    ) -> Result<(), StoreError> {
         let store = Arc::new(FaultyStore::new(self.stores[&id].clone(), faults.clone()));
-        let sync = self.slow_disks.get(&id).copied().unwrap_or(SYNC);
+        let sync = self.slow_disks.get(&id).copied().unwrap_or(SYNC_TIME);
         let (disk, writer) = CommitQueue::on_task(store, sync, Some(self.marks[&id].clone()))?;
         let history = if self.wiped.remove(&id) {
             DiskHistory::Lost("the data directory is empty".into())
@@ -287,7 +291,7 @@ impl TestCluster {
             scrub_period: self.scrub_period,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             unverified_start: self.unverified_start,
-            gc_period: self.collection_period,
+            gc_period: self.gc_period,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,
             view: self.stored_view(id).unwrap_or_else(|| self.view.clone()),
@@ -311,7 +315,9 @@ impl TestCluster {
 
     /// Starts a node without waiting for it to serve, which may depend on other nodes.
     pub async fn boot_in_background(&mut self, id: NodeId) {
-        self.start_only(id, StoreFaults::new()).await.expect("the in-memory store does not fail");
+        self.start_without_serving(id, StoreFaults::new())
+            .await
+            .expect("the in-memory store does not fail");
         let node = self.node(id).clone();
         tokio::spawn(async move { node.start_serving().await });
     }
@@ -342,7 +348,7 @@ impl TestCluster {
     /// Starts several nodes at the same time.
     pub async fn boot_all(&mut self, nodes: &[NodeId]) {
         for node in nodes {
-            self.start_only(*node, StoreFaults::new())
+            self.start_without_serving(*node, StoreFaults::new())
                 .await
                 .expect("the in-memory store does not fail");
         }
@@ -469,7 +475,7 @@ impl TestCluster {
         &self.clocks[&id]
     }
 
-    /// The faults of a running node's disk.
+    /// Returns the faults of a running node's disk.
     pub fn faults(&self, id: NodeId) -> &StoreFaults {
         &self.faults[&id]
     }
@@ -492,7 +498,7 @@ impl TestCluster {
         self.view.owners(self.view.partition(token)).all()
     }
 
-    pub fn not_owner(&self, key: &str) -> NodeId {
+    pub fn non_owner(&self, key: &str) -> NodeId {
         let owners = self.owners(key);
         *self.stores.keys().find(|node| !owners.contains(node)).expect("more nodes than copies")
     }
@@ -512,7 +518,7 @@ impl TestCluster {
         std::iter::once(key.to_owned()).chain(near).take(count).collect()
     }
 
-    /// The row of a key.
+    /// Returns the row key of a key.
     pub fn row(&self, key: &str) -> Bytes {
         let token = Token::for_key(&self.bucket().0, key.as_bytes());
         rows::data(self.view.partition(token), token, self.bucket(), key.as_bytes())
@@ -545,9 +551,9 @@ impl TestCluster {
     /// remain.
     pub async fn assert_converged(&self, key: &str, expected: &[&str]) {
         for owner in self.owners(key) {
-            let state = self.state(owner, key).unwrap_or_else(unknown);
+            let state = self.state(owner, key).unwrap_or_else(empty_state);
             assert_eq!(texts(&state), expected, "{key} at {owner}");
-            let first = self.state(self.owners(key)[0], key).unwrap_or_else(unknown);
+            let first = self.state(self.owners(key)[0], key).unwrap_or_else(empty_state);
             assert_eq!(state, first, "{key} at {owner}");
         }
         assert_eq!(self.hints().await, 0, "hints");
@@ -708,9 +714,9 @@ impl TestClient {
         &self,
         via: NodeId,
         request: Request,
-        left_ms: u32,
+        timeout_ms: u32,
     ) -> Result<Reply, Failure> {
-        self.call_as(self.next_operation(), via, request, left_ms).await
+        self.call_as(self.next_operation(), via, request, timeout_ms).await
     }
 
     /// Sends a request with the given operation ID. A retry passes the original ID.
@@ -719,19 +725,19 @@ impl TestClient {
         operation: u128,
         via: NodeId,
         request: Request,
-        left_ms: u32,
+        timeout_ms: u32,
     ) -> Result<Reply, Failure> {
         let envelope = Envelope {
             epoch: self.epoch,
-            remaining_ms: left_ms,
+            remaining_ms: timeout_ms,
             operation,
             bucket: self.bucket,
             trace: self.trace,
             role: Role::Client,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
-        let left = Duration::from_millis(left_ms.into());
-        let wait_limit = if self.tolerates_timeouts { left } else { left + REPLY_GRACE };
+        let timeout = Duration::from_millis(timeout_ms.into());
+        let wait_limit = if self.tolerates_timeouts { timeout } else { timeout + REPLY_GRACE };
         let answer = match tokio::time::timeout(wait_limit, call).await {
             Ok(answer) => answer,
             Err(_) if self.tolerates_timeouts => {
@@ -813,7 +819,7 @@ impl TestClient {
 }
 
 /// Returns the state of a key that was never written.
-pub fn unknown() -> CrdtState {
+pub fn empty_state() -> CrdtState {
     CrdtState::unknown(Kind::Register)
 }
 
@@ -822,19 +828,21 @@ pub fn blind() -> Bytes {
     Bytes::new()
 }
 
-/// The values of a read, as text, sorted.
+/// Returns the values of a read as sorted strings.
 pub fn values(found: &ReadResponse) -> Vec<String> {
-    texts_of(ReadValue::decode(&found.reading).expect("a reading"))
+    sorted_texts(ReadValue::decode(&found.reading).expect("a valid read value"))
 }
 
-/// The values in a state, as text, sorted.
+/// Returns the values in a state as sorted strings.
 pub fn texts(state: &CrdtState) -> Vec<String> {
-    texts_of(state.read(0))
+    sorted_texts(state.read(0))
 }
 
-fn texts_of(reading: ReadValue) -> Vec<String> {
-    let ReadValue::Register(siblings) = reading else { panic!("not a register: {reading:?}") };
-    let text = |one: &Sibling| String::from_utf8_lossy(&one.value).into_owned();
+fn sorted_texts(read_value: ReadValue) -> Vec<String> {
+    let ReadValue::Register(siblings) = read_value else {
+        panic!("not a register: {read_value:?}")
+    };
+    let text = |sibling: &Sibling| String::from_utf8_lossy(&sibling.value).into_owned();
     let mut texts: Vec<String> = siblings.iter().map(text).collect();
     texts.sort();
     texts
@@ -842,8 +850,8 @@ fn texts_of(reading: ReadValue) -> Vec<String> {
 
 /// Returns each replica in a receipt as (node, owner that it substitutes for, outcome).
 pub fn replica_outcomes(receipt: &Receipt) -> Vec<(NodeId, Option<NodeId>, ReplicaOutcome)> {
-    let line = |report: &ReplicaReport| {
+    let to_tuple = |report: &ReplicaReport| {
         (NodeId(report.node), report.fallback_for.map(NodeId), report.outcome)
     };
-    receipt.replicas.iter().map(line).collect()
+    receipt.replicas.iter().map(to_tuple).collect()
 }

@@ -27,13 +27,13 @@ async fn fallbacks_coordinate_when_all_owners_are_down() {
     let stored =
         cluster.put(second, "k", "a", &old.context, &SLOPPY).await.expect("the fallbacks are up");
     assert_eq!(stored.receipt.coordinator, first.0, "the first fallback coordinates all writes");
-    let fallback_line = |node, owner| (node, Some(owner), ReplicaOutcome::Durable);
+    let durable_fallback = |node, owner| (node, Some(owner), ReplicaOutcome::Durable);
     let expected = [
         (owners[0], None, ReplicaOutcome::Down),
         (owners[1], None, ReplicaOutcome::Down),
         (owners[2], None, ReplicaOutcome::Down),
-        fallback_line(first, owners[0]),
-        fallback_line(second, owners[1]),
+        durable_fallback(first, owners[0]),
+        durable_fallback(second, owners[1]),
     ];
     assert_eq!(replica_outcomes(&stored.receipt), expected);
     let strict = cluster.put(second, "k", "no", &blind(), &DEFAULT).await.expect_err("no owner");
@@ -105,18 +105,21 @@ async fn writes_through_two_partitioned_fallbacks_are_all_preserved() {
     cluster.split(&fallbacks[..1]);
     cluster.settle().await;
     for (fallback, side) in fallbacks.iter().zip(["left", "right"]) {
-        let one = &sloppy_w(1);
+        let options = &sloppy_w(1);
         let first = cluster
-            .put(*fallback, "k", side, &old.context, one)
+            .put(*fallback, "k", side, &old.context, options)
             .await
             .expect("the node stores it locally");
         assert_eq!(first.receipt.coordinator, fallback.0);
         let next = format!("{side} again");
         cluster
-            .put(*fallback, "k", &next, &first.context, one)
+            .put(*fallback, "k", &next, &first.context, options)
             .await
             .expect("the node stores it locally");
-        cluster.put(*fallback, "k", side, &blind(), one).await.expect("the node stores it locally");
+        cluster
+            .put(*fallback, "k", side, &blind(), options)
+            .await
+            .expect("the node stores it locally");
     }
     cluster.heal();
     cluster.boot_all(&owners).await;
@@ -184,12 +187,15 @@ async fn fallback_event_does_not_cover_writes_lost_in_a_crash() {
     cluster.crash(fallbacks[0]);
     cluster.boot_slow(fallbacks[0], Duration::from_millis(100)).await;
     cluster.settle().await;
-    let one = &sloppy_w(1);
+    let options = &sloppy_w(1);
     cluster
         .put(fallbacks[0], "k", "base", &blind(), &sloppy_w(2))
         .await
         .expect("both fallbacks are up");
-    cluster.put(fallbacks[0], "k", "lost here", &blind(), one).await.expect("the other is faster");
+    cluster
+        .put(fallbacks[0], "k", "lost here", &blind(), options)
+        .await
+        .expect("the other is faster");
     cluster.crash(fallbacks[0]);
     cluster.boot(fallbacks[0]).await;
     cluster.settle().await;
@@ -244,8 +250,9 @@ async fn the_context_of_a_busy_fallback_stays_short() {
         cluster.settle().await;
     }
     let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("it is stored");
-    let intervals_of =
-        |node: NodeId| hint.context().iter().filter(|it| it.actor.node == node.0).count();
+    let intervals_of = |node: NodeId| {
+        hint.context().iter().filter(|interval| interval.actor.node == node.0).count()
+    };
     assert_eq!(intervals_of(fallbacks[0]), 1);
     assert_eq!(
         intervals_of(owners[1]),

@@ -51,7 +51,7 @@ async fn counters_need_no_client_state() {
         cluster.boot(owner).await;
         cluster.settle().await;
     }
-    let found = bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up");
+    let found = bucket.get(owners[0], KEY, None, &r(3)).await.expect("all are up");
     assert_eq!(visible_value(&found), VisibleValue::Number(expected));
     let state = bucket.state(&cluster, owners[0], KEY).expect("an owner");
     assert!(state.encode().len() < 500, "{} bytes for 603 clients", state.encode().len());
@@ -64,12 +64,12 @@ async fn increment_with_an_operation_id_counts_once() {
     let bucket = TestBucket::create(&cluster, Kind::Counter).await;
     let owners = bucket.owners(KEY);
     let five = session_increment(777, 1, 5);
-    let two = w(2);
-    let (one, two) = tokio::join!(
-        change_with_id(&bucket, owners[0], KEY, &five, 777, &two),
-        change_with_id(&bucket, owners[1], KEY, &five, 777, &two),
+    let options = w(2);
+    let (first, second) = tokio::join!(
+        change_with_id(&bucket, owners[0], KEY, &five, 777, &options),
+        change_with_id(&bucket, owners[1], KEY, &five, 777, &options),
     );
-    one.and(two).expect("all are up");
+    first.and(second).expect("all are up");
     let nodes = cluster.up();
     cluster.crash_all(&nodes);
     cluster.boot_all(&nodes).await;
@@ -100,13 +100,13 @@ async fn reusing_an_operation_id_for_a_different_change_is_rejected() {
         change_with_id(&bucket, owners[0], KEY, &first, 777, &w(3)).await.expect("all are up");
         let stored = bucket.read_value(owners[0], KEY).await;
         let read_context =
-            bucket.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
+            bucket.get(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
         cluster.crash(owners[0]);
         cluster.boot(owners[0]).await;
         cluster.settle().await;
         for owner in &owners {
             for (other, context) in
-                others.iter().flat_map(|one| [(one, None), (one, Some(&read_context))])
+                others.iter().flat_map(|change| [(change, None), (change, Some(&read_context))])
             {
                 let context = context.cloned().unwrap_or_default();
                 let params = WriteParams { operation: Some(777), context, ..WriteParams::none() };

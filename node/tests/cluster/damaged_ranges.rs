@@ -21,7 +21,7 @@ use crate::{
 pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Long enough for the recovery delay of a range and then of its keys.
-pub const REPAIR: Duration = Duration::from_secs(200);
+pub const REPAIR_TIME: Duration = Duration::from_secs(200);
 
 /// Drops the records and digests in a range, so that the node cannot determine which keys it
 /// stored.
@@ -72,7 +72,7 @@ async fn accept_loss(cluster: &TestCluster) {
         let run = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
         cluster.client().call(node, run, 1000).await.expect("the owners are up");
     }
-    sleep(REPAIR).await;
+    sleep(REPAIR_TIME).await;
 }
 
 async fn assert_nothing_quarantined(cluster: &TestCluster) {
@@ -107,7 +107,7 @@ async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
                 cluster.boot(NODES[1]).await;
             }
             assert_readable(&cluster, &keys, &r(1)).await;
-            sleep(REPAIR).await;
+            sleep(REPAIR_TIME).await;
             assert_nothing_quarantined(&cluster).await;
             assert_readable(&cluster, &keys, &r(3)).await;
             let [first, second, _] = NODES.map(|node| cluster.node(node).root(partition, 3));
@@ -131,7 +131,7 @@ async fn different_ranges_on_all_replicas_are_repaired() {
     cluster.boot_all(&NODES).await;
     assert_eq!(cluster.status(NODES[2]).await.quarantined_ranges, 2, "after a restart");
     cluster.enable_anti_entropy();
-    sleep(REPAIR).await;
+    sleep(REPAIR_TIME).await;
     assert_nothing_quarantined(&cluster).await;
     assert_readable(&cluster, &keys, &r(3)).await;
 }
@@ -161,7 +161,7 @@ pub async fn range_lost_on_every_replica_is_corrupt_until_the_loss_is_accepted()
             cluster.crash_all(&NODES);
             cluster.boot_all(&NODES).await;
             cluster.enable_anti_entropy();
-            sleep(REPAIR).await;
+            sleep(REPAIR_TIME).await;
         }
         let partition = rows::partition_of_data(&first).expect("a data row");
         let (dumped, _) = cluster.dump(cluster.owners(&keys[0])[0], partition.0, false).await;
@@ -200,7 +200,7 @@ async fn stale_record_that_reappears_does_not_count_or_erase_a_write() {
         cluster.put(NODES[0], "k", "c", &blind(), &w(3)).await.expect("the owners are up");
         let found = cluster.get(NODES[0], "k", &r(1)).await.expect("two are intact");
         assert_eq!(values(&found), ["a", "b", "c"]);
-        sleep(REPAIR).await;
+        sleep(REPAIR_TIME).await;
         cluster.assert_converged("k", &["a", "b", "c"]).await;
     }
 }
@@ -220,8 +220,8 @@ async fn increment_on_a_corrupt_replica_returns_the_full_count() {
         .change(owners[0], "k", &once(1), &params, &DEFAULT)
         .await
         .expect("the owners are up");
-    let reading = ReadValue::decode(&stored.returned.reading).expect("a reading");
-    assert_eq!(reading, ReadValue::Counter(42));
+    let returned = ReadValue::decode(&stored.returned.reading).expect("a valid read value");
+    assert_eq!(returned, ReadValue::Counter(42));
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,7 +234,7 @@ async fn wiped_replica_is_not_treated_as_an_intact_copy_of_a_lost_range() {
     cluster.wipe(NODES[1]);
     cluster.boot(NODES[1]).await;
     cluster.enable_anti_entropy();
-    sleep(2 * REPAIR).await;
+    sleep(2 * REPAIR_TIME).await;
     for via in cluster.up() {
         let read = cluster.get(via, "k", &r(1)).await;
         assert_eq!(read.expect_err("both copies are gone").code, ErrorCode::Corrupt);
@@ -249,7 +249,7 @@ async fn only_copy_on_a_wiped_node_is_corrupt_until_the_loss_is_accepted() {
     cluster.wipe(owner);
     cluster.boot(owner).await;
     cluster.enable_anti_entropy();
-    sleep(REPAIR).await;
+    sleep(REPAIR_TIME).await;
     for via in NODES {
         let read = cluster.get(via, "k", &r(1)).await;
         assert_eq!(read.expect_err("it is lost").code, ErrorCode::Corrupt);
@@ -292,7 +292,7 @@ pub async fn loss_of_both_metadata_copies_is_treated_as_data_loss() {
         let renewed = cluster.status(NODES[0]).await.incarnation;
         assert_ne!(renewed, incarnation);
         cluster.enable_anti_entropy();
-        sleep(REPAIR).await;
+        sleep(REPAIR_TIME).await;
         assert_readable(&cluster, &keys, &r(3)).await;
         cluster.crash(NODES[0]);
         cluster.boot(NODES[0]).await;
@@ -310,7 +310,7 @@ async fn lost_hints_are_no_longer_counted() {
     cluster.store(NODES[0]).lose_rows(Keyspace::Hints, b"", None, None);
     cluster.boot(NODES[2]).await;
     cluster.enable_anti_entropy();
-    sleep(REPAIR).await;
+    sleep(REPAIR_TIME).await;
     assert_eq!(cluster.status(NODES[0]).await.hints, 0);
     cluster.assert_converged("k", &["v"]).await;
 }

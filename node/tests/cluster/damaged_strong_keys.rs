@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use crate::{
     cluster::TestCluster,
-    damaged_ranges::{NODES, REPAIR, lose_keys},
+    damaged_ranges::{NODES, REPAIR_TIME, lose_keys},
     strong::{self, StrongBucket},
 };
 
@@ -28,7 +28,7 @@ async fn lost_strong_key_is_not_absent_for_reads_or_conditions() {
                     false => assert_eq!(read, Err(ErrorCode::Corrupt)),
                 }
             }
-            sleep(REPAIR).await;
+            sleep(REPAIR_TIME).await;
         }
     }
 }

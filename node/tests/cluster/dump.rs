@@ -36,7 +36,7 @@ async fn dump_returns_the_stored_records_and_hints() {
     let (hints, _) = cluster.dump(owners[0], partition, true).await;
     assert_eq!(hints.len(), keys.len());
     assert!(hints.iter().all(|row| value(row) == ["v"] && row.hint_for == Some(owners[2].0)));
-    let (none, _) = cluster.dump(cluster.not_owner("k"), partition, false).await;
+    let (none, _) = cluster.dump(cluster.non_owner("k"), partition, false).await;
     assert!(none.is_empty());
 }
 

@@ -174,7 +174,7 @@ async fn damaged_metadata_row_is_repaired_from_its_mirror() {
     let mut rows = Vec::new();
     for (row, _) in intact.synced(Keyspace::Meta) {
         for (space, is_reported) in
-            [Keyspace::Meta, Keyspace::Mirror].map(|it| [(it, false), (it, true)]).concat()
+            [Keyspace::Meta, Keyspace::Mirror].map(|space| [(space, false), (space, true)]).concat()
         {
             let store = std::sync::Arc::new(intact.copy());
             match is_reported {

@@ -80,7 +80,7 @@ fn recompute_roots(cluster: &TestCluster, id: NodeId) -> BTreeMap<(Partition, u8
         expected_digests,
         "{id}: the digests do not match the records"
     );
-    trees.into_iter().map(|(name, tree)| (name, tree.root())).collect()
+    trees.into_iter().map(|(shard, tree)| (shard, tree.root())).collect()
 }
 
 pub fn assert_trees(cluster: &TestCluster) {
@@ -177,9 +177,9 @@ async fn comparisons_complete_under_continuous_writes() {
     cluster.rejoin(NodeId(3));
     cluster.settle().await;
     cluster.enable_anti_entropy();
-    let ends = tokio::time::Instant::now() + Duration::from_secs(40);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(40);
     let mut number = 0u32;
-    while tokio::time::Instant::now() < ends {
+    while tokio::time::Instant::now() < deadline {
         number += 1;
         let key = format!("k{}", number % 50);
         put(&cluster, NodeId(number % 3 + 1), &key, "v", 1).await;
@@ -211,13 +211,13 @@ async fn comparisons_complete_under_continuous_writes() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_repairs_converge() {
     let mut cluster = start(3).await;
-    for alone in cluster.up() {
-        cluster.isolate(alone);
+    for isolated in cluster.up() {
+        cluster.isolate(isolated);
         cluster.settle().await;
         for number in 0..60 {
-            put(&cluster, alone, &format!("k{number}"), &format!("{alone}"), 1).await;
+            put(&cluster, isolated, &format!("k{number}"), &format!("{isolated}"), 1).await;
         }
-        cluster.rejoin(alone);
+        cluster.rejoin(isolated);
         cluster.settle().await;
     }
     cluster.enable_anti_entropy();
@@ -399,18 +399,18 @@ async fn recovery_finishes_after_comparing_with_every_other_owner() {
 async fn recovery_does_not_finish_while_an_owner_is_down() {
     let mut cluster = start(5).await;
     let owners = cluster.owners("k");
-    let (wiped, behind, away) = (owners[0], owners[1], owners[2]);
+    let (wiped, behind, down_owner) = (owners[0], owners[1], owners[2]);
     cluster.network.cut(wiped, behind);
     put(&cluster, wiped, "k", "v", 2).await;
     cluster.heal();
-    cluster.crash(away);
+    cluster.crash(down_owner);
     cluster.wipe(wiped);
     cluster.boot(wiped).await;
     cluster.enable_anti_entropy();
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert!(cluster.status(wiped).await.unverified_partitions > 0);
     assert!(cluster.state(wiped, "k").is_none(), "no reachable owner has it");
-    cluster.boot(away).await;
+    cluster.boot(down_owner).await;
     tokio::time::sleep(CONVERGENCE_TIME * 2).await;
     assert_eq!(cluster.status(wiped).await.unverified_partitions, 0);
     assert_eq!(cluster.state(wiped, "k").map(|state| texts(&state)), Some(vec!["v".into()]));

@@ -5,7 +5,8 @@
 //! the literature:
 //!
 //! ```text
-//! ATOLL_EXCHANGE_KEYS=1000000 cargo test --release -p atoll-node-tests exchange_cost:: -- --nocapture --test-threads 1
+//! ATOLL_EXCHANGE_KEYS=1000000 cargo test --release -p atoll-node-tests exchange_cost:: \
+//!     -- --nocapture --test-threads 1
 //! ```
 //!
 //! Sizes are those of complete frames in both directions, excluding QUIC overhead.
@@ -46,7 +47,7 @@ fn keys() -> u64 {
     std::env::var("ATOLL_EXCHANGE_KEYS").ok().map_or(2_000, |text| text.parse().expect("a number"))
 }
 
-/// Two nodes that both own everything.
+/// Returns a view of two nodes that both own every partition.
 fn view(partitions: u32) -> Arc<View> {
     let address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
     let member = |id| Member {
@@ -100,7 +101,7 @@ impl Transport for CountingTransport {
         if kind == MessageKind::Fetch {
             counters.fetched.fetch_add(1, Ordering::Relaxed);
         }
-        let counts =
+        let is_counted =
             matches!(kind, MessageKind::CompareRoots | MessageKind::Compare | MessageKind::Entries)
                 && counters.fetched.load(Ordering::Relaxed) == 0;
         let count = move |frame: [Bytes; 2]| {
@@ -108,14 +109,14 @@ impl Transport for CountingTransport {
             counters.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             counters.frames.fetch_add(1, Ordering::Relaxed);
         };
-        if counts {
-            count(encode_request(1, &envelope, &request).expect("it is sent"));
+        if is_counted {
+            count(encode_request(1, &envelope, &request).expect("within the frame limit"));
         }
         let call = self.inner.call(to, channel, envelope, request);
         Box::pin(async move {
             let answer = call.await;
-            if let (true, Ok((epoch, reply))) = (counts, &answer) {
-                count(encode_reply(kind, 1, *epoch, reply).expect("it was sent"));
+            if let (true, Ok((epoch, reply))) = (is_counted, &answer) {
+                count(encode_reply(kind, 1, *epoch, reply).expect("within the frame limit"));
             }
             answer
         })
@@ -178,7 +179,7 @@ async fn measure_bytes_to_identify_differing_keys() {
         let view = view(partitions);
         let row_keys: Vec<Bytes> = (0..keys).map(|number| row(&view, number)).collect();
         // Builds a key's record and digest. Each later version replaces the first.
-        let written = |number: u64, version: u64| {
+        let build_writes = |number: u64, version: u64| {
             let row = &row_keys[number as usize];
             let event = |version| DotEvent::single(Actor::new(1, 0), version * keys + number + 1);
             let mut state = CrdtState::put(&CausalContext::new(), event(0), Bytes::new());
@@ -192,7 +193,8 @@ async fn measure_bytes_to_identify_differing_keys() {
         };
         let stores = [Arc::new(MemoryStore::new()), Arc::new(MemoryStore::new())];
         for store in &stores {
-            let writes: Vec<RowWrite> = (0..keys).flat_map(|number| written(number, 0)).collect();
+            let writes: Vec<RowWrite> =
+                (0..keys).flat_map(|number| build_writes(number, 0)).collect();
             store
                 .apply(&writes)
                 .and_then(|()| store.sync())
@@ -200,7 +202,7 @@ async fn measure_bytes_to_identify_differing_keys() {
         }
         for ((d, trie), version) in TRIE.into_iter().filter(|(d, _)| *d * 20 <= keys).zip(1..) {
             let changed = (0..d).map(|index| index * (keys / d));
-            let writes = changed.flat_map(|number| written(number, version));
+            let writes = changed.flat_map(|number| build_writes(number, version));
             stores[1]
                 .apply(&writes.collect::<Vec<_>>())
                 .expect("the in-memory store does not fail");

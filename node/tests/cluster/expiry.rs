@@ -25,7 +25,7 @@ async fn sleep_ms(ms: u64) {
 async fn assert_visible(cluster: &TestCluster, bucket: &TestBucket, expected: &[&str]) {
     for via in cluster.up() {
         for options in [r(1), r(3)] {
-            let found = bucket.find(via, KEY, None, &options).await.expect("the owners are up");
+            let found = bucket.get(via, KEY, None, &options).await.expect("the owners are up");
             assert_eq!(
                 visible_value(&found),
                 VisibleValue::values(expected),
@@ -54,7 +54,7 @@ async fn value_is_visible_until_it_expires() {
         sleep_ms(10 * MINUTE_MS).await;
         let state = bucket.state(&cluster, owners[0], KEY).expect("it is not removed");
         assert!(!state.is_tombstone());
-        let found = bucket.find(owners[1], KEY, None, &DEFAULT).await.expect("the owners are up");
+        let found = bucket.get(owners[1], KEY, None, &DEFAULT).await.expect("the owners are up");
         assert!(!found.context.is_empty(), "the key still has a context");
         let params = WriteParams::context(&found.context);
         bucket
@@ -83,13 +83,13 @@ async fn value_replaced_by_an_expired_value_is_not_resurrected() {
         cluster.crash(owners[2]);
         cluster.settle().await;
         let context =
-            bucket.find(owners[0], KEY, None, &r(2)).await.expect("the owners are up").context;
+            bucket.get(owners[0], KEY, None, &r(2)).await.expect("the owners are up").context;
         let params = WriteParams { ttl_ms: Some(MINUTE_MS), ..WriteParams::context(&context) };
         bucket.change(owners[0], KEY, &put("short"), &params, &w(2)).await.expect("two are up");
         sleep_ms(2 * MINUTE_MS).await;
         cluster.boot(owners[2]).await;
         cluster.settle().await;
-        let found = bucket.find(owners[2], KEY, None, &r(2)).await.expect("the owners are up");
+        let found = bucket.get(owners[2], KEY, None, &r(2)).await.expect("the owners are up");
         assert_eq!(
             visible_value(&found),
             VisibleValue::values(&[]),
@@ -114,13 +114,13 @@ async fn clock_that_is_ahead_does_not_expire_values_on_other_nodes() {
     let before = bucket.state(&cluster, owners[2], KEY);
     cluster.clock(owners[2]).jump(3_600_000);
     cluster.enable_anti_entropy();
-    let ahead = bucket.find(owners[2], KEY, None, &r(3)).await.expect("the owners are up");
+    let ahead = bucket.get(owners[2], KEY, None, &r(3)).await.expect("the owners are up");
     assert_eq!(visible_value(&ahead), VisibleValue::values(&[]), "by its own clock");
     assert!(ahead.receipt.repaired.is_empty(), "the copies are equal: {:?}", ahead.receipt);
     sleep_ms(3 * 15_000).await;
     for via in &owners[..2] {
         for options in [r(1), r(3)] {
-            let found = bucket.find(*via, KEY, None, &options).await.expect("the owners are up");
+            let found = bucket.get(*via, KEY, None, &options).await.expect("the owners are up");
             assert_eq!(visible_value(&found), VisibleValue::values(&["v"]), "through {via}");
             assert!(found.receipt.repaired.is_empty());
         }
@@ -180,11 +180,11 @@ async fn out_of_range_ttl_is_rejected() {
         }
     }
     // A flag stores no value, so it does not expire.
-    let set = TestBucket::create(&cluster, Kind::Flag).await;
+    let flags = TestBucket::create(&cluster, Kind::Flag).await;
     let params = WriteParams::ttl_ms(MINUTE_MS);
-    let answer = set.change(NodeId(1), KEY, &Operation::Enable, &params, &DEFAULT).await;
+    let answer = flags.change(NodeId(1), KEY, &Operation::Enable, &params, &DEFAULT).await;
     if answer.is_ok() {
         sleep_ms(2 * MINUTE_MS).await;
-        assert_eq!(set.read_value(NodeId(1), KEY).await, VisibleValue::IsOn(true));
+        assert_eq!(flags.read_value(NodeId(1), KEY).await, VisibleValue::IsOn(true));
     }
 }

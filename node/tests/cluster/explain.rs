@@ -7,7 +7,7 @@ use atoll_ring::{Consistency, ConsistencyLevel, NodeId, Token};
 use atoll_wire::{ErrorCode, ExplainReply, LatencyEstimate, ReplicaHealth};
 
 use crate::{
-    cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC, TestCluster, blind, r, w},
+    cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC_TIME, TestCluster, blind, r, w},
     fencing::FencingFixture,
 };
 
@@ -162,22 +162,22 @@ async fn expected_latencies_match_the_measured_ones() {
     }
     let explanation =
         cluster.client().explain(owners[0], "k", &DEFAULT).await.expect("the owners are up");
-    let close = |expected: Option<LatencyEstimate>, exact: Duration| {
+    let assert_close = |expected: Option<LatencyEstimate>, exact: Duration| {
         let expected = expected.expect("measured");
-        let found = Duration::from_micros(expected.p50_micros.into());
-        assert!(exact <= found && found <= exact * 5 / 4 + ms(1), "{exact:?} {found:?}");
+        let estimate = Duration::from_micros(expected.p50_micros.into());
+        assert!(exact <= estimate && estimate <= exact * 5 / 4 + ms(1), "{exact:?} {estimate:?}");
         assert!(expected.samples >= 40, "{expected:?}");
     };
-    close(explanation.expected_read(), ms(4));
-    close(explanation.expected_write(), ms(4) + SYNC);
+    assert_close(explanation.expected_read(), ms(4));
+    assert_close(explanation.expected_write(), ms(4) + SYNC_TIME);
     let all = RequestOptions { r: Some(3), w: Some(3), ..DEFAULT };
     let explanation =
         cluster.client().explain(owners[0], "k", &all).await.expect("the owners are up");
-    close(explanation.expected_read(), ms(30));
-    close(explanation.expected_write(), ms(30) + SYNC);
+    assert_close(explanation.expected_read(), ms(30));
+    assert_close(explanation.expected_write(), ms(30) + SYNC_TIME);
 }
 
-/// Explain rejects them with the same errors as a real request.
+/// The errors are the same as for a real request.
 #[tokio::test(start_paused = true)]
 async fn explain_rejects_invalid_quorums_and_keys() {
     let cluster = TestCluster::start(3).await;

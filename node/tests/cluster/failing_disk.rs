@@ -43,7 +43,7 @@ async fn an_acknowledgement_that_was_counted_stays_on_the_receipt() {
     let options = RequestOptions { w: Some(3), dw: Some(1), ..DEFAULT };
     let stored = cluster.put(owners[0], "k", "v", &blind(), &options).await.expect("three have it");
     let outcomes: Vec<ReplicaOutcome> =
-        replica_outcomes(&stored.receipt).into_iter().map(|line| line.2).collect();
+        replica_outcomes(&stored.receipt).into_iter().map(|replica| replica.2).collect();
     assert_eq!(
         outcomes,
         [ReplicaOutcome::Durable, ReplicaOutcome::Written, ReplicaOutcome::Written]
@@ -61,7 +61,7 @@ async fn check(operation: StoreOperation, n: u64) {
 
     if n == 1 {
         // The first commit is part of startup, so the node never serves.
-        let error = started.expect_err("its first write");
+        let error = started.expect_err("the first commit fails");
         assert!(error.0.contains(&format!("{operation} 1 ")), "{error}");
     } else {
         started.expect("only its first commit is needed");

@@ -104,12 +104,18 @@ async fn hint_on_the_coordinator_does_not_count_as_an_acknowledgement() {
 async fn full_commit_queue_rejects_writes_until_it_drains() {
     let mut cluster = TestCluster::start(3).await;
     let owner = cluster.owners("k")[0];
-    let alone = RequestOptions { n: Some(1), ..DEFAULT };
+    let single_replica = RequestOptions { n: Some(1), ..DEFAULT };
     cluster.crash(owner);
     cluster.boot_slow(owner, Duration::from_millis(900)).await;
     cluster.settle().await;
     cluster
-        .put(owner, "k", "before", &blind(), &RequestOptions { timeout_ms: 5000, ..alone.clone() })
+        .put(
+            owner,
+            "k",
+            "before",
+            &blind(),
+            &RequestOptions { timeout_ms: 5000, ..single_replica.clone() },
+        )
         .await
         .expect("the owners are up");
     let large = "v".repeat(VALUE_BYTES_MAX);
@@ -121,7 +127,7 @@ async fn full_commit_queue_rejects_writes_until_it_drains() {
         .take(capacity + 3)
         .collect();
     let no_context = blind();
-    let puts = keys.iter().map(|key| cluster.put(owner, key, &large, &no_context, &alone));
+    let puts = keys.iter().map(|key| cluster.put(owner, key, &large, &no_context, &single_replica));
     let outcomes = futures_util::future::join_all(puts).await;
     let refused: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
     let overloaded = refused.iter().filter(|failure| failure.code == ErrorCode::Overloaded);
@@ -135,7 +141,10 @@ async fn full_commit_queue_rejects_writes_until_it_drains() {
         assert!(failure.retry_after_ms > 0);
     }
     cluster.settle().await;
-    cluster.put(owner, "k", "after", &blind(), &alone).await.expect("the queue has drained");
+    cluster
+        .put(owner, "k", "after", &blind(), &single_replica)
+        .await
+        .expect("the queue has drained");
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,7 +179,7 @@ async fn read_does_not_wait_for_an_unresponsive_owner() {
 #[tokio::test(start_paused = true)]
 async fn write_is_not_applied_if_no_owner_is_reachable() {
     let cluster = TestCluster::start(5).await;
-    let non_owner = cluster.not_owner("k");
+    let non_owner = cluster.non_owner("k");
     cluster.put(non_owner, "k", "v", &blind(), &DEFAULT).await.expect("forwarded to an owner");
     cluster.isolate(non_owner);
     cluster.settle().await; // Let the failure detector notice.

@@ -23,8 +23,8 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::cluster::{
-    DEFAULT, RequestOptions, SYNC, TestCluster, blind, r, replica_outcomes, sloppy_w, texts,
-    unknown, values, w,
+    DEFAULT, RequestOptions, SYNC_TIME, TestCluster, blind, empty_state, r, replica_outcomes,
+    sloppy_w, texts, values, w,
 };
 
 /// A four-node cluster with one key whose partition moves, and the views of that move.
@@ -53,7 +53,7 @@ impl FencingFixture {
 
     fn from_cluster(cluster: TestCluster) -> FencingFixture {
         let owners = cluster.owners("k");
-        let joining = cluster.not_owner("k");
+        let joining = cluster.non_owner("k");
         let old = cluster.view.clone();
         let partition = old.partition(Token::for_key(&cluster.bucket().0, b"k"));
         let next = |view: &View, command| {
@@ -92,12 +92,12 @@ impl FencingFixture {
     }
 
     pub(crate) fn values_at(&self, node: NodeId) -> Vec<String> {
-        texts(&self.cluster.state(node, "k").unwrap_or_else(unknown))
+        texts(&self.cluster.state(node, "k").unwrap_or_else(empty_state))
     }
 
     /// Returns the number of dots in the key's context on a node.
     pub(crate) fn events_at(&self, node: NodeId) -> u64 {
-        let state = self.cluster.state(node, "k").unwrap_or_else(unknown);
+        let state = self.cluster.state(node, "k").unwrap_or_else(empty_state);
         state.context().iter().map(|interval| interval.hi - interval.lo).sum()
     }
 
@@ -323,12 +323,12 @@ async fn stale_coordinator_replans_a_write_rejected_by_the_leaving_owner() {
         .expect("it fetches the new view");
     assert_eq!(stored.receipt.epoch, JOINT);
     let acked = |node| (node, None, ReplicaOutcome::Durable);
-    let lines = replica_outcomes(&stored.receipt);
+    let outcomes = replica_outcomes(&stored.receipt);
     for node in [first, leaving, joining] {
-        assert!(lines.contains(&acked(node)), "{lines:?}");
+        assert!(outcomes.contains(&acked(node)), "{outcomes:?}");
         assert_eq!((fixture.values_at(node), fixture.events_at(node)), (vec!["v".into()], 1));
     }
-    assert_eq!(lines.len(), 4, "every owner once");
+    assert_eq!(outcomes.len(), 4, "every owner once");
     let found = fixture.cluster.get(first, "k", &r(2)).await.expect("both sets");
     assert_eq!((values(&found), found.receipt.epoch), (vec!["v".into()], JOINT));
 }
@@ -372,7 +372,10 @@ async fn local_write_of_a_former_owner_is_fenced() {
     assert_eq!(stored.receipt.epoch, NEW);
     assert_ne!(stored.receipt.coordinator, leaving.0);
     assert_eq!(fixture.cluster.on_disk(leaving, "k"), None);
-    assert_eq!(replica_outcomes(&stored.receipt).iter().map(|line| line.0).max(), Some(NodeId(4)));
+    assert_eq!(
+        replica_outcomes(&stored.receipt).iter().map(|replica| replica.0).max(),
+        Some(NodeId(4))
+    );
 }
 
 /// The view changes while a write is in flight. The write is acknowledged only when the owners in
@@ -412,7 +415,7 @@ async fn write_in_flight_needs_a_quorum_of_the_current_owners() {
             )));
         }
         let mut contacted: Vec<NodeId> =
-            replica_outcomes(&stored.receipt).iter().map(|line| line.0).collect();
+            replica_outcomes(&stored.receipt).iter().map(|replica| replica.0).collect();
         contacted.sort();
         let mut owners = vec![first, second, joining];
         owners.extend((epoch == JOINT).then_some(leaving));
@@ -471,7 +474,7 @@ async fn coordinator_paused_for_two_epochs_replans_its_write() {
     for node in [first, second, joining] {
         assert_eq!((fixture.values_at(node), fixture.events_at(node)), (vec!["v".into()], 1));
     }
-    assert!(replica_outcomes(&stored.receipt).iter().all(|line| line.0 != leaving));
+    assert!(replica_outcomes(&stored.receipt).iter().all(|replica| replica.0 != leaving));
 }
 
 /// A fallback coordinates while the owners are down, and becomes an owner before its local write is
@@ -520,10 +523,14 @@ async fn read_during_a_move_needs_a_quorum_in_both_owner_sets() {
         }
     }
     let found = fixture.cluster.get(first, "k", &r(2)).await.expect("the owners are up");
-    let was_queried =
-        |line: &&(NodeId, Option<NodeId>, ReplicaOutcome)| line.2 != ReplicaOutcome::NotContacted;
-    let queried: Vec<NodeId> =
-        replica_outcomes(&found.receipt).iter().filter(was_queried).map(|line| line.0).collect();
+    let was_queried = |replica: &&(NodeId, Option<NodeId>, ReplicaOutcome)| {
+        replica.2 != ReplicaOutcome::NotContacted
+    };
+    let queried: Vec<NodeId> = replica_outcomes(&found.receipt)
+        .iter()
+        .filter(was_queried)
+        .map(|replica| replica.0)
+        .collect();
     assert_eq!(queried, [first, second], "a node in both sets counts in both");
 
     fixture.cluster.crash(first);
@@ -541,9 +548,9 @@ async fn read_during_a_move_needs_a_quorum_in_both_owner_sets() {
     assert_eq!((failure.code, failure.received), (ErrorCode::ReadQuorumNotMet, 0));
 }
 
-/// It is replaced by an old owner in the old set and by a new owner in the new set.
+/// The read queries an old owner for the old set and a new owner for the new set.
 #[tokio::test(start_paused = true)]
-async fn unresponsive_owner_is_replaced_in_both_owner_sets() {
+async fn read_queries_other_owners_in_both_sets_if_one_is_unresponsive() {
     let fixture = FencingFixture::start().await;
     let FencingFixture { first, second, .. } = fixture;
     fixture.cluster.put(first, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
@@ -598,9 +605,9 @@ async fn fallback_substitutes_for_an_owner_in_both_owner_sets() {
         .put(first, "k", "v", &blind(), &sloppy_w(3))
         .await
         .expect("three replicas in each set");
-    let line = (fallback.expect("one of five"), Some(second), ReplicaOutcome::Durable);
+    let expected = (fallback.expect("one of five"), Some(second), ReplicaOutcome::Durable);
     assert!(
-        replica_outcomes(&stored.receipt).contains(&line),
+        replica_outcomes(&stored.receipt).contains(&expected),
         "{:?}",
         replica_outcomes(&stored.receipt)
     );
@@ -673,7 +680,7 @@ async fn write_is_forwarded_to_an_owner_that_is_not_leaving() {
         let stored =
             fixture.cluster.put(via, "k", "v", &blind(), &w(2)).await.expect("the owners are up");
         let leaves = stored.receipt.coordinator == fixture.leaving.0;
-        assert_eq!(leaves, epoch == OLD, "the nearest, unless it leaves");
+        assert_eq!(leaves, epoch == OLD, "the nearest owner coordinates unless it is leaving");
     }
 }
 
@@ -739,7 +746,7 @@ async fn move_of_another_partition_does_not_reject_requests() {
     let answer =
         fixture.send_with_epoch(fixture.first, fixture.leaving, OLD, Request::Fetch(fetch)).await;
     assert_eq!(code(answer), None);
-    tokio::time::sleep(SYNC).await;
+    tokio::time::sleep(SYNC_TIME).await;
     let stored =
         cluster.put(fixture.leaving, &key, "v", &blind(), &w(3)).await.expect("the owners are up");
     assert_eq!(stored.receipt.epoch, NEW);

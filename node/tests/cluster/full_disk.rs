@@ -79,7 +79,7 @@ async fn node_with_a_full_disk_is_read_only_and_recovers_automatically() {
     cluster.store(full).set_capacity(large_disk(3 * GIB));
     wait_for_space_check().await;
     assert_eq!(cluster.status(full).await.read_only, "");
-    cluster.settle().await; // hints
+    cluster.settle().await; // Let the hints be delivered.
     for (key, value) in [("k", "after"), ("l", "v")] {
         let own = cluster.get(full, key, &r(1)).await.expect("the local replica replies");
         assert_eq!(values(&own), [value], "{key}");

@@ -29,7 +29,7 @@ use crate::{
 const KEY: &str = "k";
 
 /// Long enough for two GC rounds and their sweeps.
-const GC_ROUNDS: Duration = Duration::from_secs(30);
+const GC_TIME: Duration = Duration::from_secs(30);
 
 /// Long enough for recovery from data loss to finish, and for GC rounds after that.
 const RECOVERY_TIME: Duration = Duration::from_secs(120);
@@ -41,7 +41,7 @@ async fn start_with_gc(nodes: u32) -> TestCluster {
 
 async fn start_with_gc_and_replicas(nodes: u32, copies: u8) -> TestCluster {
     let mut cluster = TestCluster::start_with_replicas(nodes, copies, HintLimits::default()).await;
-    cluster.collection_period = Some(GC_PERIOD);
+    cluster.gc_period = Some(GC_PERIOD);
     restart_all(&mut cluster).await;
     cluster
 }
@@ -75,7 +75,7 @@ async fn write_delete_and_collect(cluster: &TestCluster, key: &str) -> CrdtState
     write(cluster, key, "old").await;
     let old = cluster.state(cluster.owners(key)[0], key).expect("it was written");
     delete(cluster, key).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert_gone(cluster, key).await;
     old
 }
@@ -159,7 +159,7 @@ async fn move_to(cluster: &mut TestCluster, owners: &[NodeId]) {
     )
     .await;
     change_ring(cluster, MembershipCommand::Begin { partitions: vec![partition] }).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     let partitions = vec![(partition, cluster.view.epoch())];
     change_ring(cluster, MembershipCommand::Finish { partitions }).await;
 }
@@ -192,7 +192,7 @@ pub async fn deleted_key_stays_deleted_after_a_disk_restore() {
             .expect("the owners are up");
         let backup = cluster.backup(owners[2]);
         bucket.apply(owners[1], KEY, &Operation::Clear).await;
-        sleep(GC_ROUNDS).await;
+        sleep(GC_TIME).await;
         assert_no_rows(&cluster);
 
         cluster.crash(owners[2]);
@@ -239,7 +239,7 @@ async fn deleted_key_stays_deleted_after_wal_truncation_or_stale_restore() {
 async fn gc_waits_for_all_members_and_for_recovery_to_finish() {
     let mut cluster = start_with_gc(4).await;
     cluster.enable_anti_entropy();
-    let (owners, other) = (cluster.owners(KEY), cluster.not_owner(KEY));
+    let (owners, other) = (cluster.owners(KEY), cluster.non_owner(KEY));
     write(&cluster, KEY, "v").await;
     cluster.crash(other);
     delete(&cluster, KEY).await;
@@ -249,7 +249,7 @@ async fn gc_waits_for_all_members_and_for_recovery_to_finish() {
 
     cluster.wipe(owners[2]);
     cluster.boot_all(&[other, owners[2]]).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     let blocker = cluster.status(owners[0]).await.gc_blocked_reason;
     assert!(
         blocker.starts_with(&format!("{} is recovering from data loss", owners[2])),
@@ -305,7 +305,7 @@ async fn gc_waits_for_an_owner_that_is_down() {
     assert_eq!(residual_records(&cluster, owners[0], "").await.tombstones, 1);
 
     cluster.boot(owners[2]).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert_no_rows(&cluster);
     let status = cluster.status(owners[0]).await;
     assert_eq!((status.collected, status.gc_lag_ms), (1, 0));
@@ -342,16 +342,17 @@ async fn gc_does_not_wait_for_a_removed_member() {
         .expect("three are left");
     change_ring(&mut cluster, plan.command()).await;
     change_ring(&mut cluster, MembershipCommand::Begin { partitions: plan.order.clone() }).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     let blocker = cluster.status(cluster.owners(KEY)[1]).await.gc_blocked_reason;
     assert!(blocker.starts_with(&format!("{node} must finish leaving the ring")), "{blocker}");
-    let partitions = plan.order.iter().map(|at| (*at, cluster.view.epoch())).collect();
+    let partitions =
+        plan.order.iter().map(|partition| (*partition, cluster.view.epoch())).collect();
     change_ring(&mut cluster, MembershipCommand::Finish { partitions }).await;
     assert_eq!(cluster.status(cluster.owners(KEY)[0]).await.tombstones, 1);
     let voters = cluster.up();
     change_ring(&mut cluster, MembershipCommand::Voters { voters }).await;
     change_ring(&mut cluster, MembershipCommand::Retire { node }).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert_no_rows(&cluster);
 }
 
@@ -360,9 +361,12 @@ async fn gc_does_not_wait_for_a_removed_member() {
 pub async fn gc_round_propagates_a_delete_to_all_owners() {
     let cluster = start_with_gc(3).await;
     write(&cluster, KEY, "v").await;
-    let alone = RequestOptions { n: Some(1), ..w(1) };
-    cluster.delete(cluster.owners(KEY)[0], KEY, &blind(), &alone).await.expect("the owners are up");
-    sleep(GC_ROUNDS).await;
+    let single_replica = RequestOptions { n: Some(1), ..w(1) };
+    cluster
+        .delete(cluster.owners(KEY)[0], KEY, &blind(), &single_replica)
+        .await
+        .expect("the owners are up");
+    sleep(GC_TIME).await;
     assert_no_rows(&cluster);
 }
 
@@ -375,7 +379,7 @@ pub async fn tombstone_partly_below_the_watermark_is_not_collected() {
     write_delete_and_collect(&cluster, &cluster.keys_in_same_partition(KEY, 2)[1]).await;
     cluster.crash(owners[2]);
     cluster.delete(owners[0], KEY, &blind(), &w(2)).await.expect("two are up");
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert!(cluster.state(owners[1], KEY).is_some_and(|state| state.is_tombstone()));
 }
 
@@ -384,15 +388,15 @@ pub async fn tombstone_partly_below_the_watermark_is_not_collected() {
 #[tokio::test(start_paused = true)]
 pub async fn value_stored_only_in_a_hint_survives_gc() {
     let cluster = start_with_gc(4).await;
-    let is_apart = |key: &String| {
+    let avoids_leader = |key: &String| {
         // The leader must be able to reach both.
-        ![cluster.owners(key)[0], cluster.not_owner(key)].contains(&NodeId(1))
+        ![cluster.owners(key)[0], cluster.non_owner(key)].contains(&NodeId(1))
     };
-    let key = (0..).map(|number| format!("k{number}")).find(is_apart).expect("there is one");
-    let (owners, fallback) = (cluster.owners(&key), cluster.not_owner(&key));
+    let key = (0..).map(|number| format!("k{number}")).find(avoids_leader).expect("there is one");
+    let (owners, fallback) = (cluster.owners(&key), cluster.non_owner(&key));
     let other = &cluster.keys_in_same_partition(&key, 2)[1];
     cluster.isolate(fallback);
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     cluster
         .put(fallback, &key, "v", &blind(), &sloppy_w(1))
         .await
@@ -409,7 +413,7 @@ pub async fn value_stored_only_in_a_hint_survives_gc() {
     sleep(RECOVERY_TIME).await;
     let blocker = cluster.status(owners[0]).await.gc_blocked_reason;
     cluster.heal();
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     cluster.assert_converged(&key, &["v"]).await;
     assert_gone(&cluster, other).await;
     assert!(blocker.starts_with(&fallback.to_string()), "{blocker}");
@@ -436,11 +440,12 @@ pub async fn change_below_the_gc_watermark_is_rejected() {
     let owners = cluster.owners(KEY);
     write(&cluster, KEY, "v").await;
     let context = cluster.state(owners[0], KEY).expect("written").context().clone();
-    let gone = write_delete_and_collect(&cluster, &cluster.keys_in_same_partition(KEY, 2)[1]).await;
-    let (dot, _) = gone.values().next().expect("it had a value");
+    let collected =
+        write_delete_and_collect(&cluster, &cluster.keys_in_same_partition(KEY, 2)[1]).await;
+    let (dot, _) = collected.values().next().expect("it had a value");
     let lost = CrdtState::put(&context, DotEvent::single(dot.actor, dot.counter), "lost".into());
     let event = Some((dot.actor.node, dot.actor.incarnation, dot.counter));
-    for (to, hint_for) in [(owners[1], None), (cluster.not_owner(KEY), Some(owners[1].0))] {
+    for (to, hint_for) in [(owners[1], None), (cluster.non_owner(KEY), Some(owners[1].0))] {
         let change = Request::Replicate(ReplicateRequest { event, hint_for, ..replicate(&lost) });
         assert!(matches!(send_as_peer(&cluster, to, change).await, Reply::Failed(_)), "{to}");
     }
@@ -466,7 +471,7 @@ async fn session_keeps_working_after_its_tombstones_are_collected() {
                 .replace(&bucket, via, KEY, &Operation::Clear, &w(2))
                 .await
                 .expect("the owners are up");
-            sleep(GC_ROUNDS).await;
+            sleep(GC_TIME).await;
             assert_no_rows(&cluster);
             assert_eq!(
                 session
@@ -505,7 +510,7 @@ pub async fn gc_watermark_moves_with_its_partition() {
     let live_key = &cluster.keys_in_same_partition(KEY, 2)[1];
     write(&cluster, live_key, "v").await;
     let old = write_delete_and_collect(&cluster, KEY).await;
-    for owner in [cluster.not_owner(KEY), cluster.owners(KEY)[0]] {
+    for owner in [cluster.non_owner(KEY), cluster.owners(KEY)[0]] {
         move_to(&mut cluster, &[owner]).await;
         deliver_stale_state(&cluster, &old).await;
         assert_gone(&cluster, KEY).await;
@@ -538,12 +543,12 @@ async fn delete_watermark(cluster: &mut TestCluster, owner: NodeId) {
         .store(owner)
         .scan(Keyspace::Meta, rows::WATERMARK, None, 1)
         .expect("the in-memory store does not fail");
-    let gone = atoll_node::storage::RowWrite {
+    let removal = atoll_node::storage::RowWrite {
         space: Keyspace::Meta,
         row: watermarks[0].0.clone(),
         value: None,
     };
-    cluster.store(owner).apply(&[gone]).expect("the in-memory store does not fail");
+    cluster.store(owner).apply(&[removal]).expect("the in-memory store does not fail");
     cluster.store(owner).sync().expect("the in-memory store does not fail");
     cluster.boot(owner).await;
     assert!(residual_records(cluster, owner, KEY).await.watermark.is_none());
@@ -559,7 +564,7 @@ async fn lost_gc_watermark_is_restored_by_the_next_round() {
         cluster.on_disk(NodeId(2), KEY).is_some(),
         "without a watermark the stale state is accepted"
     );
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     deliver_stale_state(&cluster, &old).await;
     assert_gone(&cluster, KEY).await;
 }
@@ -568,7 +573,7 @@ async fn lost_gc_watermark_is_restored_by_the_next_round() {
 #[tokio::test(start_paused = true)]
 async fn corrupt_hint_is_removed_after_its_key_is_deleted() {
     let mut cluster = start_with_gc(4).await;
-    let (owners, fallback) = (cluster.owners(KEY), cluster.not_owner(KEY));
+    let (owners, fallback) = (cluster.owners(KEY), cluster.non_owner(KEY));
     cluster.crash(owners[2]);
     cluster.settle().await;
     cluster.put(owners[0], KEY, "secret", &blind(), &sloppy_w(3)).await.expect("a fallback is up");
@@ -593,16 +598,16 @@ pub async fn silently_lost_record_is_repaired() {
     write(&cluster, KEY, "v").await;
     write_delete_and_collect(&cluster, &cluster.keys_in_same_partition(KEY, 2)[1]).await;
     cluster.crash(NodeId(2));
-    let gone = [Keyspace::Data, Keyspace::Digests];
-    let gone = gone.map(|space| RowWrite { space, row: cluster.row(KEY), value: None });
-    cluster.store(NodeId(2)).apply(&gone).expect("the in-memory store does not fail");
+    let removals = [Keyspace::Data, Keyspace::Digests];
+    let removals = removals.map(|space| RowWrite { space, row: cluster.row(KEY), value: None });
+    cluster.store(NodeId(2)).apply(&removals).expect("the in-memory store does not fail");
     cluster.boot(NodeId(2)).await;
     cluster.settle().await;
     assert_eq!(
         values(&cluster.get(NodeId(2), KEY, &r(3)).await.expect("the owners are up")),
         ["v"]
     );
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     cluster.assert_converged(KEY, &["v"]).await;
 }
 
@@ -636,12 +641,14 @@ pub async fn expired_value_is_deleted_and_its_key_collected() {
         restart_all(&mut cluster).await;
         cluster.crash(owners[0]);
         for is_deleted in [false, true] {
-            sleep(GC_ROUNDS).await;
-            let state = bucket.state(&cluster, owners[2], KEY).expect("no round can end");
+            sleep(GC_TIME).await;
+            let state = bucket
+                .state(&cluster, owners[2], KEY)
+                .expect("GC is blocked while an owner is down");
             assert_eq!(state.is_tombstone(), is_deleted, "{kind}");
         }
         cluster.boot(owners[0]).await;
-        sleep(GC_ROUNDS).await;
+        sleep(GC_TIME).await;
         assert_no_rows(&cluster);
     }
 }
@@ -661,7 +668,7 @@ async fn values_expire_although_the_first_owner_is_read_only() {
         .change(owners[1], KEY, &put("v"), &WriteParams::ttl_ms(1000), &w(2))
         .await
         .expect("two replicas are available");
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     let bucket_query = Request::Residual(ResidualQuery { key: Bytes::new() });
     let counted = bucket.client().call(owners[1], bucket_query, 1000).await;
     assert!(
@@ -684,7 +691,7 @@ pub async fn expiry_does_not_delete_a_live_sibling() {
             .await
             .expect("the owners are up");
     }
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     bucket.assert_converged(&cluster, KEY, &VisibleValue::values(&["b"])).await;
 }
 
@@ -694,14 +701,17 @@ pub async fn expiry_does_not_delete_a_live_sibling() {
 async fn expiry_propagates_the_live_siblings() {
     let cluster = start_with_gc(3).await;
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
-    let (first, alone) = (bucket.owners(KEY)[0], RequestOptions { n: Some(1), ..w(1) });
+    let (first, single_replica) = (bucket.owners(KEY)[0], RequestOptions { n: Some(1), ..w(1) });
     let params = WriteParams::context(&bucket.apply(first, KEY, &put("old")).await.context);
-    bucket.change(first, KEY, &put("new"), &params, &alone).await.expect("the owners are up");
+    bucket
+        .change(first, KEY, &put("new"), &params, &single_replica)
+        .await
+        .expect("the owners are up");
     bucket
         .change(first, KEY, &put("brief"), &WriteParams::ttl_ms(10), &w(3))
         .await
         .expect("the owners are up");
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     bucket.assert_converged(&cluster, KEY, &VisibleValue::values(&["new"])).await;
 }
 
@@ -720,11 +730,12 @@ async fn a_set_that_was_collected_does_not_grow_by_removals() {
                 .expect("the owners are up");
         }
         if job == 0 {
-            sleep(GC_ROUNDS).await;
+            sleep(GC_TIME).await;
             assert_no_rows(&cluster);
         }
     }
-    let state = bucket.state(&cluster, NodeId(1), KEY).expect("no round has passed");
+    let state =
+        bucket.state(&cluster, NodeId(1), KEY).expect("no GC round has run since the last removal");
     assert!(state.encode().len() < 64, "{state:?}");
 }
 
@@ -737,7 +748,7 @@ async fn tombstone_with_a_future_timestamp_is_not_collected() {
     bucket.apply(NodeId(1), KEY, &put("v")).await;
     bucket.apply(NodeId(1), KEY, &Operation::Clear).await;
     cluster.up().into_iter().for_each(|node| cluster.clock(node).jump(-60_000));
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert_eq!(cluster.status(NodeId(1)).await.tombstones, 1);
     sleep(RECOVERY_TIME).await;
     assert_no_rows(&cluster);
@@ -755,11 +766,11 @@ async fn one_skewed_clock_does_not_expire_values() {
         .await
         .expect("the owners are up");
     cluster.clock(first).jump(86_400_000);
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     cluster.crash(first);
     cluster.isolate(first);
     cluster.boot(first).await;
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     bucket.assert_converged(&cluster, KEY, &VisibleValue::values(&["v"])).await;
 }
 
@@ -799,6 +810,6 @@ async fn running_node_rewrites_watermarks_when_both_stored_copies_are_lost() {
     for space in [Keyspace::Meta, Keyspace::Mirror] {
         store.lose_rows(space, rows::WATERMARK, Some(&end), None);
     }
-    sleep(GC_ROUNDS).await;
+    sleep(GC_TIME).await;
     assert_eq!(stored(), before);
 }

@@ -16,7 +16,7 @@ fn ms(ms: u64) -> Duration {
 
 /// Starts a cluster whose replies to the first owner take 4 ms, and performs enough reads for it to
 /// learn that latency.
-async fn warm(nodes: u32) -> (TestCluster, Vec<NodeId>) {
+async fn start_warmed_up(nodes: u32) -> (TestCluster, Vec<NodeId>) {
     let cluster = TestCluster::start(nodes).await;
     let owners = cluster.owners("k");
     for owner in &owners[1..] {
@@ -35,9 +35,10 @@ async fn warm(nodes: u32) -> (TestCluster, Vec<NodeId>) {
 #[tokio::test(start_paused = true)]
 async fn a_read_is_hedged_at_the_observed_p95() {
     for options in [r(2), RequestOptions { r: Some(2), ..SLOPPY }] {
-        let (cluster, owners) = warm(5).await;
+        let (cluster, owners) = start_warmed_up(5).await;
         let usual = cluster.get(owners[0], "k", &options).await.expect("the owners are up");
-        let has_outcome = |outcome| move |line: &&(NodeId, _, ReplicaOutcome)| line.2 == outcome;
+        let has_outcome =
+            |outcome| move |replica: &&(NodeId, _, ReplicaOutcome)| replica.2 == outcome;
         let spare = *replica_outcomes(&usual.receipt)
             .iter()
             .find(has_outcome(ReplicaOutcome::NotContacted))
@@ -56,7 +57,7 @@ async fn a_read_is_hedged_at_the_observed_p95() {
         )));
         assert!(replica_outcomes(&found.receipt).contains(&(slow, None, ReplicaOutcome::Pending)));
         assert!(
-            replica_outcomes(&found.receipt).iter().all(|line| line.1.is_none()),
+            replica_outcomes(&found.receipt).iter().all(|replica| replica.1.is_none()),
             "no fallback is queried"
         );
         assert_eq!(cluster.status(owners[0]).await.hedges, 1);
@@ -67,7 +68,7 @@ async fn a_read_is_hedged_at_the_observed_p95() {
 /// if all owners become slow at once, because the saved budget allows a burst of only ten.
 #[tokio::test(start_paused = true)]
 async fn hedges_are_at_most_a_twentieth_of_the_reads() {
-    let (cluster, owners) = warm(3).await;
+    let (cluster, owners) = start_warmed_up(3).await;
     let mut reads = 401;
     for number in 0..3000 {
         let slow = if number % 25 == 0 { 60 } else { 4 };
@@ -96,7 +97,7 @@ async fn hedges_are_at_most_a_twentieth_of_the_reads() {
 /// No owner is left to hedge with, and fallbacks are not used for hedging.
 #[tokio::test(start_paused = true)]
 async fn a_read_of_all_owners_does_not_hedge() {
-    let (cluster, owners) = warm(5).await;
+    let (cluster, owners) = start_warmed_up(5).await;
     cluster.network.set_delay(owners[1], owners[0], ms(100));
     for options in [
         r(3),
@@ -114,8 +115,8 @@ async fn a_read_of_all_owners_does_not_hedge() {
 /// A hedge adds a request, not a vote, so a hedged read still needs replies from two different
 /// owners.
 #[tokio::test(start_paused = true)]
-async fn a_hedged_read_still_sees_what_was_written() {
-    let (cluster, owners) = warm(3).await;
+async fn hedged_read_returns_the_latest_acknowledged_write() {
+    let (cluster, owners) = start_warmed_up(3).await;
     let mut context = cluster.get(owners[0], "k", &r(2)).await.expect("the owners are up").context;
     for number in 0..200 {
         let via = owners[1 + number % 2];

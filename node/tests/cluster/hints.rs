@@ -35,7 +35,7 @@ async fn full_fallback_rejects_a_hint_and_the_next_one_is_tried() {
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
     let keys = cluster.keys_in_same_partition("k", 6);
     let (via, down_owner) = (owners[0], owners[2]);
-    let hint_line = |node, outcome| (node, Some(down_owner), outcome);
+    let hint_outcome = |node, outcome| (node, Some(down_owner), outcome);
     cluster.crash(down_owner);
     cluster.settle().await;
 
@@ -45,7 +45,7 @@ async fn full_fallback_rejects_a_hint_and_the_next_one_is_tried() {
         .expect("space is available");
     assert_eq!(
         replica_outcomes(&stored.receipt)[3..],
-        [hint_line(fallbacks[0], ReplicaOutcome::Durable)]
+        [hint_outcome(fallbacks[0], ReplicaOutcome::Durable)]
     );
 
     let stored = cluster
@@ -53,8 +53,8 @@ async fn full_fallback_rejects_a_hint_and_the_next_one_is_tried() {
         .await
         .expect("space is available");
     let expected = [
-        hint_line(fallbacks[0], ReplicaOutcome::HintsFull),
-        hint_line(fallbacks[1], ReplicaOutcome::Durable),
+        hint_outcome(fallbacks[0], ReplicaOutcome::HintsFull),
+        hint_outcome(fallbacks[1], ReplicaOutcome::Durable),
     ];
     assert_eq!(replica_outcomes(&stored.receipt)[3..], expected);
     assert_eq!(
@@ -78,8 +78,8 @@ async fn full_fallback_rejects_a_hint_and_the_next_one_is_tried() {
     let receipt = failure.receipt.expect("a receipt");
     assert_eq!((receipt.hinted.len(), receipt.unhinted.as_slice()), (0, &[down_owner.0][..]));
     let expected = [
-        hint_line(fallbacks[0], ReplicaOutcome::HintsFull),
-        hint_line(fallbacks[1], ReplicaOutcome::HintsFull),
+        hint_outcome(fallbacks[0], ReplicaOutcome::HintsFull),
+        hint_outcome(fallbacks[1], ReplicaOutcome::HintsFull),
     ];
     assert_eq!(replica_outcomes(&receipt)[3..], expected);
 
@@ -108,7 +108,7 @@ async fn full_fallback_rejects_a_hint_and_the_next_one_is_tried() {
         .expect("space is available");
     assert_eq!(
         replica_outcomes(&stored.receipt)[3..],
-        [hint_line(fallbacks[0], ReplicaOutcome::Durable)]
+        [hint_outcome(fallbacks[0], ReplicaOutcome::Durable)]
     );
 }
 
@@ -148,20 +148,20 @@ async fn next_fallback_coordinates_if_the_first_is_full() {
     let keys = cluster.keys_in_same_partition("k", 4);
     cluster.crash_all(&owners);
     cluster.settle().await;
-    let one = sloppy_w(1);
+    let options = sloppy_w(1);
     let first = cluster
-        .put(fallbacks[0], &keys[0], &value(), &blind(), &one)
+        .put(fallbacks[0], &keys[0], &value(), &blind(), &options)
         .await
         .expect("space is available");
     assert_eq!(first.receipt.coordinator, fallbacks[0].0);
     let mut context = blind();
     for via in [fallbacks[0], fallbacks[1]] {
-        let put = cluster.put(via, &keys[1], &value(), &context, &one).await;
+        let put = cluster.put(via, &keys[1], &value(), &context, &options).await;
         let stored = put.unwrap_or_else(|failure| panic!("{via}: {failure}"));
         assert_eq!(stored.receipt.coordinator, fallbacks[1].0);
         context = stored.context; // The second write replaces the first.
     }
-    let put = cluster.put(fallbacks[0], &keys[2], &value(), &blind(), &one).await;
+    let put = cluster.put(fallbacks[0], &keys[2], &value(), &blind(), &options).await;
     let failure = put.expect_err("both are full");
     assert_eq!((failure.code, failure.effect), (ErrorCode::HintsFull, WriteEffect::NotApplied));
 }
@@ -313,7 +313,7 @@ async fn new_hint_is_not_delayed_by_the_backoff_of_a_failing_one() {
     cluster.crash(owners[0]);
     cluster
         .store(owners[0])
-        .apply(&[unsendable(owners[2], &cluster.row("k"))])
+        .apply(&[oversized_hint(owners[2], &cluster.row("k"))])
         .expect("the in-memory store does not fail");
     cluster.boot(owners[0]).await;
     tokio::time::sleep(Duration::from_secs(130)).await;
@@ -332,7 +332,7 @@ async fn new_hint_is_not_delayed_by_the_backoff_of_a_failing_one() {
 }
 
 /// Returns a hint that is too large to send, which a node would no longer accept.
-fn unsendable(target: NodeId, data_row: &Bytes) -> RowWrite {
+fn oversized_hint(target: NodeId, data_row: &Bytes) -> RowWrite {
     let event = DotEvent::single(Actor::new(9, 0), 1);
     let state = CrdtState::put(&CausalContext::new(), event, vec![0; STATE_TAIL_BYTES_MAX].into());
     let row = rows::hint(target, data_row);
@@ -358,8 +358,8 @@ async fn corrupt_hint_is_dropped_and_does_not_block_others() {
     }
     let found = cluster.get(owners[0], "k", &sloppy_r(3)).await;
     let failure = found.expect_err("a corrupt hint does not count");
-    let line = (fallbacks[0], Some(owners[2]), ReplicaOutcome::Corrupt);
-    assert!(replica_outcomes(&failure.receipt.expect("a receipt")).contains(&line));
+    let expected = (fallbacks[0], Some(owners[2]), ReplicaOutcome::Corrupt);
+    assert!(replica_outcomes(&failure.receipt.expect("a receipt")).contains(&expected));
     cluster.put(owners[0], "k", "w", &blind(), &sloppy_w(3)).await.expect("a new hint is stored");
     cluster.boot(owners[2]).await;
     cluster.settle().await;
@@ -423,8 +423,8 @@ async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
     tokio::time::sleep(Duration::from_millis(1200)).await; // In the middle of the delivery.
     cluster.crash(owners[2]);
     let durable = keys.iter().filter(|key| cluster.on_disk(owners[2], key).is_some()).count();
-    let first = |key: &&String| cluster.hint(fallbacks[0], owners[0], key).is_some();
-    assert!(keys.iter().filter(first).count() + durable >= keys.len());
+    let has_hint = |key: &&String| cluster.hint(fallbacks[0], owners[0], key).is_some();
+    assert!(keys.iter().filter(has_hint).count() + durable >= keys.len());
     cluster.boot_slow(owners[2], Duration::from_millis(2)).await;
     tokio::time::sleep(Duration::from_secs(180)).await;
     assert_eq!(cluster.hints().await, 0);
@@ -522,8 +522,8 @@ async fn receipt_lists_only_durable_hints() {
 /// does, so it has not missed the write.
 #[tokio::test(start_paused = true)]
 async fn owner_that_replies_late_is_not_reported_as_unhinted() {
-    let none = HintLimits { bytes_per_owner_max: 0, ..HintLimits::default() };
-    let cluster = TestCluster::start_with(5, none).await;
+    let no_hints = HintLimits { bytes_per_owner_max: 0, ..HintLimits::default() };
+    let cluster = TestCluster::start_with(5, no_hints).await;
     let owners = cluster.owners("k");
     cluster.network.set_delay(owners[2], owners[0], Duration::from_millis(400));
     let stored = cluster.put(owners[0], "k", "v", &blind(), &sloppy_w(3)).await.expect("slow");

@@ -46,7 +46,7 @@ fn initial_changes(kind: Kind) -> ([Operation; 3], VisibleValue) {
         }
         Kind::Max => {
             let raise = Operation::Raise;
-            ([raise(-3), raise(9), raise(4)], VisibleValue::Greatest(Some(9)))
+            ([raise(-3), raise(9), raise(4)], VisibleValue::Max(Some(9)))
         }
         Kind::Map => {
             let first = update(&[
@@ -71,7 +71,7 @@ fn follow_up_change(kind: Kind) -> (Operation, VisibleValue) {
         Kind::Counter => (session_increment(7, 2, 110), VisibleValue::Number(113)),
         Kind::Set => (remove(&["a"]), VisibleValue::elements(&["c"])),
         Kind::Flag => (Operation::Disable, VisibleValue::IsOn(false)),
-        Kind::Max => (Operation::Raise(20), VisibleValue::Greatest(Some(20))),
+        Kind::Max => (Operation::Raise(20), VisibleValue::Max(Some(20))),
         Kind::Map => {
             let tags = remove(&["x"]);
             let change = update(&[
@@ -115,7 +115,7 @@ async fn prepared_bucket(cluster: &TestCluster, kind: Kind) -> TestBucket {
 #[tokio::test(start_paused = true)]
 async fn every_kind_converges_on_all_owners() {
     let cluster = TestCluster::start(5).await;
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let bucket = prepared_bucket(&cluster, kind).await;
         let (_, after) = initial_changes(kind);
         for via in cluster.up() {
@@ -132,7 +132,7 @@ async fn every_kind_converges_on_all_owners() {
 /// A hint alone delivers a missed change, including a removal.
 #[tokio::test(start_paused = true)]
 async fn hinted_handoff_works_for_every_kind() {
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let mut cluster = TestCluster::start(5).await;
         let bucket = prepared_bucket(&cluster, kind).await;
         let owners = bucket.owners(KEY);
@@ -150,10 +150,10 @@ async fn hinted_handoff_works_for_every_kind() {
 /// Hints are disabled, so only the read can repair the stale owner.
 #[tokio::test(start_paused = true)]
 async fn read_repair_works_for_every_kind() {
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let (cluster, bucket, after) = cluster_with_stale_owner(kind).await;
         let via = bucket.owners(KEY)[1];
-        let found = bucket.find(via, KEY, None, &r(3)).await.expect("all are up");
+        let found = bucket.get(via, KEY, None, &r(3)).await.expect("all are up");
         assert_eq!(visible_value(&found), after, "{kind}");
         assert_eq!(found.receipt.repaired, [bucket.owners(KEY)[2].0], "{kind}");
         cluster.settle().await;
@@ -164,7 +164,7 @@ async fn read_repair_works_for_every_kind() {
 /// Hints are disabled and there are no reads.
 #[tokio::test(start_paused = true)]
 async fn anti_entropy_works_for_every_kind() {
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let (mut cluster, bucket, after) = cluster_with_stale_owner(kind).await;
         cluster.enable_anti_entropy();
         tokio::time::sleep(CONVERGENCE_TIME).await;
@@ -185,14 +185,14 @@ async fn cluster_with_stale_owner(kind: Kind) -> (TestCluster, TestBucket, Visib
     cluster.settle().await;
     let (_, before) = initial_changes(kind);
     let state = bucket.state(&cluster, owners[2], KEY).expect("a record");
-    assert_eq!(VisibleValue::from_reading(&state.read(0)), before, "{kind}");
+    assert_eq!(VisibleValue::from_read_value(&state.read(0)), before, "{kind}");
     (cluster, bucket, after)
 }
 
 /// A corrupt record does not count as a reply, so a removal reads from the other owners first.
 #[tokio::test(start_paused = true)]
 async fn corrupt_record_of_every_kind_is_repaired() {
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let mut cluster = TestCluster::start(5).await;
         cluster.enable_anti_entropy();
         let bucket = prepared_bucket(&cluster, kind).await;
@@ -203,7 +203,7 @@ async fn corrupt_record_of_every_kind_is_repaired() {
         tokio::time::sleep(Duration::from_secs(75)).await;
         bucket.assert_converged(&cluster, KEY, &after).await;
         let found =
-            bucket.find(owners[0], KEY, None, &r(1)).await.expect("the local replica replies");
+            bucket.get(owners[0], KEY, None, &r(1)).await.expect("the local replica replies");
         assert_eq!(visible_value(&found), after, "{kind}");
     }
 }
@@ -214,12 +214,12 @@ async fn corrupt_record_of_every_kind_is_repaired() {
 #[tokio::test(start_paused = true)]
 async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
     let limits = HintLimits { downtime_max: Duration::from_secs(20), ..HintLimits::default() };
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let mut cluster = TestCluster::start_with(3, limits).await;
         let bucket = TestBucket::create(&cluster, kind).await;
         let (owners, (changes, _)) = (bucket.owners(KEY), initial_changes(kind));
         bucket.apply(owners[0], KEY, &changes[0]).await;
-        let found = bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up");
+        let found = bucket.get(owners[0], KEY, None, &r(3)).await.expect("all are up");
         let params = WriteParams::context(&found.context);
         cluster.crash_all(&owners[1..]);
         cluster.settle().await;
@@ -244,7 +244,7 @@ async fn every_kind_moves_with_its_partition() {
     let mut ring = RebalanceFixture::start().await;
     let row = ring.cluster.row("k");
     let mut written = Vec::new();
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let bucket = TestBucket::create(&ring.cluster, kind).await;
         let key = bucket.keys_in_same_partition(&row, 1).remove(0);
         let (changes, _) = initial_changes(kind);
@@ -272,7 +272,7 @@ async fn every_kind_moves_with_its_partition() {
             let state =
                 bucket.state(&ring.cluster, ring.nodes[position], key).expect("a new owner");
             assert_eq!(
-                VisibleValue::from_reading(&state.read(0)),
+                VisibleValue::from_read_value(&state.read(0)),
                 after,
                 "{} at position {position}",
                 bucket.kind
@@ -304,7 +304,7 @@ async fn removal_without_a_context_fails_if_its_read_quorum_is_not_met() {
         let bucket = prepared_bucket(&cluster, kind).await;
         let owners = bucket.owners(KEY);
         let read_context =
-            bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
+            bucket.get(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
         cluster.crash(owners[2]);
         cluster.settle().await;
         let before = bucket.state(&cluster, owners[0], KEY);
@@ -340,9 +340,9 @@ async fn concurrent_additions_win_over_removals() {
     flag.apply(owners[0], &flag_key, &Operation::Enable).await;
     cluster.settle().await;
     let read_context =
-        set.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
+        set.get(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
     let flag_context =
-        flag.find(owners[0], &flag_key, None, &r(3)).await.expect("the owners are up").context;
+        flag.get(owners[0], &flag_key, None, &r(3)).await.expect("the owners are up").context;
 
     let isolated = owners[2];
     cluster.isolate(isolated);
@@ -383,8 +383,8 @@ async fn retried_session_increments_count_exactly_once() {
     let delay = (Duration::from_millis(1), Duration::from_millis(20));
     let conditions = LinkConditions { delay, lost: 60, duplicated: 30 };
     let nodes = cluster.up();
-    let ends = || nodes.iter().copied().chain([CLIENT]);
-    for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
+    let endpoints = || nodes.iter().copied().chain([CLIENT]);
+    for (from, to) in endpoints().flat_map(|from| endpoints().map(move |to| (from, to))) {
         cluster.network.set_conditions(from, to, conditions);
     }
     let options = RequestOptions { timeout_ms: 100, ..w(2) };
@@ -414,7 +414,7 @@ async fn retried_session_increments_count_exactly_once() {
         repeated += session.await.expect("no panic");
     }
     assert!(repeated >= 100, "{repeated} of a thousand were repeated, and a tenth should be");
-    for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
+    for (from, to) in endpoints().flat_map(|from| endpoints().map(move |to| (from, to))) {
         cluster.network.set_conditions(from, to, LinkConditions::default());
     }
     assert_eq!(bucket.read_value(nodes[0], KEY).await, VisibleValue::Number(1000));
@@ -435,12 +435,12 @@ async fn increment_with_unknown_outcome_is_included_in_the_next_one() {
     assert_ne!(lost.expect_err("the node is isolated").effect, WriteEffect::NotApplied);
     cluster.wipe(owners[0]);
     bucket.apply(owners[1], KEY, &session_increment(9, 2, 42)).await;
-    let found = bucket.find(owners[1], KEY, None, &r(2)).await.expect("two owners");
+    let found = bucket.get(owners[1], KEY, None, &r(2)).await.expect("two owners");
     assert_eq!(visible_value(&found), VisibleValue::Number(42));
     // Retrying the first increment hours later changes nothing.
     tokio::time::sleep(Duration::from_secs(10_000)).await;
     bucket.apply(owners[2], KEY, &first).await;
-    let found = bucket.find(owners[1], KEY, None, &r(2)).await.expect("two owners");
+    let found = bucket.get(owners[1], KEY, None, &r(2)).await.expect("two owners");
     assert_eq!(visible_value(&found), VisibleValue::Number(42));
 }
 
@@ -463,13 +463,13 @@ async fn retried_put_is_returned_once() {
         // Concurrent, so that neither coordinator has seen the other write.
         let params = WriteParams { operation: Some(777), ..WriteParams::none() };
         let all = w(3);
-        let (one, two) = tokio::join!(
+        let (first, second) = tokio::join!(
             bucket.change(owners[0], KEY, &write, &params, &all),
             bucket.change(owners[1], KEY, &write, &params, &all),
         );
         assert_ne!(
-            one.expect("the owners are up").dot,
-            two.expect("the owners are up").dot,
+            first.expect("the owners are up").dot,
+            second.expect("the owners are up").dot,
             "it was executed twice"
         );
         for owner in &owners {
@@ -480,7 +480,7 @@ async fn retried_put_is_returned_once() {
             assert_eq!(bucket.read_value(owners[0], KEY).await, texts(&["v", "v"]));
         }
         let read_context =
-            bucket.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
+            bucket.get(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
         let next = match kind {
             Kind::Register => put("next"),
             _ => update(&[("name", Kind::Register, put("next"))]),
@@ -549,7 +549,7 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
     for _ in 1..9 {
         nested = update(&[("in", Kind::Map, nested)]);
     }
-    let of_max = MapField { name: Bytes::from_static(b"max"), kind: Kind::Max };
+    let max_field = MapField { name: Bytes::from_static(b"max"), kind: Kind::Max };
     let cases: Vec<(Kind, Option<Operation>, Operation, ErrorCode)> = vec![
         (Kind::Counter, Some(once(1)), put("v"), ErrorCode::WrongKind),
         (Kind::Set, Some(add(&["a"])), once(1), ErrorCode::WrongKind),
@@ -561,7 +561,7 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
         (
             Kind::Map,
             Some(update(&[("max", Kind::Max, Operation::Raise(1))])),
-            Operation::Update(vec![(of_max, FieldChange::Remove)]),
+            Operation::Update(vec![(max_field, FieldChange::Remove)]),
             ErrorCode::WrongKind,
         ),
         (
@@ -579,7 +579,7 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
             bucket
                 .change(owners[0], &key, &first, &WriteParams::none(), &w(3))
                 .await
-                .expect("good");
+                .expect("the first change is valid");
         }
         let before = bucket.state(&cluster, owners[0], &key);
         let answer = bucket.change(owners[1], &key, &refused, &WriteParams::none(), &DEFAULT).await;
@@ -597,7 +597,7 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
 async fn returning_write_returns_the_resulting_value() {
     let cluster = TestCluster::start(5).await;
     let params = WriteParams { returning: true, ..WriteParams::default() };
-    for kind in Kind::MERGED {
+    for kind in Kind::MERGEABLE {
         let bucket = TestBucket::create(&cluster, kind).await;
         let via = cluster.up().into_iter().find(|node| !bucket.owners(KEY).contains(node));
         let via = via.expect("two of five own no copy");
@@ -606,9 +606,9 @@ async fn returning_write_returns_the_resulting_value() {
         for operation in &operations {
             let stored = bucket.change(via, KEY, operation, &params, &w(3)).await;
             let returned = stored.expect("all are up").returned;
-            let reading = ReadValue::decode(&returned.reading).expect("a reading");
+            let read_value = ReadValue::decode(&returned.reading).expect("a valid read value");
             assert_eq!(
-                VisibleValue::from_reading(&reading),
+                VisibleValue::from_read_value(&read_value),
                 bucket.read_value(via, KEY).await,
                 "{kind}"
             );

@@ -12,7 +12,7 @@ use std::{
 /// The layers, lowest first. Modules of the same layer must not import from each other. Keep the
 /// descriptions in `node/src/lib.rs` and `ARCHITECTURE.md` consistent with this list.
 const LAYERS: &[&[&str]] = &[
-    &["audit", "clock", "config", "mutation", "short_paths", "threads"],
+    &["audit", "clock", "config", "mutation", "fast_paths", "threads"],
     &["request", "storage", "tasks"],
     &["cluster", "testing"],
     &["replica"],

@@ -104,7 +104,7 @@ async fn listing_omits_keys_without_a_value() {
     }
     registers.apply(via, "deleted", &Operation::Clear).await;
     let context =
-        registers.find(via, "expires", None, &r(3)).await.expect("the owners are up").context;
+        registers.get(via, "expires", None, &r(3)).await.expect("the owners are up").context;
     let params = WriteParams { ttl_ms: Some(60_000), ..WriteParams::context(&context) };
     registers
         .change(via, "expires", &put("short"), &params, &w(3))

@@ -99,7 +99,8 @@ async fn load_shedding_always_admits_a_few_requests() {
     cluster.settle().await;
     let (no_context, all_owners) = (blind(), w(3));
     let remote_put = cluster.put(NodeId(2), "beside", "v", &no_context, &all_owners);
-    let (refused, beside) = tokio::join!(burst(&cluster, IN_FLIGHT_LIMIT_MIN + 8), remote_put);
+    let (refused, remote_result) =
+        tokio::join!(burst(&cluster, IN_FLIGHT_LIMIT_MIN + 8), remote_put);
     assert_eq!(refused.len(), 8);
-    beside.expect("the busy node is an owner, too");
+    remote_result.expect("the busy node is an owner, too");
 }

@@ -73,6 +73,6 @@ mod transactions;
 mod versions;
 mod voters;
 
-/// The allocator of the server, so that the cost tests measure what it would do.
+/// The server's allocator, so that the cost tests match production.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -125,11 +125,11 @@ async fn retried_multi_key_write_is_applied_once() {
     let cluster = TestCluster::start(5).await;
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
     let requests = ["a", "b", "c"].map(|key| write(&bucket, key, &put("v"), &w(3)));
-    let (one, two) = tokio::join!(
+    let (first, second) = tokio::join!(
         send_many(&bucket, NodeId(1), &requests),
         send_many(&bucket, NodeId(4), &requests)
     );
-    assert!(one.iter().chain(&two).all(|reply| matches!(reply, Reply::Written(_))));
+    assert!(first.iter().chain(&second).all(|reply| matches!(reply, Reply::Written(_))));
     for key in ["a", "b", "c"] {
         assert_eq!(bucket.read_value(NodeId(2), key).await, VisibleValue::values(&["v"]), "{key}");
     }

@@ -4,7 +4,8 @@
 //! By default this moves little data. To run it at full size:
 //!
 //! ```text
-//! ATOLL_MOVE_BYTES=1073741824 cargo test --release -p atoll-node-tests move_cost:: -- --nocapture --test-threads 1
+//! ATOLL_MOVE_BYTES=1073741824 cargo test --release -p atoll-node-tests move_cost:: \
+//!     -- --nocapture --test-threads 1
 //! ```
 //!
 //! Each node has its own thread, like a separate process, and uses the production allocator. The
@@ -59,9 +60,9 @@ fn first_view(addresses: [SocketAddr; 2]) -> View {
 
 /// Returns the view in which all partitions of n1 are moving to n2, and those partitions.
 fn joint_view(view: &View) -> (View, Vec<Partition>) {
-    let is_of_n1 =
+    let is_owned_by_n1 =
         |partition: &Partition| view.owners(*partition) == PartitionOwners::One(&[NodeId(1)]);
-    let partitions: Vec<Partition> = view.partitions().all().filter(is_of_n1).collect();
+    let partitions: Vec<Partition> = view.partitions().all().filter(is_owned_by_n1).collect();
     let moves: BTreeMap<_, _> =
         partitions.iter().map(|partition| (*partition, vec![NodeId(2)])).collect();
     let apply = |view: &View, command| {
@@ -216,8 +217,8 @@ fn free_address() -> SocketAddr {
     socket.local_addr().expect("bound")
 }
 
-fn issue(dir: &Path) {
-    let authority = Authority::create("test").expect("made");
+fn issue_certificates(dir: &Path) {
+    let authority = Authority::create("create the certificate authority").expect("made");
     authority.write_certificate(&dir.join("ca.pem")).expect("disk I/O succeeds");
     for id in 1..=2 {
         let [certificate, key] =
@@ -231,7 +232,7 @@ fn measure_time_to_move_all_partitions() {
     for value_bytes in [1 << 10, 4 << 10, 64 << 10] {
         let temporary = tempfile::tempdir().expect("a directory");
         let dir = temporary.path();
-        issue(dir);
+        issue_certificates(dir);
         let view = first_view([free_address(), free_address()]);
         let (joint, partitions) = joint_view(&view);
         let mut keys = 0;
@@ -251,9 +252,9 @@ fn measure_time_to_move_all_partitions() {
         );
         drop(setups);
         wait_until_idle();
-        let (end, ended) = mpsc::channel::<()>();
+        let (stop_tx, stop_rx) = mpsc::channel::<()>();
         let source = spawn_node_thread(source, async move |_| {
-            while ended.try_recv() == Err(mpsc::TryRecvError::Empty) {
+            while stop_rx.try_recv() == Err(mpsc::TryRecvError::Empty) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
@@ -263,14 +264,17 @@ fn measure_time_to_move_all_partitions() {
             node.adopt(joint, &[], Vec::new()).await.expect("disk I/O succeeds");
             loop {
                 let moves = move_reports(&node);
-                if moves.len() == count && moves.iter().all(|one| one.done) {
-                    return (started_at.elapsed(), moves.iter().map(|one| one.keys.0).sum::<u64>());
+                if moves.len() == count && moves.iter().all(|report| report.done) {
+                    return (
+                        started_at.elapsed(),
+                        moves.iter().map(|report| report.keys.0).sum::<u64>(),
+                    );
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         });
         let (elapsed, copied) = target.join().expect("the target thread succeeds");
-        end.send(()).expect("the source waits");
+        stop_tx.send(()).expect("the source waits");
         source.join().expect("the node serves");
         assert_eq!(copied, keys, "each key once");
         let megabytes = (keys * value_bytes as u64) as f64 / 1e6;

@@ -50,8 +50,10 @@ pub async fn send_as_in(
 ) -> Result<Reply, Failure> {
     let node = cluster.node(via).clone();
     let epoch = node.view().epoch();
-    let role =
-        Role::ALL.into_iter().rfind(|role| holder.roles.contains(*role)).expect("one at least");
+    let role = Role::ALL
+        .into_iter()
+        .rfind(|role| holder.roles.contains(*role))
+        .expect("the certificate has at least one role");
     let envelope = Envelope { epoch, remaining_ms: 1000, operation: 1, bucket, trace: false, role };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller { holder: holder.clone(), node: member, address: None };
@@ -83,7 +85,7 @@ pub fn revocation(subject: &str) -> Revocation {
 
 pub async fn change_access(cluster: &TestCluster, via: NodeId, change: AccessChange) {
     let request = change_request(RegistryChange::Access(change));
-    send_as(cluster, via, &operator(), request).await.expect("an operator may");
+    send_as(cluster, via, &operator(), request).await.expect("an operator may change access");
 }
 
 /// Starts three nodes with one key, and removes the default grant so that users need explicit ones.
@@ -95,10 +97,10 @@ pub async fn cluster_without_grants() -> TestCluster {
 }
 
 pub fn get(key: &str) -> Request {
-    Request::Get(get_of(key))
+    Request::Get(get_request(key))
 }
 
-pub fn get_of(key: &str) -> GetRequest {
+pub fn get_request(key: &str) -> GetRequest {
     let key = Bytes::copy_from_slice(key.as_bytes());
     GetRequest {
         key,
@@ -109,7 +111,7 @@ pub fn get_of(key: &str) -> GetRequest {
     }
 }
 
-pub fn write_of(key: &str) -> atoll_wire::WriteRequest {
+pub fn write_request(key: &str) -> atoll_wire::WriteRequest {
     let put = atoll_antientropy::Operation::Put { value: "new".into(), expires_ms: None };
     atoll_wire::WriteRequest::new(Bytes::copy_from_slice(key.as_bytes()), DEFAULT.quorum(), &put)
 }
@@ -134,9 +136,9 @@ async fn user_can_do_only_what_was_granted() {
     {
         send_as(&cluster, N3, &ann(), request).await.expect("ann may read");
     }
-    let write = send_as(&cluster, N3, &ann(), Request::Write(write_of("k"))).await;
+    let write = send_as(&cluster, N3, &ann(), Request::Write(write_request("k"))).await;
     assert!(write.expect_err("ann may only read").detail.contains("ann may not write"));
-    let both = [KeyRequest::Get(get_of("k")), KeyRequest::Write(write_of("k"))];
+    let both = [KeyRequest::Get(get_request("k")), KeyRequest::Write(write_request("k"))];
     let both = both.map(|item| ManyItem { operation: 7, request: item });
     let Ok(Reply::Many(replies)) =
         send_as(&cluster, N3, &ann(), Request::Many(ManyRequest::new(&both))).await

@@ -72,8 +72,8 @@ async fn missing_record_with_a_digest_is_treated_as_corrupt() {
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash(owners[1]);
-    let gone = RowWrite { space: Keyspace::Data, row: cluster.row("k"), value: None };
-    cluster.store(owners[1]).apply(&[gone]).expect("the in-memory store does not fail");
+    let removal = RowWrite { space: Keyspace::Data, row: cluster.row("k"), value: None };
+    cluster.store(owners[1]).apply(&[removal]).expect("the in-memory store does not fail");
     cluster.boot(owners[1]).await;
     cluster.settle().await;
     let found = cluster.get(owners[1], "k", &r(1)).await.expect("another owner");
@@ -114,8 +114,8 @@ async fn one_undamaged_copy_is_enough() {
     tokio::time::sleep(RECOVERY_TIME).await;
     for owner in &owners {
         assert_eq!(unverified_keys(&cluster, *owner).await, 0, "{owner}");
-        let alone = cluster.get(*owner, "k", &r(1)).await.expect("the local replica replies");
-        assert_eq!(values(&alone), ["v"]);
+        let local_read = cluster.get(*owner, "k", &r(1)).await.expect("the local replica replies");
+        assert_eq!(values(&local_read), ["v"]);
     }
 }
 
@@ -176,7 +176,7 @@ async fn write_does_not_verify_a_key_that_is_corrupt_on_every_owner() {
     for owner in &owners {
         assert!(cluster.store(*owner).damage(Keyspace::Data, &cluster.row("k")));
     }
-    cluster.put(owners[0], "k", "new", &blind(), &w(3)).await.expect("all keep it");
+    cluster.put(owners[0], "k", "new", &blind(), &w(3)).await.expect("all owners store the write");
     tokio::time::sleep(10 * RECOVERY_TIME).await;
     for owner in &owners {
         assert_eq!(texts(&cluster.state(*owner, "k").expect("it is stored")), ["new"]);
@@ -194,8 +194,8 @@ async fn equal_trees_do_not_hide_an_unverified_key() {
     let owners = cluster.owners("k");
     let lost = owners[2];
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
-    for near in cluster.keys_in_same_partition("k", 40).iter().skip(1) {
-        cluster.put(owners[0], near, "near", &blind(), &w(3)).await.expect("the owners are up");
+    for neighbor in cluster.keys_in_same_partition("k", 40).iter().skip(1) {
+        cluster.put(owners[0], neighbor, "near", &blind(), &w(3)).await.expect("the owners are up");
     }
     cluster.wipe(lost);
     cluster.boot(lost).await;

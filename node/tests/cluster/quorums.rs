@@ -33,10 +33,10 @@ async fn read_can_be_stale_with_r1_but_not_with_r2() {
     cluster.put(owners[0], "k", "new", &first.context, &w(2)).await.expect("two are enough");
     cluster.rejoin(owners[2]);
 
-    let alone = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
-    assert_eq!(values(&alone), ["old"], "the stale read that R=1 allows");
-    let two = cluster.get(owners[2], "k", &r(2)).await.expect("two owners");
-    assert_eq!(values(&two), ["new"]);
+    let local_read = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
+    assert_eq!(values(&local_read), ["old"], "the stale read that R=1 allows");
+    let quorum_read = cluster.get(owners[2], "k", &r(2)).await.expect("two owners");
+    assert_eq!(values(&quorum_read), ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,8 +84,11 @@ async fn inconsistent_quorum_settings_are_rejected() {
 async fn write_with_n1_goes_only_to_the_first_owner() {
     let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    let one = RequestOptions { n: Some(1), ..DEFAULT };
-    cluster.put(owners[2], "k", "v", &blind(), &one).await.expect("forwarded to the first owner");
+    let single_replica = RequestOptions { n: Some(1), ..DEFAULT };
+    cluster
+        .put(owners[2], "k", "v", &blind(), &single_replica)
+        .await
+        .expect("forwarded to the first owner");
     cluster.settle().await;
     assert!(cluster.on_disk(owners[0], "k").is_some());
     assert!(cluster.on_disk(owners[1], "k").is_none());

@@ -35,7 +35,7 @@ const LARGE: usize = 50_000;
 
 /// Slightly more than the maximum rows in one leaf of a tree, which bounds the number of equal rows
 /// that may be resent.
-const LEAF: u64 = 40;
+const LEAF_ROWS: u64 = 40;
 
 /// Five nodes, three of which own the partition of [`KEY`], with helpers for changing the ring.
 pub struct RebalanceFixture {
@@ -47,7 +47,7 @@ pub struct RebalanceFixture {
 }
 
 impl RebalanceFixture {
-    /// A cluster with some keys in the partition.
+    /// Starts a cluster and writes some keys to the partition.
     pub async fn start() -> RebalanceFixture {
         RebalanceFixture::start_with("v").await
     }
@@ -124,7 +124,7 @@ impl RebalanceFixture {
     }
 
     /// Starts a node that pauses at these steps.
-    async fn boot_held(&mut self, position: usize, steps: &[MoveStep]) {
+    async fn boot_paused(&mut self, position: usize, steps: &[MoveStep]) {
         let faults = StoreFaults::new();
         faults.hold(steps.iter().copied());
         self.cluster
@@ -145,14 +145,14 @@ impl RebalanceFixture {
     /// Returns a node's report on the partition's move.
     async fn move_report(&self, position: usize) -> Option<MoveReport> {
         let moves = self.report(position).await.decode_moves().expect("a report");
-        moves.into_iter().find(|one| one.partition == self.partition.0)
+        moves.into_iter().find(|report| report.partition == self.partition.0)
     }
 
     async fn is_done(&self, position: usize) -> bool {
         let session = self.cluster.view.last_changed(self.partition).0;
         self.move_report(position)
             .await
-            .is_some_and(|one| one.done && one.is_joining && one.session == session)
+            .is_some_and(|report| report.done && report.is_joining && report.session == session)
     }
 
     /// Waits until a node has copied everything.
@@ -168,15 +168,15 @@ impl RebalanceFixture {
 
     /// Waits until a node has copied about `keys` keys, then pauses it.
     async fn wait_until_copied(&self, position: usize, keys: u64) {
-        while self.move_report(position).await.is_none_or(|one| one.keys.0 < keys) {
-            self.serve().await;
+        while self.move_report(position).await.is_none_or(|report| report.keys.0 < keys) {
+            self.send_client_reads().await;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         self.hold(position, &[MoveStep::Page]);
     }
 
     /// Sends a client request to the source and the target, which throttles the copy.
-    async fn serve(&self) {
+    async fn send_client_reads(&self) {
         for position in [0, 3] {
             self.cluster.get(self.nodes[position], KEY, &r(1)).await.expect("the owners are up");
         }
@@ -222,7 +222,7 @@ impl RebalanceFixture {
     }
 
     /// Asserts that exactly the owners store the data, and that the Merkle trees match the rows.
-    async fn assert_settled(&self) {
+    async fn assert_converged(&self) {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let owners = self.cluster.view.owners(self.partition);
         assert!(matches!(owners, PartitionOwners::One(_)));
@@ -238,13 +238,13 @@ impl RebalanceFixture {
         for key in &self.keys {
             let states: Vec<_> =
                 owners.all().into_iter().map(|owner| self.cluster.state(owner, key)).collect();
-            assert!(states[0].is_some() && states.iter().all(|one| *one == states[0]), "{key}");
+            assert!(states[0].is_some() && states.iter().all(|state| *state == states[0]), "{key}");
         }
         assert_trees(&self.cluster);
     }
 
     /// Writes a state directly to the disk of a stopped node.
-    fn plant(&self, position: usize, key: &str, state: &CrdtState) {
+    fn write_to_disk(&self, position: usize, key: &str, state: &CrdtState) {
         let row = self.cluster.row(key);
         let value = Some(StoredRecord::encode(&row, None, &state.encode()));
         let summary = RecordSummary::from_state(state).write(&row);
@@ -295,23 +295,23 @@ async fn a_partition_moves_while_clients_write() {
         assert_eq!(values(&found).len(), siblings, "{key}");
     }
     ring.cluster.enable_anti_entropy();
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn owners_that_swap_positions_copy_from_each_other() {
     let mut ring = RebalanceFixture::start().await;
     ring.cluster.crash(ring.nodes[0]);
-    ring.plant(0, KEY, &unique_state(1));
+    ring.write_to_disk(0, KEY, &unique_state(1));
     ring.cluster.boot(ring.nodes[0]).await;
     ring.plan_move(&[1, 0, 2]).await;
     ring.begin().await;
     ring.wait_until_done(0).await;
     let copied = ring.wait_until_done(1).await;
-    assert!((1..LEAF).contains(&copied.keys.0), "only where they differ: {copied:?}");
+    assert!((1..LEAF_ROWS).contains(&copied.keys.0), "only where they differ: {copied:?}");
     assert_eq!(ring.cluster.state(ring.nodes[1], KEY), ring.cluster.state(ring.nodes[0], KEY));
     ring.finish().await;
-    assert!(!ring.is_done(0).await, "it is over");
+    assert!(!ring.is_done(0).await, "the move has finished");
 }
 
 /// Pages are small only while clients are being served, and status queries do not count as client
@@ -328,7 +328,7 @@ async fn status_queries_do_not_throttle_a_move() {
     ring.report(0).await;
     let rows = ring.page(0, 3, session).await.expect("a page");
     assert!(rows > 1, "{rows}");
-    ring.serve().await;
+    ring.send_client_reads().await;
     assert_eq!(ring.page(0, 3, session).await, Ok(1));
 }
 
@@ -339,7 +339,7 @@ async fn a_bootstrap_resumes_after_a_crash() {
     let mut ring = RebalanceFixture::start_with(&"x".repeat(LARGE)).await;
     ring.cluster.network.set_delay(ring.nodes[0], ring.nodes[3], Duration::from_millis(20));
     ring.plan_move(&[3, 1, 2]).await;
-    ring.serve().await;
+    ring.send_client_reads().await;
     ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
         .await;
     ring.wait_until_copied(3, KEYS as u64 / 3).await;
@@ -350,9 +350,12 @@ async fn a_bootstrap_resumes_after_a_crash() {
     ring.cluster.boot(ring.nodes[3]).await;
     let copied = ring.wait_until_done(3).await;
     let missing = (KEYS - copied_rows) as u64;
-    assert!((missing..=missing + LEAF).contains(&copied.keys.0), "{copied_rows} there, {copied:?}");
+    assert!(
+        (missing..=missing + LEAF_ROWS).contains(&copied.keys.0),
+        "{copied_rows} there, {copied:?}"
+    );
     ring.finish().await;
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 /// The move still completes, and rows that were already fsynced are not sent again.
@@ -363,11 +366,11 @@ async fn a_bootstrapping_node_may_crash_at_every_step() {
         ring.plan_move(&[3, 1, 2]).await;
         ring.hold(3, &[step]);
         ring.begin().await;
-        assert!(!ring.is_done(3).await, "held at {step:?}");
+        assert!(!ring.is_done(3).await, "paused at {step:?}");
         ring.cluster.crash(ring.nodes[3]);
         assert_eq!(ring.rows(3), if step == MoveStep::Done { KEYS } else { 0 }, "{step:?}");
-        ring.boot_held(3, &[step]).await;
-        assert!(!ring.is_done(3).await, "held at {step:?} once more");
+        ring.boot_paused(3, &[step]).await;
+        assert!(!ring.is_done(3).await, "paused at {step:?} again");
         ring.hold(3, &[]);
         let sent = if step == MoveStep::Done { 0 } else { KEYS as u64 };
         assert_eq!(ring.wait_until_done(3).await.keys.0, sent, "{step:?}");
@@ -376,7 +379,7 @@ async fn a_bootstrapping_node_may_crash_at_every_step() {
         ring.cluster.boot(ring.nodes[3]).await;
         ring.wait_until_done(3).await;
         ring.finish().await;
-        ring.assert_settled().await;
+        ring.assert_converged().await;
     }
 }
 
@@ -386,7 +389,7 @@ async fn a_streaming_source_may_crash() {
     let mut ring = RebalanceFixture::start_with(&"x".repeat(LARGE)).await;
     ring.cluster.network.set_delay(ring.nodes[0], ring.nodes[3], Duration::from_millis(20));
     ring.plan_move(&[3, 1, 2]).await;
-    ring.serve().await;
+    ring.send_client_reads().await;
     ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
         .await;
     ring.wait_until_copied(3, KEYS as u64 / 3).await;
@@ -398,7 +401,7 @@ async fn a_streaming_source_may_crash() {
     ring.cluster.boot(ring.nodes[0]).await;
     assert_eq!(ring.wait_until_done(3).await.keys.0, KEYS as u64, "nothing is sent twice");
     ring.finish().await;
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 /// The cleanup resumes after its restart.
@@ -410,10 +413,14 @@ async fn a_former_owner_may_crash_during_cleanup() {
     ring.wait_until_done(3).await;
     ring.hold(0, &[MoveStep::Clean]);
     ring.finish().await;
-    assert_eq!((ring.rows(0), ring.report(0).await.orphans), (KEYS, KEYS as u64), "held");
+    assert_eq!(
+        (ring.rows(0), ring.report(0).await.orphans),
+        (KEYS, KEYS as u64),
+        "the cleanup is paused"
+    );
     ring.cluster.crash(ring.nodes[0]);
     ring.cluster.boot(ring.nodes[0]).await;
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 /// A cancelled move leaves nothing on the target, and a copy from a cancelled session does not
@@ -435,7 +442,7 @@ async fn cancelled_move_can_be_restarted_and_reuses_copied_rows() {
     assert_eq!(ring.wait_until_done(3).await.keys.0, 0, "all of it was there");
     ring.change(MembershipCommand::Cancel).await;
     ring.hold(3, &[]);
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 /// Each of the remaining old owners has data that no other has.
@@ -444,7 +451,7 @@ async fn replacement_of_a_dead_owner_copies_from_all_other_owners() {
     let mut ring = RebalanceFixture::start().await;
     for (position, counter) in [(1, 1), (2, 2)] {
         ring.cluster.crash(ring.nodes[position]);
-        ring.plant(position, KEY, &unique_state(counter));
+        ring.write_to_disk(position, KEY, &unique_state(counter));
         ring.cluster.boot(ring.nodes[position]).await;
     }
     ring.cluster.crash(ring.nodes[0]);
@@ -460,8 +467,8 @@ async fn replacement_of_a_dead_owner_copies_from_all_other_owners() {
     ring.wait_until_done(3).await;
     let copied = ring.cluster.state(ring.nodes[3], KEY).expect("copied");
     for position in [1, 2] {
-        let state = ring.cluster.state(ring.nodes[position], KEY).expect("planted");
-        assert!(copied.covers(&state), "what {} had", ring.nodes[position]);
+        let state = ring.cluster.state(ring.nodes[position], KEY).expect("written to its disk");
+        assert!(copied.covers(&state), "the copy includes the state of {}", ring.nodes[position]);
     }
 }
 
@@ -536,7 +543,7 @@ async fn source_serves_only_the_current_move_and_its_successor() {
         "it takes over a different slot"
     );
     ring.change(MembershipCommand::Cancel).await;
-    assert_eq!(ring.page(0, 3, next).await, Err(ErrorCode::StaleView), "over");
+    assert_eq!(ring.page(0, 3, next).await, Err(ErrorCode::StaleView), "the move was cancelled");
 }
 
 #[tokio::test(start_paused = true)]
@@ -553,7 +560,7 @@ async fn page_that_arrives_after_a_cancelled_move_is_discarded() {
     ring.cluster.settle().await;
     assert_eq!(ring.rows(3), 0);
     ring.hold(3, &[]);
-    ring.assert_settled().await;
+    ring.assert_converged().await;
 }
 
 /// Data that only a former owner has is fsynced on an owner before it is deleted.
@@ -561,7 +568,7 @@ async fn page_that_arrives_after_a_cancelled_move_is_discarded() {
 async fn orphaned_row_is_sent_to_an_owner_before_it_is_deleted() {
     let mut ring = RebalanceFixture::start().await;
     ring.cluster.crash(ring.nodes[3]);
-    ring.plant(3, KEY, &unique_state(1));
+    ring.write_to_disk(3, KEY, &unique_state(1));
     for position in 0..3 {
         ring.cluster.isolate(ring.nodes[position]);
     }
@@ -573,11 +580,11 @@ async fn orphaned_row_is_sent_to_an_owner_before_it_is_deleted() {
     assert_eq!((ring.rows(3), ring.report(3).await.orphans), (0, 0));
     let owners: Vec<NodeId> = ring.nodes[..3].to_vec();
     ring.cluster.crash_all(&owners);
-    let has = |position: &usize| {
+    let has_state = |position: &usize| {
         let state = ring.cluster.state(ring.nodes[*position], KEY).expect("written before");
         state.covers(&unique_state(1))
     };
-    assert!((0..3).any(|position| has(&position)), "fsynced at an owner");
+    assert!((0..3).any(|position| has_state(&position)), "fsynced at an owner");
 }
 
 /// While the cleanup waits for an owner's reply, the row changes or the node becomes an owner
@@ -588,7 +595,7 @@ async fn cleanup_keeps_a_row_that_changed_or_is_owned_again() {
         let mut ring = RebalanceFixture::start().await;
         ring.cluster.crash(ring.nodes[3]);
         let same = ring.cluster.state(ring.nodes[0], KEY).expect("written");
-        ring.plant(3, KEY, &same);
+        ring.write_to_disk(3, KEY, &same);
         for position in 0..3 {
             ring.cluster.network.set_delay(
                 ring.nodes[position],
@@ -653,13 +660,13 @@ async fn move_waits_for_a_corrupt_record_that_is_in_neither_tree() {
     ring.change(MembershipCommand::Cancel).await;
     ring.cluster.crash(ring.nodes[3]);
     let row = ring.cluster.row(KEY);
-    let gone = |space| RowWrite { space, row: row.clone(), value: None };
+    let removal = |space| RowWrite { space, row: row.clone(), value: None };
     let store = ring.cluster.store(ring.nodes[3]);
     store
-        .apply(&[gone(Keyspace::Data), gone(Keyspace::Digests)])
+        .apply(&[removal(Keyspace::Data), removal(Keyspace::Digests)])
         .and_then(|()| store.sync())
         .expect("the in-memory store does not fail");
-    ring.boot_held(3, &[MoveStep::Clean]).await;
+    ring.boot_paused(3, &[MoveStep::Clean]).await;
     assert!(ring.cluster.store(ring.nodes[0]).damage(Keyspace::Data, &row));
     for position in [1, 2] {
         ring.cluster.network.cut(ring.nodes[0], ring.nodes[position]); // Prevent its repair.

@@ -42,9 +42,11 @@ async fn recovering_owner_does_not_count_towards_r() {
             assert!(failure.detail.contains(phrase), "{} lacks {phrase}", failure.detail);
         }
         let receipt = failure.receipt.expect("the failure has a receipt");
-        let line =
-            replica_outcomes(&receipt).into_iter().find(|line| line.0 == LOST).expect("an owner");
-        assert_eq!(line.2, ReplicaOutcome::Unverified);
+        let replica = replica_outcomes(&receipt)
+            .into_iter()
+            .find(|replica| replica.0 == LOST)
+            .expect("an owner");
+        assert_eq!(replica.2, ReplicaOutcome::Unverified);
         let found = cluster.get(via, "k", &r(1)).await.expect("the other owner counts");
         assert_eq!(values(&found), ["v"], "via {via}");
     }
@@ -86,7 +88,7 @@ async fn acks_of_a_recovering_owner_count_towards_w_and_dw() {
         let stored = cluster.put(via, "new", "v", &blind(), &w(2)).await.expect("two disks");
         let durable = replica_outcomes(&stored.receipt)
             .iter()
-            .filter(|line| line.2 == ReplicaOutcome::Durable)
+            .filter(|replica| replica.2 == ReplicaOutcome::Durable)
             .count();
         assert_eq!(durable, 2, "{:?}", stored.receipt);
     }

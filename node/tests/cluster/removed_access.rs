@@ -1,4 +1,5 @@
-//! Revocations and ungrants reach waiting requests, nodes that missed them, and restored nodes.
+//! Revocations and removed grants reach waiting requests, nodes that missed them, and restored
+//! nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,8 +18,8 @@ use crate::{
     bucket::TestBucket,
     cluster::{DEFAULT, TestCluster, blind, w},
     permissions::{
-        ann, change_access, change_request, cluster_without_grants, get, get_of, grant, operator,
-        revocation, send_as, send_as_in, write_of,
+        ann, change_access, change_request, cluster_without_grants, get, get_request, grant,
+        operator, revocation, send_as, send_as_in, write_request,
     },
 };
 
@@ -42,11 +43,11 @@ async fn watch_across(change: AccessChange) -> Result<Reply, Failure> {
         change_access(&cluster, N1, AccessChange::Grant(given)).await;
     }
     let (ann, quorum) = (ann(), QuorumRequest::default());
-    let watch = Request::Get(GetRequest { newer_than: Some(0), quorum, ..get_of("k") });
+    let watch = Request::Get(GetRequest { newer_than: Some(0), quorum, ..get_request("k") });
     let (answer, ()) = tokio::join!(send_as_in(&cluster, bucket.id, N3, &ann, watch), async {
         sleep(Duration::from_millis(100)).await;
         change_access(&cluster, N1, change).await;
-        let write = Request::Write(WriteRequest { quorum, ..write_of("k") });
+        let write = Request::Write(WriteRequest { quorum, ..write_request("k") });
         send_as_in(&cluster, bucket.id, N1, &operator(), write).await.expect("all are up");
     });
     answer
@@ -76,9 +77,9 @@ async fn lowered_grant_fails_waiting_writes_and_spares_waiting_reads() {
     let list =
         Request::List(ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum });
     for (request, writes) in [
-        (Request::Write(write_of("new")), true),
-        (many(KeyRequest::Write(write_of("new"))), true),
-        (many(KeyRequest::Get(get_of("k"))), false),
+        (Request::Write(write_request("new")), true),
+        (many(KeyRequest::Write(write_request("new"))), true),
+        (many(KeyRequest::Get(get_request("k"))), false),
         (get("k"), false),
         (list, false),
     ] {
@@ -93,7 +94,8 @@ async fn lowered_grant_fails_waiting_writes_and_spares_waiting_reads() {
             let (ann, fails) = (ann(), writes || removal == revoke_ann());
             let (answer, ()) = tokio::join!(send_as(&cluster, N3, &ann, request.clone()), async {
                 sleep(Duration::from_millis(10)).await;
-                gossip_access(&cluster, N3, |access| drop(access.change(&removal, 1, 0))).await;
+                gossip_access(&cluster, N3, |access| drop(access.apply_change(&removal, 1, 0)))
+                    .await;
             });
             let failure = answer.err().map(|failure| (failure.code, failure.effect));
             let expected = fails.then_some((ErrorCode::NotPermitted, WriteEffect::Unknown));
@@ -152,7 +154,7 @@ async fn ungrant_through_a_stale_node_supersedes_a_newer_grant() {
     change_access(&cluster, N1, AccessChange::Grant(read.clone())).await;
     gossip_access(&cluster, N1, |access| {
         for change in [AccessChange::Ungrant(read.clone()), AccessChange::Grant(read.clone())] {
-            access.change(&change, 1, 0).expect("it is valid");
+            access.apply_change(&change, 1, 0).expect("it is valid");
         }
     })
     .await;
@@ -168,7 +170,7 @@ async fn wiped_node_serves_no_user_until_it_has_contacted_a_peer() {
     cluster.wipe(N3);
     cluster.isolate(N3);
     cluster.boot(N3).await;
-    let write = || Request::Write(WriteRequest { quorum: w(1).quorum(), ..write_of("new") });
+    let write = || Request::Write(WriteRequest { quorum: w(1).quorum(), ..write_request("new") });
     assert_eq!(code(send_as(&cluster, N3, &ann(), write()).await), Some(ErrorCode::Starting));
     cluster.rejoin(N3);
     cluster.settle().await;
@@ -197,10 +199,15 @@ async fn unknown_name_is_revoked_only_on_request() {
     let cluster = TestCluster::start(3).await;
     cluster.node(N1).on_connected(&ann());
     for (name, expected) in [("anne", Some(ErrorCode::BadGrant)), ("ann", None)] {
-        let careful = AccessChange::Revoke(Revocation { only_if_known: true, ..revocation(name) });
-        let answer =
-            send_as(&cluster, N1, &operator(), change_request(RegistryChange::Access(careful)))
-                .await;
+        let revoke_if_known =
+            AccessChange::Revoke(Revocation { only_if_known: true, ..revocation(name) });
+        let answer = send_as(
+            &cluster,
+            N1,
+            &operator(),
+            change_request(RegistryChange::Access(revoke_if_known)),
+        )
+        .await;
         assert_eq!(code(answer), expected, "{name}");
     }
     assert_eq!(cluster.node(N3).access().borrow().revoked().count(), 1);

@@ -83,7 +83,7 @@ async fn hint_that_grows_during_its_delivery_is_retained() {
     while cluster.on_disk(owners[2], "k").is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    cluster.network.cut(owners[0], owners[2]); // unnoticed
+    cluster.network.cut(owners[0], owners[2]); // Not detected yet.
     let short = RequestOptions { timeout_ms: 100, ..w(2) };
     cluster.put(owners[0], "k", "b", &first.context, &short).await.expect("two are up");
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -101,7 +101,7 @@ async fn hint_that_grows_during_its_delivery_is_retained() {
 async fn unresponsive_owner_gets_a_hint() {
     let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    cluster.isolate(owners[2]); // not noticed yet
+    cluster.isolate(owners[2]); // Not detected yet.
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are enough");
     cluster.settle().await;
     assert_eq!(cluster.status(owners[0]).await.hints, 1);
@@ -126,8 +126,8 @@ async fn read_repair_updates_owners_that_were_behind() {
     assert_eq!(values(&found), ["v"]);
     assert_eq!(found.receipt.repaired, [owners[2].0]);
     cluster.settle().await;
-    let alone = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
-    assert_eq!(values(&alone), ["v"]);
+    let local_read = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
+    assert_eq!(values(&local_read), ["v"]);
 }
 
 /// Each owner has a value that the others lack. After one read they all converge, well before any
@@ -136,7 +136,7 @@ async fn read_repair_updates_owners_that_were_behind() {
 async fn read_repair_sends_the_merged_state_to_all_owners() {
     let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    owners.iter().for_each(|owner| cluster.isolate(*owner)); // unnoticed
+    owners.iter().for_each(|owner| cluster.isolate(*owner)); // Not detected yet.
     for (owner, value) in owners.iter().zip(["a", "b", "c"]) {
         cluster.put(*owner, "k", value, &blind(), &w(1)).await.expect("the local write succeeds");
     }
@@ -146,8 +146,8 @@ async fn read_repair_sends_the_merged_state_to_all_owners() {
     assert_eq!(found.receipt.repaired.len(), 3);
     tokio::time::sleep(Duration::from_millis(50)).await;
     for owner in owners {
-        let alone = cluster.get(owner, "k", &r(1)).await.expect("the local replica replies");
-        assert_eq!(values(&alone), ["a", "b", "c"], "{owner}");
+        let local_read = cluster.get(owner, "k", &r(1)).await.expect("the local replica replies");
+        assert_eq!(values(&local_read), ["a", "b", "c"], "{owner}");
     }
 }
 
@@ -156,7 +156,7 @@ async fn read_repair_sends_the_merged_state_to_all_owners() {
 async fn a_late_answer_triggers_read_repair() {
     let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    cluster.isolate(owners[1]); // unnoticed
+    cluster.isolate(owners[1]); // Not detected yet.
     cluster.put(owners[1], "k", "v", &blind(), &w(1)).await.expect("the local write succeeds");
     cluster.rejoin(owners[1]);
     cluster.network.set_delay(owners[1], owners[0], Duration::from_millis(400));
@@ -178,7 +178,7 @@ async fn concurrent_read_repairs_are_limited() {
     cluster.crash(slow);
     cluster.boot_slow(slow, Duration::from_secs(3)).await;
     cluster.settle().await;
-    cluster.isolate(slow); // unnoticed
+    cluster.isolate(slow); // Not detected yet.
     let key = |number: usize| format!("k{number}");
     for number in 0..=READ_REPAIRS_MAX {
         cluster.put(NodeId(2), &key(number), "v", &blind(), &w(2)).await.expect("two are up");
@@ -215,9 +215,9 @@ async fn corrupt_record_does_not_count_for_reads_until_repaired() {
     assert_eq!(damaged.map(|replica| replica.outcome), Some(ReplicaOutcome::Corrupt));
     assert!(cluster.status(owners[1]).await.corrupt_records > 0, "it is counted");
     tokio::time::sleep(Duration::from_secs(62)).await;
-    let alone = cluster.get(owners[1], "k", &r(1)).await.expect("repaired");
-    assert_eq!(values(&alone), ["v"]);
-    let repaired = alone.receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
+    let local_read = cluster.get(owners[1], "k", &r(1)).await.expect("repaired");
+    assert_eq!(values(&local_read), ["v"]);
+    let repaired = local_read.receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
     assert_eq!(repaired.map(|replica| replica.outcome), Some(ReplicaOutcome::Current));
 }
 
@@ -251,7 +251,7 @@ async fn read_of_a_subset_of_owners_does_not_repair_corruption() {
 async fn corrupt_record_is_never_reported_as_missing() {
     let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    cluster.isolate(owners[2]); // unnoticed
+    cluster.isolate(owners[2]); // Not detected yet.
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
     assert!(cluster.store(owners[1]).damage(Keyspace::Data, &cluster.row("k")));
     cluster.network.heal(owners[1], owners[2]);
@@ -271,7 +271,7 @@ async fn corrupt_key_stays_unverified_while_an_owner_is_unresponsive() {
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     assert!(cluster.store(owners[0]).damage(Keyspace::Data, &cluster.row("k")));
-    cluster.isolate(owners[2]); // unnoticed
+    cluster.isolate(owners[2]); // Not detected yet.
     cluster.get(owners[0], "k", &r(1)).await.expect("the second owner");
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(texts(&cluster.state(owners[0], "k").expect("fetched")), ["v"]);
@@ -307,8 +307,8 @@ async fn write_does_not_mask_a_corrupt_record() {
     let failure = cluster.get(owners[0], "k", &r(3)).await.expect_err("one owner is unverified");
     assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet);
     tokio::time::sleep(Duration::from_secs(62)).await;
-    let alone = cluster.get(owners[0], "k", &r(1)).await.expect("repaired");
-    assert_eq!(values(&alone), ["after", "before", "third"]);
+    let local_read = cluster.get(owners[0], "k", &r(1)).await.expect("repaired");
+    assert_eq!(values(&local_read), ["after", "before", "third"]);
 }
 
 /// They are dropped as corrupt.
@@ -344,7 +344,7 @@ async fn read_repair_does_nothing_when_owners_agree() {
     let cluster = TestCluster::start(5).await;
     for number in 0..20 {
         let key = format!("k{number}");
-        let via = cluster.not_owner(&key);
+        let via = cluster.non_owner(&key);
         cluster.put(via, &key, "v", &blind(), &w(3)).await.expect("the owners are up");
         let found = cluster.get(via, &key, &DEFAULT).await.expect("the owners are up");
         assert!(found.receipt.repaired.is_empty());

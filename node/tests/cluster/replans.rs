@@ -75,7 +75,7 @@ fn holders(fixture: &FencingFixture) -> usize {
 /// rejected the last plan get a hint. (Previously no hint was stored if all had rejected it before
 /// the client's reply, leaving the write to anti-entropy.)
 #[tokio::test(start_paused = true)]
-async fn a_write_is_planned_four_times() {
+async fn write_is_planned_at_most_four_times() {
     for count in [MAX_PLANS - 1, MAX_PLANS] {
         let fixture = FencingFixture::start().await;
         let first = fixture.first;
@@ -136,7 +136,7 @@ async fn write_that_runs_out_of_plans_does_not_overstate_its_effect() {
 
 /// A read that runs out of plans has no effect.
 #[tokio::test(start_paused = true)]
-async fn a_read_is_planned_four_times() {
+async fn read_is_planned_at_most_four_times() {
     for count in [MAX_PLANS - 1, MAX_PLANS] {
         let fixture = FencingFixture::start().await;
         let first = fixture.first;

@@ -87,7 +87,7 @@ impl ReplicaCountFixture {
         for _ in 0..600 {
             self.assert_readable().await;
             let head = self.cluster.log.shared_head();
-            if head.moves().is_empty() && head.wanted().is_empty() {
+            if head.moves().is_empty() && head.scheduled_moves().is_empty() {
                 self.cluster.view = head;
                 self.cluster.settle().await;
                 self.assert_readable().await;
@@ -208,10 +208,10 @@ async fn write_only_on_the_last_owner_survives_a_replica_decrease() {
     ring.cluster.up().iter().for_each(|node| ring.cluster.faults(*node).hold([MoveStep::Clean]));
     ring.apply_change(TopologyChange::Replicas { replicas: 3 }).await;
     let owners = ring.cluster.view.owners(partition).all();
-    let has = |node: &NodeId| {
+    let has_row = |node: &NodeId| {
         ring.cluster.store(*node).get(Keyspace::Data, &row).is_ok_and(|row| row.is_some())
     };
-    assert!(!owners.contains(&last) && owners.iter().any(has), "{owners:?}");
+    assert!(!owners.contains(&last) && owners.iter().any(has_row), "{owners:?}");
     ring.apply_change(TopologyChange::Replicas { replicas: 5 }).await;
     let client = ring.cluster.client_of(bucket);
     let found = client.get(LEADER, "alone", &r(5)).await.expect("all are up");

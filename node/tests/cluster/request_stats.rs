@@ -22,7 +22,7 @@ fn counts(status: &NodeStatus) -> [u64; 4] {
 #[tokio::test(start_paused = true)]
 async fn each_request_counts_once() {
     let cluster = TestCluster::start(5).await;
-    let (owners, other) = (cluster.owners("k"), cluster.not_owner("k"));
+    let (owners, other) = (cluster.owners("k"), cluster.non_owner("k"));
     for via in [owners[0], owners[0], other] {
         cluster.put(via, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     }
@@ -41,7 +41,7 @@ async fn each_request_counts_once() {
 #[tokio::test(start_paused = true)]
 async fn missed_quorums_of_reads_and_writes_are_counted() {
     let mut cluster = TestCluster::start(5).await;
-    let (owners, other) = (cluster.owners("k"), cluster.not_owner("k"));
+    let (owners, other) = (cluster.owners("k"), cluster.non_owner("k"));
     cluster.crash_all(&owners[1..]);
     cluster.settle().await;
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("one owner");
@@ -58,7 +58,7 @@ async fn reads_that_find_a_stale_owner_are_counted() {
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("the owners are up");
     let read = cluster.get(owners[0], "k", &r(3)).await.expect("the owners are up");
-    cluster.isolate(owners[0]); // unnoticed
+    cluster.isolate(owners[0]); // Not detected yet.
     cluster
         .put(owners[0], "k", "new", &read.context, &w(1))
         .await

@@ -47,9 +47,12 @@ async fn a_node_with_an_old_view_is_not_retired() {
     let plan = RebalancePlan::new(&cluster.log.head(), &TopologyChange::Leave { node: leaver })
         .expect("the ring change is valid");
     propose(&cluster, leader, plan.command()).await;
-    assert!(!cluster.log.head().wanted().is_empty() || !cluster.log.head().moves().is_empty());
-    while !cluster.log.head().wanted().is_empty() {
-        let partitions: Vec<Partition> = cluster.log.head().wanted().keys().copied().collect();
+    assert!(
+        !cluster.log.head().scheduled_moves().is_empty() || !cluster.log.head().moves().is_empty()
+    );
+    while !cluster.log.head().scheduled_moves().is_empty() {
+        let partitions: Vec<Partition> =
+            cluster.log.head().scheduled_moves().keys().copied().collect();
         propose(&cluster, leader, MembershipCommand::Begin { partitions }).await;
     }
     cluster.settle().await;
@@ -59,7 +62,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
     // From here on it receives no views, and stores a write that no other node has.
     cluster.network.block_view_queries(BTreeSet::from([leaver]));
     let event = DotEvent::single(Actor { node: 77, incarnation: 0 }, 1);
-    let alone = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"alone"));
+    let unique_state = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"alone"));
     let (bucket, role) = (cluster.bucket(), Role::Node);
     let envelope = Envelope {
         epoch: joint.epoch(),
@@ -69,7 +72,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         trace: false,
         role,
     };
-    let (key, state) = (Bytes::from_static(KEY.as_bytes()), alone.encode().into());
+    let (key, state) = (Bytes::from_static(KEY.as_bytes()), unique_state.encode().into());
     let replicate = ReplicateRequest::durable(key, state);
     let port = cluster.network.port(leader);
     let call = port.call(leaver, Channel::Request, envelope, Request::Replicate(replicate));
@@ -77,7 +80,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
     others.iter().for_each(|node| cluster.faults(*node).hold([]));
     tokio::time::sleep(Duration::from_secs(30)).await;
     let head = cluster.log.head();
-    assert!(head.moves().is_empty() && head.wanted().is_empty(), "its moves are over");
+    assert!(head.moves().is_empty() && head.scheduled_moves().is_empty(), "its moves are over");
     assert_eq!(
         cluster.node(leaver).view().epoch(),
         joint.epoch(),
@@ -109,7 +112,8 @@ async fn a_node_with_an_old_view_is_not_retired() {
     let partition = head.partition(atoll_ring::Token::for_key(&bucket.0, KEY.as_bytes()));
     let owners = head.owners(partition).all();
     cluster.crash_all(&owners);
-    let has =
-        |owner: &NodeId| cluster.state(*owner, KEY).is_some_and(|stored| stored.covers(&alone));
-    assert!(owners.iter().any(has), "the write that only it had is on an owner");
+    let has_state = |owner: &NodeId| {
+        cluster.state(*owner, KEY).is_some_and(|stored| stored.covers(&unique_state))
+    };
+    assert!(owners.iter().any(has_state), "the write that only it had is on an owner");
 }

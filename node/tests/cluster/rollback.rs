@@ -17,9 +17,9 @@ use crate::{
 };
 
 const CONTESTED_KEY: &str = "seat";
-const ONE: NodeId = NodeId(1);
-const TWO: NodeId = NodeId(2);
-const THREE: NodeId = NodeId(3);
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
 
 /// Starts `nodes` nodes that each hold every key. The key `k` is "old" in a strong bucket and in
 /// the default bucket.
@@ -29,15 +29,15 @@ async fn start(nodes: u8, mode: UnverifiedStart) -> (TestCluster, StrongBucket) 
     cluster.unverified_start = mode;
     cluster.enable_anti_entropy();
     let strong = StrongBucket::create(&cluster).await;
-    strong.apply(ONE, "k", put("old")).await;
-    cluster.put(ONE, "k", "old", &blind(), &w(nodes)).await.expect("all are up");
+    strong.apply(N1, "k", put("old")).await;
+    cluster.put(N1, "k", "old", &blind(), &w(nodes)).await.expect("all are up");
     cluster.settle().await;
     (cluster, strong)
 }
 
 async fn write_new(cluster: &TestCluster, strong: &StrongBucket, acks: u8) {
-    strong.apply(ONE, "k", put("new")).await;
-    cluster.put(ONE, "k", "new", &blind(), &w(acks)).await.expect("enough are up");
+    strong.apply(N1, "k", put("new")).await;
+    cluster.put(N1, "k", "new", &blind(), &w(acks)).await.expect("enough are up");
 }
 
 async fn assert_new(
@@ -61,28 +61,28 @@ async fn boot_until_ready(cluster: &mut TestCluster, nodes: &[NodeId]) {
         let ready = timeout(Duration::from_secs(3), cluster.node(*node).synchronized());
         ready.await.expect("the node becomes ready");
     }
-    sleep(Duration::from_millis(600)).await; // until the peers' next heartbeat
+    sleep(Duration::from_millis(600)).await; // Wait for the peers' next heartbeat.
 }
 
 #[tokio::test(start_paused = true)]
 async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     let (mut cluster, strong) = start(3, Wait).await;
-    cluster.isolate(THREE);
-    cluster.stop(ONE).await;
-    cluster.crash(ONE);
-    let copy = cluster.backup(ONE);
+    cluster.isolate(N3);
+    cluster.stop(N1).await;
+    cluster.crash(N1);
+    let copy = cluster.backup(N1);
     cluster.unverified_start = Serve;
-    boot_until_ready(&mut cluster, &[ONE]).await;
+    boot_until_ready(&mut cluster, &[N1]).await;
     cluster.unverified_start = Wait;
-    strong.apply(ONE, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
+    strong.apply(N1, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
     write_new(&cluster, &strong, 2).await;
-    cluster.crash_all(&[ONE, TWO]);
-    cluster.restore(ONE, &copy);
+    cluster.crash_all(&[N1, N2]);
+    cluster.restore(N1, &copy);
     cluster.heal();
-    boot_until_ready(&mut cluster, &[ONE]).await;
+    boot_until_ready(&mut cluster, &[N1]).await;
     cluster.settle().await;
 
-    for via in [ONE, THREE] {
+    for via in [N1, N3] {
         let bob =
             strong.change(via, CONTESTED_KEY, put("bob").only_if(ChangeCondition::Absent)).await;
         assert_ne!(bob.expect_err("n2 is down").code, ErrorCode::ConditionNotMet);
@@ -94,71 +94,68 @@ async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
             .expect("sloppy requests still succeed");
         cluster.get(via, "sloppy", &sloppy_r(2)).await.expect("sloppy requests still succeed");
     }
-    assert_eq!(cluster.status(ONE).await.waits_for, [2]);
-    let errors = [strong.get(ONE, "k").await.err(), cluster.get(ONE, "k", &r(2)).await.err()];
+    assert_eq!(cluster.status(N1).await.waits_for, [2]);
+    let errors = [strong.get(N1, "k").await.err(), cluster.get(N1, "k", &r(2)).await.err()];
     for detail in errors.map(|error| error.expect("n2 is down").detail) {
         assert!(detail.contains("waiting for n2") && detail.contains("--accept-loss"), "{detail}");
     }
 
-    boot_until_ready(&mut cluster, &[TWO]).await;
-    assert_eq!(
-        strong.get(THREE, CONTESTED_KEY).await.expect("all are up").1.as_deref(),
-        Some("ann")
-    );
-    assert_new(&cluster, &strong, THREE, &r(2)).await;
+    boot_until_ready(&mut cluster, &[N2]).await;
+    assert_eq!(strong.get(N3, CONTESTED_KEY).await.expect("all are up").1.as_deref(), Some("ann"));
+    assert_new(&cluster, &strong, N3, &r(2)).await;
 }
 
 /// Both starts from the copy reach one peer, but only the first reaches the witness of the stop.
 #[tokio::test(start_paused = true)]
 async fn cleanly_stopped_node_votes_if_it_reaches_its_witness() {
     let (mut cluster, strong) = start(3, Wait).await;
-    cluster.crash(ONE);
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    cluster.isolate(THREE);
+    cluster.crash(N1);
+    boot_until_ready(&mut cluster, &[N1]).await;
+    cluster.isolate(N3);
     cluster.settle().await;
-    cluster.stop(ONE).await;
-    cluster.crash(ONE);
-    let copy = cluster.backup(ONE);
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    strong.apply(ONE, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
+    cluster.stop(N1).await;
+    cluster.crash(N1);
+    let copy = cluster.backup(N1);
+    boot_until_ready(&mut cluster, &[N1]).await;
+    strong.apply(N1, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
 
-    cluster.crash_all(&[ONE, TWO]);
-    cluster.restore(ONE, &copy);
+    cluster.crash_all(&[N1, N2]);
+    cluster.restore(N1, &copy);
     cluster.heal();
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    strong.get(THREE, CONTESTED_KEY).await.expect_err("the witness is down");
-    cluster.isolate(THREE);
-    boot_until_ready(&mut cluster, &[TWO]).await;
-    assert!(cluster.status(ONE).await.recovery_reason.contains("n2 knows of a later start"));
+    boot_until_ready(&mut cluster, &[N1]).await;
+    strong.get(N3, CONTESTED_KEY).await.expect_err("the witness is down");
+    cluster.isolate(N3);
+    boot_until_ready(&mut cluster, &[N2]).await;
+    assert!(cluster.status(N1).await.recovery_reason.contains("n2 knows of a later start"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn restored_copy_that_is_started_twice_shows_no_older_value() {
     for mode in [Serve, Wait] {
         let (mut cluster, strong) = start(3, mode).await;
-        cluster.crash(THREE);
-        let copy = cluster.backup(ONE);
+        cluster.crash(N3);
+        let copy = cluster.backup(N1);
         write_new(&cluster, &strong, 2).await;
-        cluster.crash_all(&[ONE, TWO]);
-        cluster.restore(ONE, &copy);
-        cluster.boot(ONE).await;
+        cluster.crash_all(&[N1, N2]);
+        cluster.restore(N1, &copy);
+        cluster.boot(N1).await;
         for number in 0..60 {
             let key = format!("filler{number}");
             cluster
-                .put(ONE, &key, "x", &blind(), &sloppy_w(1))
+                .put(N1, &key, "x", &blind(), &sloppy_w(1))
                 .await
                 .expect("the node serves while isolated");
         }
-        cluster.crash(ONE);
-        cluster.boot(TWO).await;
-        boot_until_ready(&mut cluster, &[ONE]).await;
-        cluster.crash(TWO);
-        boot_until_ready(&mut cluster, &[THREE]).await;
+        cluster.crash(N1);
+        cluster.boot(N2).await;
+        boot_until_ready(&mut cluster, &[N1]).await;
+        cluster.crash(N2);
+        boot_until_ready(&mut cluster, &[N3]).await;
         if mode == Wait {
-            strong.get(THREE, "k").await.expect_err("n3 waits for n2");
-            boot_until_ready(&mut cluster, &[TWO]).await;
+            strong.get(N3, "k").await.expect_err("n3 waits for n2");
+            boot_until_ready(&mut cluster, &[N2]).await;
         }
-        assert_new(&cluster, &strong, THREE, &r(2)).await;
+        assert_new(&cluster, &strong, N3, &r(2)).await;
     }
 }
 
@@ -166,17 +163,17 @@ async fn restored_copy_that_is_started_twice_shows_no_older_value() {
 async fn disk_that_loses_its_last_commits_shows_no_older_value() {
     for mode in [Serve, Wait] {
         let (mut cluster, strong) = start(3, mode).await;
-        cluster.isolate(THREE);
+        cluster.isolate(N3);
         cluster.settle().await;
-        let copy = cluster.backup(ONE);
+        let copy = cluster.backup(N1);
         write_new(&cluster, &strong, 2).await;
-        cluster.crash(ONE);
-        cluster.restore(ONE, &copy);
-        boot_until_ready(&mut cluster, &[ONE]).await;
-        cluster.crash(TWO);
+        cluster.crash(N1);
+        cluster.restore(N1, &copy);
+        boot_until_ready(&mut cluster, &[N1]).await;
+        cluster.crash(N2);
         cluster.heal();
         cluster.settle().await;
-        assert_new(&cluster, &strong, THREE, &r(2)).await;
+        assert_new(&cluster, &strong, N3, &r(2)).await;
     }
 }
 
@@ -204,16 +201,16 @@ async fn recovery_ends_under_continuous_writes() {
         tokio::spawn(async move {
             for number in 0.. {
                 let key = format!("{writer}-{number}");
-                client.put(TWO, &key, "v", &blind(), &w(2)).await.expect("two are up");
-                strong.apply(TWO, &format!("hot{writer}"), put(&key)).await;
+                client.put(N2, &key, "v", &blind(), &w(2)).await.expect("two are up");
+                strong.apply(N2, &format!("hot{writer}"), put(&key)).await;
             }
         });
     }
-    cluster.network.set_delay(TWO, ONE, Duration::from_millis(5));
-    cluster.crash(ONE);
+    cluster.network.set_delay(N2, N1, Duration::from_millis(5));
+    cluster.crash(N1);
     sleep(Duration::from_millis(300)).await;
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    assert!(cluster.node(ONE).is_recovered());
+    boot_until_ready(&mut cluster, &[N1]).await;
+    assert!(cluster.node(N1).is_recovered());
 }
 
 /// With five replicas, three peers are enough for writes that a majority acknowledged.
@@ -222,29 +219,29 @@ async fn replica_that_misses_one_of_four_peers_counts_only_for_majority_writes()
     let (mut cluster, strong) = start(5, Wait).await;
     write_new(&cluster, &strong, 3).await;
     cluster.settle().await;
-    let copy = cluster.backup(ONE);
-    cluster.split(&[ONE, TWO]);
-    cluster.put(ONE, "weak", "v", &blind(), &w(2)).await.expect("two are connected");
-    cluster.crash_all(&[ONE, TWO]);
-    cluster.restore(ONE, &copy);
+    let copy = cluster.backup(N1);
+    cluster.split(&[N1, N2]);
+    cluster.put(N1, "weak", "v", &blind(), &w(2)).await.expect("two are connected");
+    cluster.crash_all(&[N1, N2]);
+    cluster.restore(N1, &copy);
     cluster.heal();
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    cluster.get(THREE, "weak", &r(4)).await.expect_err("only n2 holds the write");
-    cluster.crash(THREE);
-    assert_new(&cluster, &strong, ONE, &r(3)).await;
+    boot_until_ready(&mut cluster, &[N1]).await;
+    cluster.get(N3, "weak", &r(4)).await.expect_err("only n2 holds the write");
+    cluster.crash(N3);
+    assert_new(&cluster, &strong, N1, &r(3)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn waiting_node_serves_after_the_operator_accepts_the_loss() {
     let (mut cluster, strong) = start(3, Wait).await;
-    cluster.crash_all(&[ONE, TWO]);
-    boot_until_ready(&mut cluster, &[ONE]).await;
-    strong.get(ONE, "k").await.expect_err("n1 waits for n2");
+    cluster.crash_all(&[N1, N2]);
+    boot_until_ready(&mut cluster, &[N1]).await;
+    strong.get(N1, "k").await.expect_err("n1 waits for n2");
     let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-    cluster.client().call(ONE, accept, 5000).await.expect("the node is up");
+    cluster.client().call(N1, accept, 5000).await.expect("the node is up");
     write_new(&cluster, &strong, 2).await;
-    assert_new(&cluster, &strong, ONE, &r(2)).await;
-    assert_eq!(cluster.status(ONE).await.waits_for, [0; 0]);
+    assert_new(&cluster, &strong, N1, &r(2)).await;
+    assert_eq!(cluster.status(N1).await.waits_for, [0; 0]);
 }
 
 /// The next event after a clean stop covers all counters since the previous one. On an older copy,
@@ -253,19 +250,19 @@ async fn waiting_node_serves_after_the_operator_accepts_the_loss() {
 async fn cleanly_stopped_copy_erases_no_later_write() {
     for mode in [Serve, Wait] {
         let (mut cluster, strong) = start(3, mode).await;
-        cluster.stop(ONE).await;
-        cluster.crash_all(&[ONE, THREE]);
-        let copy = cluster.backup(ONE);
-        cluster.boot(ONE).await;
-        cluster.put(ONE, "k", "lost", &blind(), &sloppy_w(2)).await.expect("two are up");
-        cluster.crash_all(&[ONE, TWO]);
-        cluster.restore(ONE, &copy);
-        cluster.clock(ONE).jump(1_770_000_000_000);
-        cluster.boot_all(&[ONE, THREE]).await;
-        cluster.put(ONE, "k", "new", &blind(), &sloppy_w(1)).await.expect("the node serves");
-        boot_until_ready(&mut cluster, &[TWO]).await;
+        cluster.stop(N1).await;
+        cluster.crash_all(&[N1, N3]);
+        let copy = cluster.backup(N1);
+        cluster.boot(N1).await;
+        cluster.put(N1, "k", "lost", &blind(), &sloppy_w(2)).await.expect("two are up");
+        cluster.crash_all(&[N1, N2]);
+        cluster.restore(N1, &copy);
+        cluster.clock(N1).jump(1_770_000_000_000);
+        cluster.boot_all(&[N1, N3]).await;
+        cluster.put(N1, "k", "new", &blind(), &sloppy_w(1)).await.expect("the node serves");
+        boot_until_ready(&mut cluster, &[N2]).await;
         sleep(Duration::from_secs(90)).await;
         cluster.assert_converged("k", &["lost", "new", "old"]).await;
-        strong.get(ONE, "k").await.expect("all are up");
+        strong.get(N1, "k").await.expect("all are up");
     }
 }

@@ -110,10 +110,10 @@ async fn scrub_checks_records_against_their_digests() {
     };
     let intact_digest = stored_digest(&cluster, &keys[0]);
     assert!(cluster.store(owners[1]).damage(Keyspace::Digests, &cluster.row(&keys[0])));
-    let gone = |space, key: &str| RowWrite { space, row: cluster.row(key), value: None };
+    let removal = |space, key: &str| RowWrite { space, row: cluster.row(key), value: None };
     let mut lost: Vec<RowWrite> =
-        keys[20..55].iter().map(|key| gone(Keyspace::Data, key)).collect();
-    lost.push(gone(Keyspace::Digests, &keys[1]));
+        keys[20..55].iter().map(|key| removal(Keyspace::Data, key)).collect();
+    lost.push(removal(Keyspace::Digests, &keys[1]));
     cluster.store(owners[1]).apply(&lost).expect("the in-memory store does not fail");
     cluster.scrub_period = 5 * MINUTE;
     cluster.boot(owners[1]).await;

@@ -20,7 +20,7 @@ use crate::{
 const KEY: &str = "k";
 
 /// R = 1 and W = 1, without read repair.
-const ONE: RequestOptions = RequestOptions {
+const R1_W1: RequestOptions = RequestOptions {
     r: Some(1),
     w: Some(1),
     timeout_ms: 400,
@@ -35,7 +35,7 @@ fn number(value: &VisibleValue) -> i64 {
             numbers.max().unwrap_or(0)
         }
         VisibleValue::Number(number) => i64::try_from(*number).expect("small"),
-        VisibleValue::Greatest(greatest) => greatest.unwrap_or(0),
+        VisibleValue::Max(greatest) => greatest.unwrap_or(0),
         other => panic!("not a number: {other:?}"),
     }
 }
@@ -71,17 +71,17 @@ async fn session_reads_are_monotonic_while_owners_are_paused() {
                 Kind::Counter => session_increment(5, step as u64, step),
                 _ => Operation::Raise(step),
             };
-            if sessions[0].replace(&bucket, via, KEY, &change, &ONE).await.is_ok() {
+            if sessions[0].replace(&bucket, via, KEY, &change, &R1_W1).await.is_ok() {
                 last_read[0] = step;
             }
-            if let Ok(found) = bucket.find(rng.choose(&nodes), KEY, None, &ONE).await {
+            if let Ok(found) = bucket.get(rng.choose(&nodes), KEY, None, &R1_W1).await {
                 let current = number(&visible_value(&found));
                 backwards += usize::from(current < last_plain_read);
                 last_plain_read = current;
             }
             for (session, last_read) in sessions.iter_mut().zip(&mut last_read) {
                 let via = rng.choose(&nodes);
-                match session.read(&bucket, via, KEY, &ONE).await {
+                match session.read(&bucket, via, KEY, &R1_W1).await {
                     Ok(value) => {
                         let now = number(&value);
                         assert!(
@@ -96,7 +96,7 @@ async fn session_reads_are_monotonic_while_owners_are_paused() {
             }
         }
         assert!(satisfied > step, "{kind}: {satisfied} were answered, {not_satisfied} were not");
-        assert!(backwards > 0, "{kind}: without a session nothing ever went back");
+        assert!(backwards > 0, "{kind}: no read without a session was stale");
     }
 }
 
@@ -107,17 +107,22 @@ async fn session_read_queries_more_owners_until_its_context_is_covered() {
     let bucket = TestBucket::create(&cluster, Kind::Set).await;
     let owners = bucket.owners(KEY);
     let mut session = TestSession::default();
-    cluster.isolate(owners[0]); // unnoticed
+    cluster.isolate(owners[0]); // Not detected yet.
     session
-        .change(&bucket, owners[0], KEY, &add(&["x"]), &ONE)
+        .change(&bucket, owners[0], KEY, &add(&["x"]), &R1_W1)
         .await
         .expect("the local replica replies");
     for owner in &owners[1..] {
-        let behind = bucket.find(*owner, KEY, None, &ONE).await.expect("the local replica replies");
-        assert_eq!(visible_value(&behind), VisibleValue::elements(&[]), "the delta went nowhere");
+        let behind =
+            bucket.get(*owner, KEY, None, &R1_W1).await.expect("the local replica replies");
+        assert_eq!(
+            visible_value(&behind),
+            VisibleValue::elements(&[]),
+            "the write was not replicated"
+        );
     }
     cluster.rejoin(owners[0]);
-    let options = RequestOptions { r: Some(1), timeout_ms: 1000, ..ONE };
+    let options = RequestOptions { r: Some(1), timeout_ms: 1000, ..R1_W1 };
     let elements = session
         .read(&bucket, owners[1], KEY, &options)
         .await
@@ -136,13 +141,13 @@ async fn session_error_names_the_unreachable_owner() {
     session.change(&bucket, owners[1], KEY, &put("old"), &w(3)).await.expect("all are up");
     cluster.isolate(owners[0]);
     let stored = session
-        .replace(&bucket, owners[0], KEY, &put("new"), &ONE)
+        .replace(&bucket, owners[0], KEY, &put("new"), &R1_W1)
         .await
         .expect("the node is isolated");
     cluster.crash(owners[0]);
     cluster.settle().await;
 
-    let refused = session.read(&bucket, owners[1], KEY, &ONE).await;
+    let refused = session.read(&bucket, owners[1], KEY, &R1_W1).await;
     let failure = refused.expect_err("no live owner has the write");
     assert_eq!(failure.code, ErrorCode::SessionNotSatisfied, "{failure}");
     assert_eq!(failure.effect, WriteEffect::NotApplied);
@@ -150,22 +155,24 @@ async fn session_error_names_the_unreachable_owner() {
     let missing = format!("n{node}");
     assert!(failure.detail.contains(&missing), "{} names {missing}, {counter}", failure.detail);
     let receipt = failure.receipt.expect("a receipt");
-    let queried =
-        replica_outcomes(&receipt).iter().filter(|line| line.2 == ReplicaOutcome::Current).count();
+    let queried = replica_outcomes(&receipt)
+        .iter()
+        .filter(|replica| replica.2 == ReplicaOutcome::Current)
+        .count();
     assert_eq!(queried, 2, "both other owners were queried: {receipt:?}");
-    let write = session.change(&bucket, owners[1], KEY, &put("more"), &ONE).await;
+    let write = session.change(&bucket, owners[1], KEY, &put("more"), &R1_W1).await;
     let failure = write.expect_err("no live owner has the preceding write");
     assert_eq!(
         (failure.code, failure.effect),
         (ErrorCode::SessionNotSatisfied, WriteEffect::NotApplied)
     );
-    let plain = bucket.find(owners[1], KEY, None, &ONE).await.expect("the local replica replies");
+    let plain = bucket.get(owners[1], KEY, None, &R1_W1).await.expect("the local replica replies");
     assert_eq!(visible_value(&plain), VisibleValue::values(&["old"]));
 
     cluster.rejoin(owners[0]);
     cluster.boot(owners[0]).await;
     cluster.settle().await;
-    let reread = session.read(&bucket, owners[1], KEY, &ONE).await.expect("it is back");
+    let reread = session.read(&bucket, owners[1], KEY, &R1_W1).await.expect("it is back");
     assert_eq!(reread, VisibleValue::values(&["new"]));
 }
 
@@ -182,20 +189,20 @@ async fn session_fails_permanently_if_its_write_was_lost() {
     cluster.boot_slow(owners[0], Duration::from_millis(300)).await;
     cluster.settle().await;
     cluster.isolate(owners[0]);
-    let without_fsync = RequestOptions { dw: Some(0), ..ONE };
+    let without_fsync = RequestOptions { dw: Some(0), ..R1_W1 };
     session.replace(&bucket, owners[0], KEY, &put("new"), &without_fsync).await.expect("in memory");
     cluster.crash(owners[0]);
     cluster.rejoin(owners[0]);
     cluster.boot(owners[0]).await;
     cluster.settle().await;
     for via in cluster.up() {
-        let failure = session.read(&bucket, via, KEY, &ONE).await.expect_err("it is gone");
+        let failure = session.read(&bucket, via, KEY, &R1_W1).await.expect_err("it is gone");
         assert_eq!(failure.code, ErrorCode::SessionNotSatisfied, "{failure}");
         assert!(failure.detail.contains("start a new session"), "{}", failure.detail);
     }
     let mut new = TestSession::default();
     let visible =
-        new.read(&bucket, owners[2], KEY, &ONE).await.expect("a new session has no context");
+        new.read(&bucket, owners[2], KEY, &R1_W1).await.expect("a new session has no context");
     assert_eq!(visible, VisibleValue::values(&["old"]));
 }
 
@@ -212,16 +219,16 @@ async fn session_read_result_survives_a_power_loss_of_all_nodes() {
         }
         cluster.settle().await;
         let owners = bucket.owners(KEY);
-        let without_fsync = RequestOptions { w: Some(1), dw: Some(0), ..ONE };
+        let without_fsync = RequestOptions { w: Some(1), dw: Some(0), ..R1_W1 };
         bucket
             .change(owners[0], KEY, &add(&["x"]), &WriteParams::none(), &without_fsync)
             .await
             .expect("the owners are up");
         let mut session = TestSession::default();
         let read = match in_session {
-            true => session.read(&bucket, owners[0], KEY, &ONE).await.expect("the owners are up"),
+            true => session.read(&bucket, owners[0], KEY, &R1_W1).await.expect("the owners are up"),
             false => visible_value(
-                &bucket.find(owners[0], KEY, None, &ONE).await.expect("the owners are up"),
+                &bucket.get(owners[0], KEY, None, &R1_W1).await.expect("the owners are up"),
             ),
         };
         assert_eq!(read, VisibleValue::elements(&["x"]), "the write was acknowledged");
@@ -230,7 +237,7 @@ async fn session_read_result_survives_a_power_loss_of_all_nodes() {
         cluster.boot_all(&nodes).await;
         cluster.settle().await;
         let after = match in_session {
-            true => session.read(&bucket, owners[1], KEY, &ONE).await.expect("it exists"),
+            true => session.read(&bucket, owners[1], KEY, &R1_W1).await.expect("it exists"),
             false => bucket.read_value(owners[1], KEY).await,
         };
         let expected: &[&str] = if in_session { &["x"] } else { &[] };
@@ -257,18 +264,20 @@ async fn session_reads_its_own_removals() {
         session.read(&bucket, owners[0], KEY, &r(1)).await.expect("the owners are up");
         cluster.isolate(owners[0]);
         session
-            .replace(&bucket, owners[0], KEY, &removal, &ONE)
+            .replace(&bucket, owners[0], KEY, &removal, &R1_W1)
             .await
             .expect("the node is isolated");
         for owner in &owners[1..] {
             let plain =
-                bucket.find(*owner, KEY, None, &ONE).await.expect("the local replica replies");
-            assert_ne!(visible_value(&plain), after, "{kind}: the removal went nowhere");
+                bucket.get(*owner, KEY, None, &R1_W1).await.expect("the local replica replies");
+            assert_ne!(visible_value(&plain), after, "{kind}: the removal was not replicated");
         }
         cluster.rejoin(owners[0]);
         for owner in &owners {
-            let read =
-                session.read(&bucket, *owner, KEY, &ONE).await.expect("one owner has the removal");
+            let read = session
+                .read(&bucket, *owner, KEY, &R1_W1)
+                .await
+                .expect("one owner has the removal");
             assert_eq!(read, after, "{kind} through {owner}");
         }
     }
@@ -283,16 +292,16 @@ async fn writes_follow_what_was_read_and_written_before() {
     let owners = bucket.owners(KEY);
     cluster.isolate(owners[0]);
     let mut ann = TestSession::default();
-    ann.change(&bucket, owners[0], KEY, &add(&["question"]), &ONE)
+    ann.change(&bucket, owners[0], KEY, &add(&["question"]), &R1_W1)
         .await
         .expect("the node is isolated");
     let mut bob = TestSession::default();
-    bob.read(&bucket, owners[0], KEY, &ONE).await.expect("the local replica replies");
+    bob.read(&bucket, owners[0], KEY, &R1_W1).await.expect("the local replica replies");
     cluster.rejoin(owners[0]);
-    bob.change(&bucket, owners[1], KEY, &add(&["answer"]), &ONE)
+    bob.change(&bucket, owners[1], KEY, &add(&["answer"]), &R1_W1)
         .await
         .expect("the coordinator reads first");
-    let copy = bucket.find(owners[1], KEY, None, &ONE).await.expect("the local replica replies");
+    let copy = bucket.get(owners[1], KEY, None, &R1_W1).await.expect("the local replica replies");
     assert_eq!(visible_value(&copy), VisibleValue::elements(&["answer", "question"]));
 }
 
@@ -309,7 +318,7 @@ async fn session_write_replicates_the_state_it_depends_on() {
         let mut session = TestSession::default();
         cluster.isolate(owners[0]);
         session
-            .change(&bucket, owners[0], KEY, &add(&["first"]), &ONE)
+            .change(&bucket, owners[0], KEY, &add(&["first"]), &R1_W1)
             .await
             .expect("the node is isolated");
         cluster.rejoin(owners[0]);
@@ -319,9 +328,9 @@ async fn session_write_replicates_the_state_it_depends_on() {
         }
         // Prevent the isolated owner from delivering a hint to the third.
         cluster.network.cut(owners[0], owners[2]);
-        let through = RequestOptions { timeout_ms: 1000, sloppy: true, ..ONE };
+        let options = RequestOptions { timeout_ms: 1000, sloppy: true, ..R1_W1 };
         session
-            .change(&bucket, owners[1], KEY, &add(&["second"]), &through)
+            .change(&bucket, owners[1], KEY, &add(&["second"]), &options)
             .await
             .expect("the owners are up");
         if owner_is_down {
@@ -330,7 +339,11 @@ async fn session_write_replicates_the_state_it_depends_on() {
         cluster.settle().await;
         let copy = bucket.state(&cluster, owners[2], KEY).expect("it has the second write");
         let both = VisibleValue::elements(&["first", "second"]);
-        assert_eq!(VisibleValue::from_reading(&copy.read(0)), both, "by a hint: {owner_is_down}");
+        assert_eq!(
+            VisibleValue::from_read_value(&copy.read(0)),
+            both,
+            "by a hint: {owner_is_down}"
+        );
     }
 }
 
@@ -357,7 +370,7 @@ async fn session_write_on_a_corrupt_record_fetches_its_predecessors() {
             Kind::Set => VisibleValue::elements(&["1", "2"]),
             _ => VisibleValue::values(&["1", "2"]),
         };
-        assert_eq!(VisibleValue::from_reading(&state.read(0)), both);
+        assert_eq!(VisibleValue::from_read_value(&state.read(0)), both);
     }
 }
 
@@ -372,7 +385,7 @@ async fn a_session_token_of_another_key_is_refused() {
     let via = NodeId(1);
     let token = bucket.apply(via, KEY, &put("v")).await.context;
     for (target, key) in [(&bucket, "another"), (&other, KEY)] {
-        let refused = target.find(via, key, Some(token.clone()), &ONE).await;
+        let refused = target.get(via, key, Some(token.clone()), &R1_W1).await;
         let failure = refused.expect_err("a token of another key");
         assert_eq!(failure.code, ErrorCode::ContextOtherKey);
     }

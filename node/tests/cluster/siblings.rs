@@ -43,7 +43,7 @@ async fn delete_removes_only_what_its_context_covers() {
     let first =
         cluster.put(owners[0], "k", "a", &blind(), &DEFAULT).await.expect("the owners are up");
     cluster.put(owners[1], "k", "b", &blind(), &DEFAULT).await.expect("the owners are up");
-    let gone =
+    let deleted =
         cluster.delete(owners[2], "k", &first.context, &DEFAULT).await.expect("the owners are up");
     assert_eq!(
         values(&cluster.get(owners[0], "k", &r(3)).await.expect("the owners are up")),
@@ -55,7 +55,7 @@ async fn delete_removes_only_what_its_context_covers() {
     let empty = cluster.get(owners[1], "k", &r(2)).await.expect("the owners are up");
     assert!(values(&empty).is_empty());
     assert!(!empty.context.is_empty(), "deleted is not the same as never written");
-    assert_ne!(gone.context, read.context);
+    assert_ne!(deleted.context, read.context);
 }
 
 #[tokio::test(start_paused = true)]

@@ -198,7 +198,7 @@ async fn unresponsive_fallback_is_replaced_by_the_next_one() {
             cluster.crash(owners[2]);
             cluster.settle().await;
         }
-        cluster.split(&[owners[2], fallbacks[0]]); // unnoticed
+        cluster.split(&[owners[2], fallbacks[0]]); // Not detected yet.
         let put = cluster.put(owners[0], "k", "v", &blind(), &sloppy_w(3)).await;
         let stored = put.unwrap_or_else(|failure| panic!("{failure}, down: {known_down}"));
         assert!(replica_outcomes(&stored.receipt).contains(&(
@@ -223,11 +223,13 @@ async fn fallback_counts_for_a_read_only_if_it_has_a_hint() {
         let failure = cluster.get(via, "k", &sloppy_r(2)).await.expect_err("one owner");
         assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet, "{via}");
         assert_eq!((failure.received, failure.needed), (1, 2), "{via}");
-        let lines = replica_outcomes(&failure.receipt.expect("a receipt"));
+        let outcomes = replica_outcomes(&failure.receipt.expect("a receipt"));
         for fallback in &fallbacks {
-            let line =
-                lines.iter().find(|(node, ..)| node == fallback).expect("the fallback was queried");
-            assert_eq!(line.2, ReplicaOutcome::NoData, "{via}");
+            let replica = outcomes
+                .iter()
+                .find(|(node, ..)| node == fallback)
+                .expect("the fallback was queried");
+            assert_eq!(replica.2, ReplicaOutcome::NoData, "{via}");
         }
         let absent = cluster
             .get(via, "k", &sloppy_r(1))
@@ -260,8 +262,8 @@ async fn fallback_counts_for_a_read_only_if_it_has_a_hint() {
         let failure = cluster.get(*via, "k", &sloppy_r(3)).await.expect_err("two hints");
         assert_eq!(failure.received, 2);
         let failure = cluster.get(*via, "never", &sloppy_r(1)).await;
-        let owners_of_it = cluster.owners("never");
-        if owners_of_it.iter().all(|owner| owners.contains(owner)) {
+        let key_owners = cluster.owners("never");
+        if key_owners.iter().all(|owner| owners.contains(owner)) {
             assert_eq!(failure.expect_err("no replica has the key").received, 0);
         }
     }
@@ -285,12 +287,16 @@ async fn owner_and_its_fallback_count_as_one_replica() {
             .expect_err("too few replicas are available");
         assert_eq!((failure.received, failure.needed), (2, 3));
         assert!(matches!(failure.effect, WriteEffect::Applied(2..=3)), "three disks have it");
-        let lines = replica_outcomes(&failure.receipt.expect("a receipt"));
+        let outcomes = replica_outcomes(&failure.receipt.expect("a receipt"));
         assert!(
-            lines.contains(&(fallbacks[0], Some(owners[1]), ReplicaOutcome::Durable)),
-            "{lines:?}"
+            outcomes.contains(&(fallbacks[0], Some(owners[1]), ReplicaOutcome::Durable)),
+            "{outcomes:?}"
         );
-        assert!(lines.iter().any(|line| line.0 == owners[1] && line.2 != ReplicaOutcome::Silent));
+        assert!(
+            outcomes
+                .iter()
+                .any(|replica| replica.0 == owners[1] && replica.2 != ReplicaOutcome::Silent)
+        );
 
         assert!(cluster.hint(fallbacks[0], owners[1], "k").is_some());
         let failure = cluster
@@ -333,15 +339,15 @@ async fn owner_outside_n_is_not_used_as_a_fallback() {
 async fn fallback_merges_its_hints_for_all_owners_in_a_read() {
     let mut cluster = TestCluster::start(4).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
-    for (away, value) in owners[1..].iter().zip(["a", "b"]) {
-        cluster.crash(*away);
+    for (down_owner, value) in owners[1..].iter().zip(["a", "b"]) {
+        cluster.crash(*down_owner);
         cluster.settle().await;
         cluster
             .put(owners[0], "k", value, &blind(), &sloppy_w(3))
             .await
             .expect("a fallback stores a hint");
-        cluster.network.cut(fallbacks[0], *away);
-        cluster.boot(*away).await;
+        cluster.network.cut(fallbacks[0], *down_owner);
+        cluster.boot(*down_owner).await;
         cluster.settle().await;
     }
     for (owner, expected) in owners[1..].iter().zip(["a", "b"]) {

@@ -15,10 +15,10 @@ use crate::cluster::{
     DEFAULT, RequestOptions, TestCluster, blind, r, replica_outcomes, sloppy_w, values, w,
 };
 
-const ONE: NodeId = NodeId(1);
-const TWO: NodeId = NodeId(2);
-const THREE: NodeId = NodeId(3);
-const ALL: [NodeId; 3] = [ONE, TWO, THREE];
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+const ALL: [NodeId; 3] = [N1, N2, N3];
 
 async fn incarnation(cluster: &TestCluster, node: NodeId) -> u32 {
     cluster.status(node).await.incarnation
@@ -48,19 +48,19 @@ async fn each_wipe_is_a_new_incarnation() {
     let mut cluster = TestCluster::start(3).await;
     let mut incarnations = Vec::new();
     for _ in 0..4 {
-        let status = cluster.status(ONE).await;
+        let status = cluster.status(N1).await;
         assert!(!incarnations.contains(&status.incarnation), "{incarnations:?}");
         incarnations.push(status.incarnation);
-        let stored = cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+        let stored = cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
         assert_eq!((stored.dot.0, stored.dot.1), (1, status.incarnation));
-        cluster.wipe(ONE);
-        cluster.boot(ONE).await;
-        let status = cluster.status(ONE).await;
+        cluster.wipe(N1);
+        cluster.boot(N1).await;
+        let status = cluster.status(N1).await;
         assert!(status.recovery_reason.contains("is empty"), "{}", status.recovery_reason);
         assert_eq!((status.unverified_partitions, status.starting_reason.as_str()), (64, ""));
         cluster.settle().await;
     }
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("the owners are up");
+    let found = cluster.get(N2, "k", &r(2)).await.expect("the owners are up");
     assert_eq!(values(&found), ["v"; 4], "every incarnation has its own dots");
 }
 
@@ -70,15 +70,15 @@ async fn each_wipe_is_a_new_incarnation() {
 #[tokio::test(start_paused = true)]
 async fn nodes_that_start_together_and_agree_count() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
     // n1 is still waiting for n3 when n2 has replied and is serving.
-    cluster.network.set_delay(ONE, THREE, Duration::from_millis(100));
+    cluster.network.set_delay(N1, N3, Duration::from_millis(100));
     cluster.boot_all(&ALL).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(cluster.status(ONE).await.unconfirmed, [0; 0]);
-    cluster.isolate(THREE);
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("two owners are up and count");
+    assert_eq!(cluster.status(N1).await.unconfirmed, [0; 0]);
+    cluster.isolate(N3);
+    let found = cluster.get(N2, "k", &r(2)).await.expect("two owners are up and count");
     assert_eq!(values(&found), ["v"]);
 }
 
@@ -90,7 +90,7 @@ async fn power_loss_causes_no_new_incarnation_or_recovery() {
         for number in 0..10 {
             let options = RequestOptions { w: Some(1), dw: Some(0), ..DEFAULT };
             cluster
-                .put(ONE, &format!("k{number}"), "v", &blind(), &options)
+                .put(N1, &format!("k{number}"), "v", &blind(), &options)
                 .await
                 .expect("the owners are up");
         }
@@ -110,27 +110,27 @@ async fn power_loss_causes_no_new_incarnation_or_recovery() {
 #[tokio::test(start_paused = true)]
 async fn wiped_node_serves_as_a_fallback_while_isolated() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.put(TWO, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N2, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
     cluster.log.set_majority(false);
-    cluster.crash_all(&[TWO, THREE]);
-    cluster.wipe(ONE);
-    cluster.boot(ONE).await;
-    assert_ne!(incarnation(&cluster, ONE).await, 0);
+    cluster.crash_all(&[N2, N3]);
+    cluster.wipe(N1);
+    cluster.boot(N1).await;
+    assert_ne!(incarnation(&cluster, N1).await, 0);
     let stored =
-        cluster.put(ONE, "k", "alone", &blind(), &sloppy_w(1)).await.expect("the node serves");
-    assert_eq!(replica_outcomes(&stored.receipt)[0], (ONE, Some(ONE), ReplicaOutcome::Durable));
-    let strict = cluster.put(ONE, "k", "strict", &blind(), &w(1)).await.expect_err("no owner");
+        cluster.put(N1, "k", "alone", &blind(), &sloppy_w(1)).await.expect("the node serves");
+    assert_eq!(replica_outcomes(&stored.receipt)[0], (N1, Some(N1), ReplicaOutcome::Durable));
+    let strict = cluster.put(N1, "k", "strict", &blind(), &w(1)).await.expect_err("no owner");
     assert_eq!(
         (strict.code, strict.effect),
         (ErrorCode::WriteQuorumNotMet, WriteEffect::Applied(1))
     );
     assert!(strict.detail.contains("; n1 stored the write but"), "{}", strict.detail);
-    cluster.boot_all(&[TWO, THREE]).await;
+    cluster.boot_all(&[N2, N3]).await;
     cluster.settle().await;
-    let found = cluster.get(TWO, "k", &r(3)).await.expect("all nodes are up");
+    let found = cluster.get(N2, "k", &r(3)).await.expect("all nodes are up");
     assert_eq!(values(&found), ["alone", "before", "strict"]);
-    cluster.crash_all(&[TWO, THREE]);
-    cluster.put(ONE, "k", "owner", &blind(), &w(1)).await.expect("the view is confirmed");
+    cluster.crash_all(&[N2, N3]);
+    cluster.put(N1, "k", "owner", &blind(), &w(1)).await.expect("the view is confirmed");
 }
 
 /// A complete older copy of the data directory looks intact, but the peers remember a later start.
@@ -138,24 +138,24 @@ async fn wiped_node_serves_as_a_fallback_while_isolated() {
 #[tokio::test(start_paused = true)]
 async fn a_restored_copy_is_noticed_by_the_peers() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.put(ONE, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
-    let copy = cluster.backup(ONE);
-    restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
+    let copy = cluster.backup(N1);
+    restart(&mut cluster, N1).await;
+    cluster.put(N1, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.crash(ONE);
-    cluster.restore(ONE, &copy);
-    cluster.boot(ONE).await;
-    let status = cluster.status(ONE).await;
+    cluster.crash(N1);
+    cluster.restore(N1, &copy);
+    cluster.boot(N1).await;
+    let status = cluster.status(N1).await;
     assert_ne!(status.incarnation, 0);
     assert!(
         status.recovery_reason.contains("knows of a later start"),
         "{}",
         status.recovery_reason
     );
-    let stored = cluster.put(ONE, "k", "again", &blind(), &w(3)).await.expect("the owners are up");
+    let stored = cluster.put(N1, "k", "again", &blind(), &w(3)).await.expect("the owners are up");
     assert_eq!((stored.dot.0, stored.dot.1), (1, status.incarnation));
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("the owners are up");
+    let found = cluster.get(N2, "k", &r(2)).await.expect("the owners are up");
     assert_eq!(values(&found), ["after", "again", "before"]);
 }
 
@@ -163,16 +163,16 @@ async fn a_restored_copy_is_noticed_by_the_peers() {
 #[tokio::test(start_paused = true)]
 async fn rollback_is_detected_after_the_peers_restart() {
     let mut cluster = TestCluster::start(3).await;
-    let copy = cluster.backup(ONE);
-    restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
+    let copy = cluster.backup(N1);
+    restart(&mut cluster, N1).await;
+    cluster.put(N1, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.put(ONE, "k2", "their next commits", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k2", "their next commits", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
-    cluster.restore(ONE, &copy);
+    cluster.restore(N1, &copy);
     cluster.boot_all(&ALL).await;
-    assert_ne!(incarnation(&cluster, ONE).await, 0);
-    assert_eq!(incarnation(&cluster, TWO).await, 0);
+    assert_ne!(incarnation(&cluster, N1).await, 0);
+    assert_eq!(incarnation(&cluster, N2).await, 0);
 }
 
 /// No peer is needed to detect it. Once the node has handled the loss, the next start keeps its
@@ -180,22 +180,22 @@ async fn rollback_is_detected_after_the_peers_restart() {
 #[tokio::test(start_paused = true)]
 async fn truncated_wal_is_detected_by_the_durable_mark_alone() {
     let mut cluster = TestCluster::start(3).await;
-    let copy = cluster.backup(ONE);
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    let copy = cluster.backup(N1);
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
-    cluster.lose_tail(ONE, &copy);
-    cluster.boot(ONE).await;
-    let status = cluster.status(ONE).await;
+    cluster.lose_tail(N1, &copy);
+    cluster.boot(N1).await;
+    let status = cluster.status(N1).await;
     assert!(
         status.recovery_reason.contains("has lost its newest commits"),
         "{}",
         status.recovery_reason
     );
-    cluster.boot_all(&[TWO, THREE]).await;
+    cluster.boot_all(&[N2, N3]).await;
     cluster.settle().await;
-    cluster.crash(ONE);
-    cluster.boot(ONE).await;
-    let after = cluster.status(ONE).await;
+    cluster.crash(N1);
+    cluster.boot(N1).await;
+    let after = cluster.status(N1).await;
     assert_eq!(after.incarnation, status.incarnation, "the loss was already handled");
     assert_eq!(after.unverified_partitions, 64, "a restart does not end the recovery");
 }
@@ -206,28 +206,35 @@ async fn truncated_wal_is_detected_by_the_durable_mark_alone() {
 #[tokio::test(start_paused = true)]
 async fn restored_node_that_starts_isolated_loses_no_writes() {
     let mut cluster = TestCluster::start(3).await;
-    let copy = cluster.backup(ONE);
-    restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "A", &blind(), &w(3)).await.expect("the owners are up");
+    let copy = cluster.backup(N1);
+    restart(&mut cluster, N1).await;
+    cluster.put(N1, "k", "A", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.crash(ONE);
-    cluster.restore(ONE, &copy);
-    cluster.isolate(ONE);
-    cluster.boot(ONE).await;
-    let alone = cluster.status(ONE).await;
-    assert_ne!(alone.incarnation, 0);
-    cluster.put(ONE, "k", "B", &blind(), &sloppy_w(1)).await.expect("the node serves");
+    cluster.crash(N1);
+    cluster.restore(N1, &copy);
+    cluster.isolate(N1);
+    cluster.boot(N1).await;
+    let isolated = cluster.status(N1).await;
+    assert_ne!(isolated.incarnation, 0);
+    cluster.put(N1, "k", "B", &blind(), &sloppy_w(1)).await.expect("the node serves");
     for number in 0..30 {
         // Give it more commits than its peers remember.
         let options = RequestOptions { w: Some(1), timeout_ms: 100, ..DEFAULT };
-        let _ = cluster.put(ONE, &format!("other{number}"), "v", &blind(), &options).await;
+        let _ = cluster.put(N1, &format!("other{number}"), "v", &blind(), &options).await;
     }
-    cluster.rejoin(ONE);
+    cluster.rejoin(N1);
     cluster.settle().await;
-    let met = cluster.status(ONE).await;
-    assert!(met.recovery_reason.contains("knows of a later start"), "{}", met.recovery_reason);
-    assert_ne!(met.incarnation, alone.incarnation, "and there may be a copy of the copy");
-    cluster.put(ONE, "k", "C", &blind(), &w(3)).await.expect("the node serves");
+    let reconnected = cluster.status(N1).await;
+    assert!(
+        reconnected.recovery_reason.contains("knows of a later start"),
+        "{}",
+        reconnected.recovery_reason
+    );
+    assert_ne!(
+        reconnected.incarnation, isolated.incarnation,
+        "detecting the rollback starts another incarnation"
+    );
+    cluster.put(N1, "k", "C", &blind(), &w(3)).await.expect("the node serves");
     for node in ALL {
         let found = cluster.get(node, "k", &r(3)).await.expect("all nodes are up");
         assert_eq!(values(&found), ["A", "B", "C"], "{node}");
@@ -241,21 +248,21 @@ async fn restored_node_does_not_count_until_its_peers_confirm_its_start() {
     for delay_ms in 0..40 {
         let mut cluster = TestCluster::start(3).await;
         cluster.unverified_start = UnverifiedStart::Wait;
-        let copy = cluster.backup(ONE);
-        cluster.crash(TWO);
-        cluster.put(ONE, "k", "v", &blind(), &w(2)).await.expect("two owners are up");
+        let copy = cluster.backup(N1);
+        cluster.crash(N2);
+        cluster.put(N1, "k", "v", &blind(), &w(2)).await.expect("two owners are up");
         cluster.settle().await;
-        cluster.crash_all(&[ONE, THREE]);
-        cluster.restore(ONE, &copy);
-        cluster.boot(ONE).await;
-        cluster.boot_in_background(TWO).await;
+        cluster.crash_all(&[N1, N3]);
+        cluster.restore(N1, &copy);
+        cluster.boot(N1).await;
+        cluster.boot_in_background(N2).await;
         tokio::time::sleep(Duration::from_millis(delay_ms * 20)).await;
-        for via in [ONE, TWO] {
+        for via in [N1, N2] {
             if let Ok(found) = cluster.get(via, "k", &r(2)).await {
                 assert_eq!(
                     values(&found),
                     ["v"],
-                    "{delay_ms} at {via}: both owners have forgotten it"
+                    "{delay_ms} at {via}: the read missed an acknowledged write"
                 );
             }
         }
@@ -266,12 +273,12 @@ async fn restored_node_does_not_count_until_its_peers_confirm_its_start() {
 #[tokio::test(start_paused = true)]
 async fn first_start_claim_is_overridden_if_peers_remember_the_node() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.wipe(ONE);
-    cluster.mark_as_new(ONE);
-    cluster.boot(ONE).await;
-    let status = cluster.status(ONE).await;
+    cluster.wipe(N1);
+    cluster.mark_as_new(N1);
+    cluster.boot(N1).await;
+    let status = cluster.status(N1).await;
     assert_ne!(status.incarnation, 0);
     assert!(
         status.recovery_reason.contains("knows of a later start"),
@@ -289,16 +296,16 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
     cluster.crash_all(&ALL);
     cluster.boot_all(&ALL).await;
     cluster.settle().await;
-    cluster.put(ONE, "k", "kept", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "kept", &blind(), &w(3)).await.expect("the owners are up");
     let copies = ALL.map(|node| cluster.backup(node));
     for restarts in 0..2 {
         for number in 0..5 {
             cluster
-                .put(ONE, "k", &format!("gone{number}"), &blind(), &w(3))
+                .put(N1, "k", &format!("gone{number}"), &blind(), &w(3))
                 .await
                 .expect("the owners are up");
         }
-        let read_context = cluster.get(ONE, "k", &r(3)).await.expect("the owners are up").context;
+        let read_context = cluster.get(N1, "k", &r(3)).await.expect("the owners are up").context;
         for _ in 0..restarts {
             set_clocks(&cluster, 1);
             cluster.crash_all(&ALL);
@@ -311,12 +318,12 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
         cluster.settle().await;
         for number in 0..9 {
             cluster
-                .put(ONE, "k", &format!("new{number}"), &blind(), &w(3))
+                .put(N1, "k", &format!("new{number}"), &blind(), &w(3))
                 .await
                 .expect("the owners are up");
         }
-        cluster.put(ONE, "k", "late", &read_context, &w(3)).await.expect("the owners are up");
-        let found = cluster.get(TWO, "k", &r(3)).await.expect("the owners are up");
+        cluster.put(N1, "k", "late", &read_context, &w(3)).await.expect("the owners are up");
+        let found = cluster.get(N2, "k", &r(3)).await.expect("the owners are up");
         let new: Vec<String> = (0..9).map(|number| format!("new{number}")).collect();
         assert_eq!(values(&found), [&["late".to_owned()][..], &new].concat(), "{restarts}");
     }
@@ -328,28 +335,28 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
 async fn context_with_dots_from_a_lost_history_is_rejected() {
     let mut cluster = TestCluster::start(3).await;
     let copies = ALL.map(|node| cluster.backup(node));
-    restart(&mut cluster, ONE).await; // skips as many counters as the start from the copy will
+    restart(&mut cluster, N1).await; // Skips as many counters as the restored node will.
     for number in 0..9 {
         cluster
-            .put(ONE, "k", &format!("gone{number}"), &blind(), &w(3))
+            .put(N1, "k", &format!("gone{number}"), &blind(), &w(3))
             .await
             .expect("the owners are up");
     }
-    let read_context = cluster.get(ONE, "k", &r(3)).await.expect("the owners are up").context;
+    let read_context = cluster.get(N1, "k", &r(3)).await.expect("the owners are up").context;
     cluster.crash_all(&ALL);
     ALL.iter().zip(&copies).for_each(|(node, copy)| cluster.restore(*node, copy));
     cluster.boot_all(&ALL).await;
     cluster.settle().await;
-    assert_eq!(incarnation(&cluster, ONE).await, 0, "the rollback is undetectable");
+    assert_eq!(incarnation(&cluster, N1).await, 0, "the rollback is undetectable");
     let refused = cluster
-        .put(ONE, "k", "v", &read_context, &w(3))
+        .put(N1, "k", "v", &read_context, &w(3))
         .await
         .expect_err("the context contains unissued dots");
     assert_eq!(refused.code, ErrorCode::ContextMalformed);
     assert!(refused.detail.contains("Read the key again"), "{}", refused.detail);
-    assert_ne!(incarnation(&cluster, ONE).await, 0);
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the node keeps serving");
-    let found = cluster.get(TWO, "k", &r(3)).await.expect("the owners are up");
+    assert_ne!(incarnation(&cluster, N1).await, 0);
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the node keeps serving");
+    let found = cluster.get(N2, "k", &r(3)).await.expect("the owners are up");
     assert_eq!(values(&found), ["v"]);
 }
 
@@ -371,7 +378,7 @@ async fn a_cluster_restored_from_different_moments_serves_at_once() {
         cluster.settle().await;
         copies.push(cluster.backup(node));
     }
-    cluster.put(ONE, "all", "gone", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "all", "gone", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     cluster.crash_all(&ALL);
     ALL.iter().zip(&copies).for_each(|(node, copy)| cluster.restore(*node, copy));
@@ -408,21 +415,21 @@ async fn a_cluster_restored_from_different_moments_serves_at_once() {
 #[tokio::test(start_paused = true)]
 async fn duplicate_of_a_running_node_fails_to_start() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    let copy = cluster.backup(ONE);
-    let error = cluster.start_duplicate(ONE, &copy).await.expect_err("it is a duplicate");
+    let copy = cluster.backup(N1);
+    let error = cluster.start_duplicate(N1, &copy).await.expect_err("it is a duplicate");
     assert!(error.0.contains("another process is running as n1"), "{error}");
     cluster.settle().await;
-    let status = cluster.status(ONE).await;
+    let status = cluster.status(N1).await;
     assert_eq!((status.incarnation, status.recovery_reason.as_str()), (0, ""));
-    cluster.put(ONE, "k", "w", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.put(N1, "k", "w", &blind(), &w(3)).await.expect("the owners are up");
 }
 
 /// A key is written and all nodes are restarted every week, together or in sequence. After a year
 /// the context still has one interval per node.
 #[tokio::test(start_paused = true)]
-async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
+async fn weekly_restarts_for_a_year_do_not_grow_a_context() {
     for together in [true, false] {
         let mut cluster = TestCluster::start(3).await;
         set_clocks(&cluster, 0);
@@ -450,7 +457,7 @@ async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
                 }
             }
             cluster.settle().await;
-            let context = cluster.state(ONE, "k").expect("it exists").context().clone();
+            let context = cluster.state(N1, "k").expect("it exists").context().clone();
             assert_eq!(context.intervals(), 3, "{context}");
             bytes.push(context.encode().len());
         }
@@ -463,15 +470,15 @@ async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
 #[tokio::test(start_paused = true)]
 async fn a_single_node_without_data_does_not_start() {
     let mut cluster = TestCluster::start_with_replicas(1, 1, HintLimits::default()).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(1)).await.expect("the owners are up");
-    let backup = cluster.backup(ONE);
-    cluster.wipe(ONE);
-    let error = cluster.boot_with(ONE, StoreFaults::new()).await.expect_err("no peer has the data");
+    cluster.put(N1, "k", "v", &blind(), &w(1)).await.expect("the owners are up");
+    let backup = cluster.backup(N1);
+    cluster.wipe(N1);
+    let error = cluster.boot_with(N1, StoreFaults::new()).await.expect_err("no peer has the data");
     assert!(error.0.contains("--first-start"), "{error}");
-    cluster.crash(ONE);
-    cluster.restore(ONE, &backup);
-    cluster.boot(ONE).await;
-    let found = cluster.get(ONE, "k", &r(1)).await.expect("its data is back");
+    cluster.crash(N1);
+    cluster.restore(N1, &backup);
+    cluster.boot(N1).await;
+    let found = cluster.get(N1, "k", &r(1)).await.expect("its data is back");
     assert_eq!(values(&found), ["v"]);
 }
 
@@ -480,15 +487,15 @@ async fn a_single_node_without_data_does_not_start() {
 #[tokio::test(start_paused = true)]
 async fn starting_node_can_be_stopped() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.crash(THREE);
-    cluster.wipe(ONE);
-    cluster.boot_in_background(ONE).await;
-    Node::stop(cluster.node(ONE)).await.expect("the in-memory store does not fail");
-    cluster.crash(ONE);
-    cluster.boot_in_background(ONE).await;
-    cluster.boot(THREE).await;
+    cluster.crash(N3);
+    cluster.wipe(N1);
+    cluster.boot_in_background(N1).await;
+    Node::stop(cluster.node(N1)).await.expect("the in-memory store does not fail");
+    cluster.crash(N1);
+    cluster.boot_in_background(N1).await;
+    cluster.boot(N3).await;
     cluster.settle().await;
-    let status = cluster.status(ONE).await;
+    let status = cluster.status(N1).await;
     assert_ne!(status.incarnation, 0);
     assert_eq!(status.unverified_partitions, 64);
 }
@@ -498,26 +505,26 @@ async fn starting_node_can_be_stopped() {
 #[tokio::test(start_paused = true)]
 async fn data_loss_during_a_ring_change_leaves_no_unverified_partitions() {
     let mut cluster = TestCluster::start(4).await;
-    let gone = NodeId(4);
-    let mut next = View::clone(&cluster.node(gone).view());
+    let leaver = NodeId(4);
+    let mut next = View::clone(&cluster.node(leaver).view());
     let apply = |view: &View, command| {
         let epoch = Epoch(view.epoch().0 + 1);
         view.apply(&MembershipEntry { epoch, at_ms: 0, command }).expect("the ring change is valid")
     };
     let plan =
-        RebalancePlan::new(&next, &TopologyChange::Leave { node: gone }).expect("three are left");
+        RebalancePlan::new(&next, &TopologyChange::Leave { node: leaver }).expect("three are left");
     next = apply(&next, plan.command());
-    let partitions: Vec<_> = next.wanted().keys().copied().collect();
+    let partitions: Vec<_> = next.scheduled_moves().keys().copied().collect();
     next = apply(&next, MembershipCommand::Begin { partitions });
     let partitions =
         next.moves().keys().map(|partition| (*partition, next.last_changed(*partition))).collect();
     next = apply(&next, MembershipCommand::Finish { partitions });
-    assert!(next.partitions().all().all(|partition| !next.owners(partition).contains(gone)));
+    assert!(next.partitions().all().all(|partition| !next.owners(partition).contains(leaver)));
 
-    cluster.wipe(gone);
-    cluster.boot_in_background(gone).await;
-    let node = cluster.node(gone).clone();
+    cluster.wipe(leaver);
+    cluster.boot_in_background(leaver).await;
+    let node = cluster.node(leaver).clone();
     node.adopt(next, &[], Vec::new()).await.expect("the in-memory store does not fail");
     cluster.settle().await;
-    assert_eq!(cluster.status(gone).await.unverified_partitions, 0);
+    assert_eq!(cluster.status(leaver).await.unverified_partitions, 0);
 }

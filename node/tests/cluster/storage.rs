@@ -39,24 +39,24 @@ fn fill(store: &dyn Store) {
 
 /// Checks that a snapshot is unaffected by later writes and deletes.
 fn check_snapshot(store: &dyn Store) {
-    let rows_of = |snapshot: &dyn StoreSnapshot, after: Option<&str>| -> Vec<String> {
+    let snapshot_rows = |snapshot: &dyn StoreSnapshot, after: Option<&str>| -> Vec<String> {
         let rows = snapshot.rows_after(Keyspace::Data, after.map(str::as_bytes));
         rows.map(|row| format!("{:?}", row.expect("the store operation succeeds"))).collect()
     };
     let snapshot = store.snapshot();
-    let before = rows_of(&*snapshot, None);
+    let before = snapshot_rows(&*snapshot, None);
     assert_eq!(before.len(), 3);
     let writes = [write("a", Some("changed")), write("b", None), write("z", Some("new"))];
     store.apply(&writes).expect("the store operation succeeds");
     store.sync().expect("the store operation succeeds");
-    assert_eq!(rows_of(&*snapshot, None), before);
-    assert_eq!(rows_of(&*snapshot, Some("a")), before[1..]);
-    assert_ne!(rows_of(&*store.snapshot(), None), before);
+    assert_eq!(snapshot_rows(&*snapshot, None), before);
+    assert_eq!(snapshot_rows(&*snapshot, Some("a")), before[1..]);
+    assert_ne!(snapshot_rows(&*store.snapshot(), None), before);
 }
 
 /// Backups identify keyspaces by these numbers.
 #[test]
-fn spaces_keep_their_numbers() {
+fn keyspace_numbers_are_stable() {
     let names = Keyspace::ALL.map(|space| (space as u8, format!("{space:?}")));
     let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror"];
     assert_eq!(names, [0, 1, 2, 3, 4, 5].map(|number| (number, expected[number as usize].into())));
@@ -76,7 +76,7 @@ fn check(store: &dyn Store) {
 }
 
 #[test]
-fn both_stores_behave_alike() {
+fn memory_and_engine_stores_behave_identically() {
     let memory = MemoryStore::new();
     fill(&memory);
     check(&memory);
@@ -89,9 +89,9 @@ fn both_stores_behave_alike() {
     fill(&disk);
     check(&disk);
     drop(disk);
-    let again = EngineStore::open(temporary.path()).expect("again");
-    check(&again);
-    check_snapshot(&again);
+    let reopened = EngineStore::open(temporary.path()).expect("the store reopens");
+    check(&reopened);
+    check_snapshot(&reopened);
 }
 
 /// The free space is positive and at most the total.

@@ -17,17 +17,17 @@ fn open(path: &Path, node: u32, first: bool) -> Result<DataDirectory, DirectoryE
 
 /// A directory that already exists keeps its group permissions.
 #[test]
-fn other_users_cannot_look_into_a_data_directory() {
+fn data_directory_is_inaccessible_to_other_users() {
     let temporary = tempfile::tempdir().expect("a directory");
     let mode_of = |path: &Path| {
         drop(open(path, 1, true).expect("empty"));
         fs::metadata(path).expect("it exists").permissions().mode() & 0o777
     };
     assert_eq!(mode_of(&temporary.path().join("new/data")), 0o700);
-    let made = temporary.path().join("made");
-    fs::create_dir(&made).expect("test file I/O succeeds");
-    fs::set_permissions(&made, Permissions::from_mode(0o755)).expect("test file I/O succeeds");
-    assert_eq!(mode_of(&made), 0o750);
+    let existing = temporary.path().join("made");
+    fs::create_dir(&existing).expect("test file I/O succeeds");
+    fs::set_permissions(&existing, Permissions::from_mode(0o755)).expect("test file I/O succeeds");
+    assert_eq!(mode_of(&existing), 0o750);
 }
 
 /// This holds with and without `--first-start`.
@@ -37,20 +37,20 @@ fn interrupted_start_can_be_repeated() {
         let temporary = tempfile::tempdir().expect("a directory");
         let path = temporary.path();
         let cluster = ClusterId([1; 16]);
-        let cut_short = DataDirectory::open(path, cluster, NodeId(1), first).expect("empty");
-        fs::create_dir(cut_short.store()).expect("test file I/O succeeds");
-        fs::write(cut_short.store().join("half"), "made").expect("test file I/O succeeds");
+        let interrupted = DataDirectory::open(path, cluster, NodeId(1), first).expect("empty");
+        fs::create_dir(interrupted.store()).expect("test file I/O succeeds");
+        fs::write(interrupted.store().join("half"), "made").expect("test file I/O succeeds");
         fs::write(path.join("identity.new"), "for").expect("test file I/O succeeds");
-        cut_short.mark().expect("test file I/O succeeds").set(5);
-        drop(cut_short);
-        let again = open(path, 1, first).expect("again");
-        assert_eq!(again.is_new(), first);
-        assert_eq!(again.lost().is_some(), !first);
-        assert!(!again.store().exists());
-        assert_eq!(again.mark().expect("test file I/O succeeds").read(), 0);
-        fs::create_dir(again.store()).expect("test file I/O succeeds");
-        fs::write(again.store().join("whole"), "store").expect("test file I/O succeeds");
-        drop(again);
+        interrupted.mark().expect("test file I/O succeeds").set(5);
+        drop(interrupted);
+        let reopened = open(path, 1, first).expect("the directory reopens");
+        assert_eq!(reopened.is_new(), first);
+        assert_eq!(reopened.lost().is_some(), !first);
+        assert!(!reopened.store().exists());
+        assert_eq!(reopened.mark().expect("test file I/O succeeds").read(), 0);
+        fs::create_dir(reopened.store()).expect("test file I/O succeeds");
+        fs::write(reopened.store().join("whole"), "store").expect("test file I/O succeeds");
+        drop(reopened);
         assert_eq!(open(path, 1, false).expect("the directory is initialized").lost(), None);
     }
 }
@@ -93,7 +93,7 @@ fn directory_is_inspected_only_after_its_lock_is_acquired() {
 /// An empty directory counts as new only on an explicit first start, which applies once. Otherwise
 /// its data is considered lost.
 #[test]
-fn an_empty_directory_is_new_or_lost() {
+fn empty_directory_is_data_loss_except_on_a_first_start() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path().join("data");
     let directory =
@@ -167,9 +167,9 @@ fn flipped_bit_in_an_identity_file_is_repaired_from_the_other_copy() {
 #[test]
 fn two_processes_cannot_share_a_directory() {
     let temporary = tempfile::tempdir().expect("a directory");
-    let held = open(temporary.path(), 1, true).expect("first");
+    let locked = open(temporary.path(), 1, true).expect("first");
     assert!(matches!(open(temporary.path(), 1, false), Err(DirectoryError::InUse { .. })));
-    drop(held);
+    drop(locked);
     open(temporary.path(), 1, false).expect("free again");
 }
 

@@ -37,7 +37,7 @@ fn backup_excludes_incarnation_specific_rows() {
 }
 
 #[test]
-fn a_lease_row_names_its_partition() {
+fn reservation_row_key_contains_its_partition() {
     let actor = Actor { node: 3, incarnation: 9 };
     let row = reservation(actor, Partition(515));
     assert!(row.starts_with(&reservations_prefix(actor)));

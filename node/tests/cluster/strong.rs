@@ -65,18 +65,18 @@ impl StrongBucket {
         change_request: StrongChange,
     ) -> Result<WriteResponse, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let (number, context, tried) = match change_request.retry_of {
-            Some((number, context)) => (number, context, true),
+        let (operation_id, context, is_retry) = match change_request.retry_of {
+            Some((operation_id, context)) => (operation_id, context, true),
             None => (self.0.client().next_operation(), Bytes::new(), false),
         };
         let quorum = QuorumRequest::default();
         let write = WriteRequest {
             condition: change_request.condition,
             context,
-            is_retry: tried,
+            is_retry: is_retry,
             ..WriteRequest::new(key, quorum, &change_request.operation)
         };
-        match self.0.client().call_as(number, via, Request::Write(write), 2000).await? {
+        match self.0.client().call_as(operation_id, via, Request::Write(write), 2000).await? {
             Reply::Written(stored) => Ok(stored),
             other => panic!("unexpected reply to a write: {other:?}"),
         }
@@ -90,8 +90,8 @@ impl StrongBucket {
         change_request: StrongChange,
     ) -> (u64, Option<i64>) {
         let stored = self.change(via, key, change_request).await.expect("a majority is up");
-        let agreed = stored.receipt.consensus.expect("a strong key has an agreement");
-        (agreed.revision, agreed.sum)
+        let consensus = stored.receipt.consensus.expect("the receipt has a consensus result");
+        (consensus.revision, consensus.sum)
     }
 
     pub(crate) async fn get(
@@ -111,8 +111,10 @@ impl StrongBucket {
         match self.0.client().call(via, Request::Get(get), 2000).await? {
             Reply::Found(found) => {
                 assert_eq!(found.receipt.guarantee(), Guarantee::Linearizable);
-                let reading = ReadValue::decode(&found.reading).expect("a reading");
-                let ReadValue::Strong { revision, value } = reading else { panic!("{reading:?}") };
+                let read_value = ReadValue::decode(&found.reading).expect("a valid read value");
+                let ReadValue::Strong { revision, value } = read_value else {
+                    panic!("{read_value:?}")
+                };
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
                 Ok((revision, value.map(text)))
             }
@@ -143,7 +145,7 @@ impl StrongBucket {
             .expect("a strong key")
             .previous_revision
             .expect("the previous revision is set");
-        match ReadValue::decode(&found.reading).expect("a reading") {
+        match ReadValue::decode(&found.reading).expect("a valid read value") {
             ReadValue::Strong { revision, value } => {
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
                 Ok((revision, before, value.map(text)))
@@ -152,9 +154,9 @@ impl StrongBucket {
         }
     }
 
-    pub(crate) async fn assert_is(&self, via: NodeId, key: &str, value: &str) {
-        let (_, found) = self.get(via, key).await.expect("a majority is up");
-        assert_eq!(found.as_deref(), Some(value), "{key} via {via}");
+    pub(crate) async fn assert_value(&self, via: NodeId, key: &str, value: &str) {
+        let (_, actual) = self.get(via, key).await.expect("a majority is up");
+        assert_eq!(actual.as_deref(), Some(value), "{key} via {via}");
     }
 }
 
@@ -178,9 +180,9 @@ async fn every_node_sees_the_latest_value() {
         }
     }
     let stored = bucket.change(N[0], KEY, put("again")).await.expect("the owners are up");
-    let agreed = stored.receipt.consensus.expect("a strong key has an agreement");
+    let consensus = stored.receipt.consensus.expect("the receipt has a consensus result");
     assert_eq!(
-        (agreed.previous_revision, agreed.round_trips),
+        (consensus.previous_revision, consensus.round_trips),
         (Some(last), 1),
         "the proposer is unchanged"
     );
@@ -202,7 +204,7 @@ async fn unmet_condition_changes_nothing_and_returns_the_revision() {
         failure
             .receipt
             .and_then(|receipt| receipt.consensus)
-            .expect("a strong key has an agreement")
+            .expect("the receipt has a consensus result")
             .revision
     };
     assert_eq!(refused(put("ben").only_if(ChangeCondition::Absent)).await, first);
@@ -230,14 +232,15 @@ async fn concurrent_increments_return_distinct_consecutive_numbers() {
     assert_eq!(numbers, (1..=100).collect());
 
     let first = bucket.change(N[0], "next", add(1)).await.expect("the owners are up");
-    let number = bucket.0.client().next_operation();
-    let retry = StrongChange { retry_of: Some((number, first.context)), ..add(10) };
+    let operation_id = bucket.0.client().next_operation();
+    let retry = StrongChange { retry_of: Some((operation_id, first.context)), ..add(10) };
     for via in [N[0], N[3], N[1], N[2]] {
         assert_eq!(bucket.apply(via, "next", retry.clone()).await.1, Some(111));
     }
-    bucket.assert_is(N[1], "next", "111").await;
+    bucket.assert_value(N[1], "next", "111").await;
     let other = StrongChange { retry_of: retry.retry_of.clone(), ..add(9) };
-    let failure = bucket.change(N[2], "next", other).await.expect_err("the number is used");
+    let failure =
+        bucket.change(N[2], "next", other).await.expect_err("the operation ID is already used");
     assert_eq!(failure.code, ErrorCode::BadOperation, "{failure}");
     let apples = bucket.apply(N[0], "text", put("apples")).await;
     let failure = bucket.change(N[1], "text", add(1)).await.expect_err("no number");
@@ -257,7 +260,7 @@ async fn strong_key_needs_a_majority_of_its_owners() {
     cluster.crash(owners[0]);
     cluster.settle().await;
     bucket.apply(other, KEY, put("ben")).await;
-    bucket.assert_is(owners[2], KEY, "ben").await;
+    bucket.assert_value(owners[2], KEY, "ben").await;
     cluster.crash(owners[1]);
     cluster.settle().await;
     for via in [other, owners[2]] {
@@ -273,7 +276,7 @@ async fn strong_key_needs_a_majority_of_its_owners() {
     }
     cluster.boot_all(&owners[..2]).await;
     cluster.settle().await;
-    bucket.assert_is(other, KEY, "ben").await;
+    bucket.assert_value(other, KEY, "ben").await;
     let (revision, _) = bucket.apply(other, KEY, put("carl")).await;
     assert_eq!(bucket.get(owners[0], KEY).await.expect("the owners are up").0, revision);
 }
@@ -331,7 +334,7 @@ async fn wiped_owner_cannot_vote_until_it_has_synchronized() {
     cluster.crash(N[1]);
     cluster.settle().await;
     bucket.apply(N[0], KEY, put("ben")).await;
-    bucket.assert_is(N[2], KEY, "ben").await;
+    bucket.assert_value(N[2], KEY, "ben").await;
 }
 
 /// Two wiped owners cannot confirm each other, so no node reports an older value as the latest
@@ -356,7 +359,7 @@ async fn two_wiped_owners_block_the_key_until_the_loss_is_accepted() {
     let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
     cluster.client().call(N[1], accept, 1000).await.expect("the node is up");
     tokio::time::sleep(Duration::from_secs(120)).await;
-    bucket.assert_is(N[2], KEY, "ann").await;
+    bucket.assert_value(N[2], KEY, "ann").await;
     let (next, _) = bucket.apply(N[0], KEY, put("carl")).await;
     assert!(next > revision, "revisions are never reused");
 }
@@ -370,7 +373,7 @@ async fn watch_delivers_the_latest_value_through_any_node() {
     let (first, _) = bucket.apply(N[0], KEY, put("ann")).await;
     let results = join_all(N.iter().map(|via| bucket.wait_for_newer(*via, KEY, 0))).await;
     assert!(
-        results.iter().all(|results| *results == Ok((first, 0, Some("ann".into())))),
+        results.iter().all(|result| *result == Ok((first, 0, Some("ann".into())))),
         "{results:?}"
     );
 
@@ -382,7 +385,7 @@ async fn watch_delivers_the_latest_value_through_any_node() {
     };
     let (results, second) = tokio::join!(watching, change);
     assert!(
-        results.iter().all(|results| *results == Ok((second, first, Some("ben".into())))),
+        results.iter().all(|result| *result == Ok((second, first, Some("ben".into())))),
         "{results:?}"
     );
     assert!(
@@ -391,16 +394,16 @@ async fn watch_delivers_the_latest_value_through_any_node() {
     );
 
     // A node that misses the change finds it by polling.
-    let away = bucket.0.owners(KEY)[2];
-    cluster.isolate(away);
+    let isolated = bucket.0.owners(KEY)[2];
+    cluster.isolate(isolated);
     cluster.settle().await;
-    let others = bucket.0.owners(KEY)[0];
-    let (third, _) = bucket.apply(others, KEY, put("carl")).await;
-    bucket.wait_for_newer(away, KEY, second).await.expect_err("an isolated node cannot read");
-    cluster.rejoin(away);
+    let first_owner = bucket.0.owners(KEY)[0];
+    let (third, _) = bucket.apply(first_owner, KEY, put("carl")).await;
+    bucket.wait_for_newer(isolated, KEY, second).await.expect_err("an isolated node cannot read");
+    cluster.rejoin(isolated);
     cluster.settle().await;
     assert_eq!(
-        bucket.wait_for_newer(away, KEY, second).await,
+        bucket.wait_for_newer(isolated, KEY, second).await,
         Ok((third, second, Some("carl".into())))
     );
 
@@ -426,21 +429,21 @@ async fn corrupt_record_costs_only_one_vote() {
     bucket.apply(N[0], KEY, put("ann")).await;
     assert!(cluster.store(N[0]).damage(Keyspace::Data, &bucket.0.row(KEY)));
     for via in &N[..3] {
-        bucket.assert_is(*via, KEY, "ann").await;
+        bucket.assert_value(*via, KEY, "ann").await;
     }
     bucket.apply(N[0], KEY, put("ben")).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
-    bucket.assert_is(N[0], KEY, "ben").await;
+    bucket.assert_value(N[0], KEY, "ben").await;
     let states = N[..3].iter().map(|node| bucket.0.state(&cluster, *node, KEY));
     let states: Vec<_> = states.collect();
     assert!(states.iter().all(|state| *state == states[1]), "{states:?}");
     assert!(cluster.store(N[1]).damage(Keyspace::Data, &bucket.0.row(KEY)));
-    bucket.assert_is(N[1], KEY, "ben").await;
+    bucket.assert_value(N[1], KEY, "ben").await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     cluster.crash(N[2]);
     cluster.settle().await;
     bucket.apply(N[0], KEY, put("carl")).await;
-    bucket.assert_is(N[1], KEY, "carl").await;
+    bucket.assert_value(N[1], KEY, "carl").await;
 }
 
 /// Of the two live owners, one has missed the latest change and the other has an undetected corrupt
@@ -448,12 +451,13 @@ async fn corrupt_record_costs_only_one_vote() {
 /// not vote in that request.
 #[tokio::test(start_paused = true)]
 async fn owner_that_detects_corruption_during_a_request_does_not_vote() {
-    let actions =
-        [true, false].into_iter().flat_map(|is_known| (0..4).map(move |action| (is_known, action)));
-    for (is_known, action) in actions {
+    let actions = [true, false]
+        .into_iter()
+        .flat_map(|has_older_value| (0..4).map(move |action| (has_older_value, action)));
+    for (has_older_value, action) in actions {
         let mut cluster = TestCluster::start(3).await;
         let bucket = StrongBucket::create(&cluster).await;
-        if is_known {
+        if has_older_value {
             bucket.apply(N[1], KEY, put("ann")).await;
         }
         cluster.isolate(N[1]);
@@ -472,7 +476,7 @@ async fn owner_that_detects_corruption_during_a_request_does_not_vote() {
         result.expect_err("the only intact copy of the latest write is on a down owner");
         cluster.boot(N[2]).await;
         cluster.settle().await;
-        bucket.assert_is(N[1], KEY, "ben").await;
+        bucket.assert_value(N[1], KEY, "ben").await;
     }
 }
 
@@ -498,7 +502,7 @@ async fn joining_owner_restarts_its_copy_in_a_new_partition_epoch() {
     ring.wait_until_done(4).await;
     ring.finish().await;
     for key in &keys {
-        bucket.assert_is(ring.nodes[3], key, "ann").await;
+        bucket.assert_value(ring.nodes[3], key, "ann").await;
     }
 }
 
@@ -529,7 +533,7 @@ async fn frozen_ring_blocks_only_a_wiped_owner() {
     for is_frozen in [true, false] {
         cluster.log.set_majority(!is_frozen);
         tokio::time::sleep(Duration::from_secs(120)).await;
-        bucket.assert_is(N[2], KEY, "ann").await;
+        bucket.assert_value(N[2], KEY, "ann").await;
         cluster.isolate(N[1]);
         assert_eq!(bucket.get(N[0], KEY).await.is_err(), is_frozen);
         cluster.rejoin(N[1]);
@@ -551,14 +555,14 @@ async fn a_free_lock_takes_two_round_trips_and_its_release_one() {
     let lock_and_release = async |via| {
         let started_at = Instant::now();
         let (free, _) = bucket.get(via, "lock").await.expect("the owners are up");
-        let (held, _) =
+        let (locked, _) =
             bucket.apply(via, "lock", put("ann").only_if(ChangeCondition::Revision(free))).await;
         let (to_lock, started_at) = (trips(started_at), Instant::now());
         bucket
             .apply(
                 via,
                 "lock",
-                unconditional(Operation::Clear).only_if(ChangeCondition::Revision(held)),
+                unconditional(Operation::Clear).only_if(ChangeCondition::Revision(locked)),
             )
             .await;
         (to_lock, trips(started_at))

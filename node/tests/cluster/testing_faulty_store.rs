@@ -34,8 +34,8 @@ fn nth_operation_and_all_later_ones_fail() {
                 store.apply(&row("before")).and_then(|()| store.sync()).expect("not yet");
             }
             assert_eq!(faults.broken(), None);
-            let tried = store.apply(&row("n-th")).and_then(|()| store.sync());
-            let error = tried.expect_err("the fault was injected");
+            let result = store.apply(&row("n-th")).and_then(|()| store.sync());
+            let error = result.expect_err("the fault was injected");
             assert_eq!(error, StoreError(format!("{operation} {n} failed (injected fault)")));
             assert_eq!(store.apply(&row("later")), Err(error.clone()));
             assert_eq!(store.sync(), Err(error));

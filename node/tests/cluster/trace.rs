@@ -12,7 +12,7 @@ use atoll_wire::{
 };
 use futures_util::FutureExt as _;
 
-use crate::cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC, TestCluster, blind, r, w};
+use crate::cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC_TIME, TestCluster, blind, r, w};
 
 /// Returns the events that one node recorded.
 fn steps(trace: &Trace, node: NodeId) -> Vec<(TraceEvent, Option<u32>)> {
@@ -71,9 +71,12 @@ async fn a_write_shows_its_steps_on_every_node() {
             [TraceEvent::Arrived, TraceEvent::Joined, TraceEvent::Fsynced, TraceEvent::Replied];
         assert_eq!(events(trace, *replica), replica_steps);
         let fsynced = micros(trace, *replica, TraceEvent::Fsynced);
-        assert_eq!(fsynced, SYNC, "measured from arrival at {replica}, excluding the link delay");
+        assert_eq!(
+            fsynced, SYNC_TIME,
+            "measured from arrival at {replica}, excluding the link delay"
+        );
     }
-    assert_eq!(micros(trace, owners[0], TraceEvent::Decided), link_delay + SYNC);
+    assert_eq!(micros(trace, owners[0], TraceEvent::Decided), link_delay + SYNC_TIME);
     assert_eq!((trace.omitted, trace.untraced.len()), (0, 0));
 }
 
@@ -86,11 +89,10 @@ async fn read_trace_shows_the_queried_replicas() {
     let client = cluster.client().traced();
     let found = client.get(owners[0], "k", &r(2)).await.expect("all are up");
     let trace = trace_of(&found.receipt);
-    let queried = found
-        .receipt
-        .replicas
-        .iter()
-        .find(|line| line.node != owners[0].0 && line.outcome == ReplicaOutcome::Current);
+    let queried =
+        found.receipt.replicas.iter().find(|replica| {
+            replica.node != owners[0].0 && replica.outcome == ReplicaOutcome::Current
+        });
     let other = NodeId(queried.expect("a second").node);
     let coordinator_steps = [
         TraceEvent::Arrived,
@@ -115,7 +117,7 @@ async fn read_trace_shows_the_queried_replicas() {
 #[tokio::test(start_paused = true)]
 async fn forwarded_request_is_traced_on_both_nodes() {
     let cluster = TestCluster::start(5).await;
-    let via = cluster.not_owner("k");
+    let via = cluster.non_owner("k");
     let client = cluster.client().traced();
     let stored = client.put(via, "k", "v", &blind(), &DEFAULT).await.expect("all are up");
     let trace = trace_of(&stored.receipt);

@@ -59,13 +59,13 @@ impl StrongBucket {
         else {
             panic!("unexpected reply to a transaction")
         };
-        let agreement_of = |reply| match reply {
+        let consensus_result = |reply| match reply {
             Reply::Written(stored) => {
-                *stored.receipt.consensus.expect("a strong key has an agreement")
+                *stored.receipt.consensus.expect("the receipt has a consensus result")
             }
             other => panic!("unexpected reply to a change: {other:?}"),
         };
-        Ok(replies.decode_replies().expect("answers").into_iter().map(agreement_of).collect())
+        Ok(replies.decode_replies().expect("answers").into_iter().map(consensus_result).collect())
     }
 
     /// Writes a value with a fencing token.
@@ -103,25 +103,26 @@ async fn all_keys_change_or_none() {
         part("ben", ChangeCondition::Absent, by(30)),
         part("open", ChangeCondition::Absent, None),
     ];
-    let number = bucket.0.client().next_operation();
+    let operation_id = bucket.0.client().next_operation();
     let first = bucket
-        .transact_as(number, Bytes::new(), N[1], &transfer)
+        .transact_as(operation_id, Bytes::new(), N[1], &transfer)
         .await
         .expect("all conditions are met");
-    let sums: Vec<Option<i64>> = first.iter().map(|agreed| agreed.sum).collect();
+    let sums: Vec<Option<i64>> = first.iter().map(|consensus| consensus.sum).collect();
     assert_eq!(sums, [Some(70), Some(30), None]);
     for via in N {
-        bucket.assert_is(via, "ann", "70").await;
+        bucket.assert_value(via, "ann", "70").await;
         let (revision, value) = bucket.get(via, "ben").await.expect("a majority is up");
         assert_eq!((revision, value.as_deref()), (first[1].revision, Some("30")));
         assert_eq!(bucket.get(via, "open").await.expect("the owners are up").1, None);
     }
     let again =
-        bucket.transact_as(number, Bytes::new(), N[3], &transfer).await.expect("it was done");
-    let revisions =
-        |all: &[ConsensusResult]| all.iter().map(|agreed| agreed.revision).collect::<Vec<_>>();
+        bucket.transact_as(operation_id, Bytes::new(), N[3], &transfer).await.expect("it was done");
+    let revisions = |all: &[ConsensusResult]| {
+        all.iter().map(|consensus| consensus.revision).collect::<Vec<_>>()
+    };
     assert_eq!(revisions(&again)[..2], revisions(&first)[..2]);
-    bucket.assert_is(N[2], "ben", "30").await;
+    bucket.assert_value(N[2], "ben", "30").await;
 
     let failure = bucket.transact(N[2], &transfer).await.expect_err("the balance has changed");
     assert_eq!(
@@ -133,7 +134,7 @@ async fn all_keys_change_or_none() {
     let closed =
         [part("ann", ChangeCondition::None, by(-1)), part("open", ChangeCondition::Absent, None)];
     bucket.transact(N[0], &closed).await.expect_err("it is closed");
-    bucket.assert_is(N[3], "ann", "70").await;
+    bucket.assert_value(N[3], "ann", "70").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,15 +146,18 @@ async fn invalid_transaction_is_rejected_without_effect() {
         assert_eq!(failure.effect, WriteEffect::NotApplied);
         failure.code
     };
-    let one = |key: &str| part(key, ChangeCondition::None, by(1));
+    let increment = |key: &str| part(key, ChangeCondition::None, by(1));
     assert_eq!(refusal(&[]).await, ErrorCode::BadOperation);
-    assert_eq!(refusal(&[one("a"), one("b"), one("a")]).await, ErrorCode::BadOperation);
-    assert_eq!(refusal(&[one("a"), one("")]).await, ErrorCode::KeyLength);
     assert_eq!(
-        refusal(&[one("a"), part("b", ChangeCondition::None, Some(Operation::Enable))]).await,
+        refusal(&[increment("a"), increment("b"), increment("a")]).await,
+        ErrorCode::BadOperation
+    );
+    assert_eq!(refusal(&[increment("a"), increment("")]).await, ErrorCode::KeyLength);
+    assert_eq!(
+        refusal(&[increment("a"), part("b", ChangeCondition::None, Some(Operation::Enable))]).await,
         ErrorCode::WrongKind
     );
-    let long = |number: usize| one(&format!("{number:01000}"));
+    let long = |number: usize| increment(&format!("{number:01000}"));
     let long: Vec<TransactionPart> = (0..TRANSACTION_KEYS_MAX).map(long).collect();
     assert_eq!(refusal(&long).await, ErrorCode::KeyLength);
     assert_eq!(bucket.get(N[0], "a").await.expect("the owners are up").0, 0);
@@ -172,24 +176,24 @@ async fn crashed_coordinator_does_not_block_the_keys() {
         let via = N[moment % 4];
         let transfer =
             [part(&ann, ChangeCondition::None, by(-5)), part(&ben, ChangeCondition::None, by(5))];
-        let number = bucket.0.client().next_operation();
-        let request = bucket.transact_as(number, Bytes::new(), via, &transfer);
+        let operation_id = bucket.0.client().next_operation();
+        let request = bucket.transact_as(operation_id, Bytes::new(), via, &transfer);
         let result =
             tokio::time::timeout(Duration::from_micros(moment as u64 * 300), request).await;
         cluster.crash(via);
         cluster.settle().await;
         let next = *N.iter().find(|node| **node != via).expect("three are left");
-        let found = (bucket.number(next, &ann).await, bucket.number(next, &ben).await);
-        assert!([(0, 0), (-5, 5)].contains(&found), "{moment}: {found:?}, owners {owners:?}");
+        let balances = (bucket.number(next, &ann).await, bucket.number(next, &ben).await);
+        assert!([(0, 0), (-5, 5)].contains(&balances), "{moment}: {balances:?}, owners {owners:?}");
         if let Ok(Ok(_)) = result {
-            assert_eq!(found, (-5, 5), "{moment}: it was acknowledged");
+            assert_eq!(balances, (-5, 5), "{moment}: it was acknowledged");
         }
-        outcome_counts[usize::from(found.0 != 0)] += 1;
+        outcome_counts[usize::from(balances.0 != 0)] += 1;
         let (_, sum) = bucket.apply(next, &ben, crate::strong::add(1)).await;
-        assert_eq!(sum, Some(found.1 + 1));
+        assert_eq!(sum, Some(balances.1 + 1));
         cluster.boot(via).await;
         cluster.settle().await;
-        assert_eq!(bucket.number(via, &ann).await, found.0);
+        assert_eq!(bucket.number(via, &ann).await, balances.0);
     }
     assert!(
         outcome_counts[0] > 2 && outcome_counts[1] > 2,
@@ -244,7 +248,7 @@ async fn older_fencing_token_is_rejected() {
         bucket.put_with_token(N[2], "page", "late", 7).await.expect_err("the lock was lost");
     assert_eq!((failure.code, failure.effect), (ErrorCode::TokenTooOld, WriteEffect::NotApplied));
     assert!(failure.detail.contains('9'), "{failure}");
-    bucket.assert_is(N[0], "page", "by the second").await;
+    bucket.assert_value(N[0], "page", "by the second").await;
     bucket.apply(N[0], "page", crate::strong::unconditional(Operation::Clear)).await;
     bucket.put_with_token(N[1], "page", "late", 8).await.expect_err("a deleted key remembers it");
     let late = TransactionPart { token: 8, ..part("page", ChangeCondition::None, text("late")) };
@@ -283,7 +287,7 @@ async fn a_token_of_another_lock_is_refused() {
             );
             assert!(failure.detail.contains("belongs to a different lock"), "{failure}");
         }
-        bucket.assert_is(N[2], "page", "own").await;
+        bucket.assert_value(N[2], "page", "own").await;
         bucket
             .put_with_token(N[2], "page", "own", own)
             .await

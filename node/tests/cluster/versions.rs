@@ -23,8 +23,8 @@ async fn nodes_with_different_versions_converge() {
         for (index, node) in nodes.iter().enumerate() {
             cluster.network.set_wire_version(*node, WireVersion::ALL[(index + round) % 3]);
         }
-        let away = bucket.owners(key)[round];
-        cluster.crash(away);
+        let down_owner = bucket.owners(key)[round];
+        cluster.crash(down_owner);
         cluster.settle().await;
         for via in cluster.up() {
             labels.push(format!("{round} {via}"));
@@ -36,7 +36,7 @@ async fn nodes_with_different_versions_converge() {
             ];
             bucket.apply(via, key, &update(&fields)).await;
         }
-        cluster.boot(away).await;
+        cluster.boot(down_owner).await;
         cluster.settle().await;
         let count = i128::try_from(labels.len()).expect("the number is small");
         let mut sorted: Vec<&str> = labels.iter().map(String::as_str).collect();

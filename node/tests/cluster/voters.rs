@@ -14,9 +14,9 @@ use bytes::Bytes;
 
 use group::{CLUSTER, RaftGroup, invite};
 
-const ONE: NodeId = NodeId(1);
-const TWO: NodeId = NodeId(2);
-const THREE: NodeId = NodeId(3);
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
 
 /// The initial voters elect a leader. A proposal sent to any node reaches every view, and a
 /// follower reports which node leads.
@@ -49,11 +49,11 @@ async fn accepted_proposal_reaches_the_view_of_every_node() {
 /// because candidates timed out while the other voters were still persisting their votes.
 #[tokio::test(start_paused = true)]
 async fn voters_with_slow_disks_agree() {
-    let group = RaftGroup::start_on(3, Duration::from_millis(1200)).await;
+    let group = RaftGroup::start_with_sync_time(3, Duration::from_millis(1200)).await;
     let leader = group.leader().await;
     for number in 1..=8 {
-        let taken = group.propose_at(leader, invite(number)).await;
-        assert_eq!(taken, Ok(Epoch(1 + u64::from(number))));
+        let result = group.propose_at(leader, invite(number)).await;
+        assert_eq!(result, Ok(Epoch(1 + u64::from(number))));
     }
     assert_eq!(group.leader().await, leader, "no new election was needed");
 }
@@ -66,7 +66,7 @@ async fn a_rejected_command_changes_nothing() {
     assert_eq!(group.propose_at(leader, invite(1)).await, Ok(Epoch(2)));
     let again = group.propose_at(leader, invite(1)).await;
     assert_eq!(again, Err(Rejected::IdTaken { node: NodeId(101) }.into()));
-    let refused = group.propose(ONE, &invite(1)).await.expect_err("the id is taken");
+    let refused = group.propose(N1, &invite(1)).await.expect_err("the id is taken");
     assert_eq!((refused.code, refused.effect), (ErrorCode::RingRejected, WriteEffect::NotApplied));
     assert_eq!(group.propose_at(leader, invite(2)).await, Ok(Epoch(3)));
 }
@@ -75,9 +75,9 @@ async fn a_rejected_command_changes_nothing() {
 async fn concurrent_proposals_are_applied_in_sequence() {
     let group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    let (one, two) =
+    let (first, second) =
         tokio::join!(group.propose_at(leader, invite(1)), group.propose_at(leader, invite(2)));
-    let mut epochs = [one.expect("accepted"), two.expect("accepted")];
+    let mut epochs = [first.expect("accepted"), second.expect("accepted")];
     epochs.sort();
     assert_eq!(epochs, [Epoch(2), Epoch(3)]);
 }
@@ -168,7 +168,7 @@ async fn member_cannot_propose_on_behalf_of_others() {
         MembershipCommand::Cancel,
     ] {
         let reply = group.propose_as_node(member, leader, &command).await;
-        let Reply::Failed(refusal) = reply else { panic!("{command} was taken: {reply:?}") };
+        let Reply::Failed(refusal) = reply else { panic!("{command} was accepted: {reply:?}") };
         assert_eq!(refusal.effect, WriteEffect::NotApplied);
     }
     assert_eq!(group.propose(member, &invite(2)).await, Ok(Epoch(2)));
@@ -200,21 +200,28 @@ async fn isolated_leader_commits_nothing() {
     group.network.heal_all();
     group.until_epoch(Epoch(2)).await;
     assert_eq!(group.node(old).view(), group.node(new).view());
-    assert!(!group.node(old).view().invitations().iter().any(|open| open.node == NodeId(101)));
+    assert!(
+        !group
+            .node(old)
+            .view()
+            .invitations()
+            .iter()
+            .any(|invitation| invitation.node == NodeId(101))
+    );
 }
 
 /// The nodes restart with all committed entries and continue.
 #[tokio::test(start_paused = true)]
-async fn a_power_loss_of_all_loses_nothing() {
+async fn committed_entries_survive_a_power_loss_of_all_voters() {
     let mut group = RaftGroup::start(3).await;
     for round in 0..3u8 {
         let leader = group.leader().await;
         let epoch = group.propose_at(leader, invite(round)).await.expect("all nodes are up");
         assert_eq!(epoch, Epoch(2 + u64::from(round)));
-        for id in [ONE, TWO, THREE] {
+        for id in [N1, N2, N3] {
             group.crash(id).await;
         }
-        for id in [ONE, TWO, THREE] {
+        for id in [N1, N2, N3] {
             group.boot(id).await;
         }
         assert!(group.epoch(leader) >= epoch.0, "the leader had the entry on its disk");
@@ -231,14 +238,14 @@ async fn long_log_is_compacted() {
     // It is not a voter, so its incarnation can be raised as often as needed to fill the log.
     group.crash(four).await;
     let mut leader = group.leader().await;
-    let away = group.up().into_iter().find(|id| *id != leader).expect("two others");
-    group.crash(away).await;
+    let down_voter = group.up().into_iter().find(|id| *id != leader).expect("two others");
+    group.crash(down_voter).await;
     let mut epoch = Epoch(1);
     for number in 0..400u32 {
         let command = MembershipCommand::Incarnation { node: four, incarnation: number + 1 };
         loop {
             match group.propose_at(leader, command.clone()).await {
-                Ok(made) => break epoch = made,
+                Ok(committed) => break epoch = committed,
                 Err(reason) => {
                     assert!(matches!(reason, MembershipProposeError::Frozen(_)), "{reason:?}");
                     leader = group.leader().await;
@@ -251,9 +258,10 @@ async fn long_log_is_compacted() {
         rows.iter().filter(|(row, _)| row.starts_with(b"raft/log/")).count()
     };
     assert!(entries(leader) < 256, "{} entries", entries(leader));
-    group.boot(away).await;
+    group.boot(down_voter).await;
     group.until_epoch(epoch).await;
-    let other = group.up().into_iter().find(|id| ![leader, away].contains(id)).expect("three");
+    let other =
+        group.up().into_iter().find(|id| ![leader, down_voter].contains(id)).expect("three");
     group.crash(other).await; // The majority now needs the node that was down.
     let command = MembershipCommand::Incarnation { node: four, incarnation: 401 };
     let next = group.propose_until_accepted(leader, &command).await;
@@ -267,30 +275,30 @@ async fn voters_can_be_replaced() {
     let mut group = RaftGroup::start(4).await;
     let leader = group.leader().await;
     let four = NodeId(4);
-    assert_eq!(group.node(four).view().voters(), [ONE, TWO, THREE]);
+    assert_eq!(group.node(four).view().voters(), [N1, N2, N3]);
     assert!(matches!(
         group.propose_at(four, invite(0)).await,
         Err(MembershipProposeError::NotLeader(_))
     ));
-    let out = group
+    let replaced = group
         .up()
         .into_iter()
         .find(|id| ![leader, four].contains(id))
         .expect("another voter exists");
-    group.crash(out).await;
+    group.crash(replaced).await;
     group
         .until("n4 votes", |group| {
             let view = group.node(four).view();
-            (view.voters().contains(&four) && !view.voters().contains(&out)).then_some(())
+            (view.voters().contains(&four) && !view.voters().contains(&replaced)).then_some(())
         })
         .await;
-    group.boot(out).await;
-    let epoch = group.propose_until_accepted(out, &invite(1)).await;
+    group.boot(replaced).await;
+    let epoch = group.propose_until_accepted(replaced, &invite(1)).await;
     group.until_epoch(epoch).await;
     tokio::time::sleep(Duration::from_secs(15)).await;
-    let result = group.propose_at(out, invite(2)).await;
+    let result = group.propose_at(replaced, invite(2)).await;
     assert!(matches!(result, Err(MembershipProposeError::NotLeader(_))), "{result:?}");
-    assert!(group.log(out).status().leader.is_none(), "it runs no Raft");
+    assert!(group.log(replaced).status().leader.is_none(), "it runs no Raft");
 
     let leader = group.leader().await;
     let voters = group.node(leader).view().voters().to_vec();
@@ -298,23 +306,23 @@ async fn voters_can_be_replaced() {
     group.log(leader).set_voters(vec![last]).await.expect("all nodes are up");
     // It remains leader for about one heartbeat. An entry that it appended during that time would
     // permanently exclude it from the group.
-    let mut led = false;
+    let mut was_redirected = false;
     for _ in 0..500 {
         match group.log(leader).set_voters(vec![last, leader]).await {
             Err(MembershipProposeError::Frozen(_)) => {
                 tokio::time::sleep(Duration::from_millis(20)).await
             }
-            more => {
+            other => {
                 assert!(
-                    matches!(more, Err(MembershipProposeError::NotLeader(by)) if by == last),
-                    "{more:?}"
+                    matches!(other, Err(MembershipProposeError::NotLeader(by)) if by == last),
+                    "{other:?}"
                 );
-                led = true;
+                was_redirected = true;
                 break;
             }
         }
     }
-    assert!(led, "the last voter leads");
+    assert!(was_redirected, "the last voter leads");
     group.propose_until_accepted(leader, &invite(3)).await;
     group.log(last).set_voters(vec![last, leader]).await.expect("the former leader follows again");
 }
@@ -327,21 +335,21 @@ async fn operator_can_recover_from_a_lost_majority() {
     let leader = group.leader().await;
     group.propose_at(leader, invite(1)).await.expect("all nodes are up");
     group.until_epoch(Epoch(2)).await;
-    for id in [ONE, TWO, THREE] {
+    for id in [N1, N2, N3] {
         group.crash(id).await;
     }
     let other = ClusterId([8; 16]);
-    let refused = group.recover(ONE, other).await.expect_err("another cluster");
+    let refused = group.recover(N1, other).await.expect_err("another cluster");
     assert!(refused.to_string().contains("belongs to cluster"), "{refused}");
-    assert_eq!(group.recover(ONE, CLUSTER).await, Ok(Epoch(4)));
-    group.boot(ONE).await;
-    assert_eq!(group.leader().await, ONE);
-    assert_eq!(group.node(ONE).view().voters(), [ONE]);
-    assert_eq!(group.propose_at(ONE, invite(2)).await, Ok(Epoch(5)));
-    group.crash(ONE).await;
-    group.boot(ONE).await;
+    assert_eq!(group.recover(N1, CLUSTER).await, Ok(Epoch(4)));
+    group.boot(N1).await;
+    assert_eq!(group.leader().await, N1);
+    assert_eq!(group.node(N1).view().voters(), [N1]);
+    assert_eq!(group.propose_at(N1, invite(2)).await, Ok(Epoch(5)));
+    group.crash(N1).await;
+    group.boot(N1).await;
     group.leader().await;
-    assert_eq!(group.propose_at(ONE, invite(3)).await, Ok(Epoch(6)));
+    assert_eq!(group.propose_at(N1, invite(3)).await, Ok(Epoch(6)));
 }
 
 /// A wiped voter gets a new voter ID from the log and rejoins as a new member, first as a learner
@@ -378,7 +386,7 @@ async fn wiped_voter_votes_under_a_new_voter_id() {
     let refused = refused.expect_err("the message is rejected unparsed");
     assert!(refused.contains("another voter ID"), "{refused}");
 
-    // it counts: with the third gone, it and the leader are a majority
+    // Its vote counts: with the third voter down, it and the leader form a majority.
     tokio::time::sleep(Duration::from_secs(5)).await;
     group.crash(third).await;
     let leader = group.leader().await;
@@ -410,13 +418,13 @@ async fn log_restarts_automatically_after_a_majority_of_voters_is_wiped() {
             (view.epoch() > Epoch(4) && view.voters().len() == 3).then(|| view.voters().to_vec())
         })
         .await;
-    assert_eq!(voters, [ONE, TWO, THREE]);
-    let last = group.propose_until_accepted(ONE, &invite(2)).await;
+    assert_eq!(voters, [N1, N2, N3]);
+    let last = group.propose_until_accepted(N1, &invite(2)).await;
     group.until_epoch(last).await;
     let view = group.node(leader).view();
-    assert_eq!(view.invitations().len(), 2, "what was agreed on before is there");
+    assert_eq!(view.invitations().len(), 2, "entries committed before the wipe are preserved");
     group.crash(leader).await;
-    group.propose_until_accepted(wiped[0], &invite(3)).await; // the two are a majority
+    group.propose_until_accepted(wiped[0], &invite(3)).await; // The two form a majority.
 }
 
 /// As above, but the third voter is down. It may have newer entries or be part of a majority

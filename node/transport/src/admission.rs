@@ -170,8 +170,8 @@ impl Handshakes {
     /// legitimate handshake completes within a round trip, before it becomes the oldest. Rejecting
     /// new handshakes instead would let an attacker block the listener with handshakes that never
     /// complete.
-    pub(crate) fn insert(&mut self, number: HandshakeId, task: AbortHandle) {
-        let HandshakeId(from, number) = number;
+    pub(crate) fn insert(&mut self, id: HandshakeId, task: AbortHandle) {
+        let HandshakeId(from, number) = id;
         if self.pending.get(&from).is_some_and(|all| all.len() >= HANDSHAKES_PER_ADDRESS_MAX) {
             self.evict_oldest(from);
         } else if self.count >= HANDSHAKES_MAX {
@@ -450,7 +450,7 @@ mod tests {
         Roles::new(&[Role::Node, Role::Client])
     }
 
-    fn number(number: usize) -> u128 {
+    fn user(number: usize) -> u128 {
         number as u128
     }
 
@@ -459,25 +459,25 @@ mod tests {
     }
 
     /// Starts handshakes that never complete, and returns their IDs and tasks.
-    fn begin(
+    fn start_handshakes(
         handshakes: &mut Handshakes,
         from: IpAddr,
         count: usize,
     ) -> Vec<(HandshakeId, tokio::task::JoinHandle<()>)> {
-        let one = |_| {
-            let (number, task) = (handshakes.next_id(from), tokio::spawn(pending()));
-            handshakes.insert(number, task.abort_handle());
-            (number, task)
+        let start_one = |_| {
+            let (id, task) = (handshakes.next_id(from), tokio::spawn(pending()));
+            handshakes.insert(id, task.abort_handle());
+            (id, task)
         };
-        (0..count).map(one).collect()
+        (0..count).map(start_one).collect()
     }
 
     /// Handshakes from other addresses are unaffected.
     #[tokio::test]
     async fn address_over_its_limit_evicts_its_own_oldest_handshake() {
         let mut handshakes = Handshakes::default();
-        let mut legitimate = begin(&mut handshakes, address(1), 1);
-        let flood = begin(&mut handshakes, address(2), HANDSHAKES_PER_ADDRESS_MAX + 3);
+        let mut legitimate = start_handshakes(&mut handshakes, address(1), 1);
+        let flood = start_handshakes(&mut handshakes, address(2), HANDSHAKES_PER_ADDRESS_MAX + 3);
         assert_eq!(handshakes.count, 1 + HANDSHAKES_PER_ADDRESS_MAX);
         for (index, (_, task)) in flood.into_iter().enumerate() {
             if index < 3 {
@@ -499,14 +499,14 @@ mod tests {
         let mut handshakes = Handshakes::default();
         let v6 = |host: u128| IpAddr::V6(Ipv6Addr::from_bits((0x2001_0db8 << 96) + host));
         assert!(!handshakes.needs_address_validation());
-        let legitimate = begin(&mut handshakes, address(1), 1);
+        let legitimate = start_handshakes(&mut handshakes, address(1), 1);
         for host in 0..2 * HANDSHAKES_PER_ADDRESS_MAX as u128 {
-            begin(&mut handshakes, v6(host), 1);
+            start_handshakes(&mut handshakes, v6(host), 1);
         }
         assert_eq!(handshakes.count, 1 + HANDSHAKES_PER_ADDRESS_MAX);
         assert!(handshakes.needs_address_validation());
-        for many in 0..2 * HANDSHAKES_MAX as u32 {
-            begin(&mut handshakes, address(1000 + many / 60), 1);
+        for index in 0..2 * HANDSHAKES_MAX as u32 {
+            start_handshakes(&mut handshakes, address(1000 + index / 60), 1);
             assert!(handshakes.count <= HANDSHAKES_MAX);
         }
         assert_eq!(handshakes.count, HANDSHAKES_MAX);
@@ -520,12 +520,12 @@ mod tests {
     fn one_user_cannot_exceed_its_connection_limit() {
         let limiter = ConnectionLimiter::new();
         let mut permits: Vec<ConnectionPermit> = (0..CONNECTIONS_PER_USER_MAX)
-            .map(|_| limiter.admit(number(1), client()).unwrap())
+            .map(|_| limiter.admit(user(1), client()).unwrap())
             .collect();
-        assert_eq!(limiter.admit(number(1), client()).err(), Some(ConnectionLimitError::User));
-        assert!(limiter.admit(number(2), client()).is_ok());
+        assert_eq!(limiter.admit(user(1), client()).err(), Some(ConnectionLimitError::User));
+        assert!(limiter.admit(user(2), client()).is_ok());
         permits.pop();
-        assert!(limiter.admit(number(1), client()).is_ok());
+        assert!(limiter.admit(user(1), client()).is_ok());
         drop(permits);
         let table = limiter.table.lock();
         assert_eq!((table.clients, table.nodes, table.users.len()), (0, 0, 0));
@@ -536,26 +536,24 @@ mod tests {
     fn clients_cannot_use_permits_reserved_for_nodes() {
         let limiter = ConnectionLimiter::new();
         let mut permits = Vec::new();
-        while let Ok(permit) = limiter.admit(number(permits.len() / 100), client()) {
+        while let Ok(permit) = limiter.admit(user(permits.len() / 100), client()) {
             permits.push(permit);
         }
         assert_eq!(permits.len(), CONNECTIONS_MAX - CONNECTIONS_FOR_NODES);
-        assert_eq!(limiter.admit(number(9999), client()).err(), Some(ConnectionLimitError::Total));
-        while let Ok(permit) = limiter.admit(number(permits.len() / 100), node()) {
+        assert_eq!(limiter.admit(user(9999), client()).err(), Some(ConnectionLimitError::Total));
+        while let Ok(permit) = limiter.admit(user(permits.len() / 100), node()) {
             permits.push(permit);
         }
         assert_eq!(permits.len(), CONNECTIONS_MAX);
-        assert_eq!(limiter.admit(number(9999), node()).err(), Some(ConnectionLimitError::Total));
+        assert_eq!(limiter.admit(user(9999), node()).err(), Some(ConnectionLimitError::Total));
     }
 
     /// Small requests never wait, and another certificate has its own budget.
     #[tokio::test]
     async fn request_over_budget_waits_until_memory_is_released() {
         let limiter = ConnectionLimiter::new();
-        let (one, other) = (
-            limiter.admit(number(1), client()).unwrap(),
-            limiter.admit(number(2), client()).unwrap(),
-        );
+        let (one, other) =
+            (limiter.admit(user(1), client()).unwrap(), limiter.admit(user(2), client()).unwrap());
         let limit = PeerClass::Client.request_bytes_max();
         let full_budget = one.reserve_request(limit).await;
         assert!(full_budget.is_some());
@@ -575,10 +573,8 @@ mod tests {
     #[tokio::test]
     async fn reply_over_budget_is_rejected() {
         let limiter = ConnectionLimiter::new();
-        let (one, same) = (
-            limiter.admit(number(1), client()).unwrap(),
-            limiter.admit(number(1), client()).unwrap(),
-        );
+        let (one, same) =
+            (limiter.admit(user(1), client()).unwrap(), limiter.admit(user(1), client()).unwrap());
         let limit = PeerClass::Client.reply_bytes_max();
         let half = one.try_reserve_reply(limit / 2).unwrap();
         one.wait_for_reply_capacity().await;
@@ -587,12 +583,12 @@ mod tests {
             one.try_reserve_reply(SMALL_BYTES + 1).is_none()
                 && same.try_reserve_reply(SMALL_BYTES).is_some()
         );
-        let taken = one.wait_for_reply_capacity();
-        tokio::pin!(taken);
-        let waits = tokio::select! { biased; () = &mut taken => false, () = std::future::ready(()) => true };
+        let capacity_available = one.wait_for_reply_capacity();
+        tokio::pin!(capacity_available);
+        let waits = tokio::select! { biased; () = &mut capacity_available => false, () = std::future::ready(()) => true };
         assert!(waits);
         drop((half, rest));
-        taken.await;
+        capacity_available.await;
     }
 
     /// The class limit is lower than the sum of the per-certificate limits.
@@ -601,11 +597,11 @@ mod tests {
         let limiter = ConnectionLimiter::new();
         let limit = PeerClass::Client.reply_bytes_max();
         let permits: Vec<ConnectionPermit> =
-            (0..10).map(|user_id| limiter.admit(number(user_id), client()).unwrap()).collect();
+            (0..10).map(|user_id| limiter.admit(user(user_id), client()).unwrap()).collect();
         let reservations: Vec<ReplyPermit> =
             permits.iter().filter_map(|permit| permit.try_reserve_reply(limit)).collect();
         assert_eq!(reservations.len(), PeerClass::Client.reply_bytes_all_max() / limit);
-        let node = limiter.admit(number(99), node()).unwrap();
+        let node = limiter.admit(user(99), node()).unwrap();
         assert!(node.try_reserve_reply(PeerClass::Node.reply_bytes_max()).is_some());
     }
 }

@@ -38,8 +38,8 @@ pub struct Authority {
     certificate: CertificateDer<'static>,
     /// The certificate in its original PEM form.
     pem: String,
-    /// The path of the register of issued certificates, next to the key. Unset until the key has a
-    /// path.
+    /// The path of the register (the log of issued certificates), next to the key. Unset until the
+    /// key has a path.
     register: OnceLock<PathBuf>,
 }
 

@@ -30,11 +30,11 @@ pub(crate) async fn write<Permit>(
     mut queue: mpsc::Receiver<(EncodedFrame, Permit)>,
 ) -> Result<(), quinn::WriteError> {
     let mut batch = Vec::with_capacity(GATHER_FRAMES);
-    let is_parallel = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
     while queue.recv_many(&mut batch, GATHER_FRAMES).await > 0 {
         // A multi-threaded runtime runs a task right after its waker, which would give each frame
         // its own packet.
-        if is_parallel && batch.len() < GATHER_FRAMES {
+        if is_multi_threaded && batch.len() < GATHER_FRAMES {
             tokio::task::yield_now().await;
             let free_slots = GATHER_FRAMES - batch.len();
             batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(free_slots));
@@ -111,10 +111,10 @@ impl FrameReader {
     }
 
     /// Reads only the prefix of the next frame. Returns `None` at the end of the stream.
-    pub(crate) async fn head(&mut self) -> Result<Option<FramePrefix>, FrameReadError> {
+    pub(crate) async fn prefix(&mut self) -> Result<Option<FramePrefix>, FrameReadError> {
         loop {
-            if let Some(head) = FramePrefix::peek(&self.partial)? {
-                return Ok(Some(head));
+            if let Some(prefix) = FramePrefix::peek(&self.partial)? {
+                return Ok(Some(prefix));
             }
             let missing = FIXED_BYTES - self.partial.len();
             if self.chunk.is_empty() && !self.read(missing).await? {

@@ -76,7 +76,7 @@ impl FaultySocket {
     /// Drops, sends or delays one datagram. QUIC considers it sent in all cases.
     fn send_with_faults(&self, datagram: &Transmit<'_>) -> io::Result<()> {
         let DatagramOutcome::Arrives { at_micros, duplicated } =
-            self.faults.delivery(datagram.destination, datagram.contents.len())
+            self.faults.decide_outcome(datagram.destination, datagram.contents.len())
         else {
             return Ok(());
         };

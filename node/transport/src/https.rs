@@ -191,9 +191,10 @@ mod tests {
         );
         fs::rename(&other, &certificate).expect("the same directory");
         fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).expect("writable");
-        let open = https.resolver.reload().expect_err("the key is readable by others");
+        let exposed = https.resolver.reload().expect_err("the key is readable by others");
         assert!(
-            matches!(open, IdentityError::Exposed { mode: 0o640, .. }) && is_valid_for("a.example")
+            matches!(exposed, IdentityError::Exposed { mode: 0o640, .. })
+                && is_valid_for("a.example")
         );
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("writable");
         https.resolver.reload().expect("both files are valid");

@@ -175,8 +175,8 @@ impl Link {
         let hello_reply = hello_reply.expect("there is at least one channel");
         // Start this only now, so that the peer rejects an already expired certificate with its own
         // reason.
-        let end = close_on_expiry(guard.connection.clone(), expires);
-        guard.tasks.push(tokio::spawn(end));
+        let expiry_task = close_on_expiry(guard.connection.clone(), expires);
+        guard.tasks.push(tokio::spawn(expiry_task));
         Ok(Link {
             guard,
             channels: channels.try_into().expect("one queue per channel"),
@@ -330,10 +330,10 @@ async fn read_large_replies(connection: quinn::Connection, pending: Arc<PendingR
         let connection = connection.clone();
         tokio::spawn(async move {
             let mut reader = FrameReader::for_single_frame(stream);
-            match reader.head().await {
+            match reader.prefix().await {
                 // Skip replies with no pending request, so that a server cannot make this side
                 // buffer unrequested data.
-                Ok(Some(head)) if !pending.expects(head.id) => return,
+                Ok(Some(prefix)) if !pending.expects(prefix.id) => return,
                 Ok(_) => {}
                 Err(error) => return fail_link(&connection, &pending, Some(error)),
             }
@@ -371,7 +371,7 @@ struct PendingRequests(Mutex<PendingTable>);
 
 #[derive(Default)]
 struct PendingTable {
-    open: HashMap<u64, oneshot::Sender<CallResult>>,
+    by_id: HashMap<u64, oneshot::Sender<CallResult>>,
     close_reason: Option<String>,
 }
 
@@ -382,33 +382,33 @@ impl PendingRequests {
             return Err(CallError::Down(reason.clone()));
         }
         let (sender, receiver) = oneshot::channel();
-        table.open.insert(id, sender);
+        table.by_id.insert(id, sender);
         Ok(PendingReply { receiver, table: self.clone(), id })
     }
 
     /// Returns true if a request with this ID is pending.
     fn expects(&self, id: u64) -> bool {
-        self.0.lock().open.contains_key(&id)
+        self.0.lock().by_id.contains_key(&id)
     }
 
     fn complete(&self, frame: &Frame) {
-        let sender = self.0.lock().open.remove(&frame.id);
+        let sender = self.0.lock().by_id.remove(&frame.id);
         if let Some(sender) = sender {
-            let answer = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
-            let _ = sender.send(answer); // The caller may have been cancelled.
+            let result = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
+            let _ = sender.send(result); // The caller may have been cancelled.
         }
     }
 
     fn fail_all(&self, reason: &str) {
-        let open = {
+        let senders = {
             let mut table = self.0.lock();
             if table.close_reason.is_some() {
                 return; // Keep the first reason.
             }
             table.close_reason = Some(reason.to_owned());
-            std::mem::take(&mut table.open)
+            std::mem::take(&mut table.by_id)
         };
-        for sender in open.into_values() {
+        for sender in senders.into_values() {
             let _ = sender.send(Err(CallError::Lost(reason.to_owned())));
         }
     }
@@ -431,7 +431,7 @@ impl PendingReply {
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        self.table.0.lock().open.remove(&self.id);
+        self.table.0.lock().by_id.remove(&self.id);
     }
 }
 
@@ -455,8 +455,8 @@ mod tests {
         Frame::parse(&bytes.into()).unwrap()
     }
 
-    fn open(pending: &PendingRequests) -> usize {
-        pending.0.lock().open.len()
+    fn pending_count(pending: &PendingRequests) -> usize {
+        pending.0.lock().by_id.len()
     }
 
     /// Replies may arrive in any order, and each removes its entry.
@@ -465,9 +465,9 @@ mod tests {
         let pending = Arc::new(PendingRequests::default());
         let (one, two) = (pending.register(1).unwrap(), pending.register(2).unwrap());
         pending.complete(&pong(2));
-        assert_eq!(open(&pending), 1);
+        assert_eq!(pending_count(&pending), 1);
         pending.complete(&pong(1));
-        assert_eq!(open(&pending), 0);
+        assert_eq!(pending_count(&pending), 0);
         assert!(one.receive().await.is_ok() && two.receive().await.is_ok());
     }
 
@@ -477,17 +477,17 @@ mod tests {
     async fn cancelled_request_is_removed_from_table() {
         let pending = Arc::new(PendingRequests::default());
         drop(pending.register(1).unwrap());
-        assert_eq!(open(&pending), 0);
-        let gone = pending.register(2).unwrap().receive();
+        assert_eq!(pending_count(&pending), 0);
+        let cancelled = pending.register(2).unwrap().receive();
         tokio::select! { biased;
-            _ = gone => panic!("no reply was sent"),
+            _ = cancelled => panic!("no reply was sent"),
             () = std::future::ready(()) => (),
         }
-        assert_eq!(open(&pending), 0);
+        assert_eq!(pending_count(&pending), 0);
         for id in [1, 2, 2, 99] {
             pending.complete(&pong(id));
         }
-        assert_eq!(open(&pending), 0);
+        assert_eq!(pending_count(&pending), 0);
     }
 
     #[tokio::test]
@@ -498,6 +498,6 @@ mod tests {
         pending.fail_all("second");
         assert_eq!(early.receive().await, Err(CallError::Lost("first".into())));
         assert_eq!(pending.register(2).err(), Some(CallError::Down("first".into())));
-        assert_eq!(open(&pending), 0);
+        assert_eq!(pending_count(&pending), 0);
     }
 }

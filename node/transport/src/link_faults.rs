@@ -32,7 +32,7 @@ pub struct LinkFaults {
     me: NodeId,
     started: Instant,
     /// True if any member has a rule. If not, the lock is skipped.
-    any: AtomicBool,
+    has_rules: AtomicBool,
     state: Mutex<LinkFaultState>,
 }
 
@@ -51,7 +51,7 @@ impl LinkFaults {
         LinkFaults {
             me,
             started: Instant::now(),
-            any: AtomicBool::new(false),
+            has_rules: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -96,23 +96,23 @@ impl LinkFaults {
                 });
             }
         }
-        self.any.store(!models.is_empty(), Ordering::Release);
+        self.has_rules.store(!models.is_empty(), Ordering::Release);
     }
 
     /// Returns true if any fault is active for this address.
     pub(crate) fn has_faults(&self, to: SocketAddr) -> bool {
-        self.any.load(Ordering::Acquire) && {
+        self.has_rules.load(Ordering::Acquire) && {
             let state = self.state.lock();
             let model = state.models.get(&canonical(to));
             model.is_some_and(|(_, model)| model.has_rules_at(wall_ms()))
         }
     }
 
-    /// Decides the delivery of a datagram of the given size.
-    pub(crate) fn delivery(&self, to: SocketAddr, bytes: usize) -> DatagramOutcome {
+    /// Decides the outcome for a datagram of the given size.
+    pub(crate) fn decide_outcome(&self, to: SocketAddr, bytes: usize) -> DatagramOutcome {
         let now = self.micros(Instant::now());
         match self.state.lock().models.get_mut(&canonical(to)) {
-            Some((_, model)) => model.delivery(bytes, now, wall_ms()),
+            Some((_, model)) => model.decide_outcome(bytes, now, wall_ms()),
             None => DatagramOutcome::Arrives { at_micros: now, duplicated: false },
         }
     }
@@ -203,7 +203,7 @@ mod tests {
             faults.set_faults(7, std::slice::from_ref(&flaky));
             let lost = |number| {
                 before_each(&faults, number);
-                faults.delivery(at(2), 100) == DatagramOutcome::Lost
+                faults.decide_outcome(at(2), 100) == DatagramOutcome::Lost
             };
             (0..200).map(lost).collect()
         };

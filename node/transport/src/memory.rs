@@ -213,9 +213,9 @@ impl Network {
         to: NodeId,
         frame: EncodedFrame,
     ) -> Result<Option<(Epoch, Reply)>, CallError> {
-        let gone = || CallError::Lost("the node disconnected".into());
+        let disconnected = || CallError::Lost("the node disconnected".into());
         let Some(bytes) = self.deliver(me, to, frame).await else { return Ok(None) };
-        let handler = self.handler(to).ok_or_else(gone)?;
+        let handler = self.handler(to).ok_or_else(disconnected)?;
         let frame = Frame::parse(&bytes)?;
         let (envelope, request) = frame.request()?;
         let is_node = envelope.role == Role::Node; // A client's certificate does not name a member.
@@ -232,14 +232,14 @@ impl Network {
                     handler: handler.clone(),
                     reply,
                 };
-                pausable.await.ok_or_else(gone)?
+                pausable.await.ok_or_else(disconnected)?
             }
         };
         if !self.is_plugged(to, &handler) {
-            return Err(gone());
+            return Err(disconnected());
         }
         let frame = encode_reply(frame.kind, 1, handler.epoch(), &reply)?;
-        let frame = self.wire_version(to).write(frame);
+        let frame = self.wire_version(to).reencode(frame);
         drop(handler);
         let Some(bytes) = self.deliver(to, me, frame).await else { return Ok(None) };
         Ok(Some(Frame::parse(&bytes)?.reply()?))
@@ -254,7 +254,7 @@ impl Network {
     }
 
     fn is_plugged(&self, node: NodeId, handler: &Arc<dyn Handler>) -> bool {
-        self.state.lock().nodes.get(&node).is_some_and(|now| Arc::ptr_eq(now, handler))
+        self.state.lock().nodes.get(&node).is_some_and(|current| Arc::ptr_eq(current, handler))
     }
 }
 
@@ -388,7 +388,7 @@ impl Transport for MemoryTransport {
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         let (network, me) = (self.network.clone(), self.me);
         Box::pin(async move {
-            let frame = network.wire_version(me).write(encode_request(1, &envelope, &request)?);
+            let frame = network.wire_version(me).reencode(encode_request(1, &envelope, &request)?);
             network.wait_until_running(me).await;
             if network.handler(to).is_none() {
                 return Err(CallError::Down("the node is not listening".into()));
@@ -404,11 +404,11 @@ impl Transport for MemoryTransport {
             // Use a separate task, so that dropping the call does not cancel the request.
             let task = tokio::spawn(network.round_trip(me, to, frame));
             match task.await {
-                Ok(Ok(Some(answer))) => Ok(answer),
+                Ok(Ok(Some(reply))) => Ok(reply),
                 // The message was dropped; the caller's deadline applies.
                 Ok(Ok(None)) => std::future::pending().await,
                 Ok(Err(error)) => Err(error),
-                Err(end) => match end.try_into_panic() {
+                Err(join_error) => match join_error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     Err(_) => std::future::pending().await, // The runtime is shutting down.
                 },

@@ -110,12 +110,12 @@ impl Peers {
         self.quic.set_members(peers);
         let mut slots = self.slots.lock();
         slots.retain(|node, slot| {
-            let stays = peers.contains(&(*node, slot.address));
-            if !stays {
+            let keep = peers.contains(&(*node, slot.address));
+            if !keep {
                 slot.task.abort();
             }
             slot.is_provisional = false;
-            stays
+            keep
         });
         self.changed.notify_waiters(); // A caller may be waiting for a node that was removed.
         for (node, address) in peers.iter().copied().filter(|(node, _)| Some(*node) != self.me) {
@@ -246,9 +246,9 @@ async fn maintain_link(
 ) {
     let (mut backoff, mut has_failed) = (BACKOFF_MIN, false);
     loop {
-        let Some(owner) = peers.upgrade() else { return };
-        let (quic, role, me) = (owner.quic.clone(), owner.role, owner.me);
-        drop(owner);
+        let Some(strong) = peers.upgrade() else { return };
+        let (quic, role, me) = (strong.quic.clone(), strong.role, strong.me);
+        drop(strong);
         let dial = || quic.dial(address, ExpectedPeer::Node(node), role, me);
         let reason = match dial_with_redial(dial, &dial_now).await {
             // The peer is busy with many handshakes. Retry without failing callers that wait for
@@ -263,16 +263,16 @@ async fn maintain_link(
                 let mut link = Arc::new(link);
                 tracing::debug!(%node, %address, "connected");
                 loop {
-                    let Some(owner) = peers.upgrade() else { return };
-                    let access = owner.access.get().cloned();
+                    let Some(strong) = peers.upgrade() else { return };
+                    let access = strong.access.get().cloned();
                     if access.as_ref().is_some_and(|access| link.is_revoked(&access.borrow())) {
                         link.close();
                         break REVOKED.to_owned();
                     }
-                    owner.publish(node, &dial_now, Ok(link.clone()));
-                    drop(owner);
+                    strong.publish(node, &dial_now, Ok(link.clone()));
+                    drop(strong);
                     tokio::select! { biased;
-                        end = link.closed() => break end.to_string(),
+                        close_reason = link.closed() => break close_reason.to_string(),
                         // The next iteration reports the revocation.
                         () = wait_for_revocation(&link, access) => {}
                         replacement = dial_replacement(&link, &dial) => link = replacement,
@@ -282,9 +282,9 @@ async fn maintain_link(
             Err(error) => error.to_string(),
         };
         tracing::debug!(%node, %address, %reason, "not connected");
-        let Some(owner) = peers.upgrade() else { return };
-        owner.publish(node, &dial_now, Err(LinkDown::Failed(reason)));
-        drop(owner);
+        let Some(strong) = peers.upgrade() else { return };
+        strong.publish(node, &dial_now, Err(LinkDown::Failed(reason)));
+        drop(strong);
         has_failed = true;
         // Always wait the minimum backoff, because a peer that rejects this node may keep
         // triggering redials.

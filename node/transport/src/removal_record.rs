@@ -3,7 +3,7 @@
 //! The record is stored outside the data directories, so it survives when those are restored from a
 //! backup or rolled back. Each node stores one next to its key, and `atoll` stores one next to the
 //! operator's certificate and in the cluster's directory. It holds removals only, so applying an
-//! outdated record never gives a user a right.
+//! outdated record never grants a permission.
 //!
 //! The file is named `removed-access-<cluster ID>` and holds an encoded [`AccessControl`] followed
 //! by its BLAKE3 hash. It does not exist until something has been removed.
@@ -77,15 +77,15 @@ pub(crate) fn load_any(dir: &Path) -> Result<AccessControl, RecordError> {
     Ok(all)
 }
 
-/// Adds the removals in `access` to a record, and drops the grants that were given again. The
-/// update is atomic and durable. A corrupt record is replaced.
+/// Adds the removals in `access` to a record, and drops the removals of grants that have been
+/// reissued. The update is atomic and durable. A corrupt record is replaced.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn update(path: &Path, access: &AccessControl) -> Result<(), RecordError> {
     let changed = || {
         let recorded =
-            load(path).map(|found| found.unwrap_or_else(|| AccessControl::default().removals()));
+            load(path).map(|stored| stored.unwrap_or_else(|| AccessControl::default().removals()));
         let mut joined = access.clone();
         recorded.iter().for_each(|recorded| joined.join(recorded));
         Some(joined.removals()).filter(|next| recorded.as_ref().ok() != Some(next))

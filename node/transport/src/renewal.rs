@@ -57,7 +57,7 @@ impl CertificateState {
         self.problem.lock().clone()
     }
 
-    fn set(&self, expires: SystemTime) {
+    fn set_expiry(&self, expires: SystemTime) {
         let since_1970 = expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         self.expires_ms.store(ms, Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl Renewal {
     pub fn new(quic: Quic, identity: &Identity, node: NodeId) -> Self {
         let files = identity.files().clone();
         let state = Arc::new(CertificateState::default());
-        state.set(identity.expires());
+        state.set_expiry(identity.expires());
         if let Err(error) = identity.check(SystemTime::now()) {
             tracing::error!(%error, "this node's certificate is invalid; peers will reject it");
             state.set_problem(error.to_string());
@@ -147,7 +147,7 @@ impl Renewal {
             }
             Ok(Some(expires)) => {
                 tracing::info!(expires_in_days = days_left(expires), "certificate renewed");
-                self.state.set(expires);
+                self.state.set_expiry(expires);
                 self.last_warning_days = None;
                 ReloadOutcome::Renewed(expires)
             }

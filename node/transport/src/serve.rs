@@ -91,18 +91,18 @@ struct Listener {
 impl Listener {
     fn start_handshake(self: &Arc<Self>, incoming: quinn::Incoming) {
         let mut handshakes = self.handshakes.lock(); // Hold the lock until the task is registered.
-        let number = handshakes.next_id(incoming.remote_address().ip());
+        let handshake_id = handshakes.next_id(incoming.remote_address().ip());
         let listener = self.clone();
         let task = tokio::spawn(async move {
             let handshake = tokio::time::timeout(HELLO_TIMEOUT, incoming.into_future()).await;
-            listener.handshakes.lock().remove(number);
+            listener.handshakes.lock().remove(handshake_id);
             match handshake {
                 Ok(Ok(connection)) => listener.admit(connection).await,
                 Ok(Err(error)) => tracing::debug!(%error, "handshake failed"),
                 Err(_) => tracing::debug!("handshake timed out"),
             }
         });
-        handshakes.insert(number, task.abort_handle());
+        handshakes.insert(handshake_id, task.abort_handle());
     }
 
     async fn admit(&self, connection: quinn::Connection) {
@@ -178,10 +178,10 @@ impl InboundConnection {
             expiring.close(EXPIRED.into(), b"certificate expired");
         });
         tasks.spawn(self.clone().close_when_revoked(access));
-        let silent = self.clone();
+        let inbound = self.clone();
         tasks.spawn(async move {
-            if tokio::time::timeout(HELLO_TIMEOUT, silent.wait_for_hello()).await.is_err() {
-                silent.connection.close(6u32.into(), b"no hello");
+            if tokio::time::timeout(HELLO_TIMEOUT, inbound.wait_for_hello()).await.is_err() {
+                inbound.connection.close(6u32.into(), b"no hello");
             }
         });
         while let Ok((send, receive)) = self.connection.accept_bi().await {
@@ -200,7 +200,8 @@ impl InboundConnection {
     }
 
     async fn wait_for_hello(&self) {
-        let _ = self.hello_received.acquire().await; // Returns an error once the semaphore is closed.
+        // Returns an error once the semaphore is closed.
+        let _ = self.hello_received.acquire().await;
     }
 
     /// Serves one channel until it ends.
@@ -286,7 +287,7 @@ impl InboundConnection {
     }
 
     async fn serve_large_request(&self, mut reader: FrameReader) {
-        let (head, received) =
+        let (prefix, received) =
             match tokio::time::timeout(RECEIVE_TIMEOUT, self.receive_large_request(&mut reader))
                 .await
             {
@@ -305,7 +306,7 @@ impl InboundConnection {
                 }
             }
         };
-        let (reply, memory) = self.encode(head.kind, head.id, reply);
+        let (reply, memory) = self.encode(prefix.kind, prefix.id, reply);
         let _ = send_on_new_stream(&self.connection, reply).await;
         drop((received, memory));
     }
@@ -316,20 +317,20 @@ impl InboundConnection {
         &self,
         reader: &mut FrameReader,
     ) -> Result<Option<(FramePrefix, LargeRequest)>, FrameReadError> {
-        let Some(head) = reader.head().await? else { return Ok(None) };
-        if head.reply {
+        let Some(prefix) = reader.prefix().await? else { return Ok(None) };
+        if prefix.reply {
             return Err(FrameError::Direction.into());
         }
-        if !self.holder.roles.may_send(head.kind) {
+        if !self.holder.roles.may_send(prefix.kind) {
             reader.discard().await;
             let detail =
-                format!("the certificate is not permitted to send {:?} requests", head.kind);
+                format!("the certificate is not permitted to send {:?} requests", prefix.kind);
             let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
-            return Ok(Some((head, LargeRequest::Refused(Box::new(refusal)))));
+            return Ok(Some((prefix, LargeRequest::Refused(Box::new(refusal)))));
         }
-        let memory = self.connection_permit.reserve_request(head.length).await;
+        let memory = self.connection_permit.reserve_request(prefix.length).await;
         let frame = reader.next().await?;
-        Ok(frame.map(|frame| (head, LargeRequest::Frame { frame, _memory: memory })))
+        Ok(frame.map(|frame| (prefix, LargeRequest::Frame { frame, _memory: memory })))
     }
 
     /// Closes a connection after a framing error, from which the stream cannot recover.
@@ -342,7 +343,7 @@ impl InboundConnection {
     /// been accepted.
     fn dispatch(&self, frame: &Frame, channel_class: &mut Option<Channel>) -> HandlerReply {
         let (envelope, request) = match frame.request() {
-            Ok(both) => both,
+            Ok(decoded) => decoded,
             Err(error) => return refuse(ErrorCode::Malformed, error.to_string()),
         };
         let role = envelope.role;
@@ -365,12 +366,12 @@ impl InboundConnection {
             return refuse(ErrorCode::NotPermitted, reason);
         }
         if let Request::Hello(hello) = request {
-            let answer = self.hello(&hello, role);
-            if matches!(answer, HandlerReply::Ready(Reply::Welcome(_))) {
+            let response = self.handle_hello(&hello, role);
+            if matches!(response, HandlerReply::Ready(Reply::Welcome(_))) {
                 self.hello_received.close();
                 channel_class.get_or_insert(hello.channel);
             }
-            return answer;
+            return response;
         }
         if channel_class.is_none() {
             return refuse(
@@ -384,7 +385,7 @@ impl InboundConnection {
         self.handler.clone().handle(caller, envelope, request)
     }
 
-    fn hello(&self, hello: &atoll_wire::Hello, role: atoll_wire::Role) -> HandlerReply {
+    fn handle_hello(&self, hello: &atoll_wire::Hello, role: atoll_wire::Role) -> HandlerReply {
         let local_cluster = self.handler.cluster();
         if hello.cluster.is_some_and(|peer_cluster| peer_cluster != local_cluster.0) {
             return refuse(

@@ -3,7 +3,7 @@
 //!
 //! | setting | value | effect of the default |
 //! |---|---|---|
-//! | reset key and connection-id key | derived from our private key | a restarted peer is noticed after 10 to 30 s |
+//! | reset and connection ID keys | derived from private key | peer restart noticed in 10-30 s |
 //! | keep-alive, idle timeout | 1 s, 5 s | a vanished peer is noticed after 30 s |
 //! | resumption, tickets, 0-RTT | off on both sides | expired certificates are accepted |
 //! | socket buffers | 4 MiB | packets are lost at 256 requests in flight |
@@ -282,8 +282,8 @@ impl Quic {
             let connection = connecting.await.map_err(handshake_error)?;
             Link::open(connection, role, me, expires).await
         };
-        let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
-        dialled.unwrap_or(Err(timeout_error))
+        let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
+        result.unwrap_or(Err(timeout_error))
     }
 
     /// Closes all connections and waits up to `timeout` for the peers to be notified. Without this

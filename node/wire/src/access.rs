@@ -363,7 +363,7 @@ impl AccessControl {
     ///
     /// # Errors
     /// Fails without modifying the state if the change is invalid.
-    pub fn change(
+    pub fn apply_change(
         &mut self,
         change: &AccessChange,
         node: u32,

@@ -1,4 +1,6 @@
-//! Backup files store the same bytes, so this format must never change.
+//! Backup messages.
+//!
+//! Backup files store rows in the same encoding, so this format must never change.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
@@ -84,9 +86,9 @@ pub struct BackupPage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupRow {
     /// The number of the keyspace, as assigned by the storage layer.
-    pub space: u8,
+    pub keyspace: u8,
     /// The storage key, 1 to 65,535 bytes.
-    pub row: Bytes,
+    pub key: Bytes,
     /// The stored value.
     pub value: Bytes,
 }
@@ -101,13 +103,13 @@ impl BackupPage {
     #[must_use]
     pub fn with_rows(self, rows: &[BackupRow]) -> Self {
         assert!(rows.len() <= DUMP_ROWS_MAX, "a page has at most {DUMP_ROWS_MAX} rows");
-        let bytes = |row: &BackupRow| BackupRow::HEADER_BYTES + row.row.len() + row.value.len();
+        let bytes = |row: &BackupRow| BackupRow::HEADER_BYTES + row.key.len() + row.value.len();
         let mut out = Vec::with_capacity(rows.iter().map(bytes).sum());
-        for BackupRow { space, row, value } in rows {
-            out.put_u8(*space);
-            out.put_u16(u16::try_from(row.len()).expect("a storage key is shorter than 64 KiB"));
+        for BackupRow { keyspace, key, value } in rows {
+            out.put_u8(*keyspace);
+            out.put_u16(u16::try_from(key.len()).expect("a storage key is shorter than 64 KiB"));
             out.put_u32(u32::try_from(value.len()).expect("a frame is below 4 GiB"));
-            out.put_slice(row);
+            out.put_slice(key);
             out.put_slice(value);
         }
         BackupPage { rows: out.into(), ..self }
@@ -122,13 +124,13 @@ impl BackupPage {
             if rows.len() == DUMP_ROWS_MAX || remaining.len() < BackupRow::HEADER_BYTES {
                 return None;
             }
-            let (space, row, value) =
+            let (keyspace, key_len, value_len) =
                 (remaining.get_u8(), remaining.get_u16(), remaining.get_u32());
-            if row == 0 {
+            if key_len == 0 {
                 return None;
             }
-            let row = take_bytes(&mut remaining, row.into())?;
-            rows.push(BackupRow { space, row, value: take_bytes(&mut remaining, value)? });
+            let key = take_bytes(&mut remaining, key_len.into())?;
+            rows.push(BackupRow { keyspace, key, value: take_bytes(&mut remaining, value_len)? });
         }
         Some(rows)
     }

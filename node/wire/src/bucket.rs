@@ -27,7 +27,7 @@ pub use registry::{
     ResolveBucketError,
 };
 
-/// 16 bytes of blake3 over (name, kind, N, generation).
+/// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N and generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 16]);
 

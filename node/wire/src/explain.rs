@@ -99,7 +99,7 @@ impl ReplicaHealth {
         match self {
             ReplicaHealth::Up => "up",
             ReplicaHealth::Unknown => "unknown",
-            ReplicaHealth::Silent => "silent",
+            ReplicaHealth::Silent => "no response",
             ReplicaHealth::Recovering => "recovering",
             ReplicaHealth::Down(_) => "down",
         }

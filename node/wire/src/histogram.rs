@@ -48,9 +48,9 @@ impl SparseHistogram {
     /// Returns the sum of two histograms.
     #[must_use]
     pub fn merged(&self, other: &SparseHistogram) -> SparseHistogram {
-        let (one, another) = (self.dense_counts(), other.dense_counts());
+        let (left, right) = (self.dense_counts(), other.dense_counts());
         SparseHistogram::from_counts(std::array::from_fn(|index| {
-            one[index].saturating_add(another[index])
+            left[index].saturating_add(right[index])
         }))
     }
 
@@ -110,7 +110,7 @@ pub fn upper_bound(bucket: usize) -> Duration {
 mod tests {
     use super::*;
 
-    fn times(micros: impl IntoIterator<Item = u64>) -> SparseHistogram {
+    fn histogram(micros: impl IntoIterator<Item = u64>) -> SparseHistogram {
         let mut counts = [0; HISTOGRAM_BUCKETS];
         micros.into_iter().for_each(|micros| counts[bucket(Duration::from_micros(micros))] += 1);
         SparseHistogram::from_counts(counts)
@@ -128,9 +128,10 @@ mod tests {
     /// The difference of two snapshots covers the interval between them, except after a restart.
     #[test]
     fn histograms_can_be_subtracted_and_merged() {
-        let (before, after) = (times([100; 90]), times([100; 90].into_iter().chain([5_000; 10])));
+        let (before, after) =
+            (histogram([100; 90]), histogram([100; 90].into_iter().chain([5_000; 10])));
         let between = after.since(&before);
-        assert_eq!(between, times([5_000; 10]));
+        assert_eq!(between, histogram([5_000; 10]));
         assert_eq!(before.since(&after), before, "lower counts indicate a restart");
         assert_eq!(before.merged(&between), after);
         assert_eq!((after.total(), after.since(&after)), (100, SparseHistogram::default()));
@@ -139,14 +140,14 @@ mod tests {
     /// An empty histogram has no quantiles.
     #[test]
     fn quantiles_are_accurate_within_25_percent() {
-        let times = times([100; 98].into_iter().chain([5_000, 70_000]));
-        let close = |found: Option<Duration>, micros: u64| {
-            let (found, exact) = (found.expect("100 samples"), Duration::from_micros(micros));
-            assert!(exact <= found && found <= exact * 5 / 4, "{found:?} {exact:?}");
+        let times = histogram([100; 98].into_iter().chain([5_000, 70_000]));
+        let assert_close = |actual: Option<Duration>, micros: u64| {
+            let (actual, exact) = (actual.expect("100 samples"), Duration::from_micros(micros));
+            assert!(exact <= actual && actual <= exact * 5 / 4, "{actual:?} {exact:?}");
         };
-        close(times.tail_quantile(2), 100);
-        close(times.tail_quantile(100), 5_000);
-        close(times.tail_quantile(1000), 70_000);
+        assert_close(times.tail_quantile(2), 100);
+        assert_close(times.tail_quantile(100), 5_000);
+        assert_close(times.tail_quantile(1000), 70_000);
         assert_eq!(SparseHistogram::default().tail_quantile(2), None);
         let buckets: Vec<(Duration, Duration, u64)> = times.buckets().collect();
         assert_eq!(buckets.iter().map(|(.., count)| *count).collect::<Vec<_>>(), [98, 1, 1]);

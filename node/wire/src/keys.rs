@@ -83,7 +83,7 @@ pub struct ScanRequest {
     /// The maximum number of rows, up to [`SCAN_ROWS_MAX`].
     pub limit: u16,
     /// Empty for a listing. Otherwise the last row (inclusive) of a range that is being repaired:
-    /// the answer then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
+    /// the reply then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
     /// of 0 it only reports quarantined ranges, of any partition.
     pub through: Bytes,
 }

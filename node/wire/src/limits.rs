@@ -42,7 +42,7 @@ pub const TRANSACTION_KEYS_MAX: usize = 100;
 
 /// Maximum total length of a transaction's keys. The anchor key stores them until all keys have
 /// learned the outcome.
-pub const TRANSACTION_NAMES_BYTES_MAX: usize = 24 << 10;
+pub const TRANSACTION_KEY_BYTES_MAX: usize = 24 << 10;
 
 /// Maximum tail size of a transaction frame: 4 MiB of values plus encoding overhead.
 pub const TRANSACTION_TAIL_BYTES_MAX: usize = (4 << 20) + (64 << 10);

@@ -111,8 +111,10 @@ impl ManyReply {
         let mut out = Vec::new();
         for reply in replies {
             let (head, tail) = match reply {
-                Reply::Written(stored) => (ReplyHeader::Written(stored.clone()), Bytes::new()),
-                Reply::Found(found) => (ReplyHeader::Found(found.clone()), found.reading.clone()),
+                Reply::Written(response) => (ReplyHeader::Written(response.clone()), Bytes::new()),
+                Reply::Found(response) => {
+                    (ReplyHeader::Found(response.clone()), response.reading.clone())
+                }
                 Reply::Failed(failure) => (ReplyHeader::Failed(failure.clone()), Bytes::new()),
                 other => panic!("{other:?} is not a reply to a write or a read"),
             };
@@ -134,9 +136,11 @@ impl ManyReply {
             let (bytes, head): (u32, ReplyHeader) = parts::take(&mut remaining)?;
             let tail = take_bytes(&mut remaining, bytes)?;
             replies.push(match head {
-                ReplyHeader::Found(found) => Reply::Found(ReadResponse { reading: tail, ..found }),
+                ReplyHeader::Found(response) => {
+                    Reply::Found(ReadResponse { reading: tail, ..response })
+                }
                 _ if !tail.is_empty() => return None,
-                ReplyHeader::Written(stored) => Reply::Written(stored),
+                ReplyHeader::Written(response) => Reply::Written(response),
                 ReplyHeader::Failed(failure) => Reply::Failed(failure),
             });
         }

@@ -11,7 +11,7 @@ use crate::parts;
 /// Proposes a ring change. A node that is not the Raft leader replies with the leader's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeRequest {
-    /// Tail: the [`atoll_ring::Command`] in postcard.
+    /// Tail: the [`atoll_ring::MembershipCommand`] in postcard.
     #[serde(skip)]
     pub command: Bytes,
 }

@@ -146,7 +146,7 @@ pub struct BucketsReply {
 /// The reply to a view query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewReply {
-    /// Tail: the [`atoll_ring::Update`] in postcard.
+    /// Tail: the [`atoll_ring::ViewUpdate`] in postcard.
     #[serde(skip)]
     pub view: Bytes,
 }
@@ -164,7 +164,7 @@ pub struct NodeStatus {
     pub version: String,
     /// Milliseconds since it started.
     pub uptime_ms: u64,
-    /// Milliseconds since 1970 by its wall clock; shown so that a clock that is off can be seen.
+    /// Its wall clock time in milliseconds since 1970, reported to make clock skew visible.
     pub wall_ms: u64,
     /// The offset of its clock from the median of all clocks that it has compared, in milliseconds.
     pub clock_ahead_ms: i64,
@@ -284,7 +284,7 @@ pub struct WriteResponse {
     /// The replicas that responded.
     pub receipt: Receipt,
     /// Empty unless [`WriteRequest::returning`](crate::WriteRequest::returning) was set. Also empty
-    /// for a strong key, inside a [`ManyRequest`](crate::ManyRequest).
+    /// for a strong key and inside a [`ManyRequest`](crate::ManyRequest).
     pub returned: ReturnedValue,
 }
 
@@ -531,7 +531,7 @@ impl ReplicaOutcome {
             ReplicaOutcome::NotContacted => "not contacted",
             ReplicaOutcome::Pending => "pending",
             ReplicaOutcome::Down => "down",
-            ReplicaOutcome::Silent => "silent",
+            ReplicaOutcome::Silent => "no response",
             ReplicaOutcome::Corrupt => "corrupt",
             ReplicaOutcome::Refused => "refused",
             ReplicaOutcome::NoData => "no data",
@@ -553,7 +553,7 @@ pub struct RepairStarted {
 pub struct RecallReply {
     /// True if another process with the caller's node ID is still responding.
     pub is_duplicate: bool,
-    /// The sender's start with the highest number that this node knew before.
+    /// The highest-numbered start of the sender that this node knew before the request.
     pub start: NodeStart,
     /// This node has promised no ballot of a higher round, for any key.
     pub round: u32,

@@ -57,7 +57,7 @@ impl Trace {
     }
 
     /// Merges the trace of another node.
-    pub fn absorb(&mut self, other: Trace) {
+    pub fn merge(&mut self, other: Trace) {
         other.steps.into_iter().for_each(|step| self.push(step));
         let capacity = STEPS_MAX.saturating_sub(self.untraced.len());
         self.untraced.extend(other.untraced.into_iter().take(capacity));

@@ -16,10 +16,10 @@ impl Partitions {
     ///
     /// This is Dynamo's third strategy (DeCandia et al., "Dynamo: Amazon's Highly Available
     /// Key-value Store", 2007, section 6.2): equal-sized partitions that far outnumber the nodes.
-    /// The value 64 is Atoll's choice. Nodes differ by at most one partition replica, which is 1.6
-    /// % of 64, and a joining node streams many small pieces from many peers. More partitions
-    /// barely improve the balance, and each one costs a Merkle tree per owner and
-    /// `4 · replicas + 8` bytes in the view.
+    /// The value 64 is Atoll's choice. Nodes differ by at most one partition replica, which is 1.6%
+    /// of 64, and a joining node streams many small pieces from many peers. More partitions barely
+    /// improve the balance, and each one costs a Merkle tree per owner and `4 · replicas + 8` bytes
+    /// in the view.
     ///
     /// ```
     /// use atoll_ring::Partitions;
@@ -164,8 +164,8 @@ impl PlacementProblem {
     }
 
     fn few_zones(&self) -> Option<PlacementWarning> {
-        let zones = self.spread.zones();
-        let together = (0..zones).map(|zone| self.spread.max_owners(zone)).max().unwrap_or(0);
+        let zones = self.zone_limits.zone_count();
+        let together = (0..zones).map(|zone| self.zone_limits.max_owners(zone)).max().unwrap_or(0);
         (1 < zones && zones < self.replicas).then(|| PlacementWarning::FewZones {
             zones: saturating_u32(zones),
             replicas: self.replicas(),
@@ -175,9 +175,9 @@ impl PlacementProblem {
 
     fn unattainable_weight(&self, node: usize) -> Option<PlacementWarning> {
         let total = self.partition_replicas() as u64;
-        let fair = total * self.weight(node) / self.weights;
-        let others = self.weights - self.weight(node);
-        (fair > self.count() as u64).then(|| PlacementWarning::WeightOutOfReach {
+        let fair = total * self.weight(node) / self.total_weight;
+        let others = self.total_weight - self.weight(node);
+        (fair > self.partition_count() as u64).then(|| PlacementWarning::WeightOutOfReach {
             node: self.members[node].id,
             weight: self.members[node].weight,
             // With one replica every weight is attainable, so the divisor is not zero.
@@ -199,7 +199,7 @@ impl PlacementProblem {
     }
 
     fn partition_replicas(&self) -> usize {
-        self.count() * self.replicas
+        self.partition_count() * self.replicas
     }
 
     fn replicas(&self) -> u8 {

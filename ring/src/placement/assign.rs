@@ -39,7 +39,7 @@ use super::PlacementProblem;
 
 /// A partial assignment that converges on the quotas and always respects the zone limits.
 pub(super) struct Assignment<'a> {
-    task: &'a PlacementProblem,
+    problem: &'a PlacementProblem,
     quotas: &'a [usize],
     /// The owners of each partition, unordered.
     owners: Vec<Vec<usize>>,
@@ -58,12 +58,12 @@ pub(super) struct Assignment<'a> {
 
 impl<'a> Assignment<'a> {
     /// Runs step 1: starts from the previous owners that can be kept.
-    pub fn new(task: &'a PlacementProblem, quotas: &'a [usize]) -> Assignment<'a> {
-        let nodes = task.nodes().len();
+    pub fn new(problem: &'a PlacementProblem, quotas: &'a [usize]) -> Assignment<'a> {
+        let nodes = problem.nodes().len();
         let owners =
-            task.previous_slots.iter().map(|slots| slots.iter().flatten().copied().collect());
+            problem.previous_slots.iter().map(|slots| slots.iter().flatten().copied().collect());
         let mut assignment = Assignment {
-            task,
+            problem,
             quotas,
             owners: owners.collect(),
             previous_owners: Vec::new(),
@@ -78,7 +78,7 @@ impl<'a> Assignment<'a> {
         }
         assignment.count_primaries();
         assignment.previous_owners.clone_from(&assignment.owners);
-        for partition in 0..task.count() {
+        for partition in 0..problem.partition_count() {
             assignment.enforce_zone_limits(partition);
         }
         assignment
@@ -89,11 +89,11 @@ impl<'a> Assignment<'a> {
         self.restore_dropped_owners();
         self.count_primaries();
         self.fill();
-        for node in self.task.nodes() {
+        for node in self.problem.nodes() {
             self.transfer_surplus_to(node);
         }
         self.repair();
-        for node in self.task.nodes() {
+        for node in self.problem.nodes() {
             assert_eq!(
                 self.replicas_held[node].len(),
                 self.quotas[node],
@@ -101,9 +101,9 @@ impl<'a> Assignment<'a> {
             );
         }
         for owners in &self.owners {
-            assert_eq!(owners.len(), self.task.replicas, "every slot must be filled");
-            let crowded = self.task.spread.crowded(owners.iter().copied());
-            let mut zones = owners.iter().map(|owner| self.task.spread.zone(*owner));
+            assert_eq!(owners.len(), self.problem.replicas, "every slot must be filled");
+            let crowded = self.problem.zone_limits.crowded(owners.iter().copied());
+            let mut zones = owners.iter().map(|owner| self.problem.zone_limits.zone(*owner));
             assert!(!zones.any(crowded), "zone limits must hold");
         }
         self.owners
@@ -111,43 +111,47 @@ impl<'a> Assignment<'a> {
 
     /// Drops owners until no zone exceeds its limit.
     fn enforce_zone_limits(&mut self, partition: usize) {
-        let first = self.retained_primary(partition);
-        while let Some(owner) = self.owner_to_drop(partition, first) {
+        let primary = self.retained_primary(partition);
+        while let Some(owner) = self.owner_to_drop(partition, primary) {
             self.remove(partition, owner);
         }
-        if let Some(first) = first.filter(|_| self.retained_primary(partition).is_none()) {
-            self.primary_counts[first] -= 1;
+        if let Some(primary) = primary.filter(|_| self.retained_primary(partition).is_none()) {
+            self.primary_counts[primary] -= 1;
         }
     }
 
     /// Selects the owner in an overfull zone that is farthest above its quota, or the last one on a
     /// tie. A primary within its share of primaries is selected only if it is much farther above.
-    fn owner_to_drop(&self, partition: usize, first: Option<usize>) -> Option<usize> {
+    fn owner_to_drop(&self, partition: usize, primary: Option<usize>) -> Option<usize> {
         let primary_bonus =
-            (self.task.count() / self.task.nodes().len() / PRIMARY_BONUS_DIVISOR).cast_signed();
+            (self.problem.partition_count() / self.problem.nodes().len() / PRIMARY_BONUS_DIVISOR)
+                .cast_signed();
         let owners = &self.owners[partition];
-        let crowded = self.task.spread.crowded(owners.iter().copied());
-        let spare = |owner: usize| first == Some(owner) && !self.is_primary_above_share(owner);
+        let crowded = self.problem.zone_limits.crowded(owners.iter().copied());
+        let is_protected =
+            |owner: usize| primary == Some(owner) && !self.is_primary_above_share(owner);
         owners
             .iter()
             .copied()
-            .filter(|owner| crowded(self.task.spread.zone(*owner)))
-            .max_by_key(|owner| self.excess(*owner) - if spare(*owner) { primary_bonus } else { 0 })
+            .filter(|owner| crowded(self.problem.zone_limits.zone(*owner)))
+            .max_by_key(|owner| {
+                self.excess(*owner) - if is_protected(*owner) { primary_bonus } else { 0 }
+            })
     }
 
     /// Fills vacant slots with nodes below their quota where possible: the nearest node on the
     /// ring, or for the first slot the node with the lowest primary load.
     fn fill(&mut self) {
-        let task = self.task;
-        let mut below: Vec<usize> = task.nodes().filter(|node| self.excess(*node) < 0).collect();
-        for partition in 0..task.count() {
+        let problem = self.problem;
+        let mut below: Vec<usize> = problem.nodes().filter(|node| self.excess(*node) < 0).collect();
+        for partition in 0..problem.partition_count() {
             if self.vacant(partition) == 0 {
                 continue;
             }
             if self.loses_primary(partition) {
                 let receivers =
                     below.iter().copied().filter(|node| self.may_take(partition, *node));
-                let distance = |node: usize| task.distance(partition, node);
+                let distance = |node: usize| problem.distance(partition, node);
                 let nearest = |a: usize, b: usize| distance(a).cmp(&distance(b));
                 let by_primary_load =
                     |a: &usize, b: &usize| self.cmp_primary_load(*a, *b).then(nearest(*a, *b));
@@ -158,14 +162,14 @@ impl<'a> Assignment<'a> {
             }
             // Both branches yield the same order. Walking the ring is faster when there are many
             // candidates, and sorting is faster when there are few.
-            let nearest: Box<dyn Iterator<Item = usize>> = if below.len() > task.nodes().len() / 16
-            {
-                Box::new(task.ring_order(partition))
-            } else {
-                let mut near = below.clone();
-                near.sort_by_cached_key(|node| task.distance(partition, *node));
-                Box::new(near.into_iter())
-            };
+            let nearest: Box<dyn Iterator<Item = usize>> =
+                if below.len() > problem.nodes().len() / 16 {
+                    Box::new(problem.ring_order(partition))
+                } else {
+                    let mut near = below.clone();
+                    near.sort_by_cached_key(|node| problem.distance(partition, *node));
+                    Box::new(near.into_iter())
+                };
             for node in nearest {
                 if self.vacant(partition) == 0 {
                     break;
@@ -184,12 +188,12 @@ impl<'a> Assignment<'a> {
         if self.excess(receiver) >= 0 {
             return;
         }
-        let task = self.task;
-        for filter in [SlotFilter::First, SlotFilter::NotFirst, SlotFilter::Any] {
-            if filter == SlotFilter::First && !self.has_excess_primary_donor(receiver) {
+        let problem = self.problem;
+        for filter in [SlotFilter::Primary, SlotFilter::NonPrimary, SlotFilter::Any] {
+            if filter == SlotFilter::Primary && !self.has_excess_primary_donor(receiver) {
                 continue;
             }
-            for partition in task.nearest(receiver) {
+            for partition in problem.nearest(receiver) {
                 if let Some(donor) = self.donor(partition, receiver, filter) {
                     if self.retained_primary(partition) == Some(donor) {
                         self.primary_counts[donor] -= 1;
@@ -200,7 +204,7 @@ impl<'a> Assignment<'a> {
                     if self.excess(receiver) >= 0 {
                         return;
                     }
-                    if filter == SlotFilter::First && !self.has_excess_primary_donor(receiver) {
+                    if filter == SlotFilter::Primary && !self.has_excess_primary_donor(receiver) {
                         break;
                     }
                 }
@@ -214,17 +218,17 @@ impl<'a> Assignment<'a> {
         if owners.contains(&receiver) {
             return None;
         }
-        let first = self.retained_primary(partition);
+        let primary = self.retained_primary(partition);
         let matches_filter = |donor: usize| match filter {
-            SlotFilter::First => {
-                first == Some(donor) && self.improves_primary_balance(donor, receiver)
+            SlotFilter::Primary => {
+                primary == Some(donor) && self.improves_primary_balance(donor, receiver)
             }
-            SlotFilter::NotFirst => first != Some(donor),
+            SlotFilter::NonPrimary => primary != Some(donor),
             SlotFilter::Any => true,
         };
         let fits = |donor: usize| {
             let others = owners.iter().copied().filter(|owner| *owner != donor);
-            self.task.spread.capacity_check(others)(self.task.spread.zone(receiver))
+            self.problem.zone_limits.capacity_check(others)(self.problem.zone_limits.zone(receiver))
         };
         owners
             .iter()
@@ -236,14 +240,14 @@ impl<'a> Assignment<'a> {
     /// Restores dropped owners while a chain of them leads to a node below its quota. Afterwards,
     /// every chain from a vacancy or surplus to such a node costs at least one move.
     fn restore_dropped_owners(&mut self) {
-        let mut exhausted = vec![false; self.task.nodes().len()];
+        let mut exhausted = vec![false; self.problem.nodes().len()];
         for origin in self.origins() {
             while self.is_open(origin) {
                 let search = ChainSearch::new(self, 0, exhausted);
                 let (search, end) = self.search(search, origin);
                 exhausted = search.exhausted;
                 match end {
-                    Some(end) => self.make_moves(&search.best, end),
+                    Some(end) => self.apply_chain(&search.best, end),
                     None => {
                         for (node, chain) in search.best.iter().enumerate() {
                             exhausted[node] |= chain.is_some();
@@ -260,22 +264,24 @@ impl<'a> Assignment<'a> {
     fn repair(&mut self) {
         for origin in self.origins() {
             while self.is_open(origin) {
-                let none_exhausted = vec![false; self.task.nodes().len()];
+                let none_exhausted = vec![false; self.problem.nodes().len()];
                 let search = ChainSearch::new(self, i32::MAX, none_exhausted);
                 let (search, end) = self.search(search, origin);
                 let end = end.expect("a chain exists because an exact assignment exists");
-                self.make_moves(&search.best, end);
-                let farthest = search.reduced(end).expect("the search reached the end node");
+                self.apply_chain(&search.best, end);
+                let farthest = search.reduced_cost(end).expect("the search reached the end node");
                 for (node, potential) in self.potential.iter_mut().enumerate() {
-                    *potential += search.reduced(node).map_or(farthest, |cost| cost.min(farthest));
+                    *potential +=
+                        search.reduced_cost(node).map_or(farthest, |cost| cost.min(farthest));
                 }
             }
         }
     }
 
     fn origins(&self) -> Vec<Origin> {
-        let vacancies = (0..self.task.count()).map(|partition| Origin::Vacancy { partition });
-        let surpluses = self.task.nodes().map(|node| Origin::Surplus { node });
+        let vacancies =
+            (0..self.problem.partition_count()).map(|partition| Origin::Vacancy { partition });
+        let surpluses = self.problem.nodes().map(|node| Origin::Surplus { node });
         vacancies.chain(surpluses).filter(|origin| self.is_open(*origin)).collect()
     }
 
@@ -297,7 +303,7 @@ impl<'a> Assignment<'a> {
                 search.reach(node, Chain { moves: 0, links: 0, last: None });
             }
         }
-        while let Some((node, chain)) = search.nearest() {
+        while let Some((node, chain)) = search.pop_nearest() {
             if self.excess(node) < 0 {
                 return (search, Some(node));
             }
@@ -310,18 +316,18 @@ impl<'a> Assignment<'a> {
 
     /// Extends the chain by one link to every node that may take the slot.
     fn offer(&self, search: &mut ChainSearch, chain: Chain, link: ChainLink) {
-        let spread = &self.task.spread;
+        let zone_limits = &self.problem.zone_limits;
         let owners = &self.owners[link.partition];
         let previous_owners = &self.previous_owners[link.partition];
-        let has_capacity = spread
+        let has_capacity = zone_limits
             .capacity_check(owners.iter().copied().filter(|owner| Some(*owner) != link.donor));
         let undone = link.donor.is_some_and(|donor| !previous_owners.contains(&donor));
         let links = chain.links + 1;
-        assert!(links <= self.task.nodes().len(), "a shortest chain passes each node once");
+        assert!(links <= self.problem.nodes().len(), "a shortest chain passes each node once");
         let longer = |moves: i32| Chain { moves, links, last: Some(link) };
         let taken_back = longer(chain.moves - i32::from(undone));
         for &node in previous_owners {
-            if !owners.contains(&node) && has_capacity(spread.zone(node)) {
+            if !owners.contains(&node) && has_capacity(zone_limits.zone(node)) {
                 search.reach(node, taken_back);
             }
         }
@@ -329,14 +335,14 @@ impl<'a> Assignment<'a> {
         if moved.moves > search.moves_max {
             return;
         }
-        for zone in 0..spread.zones() {
+        for zone in 0..zone_limits.zone_count() {
             if !search.improves_zone(zone, moved) || !has_capacity(zone) {
                 continue;
             }
             let zone_offer = &mut search.zone_offers[zone];
             let is_covered = zone_offer.best.is_some_and(|best| best <= moved.cost());
             let candidates =
-                if is_covered { zone_offer.excluded.as_slice() } else { spread.nodes(zone) };
+                if is_covered { zone_offer.excluded.as_slice() } else { zone_limits.nodes(zone) };
             let (excluded, receivers): (Vec<usize>, Vec<usize>) =
                 candidates.iter().partition(|node| owners.contains(node));
             if !is_covered {
@@ -349,7 +355,7 @@ impl<'a> Assignment<'a> {
     }
 
     /// Applies the transfers of the chain that ends at node `end`.
-    fn make_moves(&mut self, best: &[Option<Chain>], end: usize) {
+    fn apply_chain(&mut self, best: &[Option<Chain>], end: usize) {
         let mut receiver = Some(end);
         while let Some(node) = receiver {
             let Some(ChainLink { partition, donor }) = best[node].and_then(|chain| chain.last)
@@ -380,7 +386,7 @@ impl<'a> Assignment<'a> {
     }
 
     fn vacant(&self, partition: usize) -> usize {
-        self.task.replicas - self.owners[partition].len()
+        self.problem.replicas - self.owners[partition].len()
     }
 
     /// Returns true if the node is below its quota and may take a vacant slot of the partition.
@@ -388,20 +394,22 @@ impl<'a> Assignment<'a> {
         let owners = &self.owners[partition];
         self.excess(node) < 0
             && !owners.contains(&node)
-            && self.task.spread.capacity_check(owners.iter().copied())(self.task.spread.zone(node))
+            && self.problem.zone_limits.capacity_check(owners.iter().copied())(
+                self.problem.zone_limits.zone(node),
+            )
     }
 
     /// Returns the previous primary of the partition if it is still an owner.
     fn retained_primary(&self, partition: usize) -> Option<usize> {
-        let first = self.task.previous_slots[partition].first().copied().flatten();
-        first.filter(|node| self.owners[partition].contains(node))
+        let primary = self.problem.previous_slots[partition].first().copied().flatten();
+        primary.filter(|node| self.owners[partition].contains(node))
     }
 
     fn count_primaries(&mut self) {
         self.primary_counts.fill(0);
-        for partition in 0..self.task.count() {
-            if let Some(first) = self.retained_primary(partition) {
-                self.primary_counts[first] += 1;
+        for partition in 0..self.problem.partition_count() {
+            if let Some(primary) = self.retained_primary(partition) {
+                self.primary_counts[primary] += 1;
             }
         }
     }
@@ -413,28 +421,28 @@ impl<'a> Assignment<'a> {
 
     /// Returns true if the node is primary for more partitions than its weight warrants.
     fn is_primary_above_share(&self, node: usize) -> bool {
-        self.primary_counts[node] as u64 * self.task.weights
-            > self.task.count() as u64 * self.task.weight(node)
+        self.primary_counts[node] as u64 * self.problem.total_weight
+            > self.problem.partition_count() as u64 * self.problem.weight(node)
     }
 
     fn cmp_primary_load(&self, a: usize, b: usize) -> std::cmp::Ordering {
         let key = |node: usize, other: usize| {
-            (2 * self.primary_counts[node] as u64 + 1) * self.task.weight(other)
+            (2 * self.primary_counts[node] as u64 + 1) * self.problem.weight(other)
         };
         key(a, b).cmp(&key(b, a))
     }
 
     /// Returns true if any node above its quota should give `receiver` a primary slot.
     fn has_excess_primary_donor(&self, receiver: usize) -> bool {
-        let mut donors = self.task.nodes().filter(|donor| self.excess(*donor) > 0);
+        let mut donors = self.problem.nodes().filter(|donor| self.excess(*donor) > 0);
         donors.any(|donor| self.improves_primary_balance(donor, receiver))
     }
 
     /// Returns true if moving one primary slot from `donor` to `receiver` improves the balance.
     fn improves_primary_balance(&self, donor: usize, receiver: usize) -> bool {
-        let before =
-            (2 * self.primary_counts[donor] as u64).saturating_sub(1) * self.task.weight(receiver);
-        let after = (2 * self.primary_counts[receiver] as u64 + 1) * self.task.weight(donor);
+        let before = (2 * self.primary_counts[donor] as u64).saturating_sub(1)
+            * self.problem.weight(receiver);
+        let after = (2 * self.primary_counts[receiver] as u64 + 1) * self.problem.weight(donor);
         after < before
     }
 }
@@ -447,8 +455,8 @@ const PRIMARY_BONUS_DIVISOR: usize = 4;
 /// The kind of slot that a node tries to take over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SlotFilter {
-    First,
-    NotFirst,
+    Primary,
+    NonPrimary,
     Any,
 }
 
@@ -515,7 +523,7 @@ impl ChainSearch {
             potential: assignment.potential.clone(),
             queue: BinaryHeap::new(),
             reached: 0,
-            zone_offers: vec![ZoneOffer::default(); assignment.task.spread.zones()],
+            zone_offers: vec![ZoneOffer::default(); assignment.problem.zone_limits.zone_count()],
             moves_max,
             exhausted,
         }
@@ -542,7 +550,7 @@ impl ChainSearch {
     }
 
     /// Removes the nearest unvisited node from the queue and returns it with its chain.
-    fn nearest(&mut self) -> Option<(usize, Chain)> {
+    fn pop_nearest(&mut self) -> Option<(usize, Chain)> {
         loop {
             let Reverse((reduced, links, _, node)) = self.queue.pop()?;
             let chain = self.best[node].expect("a queued node has a chain");
@@ -553,7 +561,7 @@ impl ChainSearch {
     }
 
     /// Returns the cost of reaching a node minus its potential.
-    fn reduced(&self, node: usize) -> Option<i32> {
+    fn reduced_cost(&self, node: usize) -> Option<i32> {
         self.best[node].map(|chain| chain.moves - self.potential[node])
     }
 }

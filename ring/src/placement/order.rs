@@ -14,14 +14,14 @@ use std::collections::{BTreeSet, VecDeque};
 use super::PlacementProblem;
 
 /// Puts the owners of every partition in order.
-pub(super) fn order_owners(task: &PlacementProblem, owners: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
-    let mut order = PrimaryBalancer::new(task, owners);
+pub(super) fn order_owners(problem: &PlacementProblem, owners: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
+    let mut order = PrimaryBalancer::new(problem, owners);
     order.balance();
     order.partitions.into_iter().map(OwnerSlots::filled).collect()
 }
 
 struct PrimaryBalancer<'a> {
-    task: &'a PlacementProblem,
+    problem: &'a PlacementProblem,
     partitions: Vec<OwnerSlots>,
     /// For each node, the partitions whose primary role it holds and may pass on.
     movable_primaries: Vec<BTreeSet<usize>>,
@@ -38,15 +38,15 @@ struct OwnerSlots {
 }
 
 impl OwnerSlots {
-    fn new(task: &PlacementProblem, partition: usize, owners: &[usize]) -> OwnerSlots {
-        let before = &task.previous_slots[partition];
-        let previous_owner = |previous_owner: usize| before.get(previous_owner).copied().flatten();
-        let staying: Vec<Option<usize>> = (0..task.replicas)
+    fn new(problem: &PlacementProblem, partition: usize, owners: &[usize]) -> OwnerSlots {
+        let before = &problem.previous_slots[partition];
+        let previous_owner = |slot: usize| before.get(slot).copied().flatten();
+        let staying: Vec<Option<usize>> = (0..problem.replicas)
             .map(|index| previous_owner(index).filter(|node| owners.contains(node)))
             .collect();
         let is_new = |node: &usize| !staying.contains(&Some(*node));
         let mut newcomers: Vec<usize> = owners.iter().copied().filter(is_new).collect();
-        newcomers.sort_by_key(|node| task.distance(partition, *node));
+        newcomers.sort_by_key(|node| problem.distance(partition, *node));
         OwnerSlots { newcomers, staying }
     }
 
@@ -70,14 +70,14 @@ impl OwnerSlots {
 }
 
 impl<'a> PrimaryBalancer<'a> {
-    fn new(task: &'a PlacementProblem, owners: Vec<Vec<usize>>) -> PrimaryBalancer<'a> {
+    fn new(problem: &'a PlacementProblem, owners: Vec<Vec<usize>>) -> PrimaryBalancer<'a> {
         let partitions: Vec<OwnerSlots> = owners
             .iter()
             .enumerate()
-            .map(|(partition, owners)| OwnerSlots::new(task, partition, owners))
+            .map(|(partition, owners)| OwnerSlots::new(problem, partition, owners))
             .collect();
-        let mut movable_primaries = vec![BTreeSet::new(); task.nodes().len()];
-        let mut fixed_primaries = vec![0; task.nodes().len()];
+        let mut movable_primaries = vec![BTreeSet::new(); problem.nodes().len()];
+        let mut fixed_primaries = vec![0; problem.nodes().len()];
         for (partition, slots) in partitions.iter().enumerate() {
             match (slots.staying[0], slots.newcomers.first()) {
                 (Some(node), _) => fixed_primaries[node] += 1,
@@ -87,14 +87,14 @@ impl<'a> PrimaryBalancer<'a> {
                 (None, None) => {}
             }
         }
-        PrimaryBalancer { task, partitions, movable_primaries, fixed_primaries }
+        PrimaryBalancer { problem, partitions, movable_primaries, fixed_primaries }
     }
 
     fn balance(&mut self) {
         // Each step reduces the sum of squared loads, so the loop terminates.
         loop {
             let mut improved = false;
-            for node in self.task.nodes() {
+            for node in self.problem.nodes() {
                 while self.shed_primary(node) {
                     improved = true;
                 }
@@ -110,15 +110,15 @@ impl<'a> PrimaryBalancer<'a> {
         // Search breadth-first. `through` records the partition and donor by which each node could
         // gain a primary slot.
         let mut least = node;
-        for other in self.task.nodes() {
+        for other in self.problem.nodes() {
             if self.prefers(other, least) {
                 least = other;
             }
         }
-        if !self.is_fairer(node, least) {
+        if !self.improves_balance(node, least) {
             return false; // no receiver can improve the balance
         }
-        let mut through: Vec<Option<(usize, usize)>> = vec![None; self.task.nodes().len()];
+        let mut through: Vec<Option<(usize, usize)>> = vec![None; self.problem.nodes().len()];
         let mut queue = VecDeque::from([node]);
         let mut receiver = node;
         'search: while let Some(donor) = queue.pop_front() {
@@ -138,7 +138,7 @@ impl<'a> PrimaryBalancer<'a> {
                 }
             }
         }
-        if receiver == node || !self.is_fairer(node, receiver) {
+        if receiver == node || !self.improves_balance(node, receiver) {
             return false;
         }
         let mut next = receiver;
@@ -160,13 +160,14 @@ impl<'a> PrimaryBalancer<'a> {
     /// Returns true if `a` is a better choice than `b` for one more primary slot, given their
     /// weights.
     fn prefers(&self, a: usize, b: usize) -> bool {
-        (2 * self.load(a) + 1) * self.task.weight(b) < (2 * self.load(b) + 1) * self.task.weight(a)
+        (2 * self.load(a) + 1) * self.problem.weight(b)
+            < (2 * self.load(b) + 1) * self.problem.weight(a)
     }
 
     /// Returns true if moving one primary slot from `donor` to `receiver` improves the balance.
-    fn is_fairer(&self, donor: usize, receiver: usize) -> bool {
-        let before = (2 * self.load(donor)).saturating_sub(1) * self.task.weight(receiver);
-        let after = (2 * self.load(receiver) + 1) * self.task.weight(donor);
+    fn improves_balance(&self, donor: usize, receiver: usize) -> bool {
+        let before = (2 * self.load(donor)).saturating_sub(1) * self.problem.weight(receiver);
+        let after = (2 * self.load(receiver) + 1) * self.problem.weight(donor);
         after < before
     }
 }

@@ -20,58 +20,61 @@ use super::{PlacementProblem, ZoneLimits};
 /// flow problem with integer bounds and a fractional solution also has an integer one. The same
 /// argument shows that the quotas exist, because the shares satisfy all limits.
 pub(super) fn quotas(
-    task: &PlacementProblem,
-    spread: &ZoneLimits,
+    problem: &PlacementProblem,
+    zone_limits: &ZoneLimits,
     replicas_held: Vec<usize>,
 ) -> Vec<usize> {
-    let shares = shares(task, spread);
+    let shares = shares(problem, zone_limits);
     let mut quotas: Vec<usize> = shares.iter().map(FractionalShare::rounded_down).collect();
-    let mut in_zone = vec![0; spread.zones()];
-    for node in task.nodes() {
-        in_zone[spread.zone(node)] += quotas[node];
+    let mut in_zone = vec![0; zone_limits.zone_count()];
+    for node in problem.nodes() {
+        in_zone[zone_limits.zone(node)] += quotas[node];
     }
-    let mut uneven: Vec<usize> = task.nodes().filter(|node| !shares[*node].is_integer()).collect();
-    uneven.sort_by(|&a, &b| {
+    let mut fractional: Vec<usize> =
+        problem.nodes().filter(|node| !shares[*node].is_integer()).collect();
+    fractional.sort_by(|&a, &b| {
         let would_move = |node: usize| replicas_held[node] <= quotas[node];
         let load = |node: usize| 2 * quotas[node] as u64 + 1;
         // No overflow: a load is at most 2^17 + 1 and a weight below 2^32.
-        let for_weight = (load(a) * task.weight(b)).cmp(&(load(b) * task.weight(a)));
+        let for_weight = (load(a) * problem.weight(b)).cmp(&(load(b) * problem.weight(a)));
         would_move(a).cmp(&would_move(b)).then(for_weight).then(a.cmp(&b))
     });
     // Serve zones below their minimum first. Both passes greedily take the first node that fits,
     // which is optimal because the limits are nested (nodes within zones): Federgruen and
     // Groenevelt, "The greedy procedure for resource allocation problems", 1986.
-    let mut left = task.count() * task.replicas - quotas.iter().sum::<usize>();
+    let mut remaining = problem.partition_count() * problem.replicas - quotas.iter().sum::<usize>();
     for limit in [ZoneLimits::min_owners, ZoneLimits::max_owners] {
-        uneven.retain(|&node| {
-            let zone = spread.zone(node);
-            let fits = left > 0 && in_zone[zone] < limit(spread, zone) * task.count();
+        fractional.retain(|&node| {
+            let zone = zone_limits.zone(node);
+            let fits = remaining > 0
+                && in_zone[zone] < limit(zone_limits, zone) * problem.partition_count();
             if fits {
                 quotas[node] += 1;
                 in_zone[zone] += 1;
-                left -= 1;
+                remaining -= 1;
             }
             !fits
         });
     }
-    assert_eq!(left, 0, "shares within the limits can always be rounded");
+    assert_eq!(remaining, 0, "shares within the limits can always be rounded");
     quotas
 }
 
-/// A node's replica count before rounding: `amount / parts`.
+/// A node's replica count before rounding, as a fraction.
 #[derive(Clone, Copy)]
 struct FractionalShare {
-    amount: u128,
-    parts: u128,
+    numerator: u128,
+    denominator: u128,
 }
 
 impl FractionalShare {
     fn rounded_down(&self) -> usize {
-        usize::try_from(self.amount / self.parts).expect("a share is at most the partition count")
+        usize::try_from(self.numerator / self.denominator)
+            .expect("a share is at most the partition count")
     }
 
     fn is_integer(&self) -> bool {
-        self.amount.is_multiple_of(self.parts)
+        self.numerator.is_multiple_of(self.denominator)
     }
 }
 
@@ -79,24 +82,28 @@ impl FractionalShare {
 /// on the side with the larger total violation are fixed at their limit and the others share the
 /// rest (Bitran and Hax, "Disaggregation and resource allocation using convex knapsack problems
 /// with bounded variables", 1981).
-fn shares(task: &PlacementProblem, spread: &ZoneLimits) -> Vec<FractionalShare> {
-    let mut shares = vec![FractionalShare { amount: 0, parts: 1 }; task.nodes().len()];
-    let mut open: Vec<usize> = (0..spread.zones()).collect();
-    let mut left = task.count() * task.replicas;
+fn shares(problem: &PlacementProblem, zone_limits: &ZoneLimits) -> Vec<FractionalShare> {
+    let mut shares = vec![FractionalShare { numerator: 0, denominator: 1 }; problem.nodes().len()];
+    let mut open: Vec<usize> = (0..zone_limits.zone_count()).collect();
+    let mut remaining = problem.partition_count() * problem.replicas;
     loop {
-        let level = FillLevel::new(task, open.iter().flat_map(|zone| spread.nodes(*zone)), left);
+        let level = FillLevel::new(
+            problem,
+            open.iter().flat_map(|zone| zone_limits.nodes(*zone)),
+            remaining,
+        );
         // Amounts are in units of `1 / level.weights` replicas.
-        let limit = |limit: usize| (limit * task.count()) as u128 * level.weights;
+        let limit = |limit: usize| (limit * problem.partition_count()) as u128 * level.weights;
         let total = |zone: usize| -> u128 {
-            spread.nodes(zone).iter().map(|node| level.part(task, *node)).sum()
+            zone_limits.nodes(zone).iter().map(|node| level.scaled_share(problem, *node)).sum()
         };
-        let above = |zone: usize| total(zone).saturating_sub(limit(spread.max_owners(zone)));
-        let below = |zone: usize| limit(spread.min_owners(zone)).saturating_sub(total(zone));
+        let above = |zone: usize| total(zone).saturating_sub(limit(zone_limits.max_owners(zone)));
+        let below = |zone: usize| limit(zone_limits.min_owners(zone)).saturating_sub(total(zone));
         let surplus: u128 = open.iter().map(|zone| above(*zone)).sum();
         let deficit: u128 = open.iter().map(|zone| below(*zone)).sum();
         if surplus == 0 && deficit == 0 {
-            for node in open.iter().flat_map(|zone| spread.nodes(*zone)) {
-                shares[*node] = level.share(task, *node);
+            for node in open.iter().flat_map(|zone| zone_limits.nodes(*zone)) {
+                shares[*node] = level.share(problem, *node);
             }
             return shares;
         }
@@ -104,14 +111,17 @@ fn shares(task: &PlacementProblem, spread: &ZoneLimits) -> Vec<FractionalShare> 
             if surplus >= deficit { above(**zone) > 0 } else { below(**zone) > 0 }
         });
         for zone in closed {
-            let per_partition =
-                if surplus >= deficit { spread.max_owners(zone) } else { spread.min_owners(zone) };
-            let amount = per_partition * task.count();
-            let level = FillLevel::new(task, spread.nodes(zone).iter(), amount);
-            for node in spread.nodes(zone) {
-                shares[*node] = level.share(task, *node);
+            let per_partition = if surplus >= deficit {
+                zone_limits.max_owners(zone)
+            } else {
+                zone_limits.min_owners(zone)
+            };
+            let amount = per_partition * problem.partition_count();
+            let level = FillLevel::new(problem, zone_limits.nodes(zone).iter(), amount);
+            for node in zone_limits.nodes(zone) {
+                shares[*node] = level.share(problem, *node);
             }
-            left -= amount;
+            remaining -= amount;
         }
         open = still_open;
     }
@@ -126,31 +136,31 @@ struct FillLevel {
 impl FillLevel {
     /// Computes the level at which these nodes hold `amount` replicas in total.
     fn new<'a>(
-        task: &PlacementProblem,
+        problem: &PlacementProblem,
         nodes: impl Iterator<Item = &'a usize>,
         amount: usize,
     ) -> FillLevel {
-        let mut weights: Vec<u128> = nodes.map(|node| u128::from(task.weight(*node))).collect();
+        let mut weights: Vec<u128> = nodes.map(|node| u128::from(problem.weight(*node))).collect();
         weights.sort_unstable();
         let mut level =
             FillLevel { amount: amount as u128, weights: weights.iter().sum::<u128>().max(1) };
         // The heaviest nodes reach the cap first, and their excess raises the level of the others.
         while let Some(heaviest) = weights.pop()
-            && level.amount * heaviest > task.count() as u128 * level.weights
+            && level.amount * heaviest > problem.partition_count() as u128 * level.weights
         {
-            level.amount -= task.count() as u128;
+            level.amount -= problem.partition_count() as u128;
             level.weights -= heaviest;
         }
         level
     }
 
     /// Returns the node's share at this level, multiplied by `weights`.
-    fn part(&self, task: &PlacementProblem, node: usize) -> u128 {
-        let proportional = self.amount * u128::from(task.weight(node));
-        proportional.min(task.count() as u128 * self.weights)
+    fn scaled_share(&self, problem: &PlacementProblem, node: usize) -> u128 {
+        let proportional = self.amount * u128::from(problem.weight(node));
+        proportional.min(problem.partition_count() as u128 * self.weights)
     }
 
-    fn share(&self, task: &PlacementProblem, node: usize) -> FractionalShare {
-        FractionalShare { amount: self.part(task, node), parts: self.weights }
+    fn share(&self, problem: &PlacementProblem, node: usize) -> FractionalShare {
+        FractionalShare { numerator: self.scaled_share(problem, node), denominator: self.weights }
     }
 }

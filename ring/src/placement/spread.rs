@@ -51,7 +51,7 @@ impl ZoneLimits {
     }
 
     /// Returns the number of zones.
-    pub fn zones(&self) -> usize {
+    pub fn zone_count(&self) -> usize {
         self.min_owners.len()
     }
 

@@ -13,7 +13,7 @@ use atoll_ring::{
 };
 use proptest::prelude::*;
 
-use crate::placement::ideal::{ReferencePlacement, check_valid, held};
+use crate::placement::ideal::{ReferencePlacement, check_valid, replica_counts};
 
 const PARTITIONS: u32 = 16;
 const NOW_MS: u64 = 1_000_000;
@@ -202,8 +202,8 @@ impl RingModel {
             assert!(self.ids.insert(*node), "ID {node} was reused");
         }
         for member in after.members() {
-            let known = before.member(member.id);
-            if known.is_none_or(|known| known.incarnation != member.incarnation) {
+            let previous = before.member(member.id);
+            if previous.is_none_or(|previous| previous.incarnation != member.incarnation) {
                 let actor = (member.id, member.incarnation);
                 assert!(self.actors.insert(actor), "actor {actor:?} was reused");
             }
@@ -252,15 +252,15 @@ impl RingModel {
                     }
                 }
             }
-            let wanted = after.wanted().get(&partition).map(Vec::as_slice);
+            let scheduled = after.scheduled_moves().get(&partition).map(Vec::as_slice);
             assert_ne!(
-                wanted,
+                scheduled,
                 Some(after.target_owners(partition)),
                 "a scheduled move must change the owners"
             );
-            let last = wanted.unwrap_or(after.target_owners(partition));
-            if !after.wanted().is_empty() || !after.moves().is_empty() {
-                for owner in last {
+            let final_owners = scheduled.unwrap_or(after.target_owners(partition));
+            if !after.scheduled_moves().is_empty() || !after.moves().is_empty() {
+                for owner in final_owners {
                     let state = after.member(*owner).unwrap().state;
                     assert_eq!(
                         state,
@@ -279,13 +279,17 @@ impl RingModel {
     /// Checks that every write quorum of one stage overlaps every read quorum of the next, and vice
     /// versa, for every n and every R+W>N.
     fn check_quorum_overlap(&mut self, old: &[Vec<NodeId>], new: &[Vec<NodeId>], max_n: u8) {
-        let mut names: Vec<NodeId> = old.iter().chain(new).flatten().copied().collect();
-        names.sort_unstable();
-        names.dedup();
-        let named =
-            |set: &Vec<NodeId>| set.iter().map(|n| names.binary_search(n).unwrap()).collect();
-        let pattern: Vec<Vec<usize>> =
-            old.iter().map(named).chain([vec![99]]).chain(new.iter().map(named)).collect();
+        let mut node_ids: Vec<NodeId> = old.iter().chain(new).flatten().copied().collect();
+        node_ids.sort_unstable();
+        node_ids.dedup();
+        let to_indices =
+            |set: &Vec<NodeId>| set.iter().map(|n| node_ids.binary_search(n).unwrap()).collect();
+        let pattern: Vec<Vec<usize>> = old
+            .iter()
+            .map(to_indices)
+            .chain([vec![99]])
+            .chain(new.iter().map(to_indices))
+            .collect();
         if !self.checked_overlaps.insert(pattern) {
             return;
         }
@@ -294,7 +298,7 @@ impl RingModel {
                 let r = n - w + 1; // the smallest of those with R+W>N
                 for (one, other) in [(old, new), (new, old)] {
                     let (writes, reads) =
-                        (winning_sets(&names, one, n, w), winning_sets(&names, other, n, r));
+                        (quorum_sets(&node_ids, one, n, w), quorum_sets(&node_ids, other, n, r));
                     assert!(writes.iter().all(|write| reads.iter().all(|read| write & read != 0)));
                 }
             }
@@ -304,7 +308,7 @@ impl RingModel {
     /// Completes all moves, rebalances, and checks that the result is optimally balanced.
     fn finish_all_moves(&mut self) {
         loop {
-            while !self.view.wanted().is_empty() || !self.view.moves().is_empty() {
+            while !self.view.scheduled_moves().is_empty() || !self.view.moves().is_empty() {
                 let limits = MoveLimits { per_node: 2 };
                 let partitions = next_moves(&self.view, limits, |_| true).0;
                 let command = if partitions.is_empty() {
@@ -344,23 +348,23 @@ fn sets(owners: PartitionOwners<'_>) -> Vec<Vec<NodeId>> {
 }
 
 /// Returns all node subsets that form a quorum, as bit masks.
-fn winning_sets(names: &[NodeId], sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<u32> {
+fn quorum_sets(node_ids: &[NodeId], sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<u32> {
     let owners = match sets {
         [one] => PartitionOwners::One(one),
         [old, new] => PartitionOwners::Joint { old, new },
         _ => panic!("one or two sets"),
     };
-    let wins = |chosen: &u32| {
+    let is_quorum = |chosen: &u32| {
         let needs = QuorumRequirements { acks: needed, owners: needed, durable: 0 };
         let mut tally = QuorumTally::new(owners.first(n), needs, false);
-        for (index, node) in names.iter().enumerate() {
+        for (index, node) in node_ids.iter().enumerate() {
             if chosen >> index & 1 == 1 {
                 tally.add(*node, ReplicaVote::Durable);
             }
         }
         tally.outcome() == QuorumOutcome::Reached
     };
-    (0..1 << names.len()).filter(wins).collect()
+    (0..1 << node_ids.len()).filter(is_quorum).collect()
 }
 
 proptest! {
@@ -390,26 +394,26 @@ fn generator_covers_every_command_kind() {
         (number >> 24) as u8
     };
     let mut kinds = [0_usize; 20];
-    let (mut accepted, mut rejected, mut joint_twice) = (0, 0, 0);
-    for row in 0..400 {
-        let mut ring = RingModel::new(cluster(3 + row % 3, 1 + (row % 3) as u8));
+    let (mut accepted, mut rejected, mut queued_moves) = (0, 0, 0);
+    for run in 0..400 {
+        let mut ring = RingModel::new(cluster(3 + run % 3, 1 + (run % 3) as u8));
         for _ in 0..60 {
             let step = (byte(), byte(), byte(), byte());
             let before = ring.accepted;
             ring.step(step);
             kinds[usize::from(step.0 % 20)] += ring.accepted - before;
             let behind = |partition_id: &Partition| ring.view.moves().contains_key(partition_id);
-            joint_twice += usize::from(ring.view.wanted().keys().any(behind));
+            queued_moves += usize::from(ring.view.scheduled_moves().keys().any(behind));
         }
         ring.finish_all_moves();
         accepted += ring.accepted;
         rejected += ring.rejected;
     }
     println!(
-        "accepted {accepted} {kinds:?}, rejected {rejected}, queued behind a move {joint_twice}"
+        "accepted {accepted} {kinds:?}, rejected {rejected}, queued behind a move {queued_moves}"
     );
     assert!(kinds.iter().all(|accepted| *accepted > 10), "{kinds:?}");
-    assert!(rejected > accepted / 4 && joint_twice > 50, "{joint_twice}");
+    assert!(rejected > accepted / 4 && queued_moves > 50, "{queued_moves}");
 }
 
 /// Three nodes join a four-node cluster in every order, and one node leaves at every possible
@@ -447,10 +451,10 @@ fn join_order_does_not_affect_balance() {
             let members: Vec<Member> = ring.view.eligible().cloned().collect();
             let table = table(&ring.view);
             let ideal = ReferencePlacement::new(&members, 3);
-            let mut held = held(&table, &members);
-            held.sort_unstable();
+            let mut per_node = replica_counts(&table, &members);
+            per_node.sort_unstable();
             let zones: Vec<usize> = members.iter().map(|member| ideal.zone(member.id)).collect();
-            counts.insert((held, zones));
+            counts.insert((per_node, zones));
         }
     }
     assert_eq!(counts.len(), 1, "{counts:?}");

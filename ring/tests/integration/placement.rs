@@ -12,7 +12,8 @@ use atoll_ring::{Member, NodeId, Partitions, Placement, PlacementError, Placemen
 use proptest::prelude::*;
 
 use ideal::{
-    OwnerTable, ReferencePlacement, check_change, check_valid, count, held, member, moved, plan,
+    OwnerTable, ReferencePlacement, check_change, check_valid, count, count_moved, member, plan,
+    replica_counts,
 };
 
 /// Returns nodes of equal weight, with `sizes[z]` of them in zone z.
@@ -22,27 +23,27 @@ fn cluster(sizes: &[usize]) -> Vec<Member> {
 }
 
 /// Returns all ways to split `nodes` into zones, largest first: 4, 3+1, 2+2, 2+1+1, 1+1+1+1.
-fn shapes(nodes: usize) -> Vec<Vec<usize>> {
-    fn cut(left: usize, largest: usize) -> Vec<Vec<usize>> {
-        if left == 0 {
+fn zone_layouts(nodes: usize) -> Vec<Vec<usize>> {
+    fn split(remaining: usize, largest: usize) -> Vec<Vec<usize>> {
+        if remaining == 0 {
             return vec![vec![]];
         }
         let mut all = Vec::new();
-        for first in (1..=largest.min(left)).rev() {
-            for rest in cut(left - first, first) {
+        for first in (1..=largest.min(remaining)).rev() {
+            for rest in split(remaining - first, first) {
                 all.push([vec![first], rest].concat());
             }
         }
         all
     }
-    cut(nodes, nodes)
+    split(nodes, nodes)
 }
 
 fn primary_counts(table: &OwnerTable, members: &[Member]) -> Vec<usize> {
     count(members, |id| table.iter().filter(|owners| owners[0] == id).count())
 }
 
-fn range(numbers: &[usize]) -> (usize, usize) {
+fn min_max(numbers: &[usize]) -> (usize, usize) {
     (*numbers.iter().min().unwrap(), *numbers.iter().max().unwrap())
 }
 
@@ -56,7 +57,7 @@ fn check_balanced(
     let ideal = check_valid(members, partitions, replicas, table);
     let total = partitions * replicas;
     let best = (ideal.highest_minimum(partitions, total), ideal.lowest_maximum(partitions, total));
-    assert_eq!(range(&held(table, members)), best);
+    assert_eq!(min_max(&replica_counts(table, members)), best);
     ideal
 }
 
@@ -65,12 +66,12 @@ fn check_balanced(
 #[test]
 fn fresh_placements_are_as_even_as_zones_allow() {
     for nodes in 3..=10 {
-        for sizes in shapes(nodes) {
+        for sizes in zone_layouts(nodes) {
             for replicas in 1..=nodes.min(5) {
                 let members = cluster(&sizes);
                 let table = plan(&members, 64, replicas as u8, None).table;
                 check_balanced(&members, 64, replicas, &table);
-                let (least, most) = range(&primary_counts(&table, &members));
+                let (least, most) = min_max(&primary_counts(&table, &members));
                 assert!(most - least <= 1, "{sizes:?} x {replicas}: first {least} to {most} times");
             }
         }
@@ -93,8 +94,8 @@ fn fresh_placements_are_balanced_with_1024_partitions() {
         let members = cluster(&sizes);
         let table = plan(&members, 1024, 3, None).table;
         check_balanced(&members, 1024, 3, &table);
-        assert_eq!(range(&held(&table, &members)), expected, "{sizes:?}");
-        let (least, most) = range(&primary_counts(&table, &members));
+        assert_eq!(min_max(&replica_counts(&table, &members)), expected, "{sizes:?}");
+        let (least, most) = min_max(&primary_counts(&table, &members));
         assert!(most - least <= 1, "{sizes:?}: first {least} to {most} times");
     }
 }
@@ -104,7 +105,7 @@ fn fresh_placements_are_balanced_with_1024_partitions() {
 #[test]
 fn joins_and_leaves_use_the_fewest_moves() {
     for nodes in 3..=8 {
-        for sizes in shapes(nodes) {
+        for sizes in zone_layouts(nodes) {
             for replicas in [1, 2, 3, 5].into_iter().filter(|replicas| *replicas <= nodes) {
                 let members = cluster(&sizes);
                 let before = plan(&members, 32, replicas as u8, None).table;
@@ -136,9 +137,9 @@ fn without_zones_nothing_moves_between_old_nodes() {
         let (few, many) = (cluster(&[nodes]), cluster(&[nodes + 1]));
         let before = plan(&few, 1024, 3, None).table;
         let after = plan(&many, 1024, 3, Some(&before)).table;
-        assert_eq!(moved(&before, &after), held(&after, &many)[nodes]);
+        assert_eq!(count_moved(&before, &after), replica_counts(&after, &many)[nodes]);
         let back = plan(&few, 1024, 3, Some(&after)).table;
-        assert_eq!(moved(&after, &back), held(&after, &many)[nodes]);
+        assert_eq!(count_moved(&after, &back), replica_counts(&after, &many)[nodes]);
         check_balanced(&few, 1024, 3, &back);
     }
 }
@@ -146,7 +147,7 @@ fn without_zones_nothing_moves_between_old_nodes() {
 /// Replanning with the same members moves nothing, for any zone layout.
 #[test]
 fn no_change_moves_nothing() {
-    for sizes in shapes(7) {
+    for sizes in zone_layouts(7) {
         let members = cluster(&sizes);
         let table = plan(&members, 64, 3, None).table;
         assert_eq!(plan(&members, 64, 3, Some(&table)).table, table, "{sizes:?}");
@@ -173,7 +174,7 @@ fn first_owners_stay_roughly_even() {
 
 fn check_primaries(members: &[Member], before: &OwnerTable) -> OwnerTable {
     let table = plan(members, 1024, 3, Some(before)).table;
-    let (_, most) = range(&primary_counts(&table, members));
+    let (_, most) = min_max(&primary_counts(&table, members));
     let average = 1024 / members.len();
     assert!(most * 10 <= average * 16, "{most} of {average}");
     table
@@ -188,7 +189,7 @@ fn second_zone_gets_a_fair_share_of_primaries() {
         let before = plan(&members, 1024, 2, None).table;
         let members = cluster(&[nodes, 1]);
         let after = plan(&members, 1024, 2, Some(&before)).table;
-        let (least, most) = range(&primary_counts(&after, &members));
+        let (least, most) = min_max(&primary_counts(&after, &members));
         let average = 1024 / (nodes + 1);
         assert!(
             least * 10 >= average * 7 && most * 10 <= average * 14,
@@ -206,7 +207,7 @@ fn replica_count_change_moves_few_other_replicas() {
     check_change(&check_balanced(&members, 64, 4, &four), &three, &four);
     let two = plan(&members, 64, 2, Some(&three)).table;
     check_balanced(&members, 64, 2, &two);
-    assert!(moved(&three, &two) <= 2);
+    assert!(count_moved(&three, &two) <= 2);
 }
 
 /// The plan is deterministic and independent of the order of members.
@@ -387,11 +388,11 @@ proptest! {
 
     /// Holds for arbitrary weights and zones, and after an arbitrary change of both.
     #[test]
-    fn weights_are_respected(first in weighted(), then in weighted(), replicas in 1..=3_u8) {
+    fn weights_are_respected(first in weighted(), second in weighted(), replicas in 1..=3_u8) {
         let members = weighted_members(&first);
         let before = plan(&members, 32, replicas, None).table;
         check_valid(&members, 32, replicas.into(), &before).check_shares(&before);
-        let members = weighted_members(&then);
+        let members = weighted_members(&second);
         let after = plan(&members, 32, replicas, Some(&before)).table;
         let ideal = check_valid(&members, 32, replicas.into(), &after);
         ideal.check_shares(&after);

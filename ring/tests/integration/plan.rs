@@ -43,7 +43,7 @@ fn registered(view: &View, id: u32, zone: &str, weight: u32) -> View {
 /// Starts and finishes all scheduled moves.
 fn finish_all_moves(mut view: View) -> View {
     loop {
-        let begin: Vec<Partition> = view.wanted().keys().copied().collect();
+        let begin: Vec<Partition> = view.scheduled_moves().keys().copied().collect();
         let free: Vec<Partition> =
             begin.into_iter().filter(|p| !view.moves().contains_key(p)).collect();
         if !free.is_empty() {
@@ -139,17 +139,17 @@ fn a_stale_plan_is_refused() {
 fn leave_moves_only_the_leaving_nodes_replicas() {
     let view = cluster(64, 3, &["a"; 5]);
     let plan = RebalancePlan::new(&view, &TopologyChange::Leave { node: NodeId(2) }).unwrap();
-    let given = share(&plan, 2);
-    assert_eq!((given.after, given.incoming, given.outgoing), (0, 0, given.before));
-    assert_eq!(plan.slots_moved, given.before as usize, "nothing else moves");
+    let leaver = share(&plan, 2);
+    assert_eq!((leaver.after, leaver.incoming, leaver.outgoing), (0, 0, leaver.before));
+    assert_eq!(plan.slots_moved, leaver.before as usize, "nothing else moves");
     let leaving = apply(&view, plan.command()).unwrap();
     assert_eq!(leaving.member(NodeId(2)).unwrap().state, MemberState::Leaving);
     let after = finish_all_moves(leaving);
     assert!(!table(&after).iter().flatten().any(|owner| *owner == NodeId(2)));
-    let gone = apply(&after, MembershipCommand::Voters { voters: vec![NodeId(1)] }).unwrap();
-    let gone = apply(&gone, MembershipCommand::Retire { node: NodeId(2) }).unwrap();
-    assert_eq!(gone.member(NodeId(2)), None);
-    assert_eq!(gone.removed()[0].id, NodeId(2));
+    let retired = apply(&after, MembershipCommand::Voters { voters: vec![NodeId(1)] }).unwrap();
+    let retired = apply(&retired, MembershipCommand::Retire { node: NodeId(2) }).unwrap();
+    assert_eq!(retired.member(NodeId(2)), None);
+    assert_eq!(retired.removed()[0].id, NodeId(2));
 }
 
 /// A replacement with the same zone and weight takes exactly the old node's slots, even in an
@@ -275,11 +275,11 @@ fn death_during_join_cancels_only_moves_to_the_dead_node() {
             assert_eq!(continues, dead != NodeId(5), "only moves to the dead node are cancelled");
             if continues && active.target.contains(&dead) {
                 assert!(
-                    after_death.wanted().contains_key(partition),
+                    after_death.scheduled_moves().contains_key(partition),
                     "a follow-up move is scheduled"
                 );
-                let (begin, _) = next_moves(&after_death, MoveLimits { per_node: 64 }, ALL_UP);
-                assert!(!begin.contains(partition));
+                let (to_start, _) = next_moves(&after_death, MoveLimits { per_node: 64 }, ALL_UP);
+                assert!(!to_start.contains(partition));
                 let started =
                     apply(&after_death, MembershipCommand::Begin { partitions: vec![*partition] });
                 assert!(matches!(started, Err(Rejected::BadMove { .. })));
@@ -323,15 +323,15 @@ fn next_moves_respects_the_per_node_limit() {
         let plan = RebalancePlan::new(&view, &TopologyChange::Join { node: NodeId(7) }).unwrap();
         view = apply(&view, plan.command()).unwrap();
         let mut rounds = 0;
-        while !view.wanted().is_empty() {
-            let (begin, skipped) = next_moves(&view, limits, ALL_UP);
-            assert_eq!(next_moves(&view, limits, ALL_UP), (begin.clone(), skipped.clone()));
-            assert_eq!(skipped, []);
-            view = apply(&view, MembershipCommand::Begin { partitions: begin }).unwrap();
+        while !view.scheduled_moves().is_empty() {
+            let (to_start, blocked) = next_moves(&view, limits, ALL_UP);
+            assert_eq!(next_moves(&view, limits, ALL_UP), (to_start.clone(), blocked.clone()));
+            assert_eq!(blocked, []);
+            view = apply(&view, MembershipCommand::Begin { partitions: to_start }).unwrap();
             let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
             for partition in view.moves().keys() {
                 let PartitionOwners::Joint { old, new } = view.owners(*partition) else { panic!() };
-                let joining = changed_slots(old, new).into_iter().map(|(_, joins)| joins);
+                let joining = changed_slots(old, new).into_iter().map(|(_, new_owner)| new_owner);
                 let nodes: BTreeSet<NodeId> =
                     leaving(old, new).into_iter().chain(joining).collect();
                 for node in nodes {
@@ -366,14 +366,18 @@ fn down_node_blocks_only_moves_that_need_it() {
     let all = next_moves(&view, limits, ALL_UP).0;
     for down in 1..=6 {
         let down = NodeId(down);
-        let (begin, skipped) = next_moves(&view, limits, |node| node != down);
-        let named: BTreeSet<Partition> = skipped.iter().map(|(partition, _)| *partition).collect();
+        let (to_start, blocked) = next_moves(&view, limits, |node| node != down);
+        let blocked_partitions: BTreeSet<Partition> =
+            blocked.iter().map(|(partition, _)| *partition).collect();
         for partition in &all {
-            let (old, new) = (owners(&view, *partition), &view.wanted()[partition]);
+            let (old, new) = (owners(&view, *partition), &view.scheduled_moves()[partition]);
             let waits = leaving(old, new).contains(&down) || !old.contains(&down) && down.0 == 6;
-            assert_eq!((named.contains(partition), begin.contains(partition)), (waits, !waits));
+            assert_eq!(
+                (blocked_partitions.contains(partition), to_start.contains(partition)),
+                (waits, !waits)
+            );
         }
-        assert!(skipped.iter().all(|(_, node)| *node == down));
+        assert!(blocked.iter().all(|(_, node)| *node == down));
     }
     // n2 is declared dead, so its partitions are urgent and need all other old owners. The
     // cancelled join adds non-urgent moves to the plan.
@@ -384,26 +388,35 @@ fn down_node_blocks_only_moves_that_need_it() {
         RebalancePlan::new(&view, &TopologyChange::RemoveDead { node: NodeId(2) }).unwrap();
     let view = apply(&view, removal.command()).unwrap();
     let is_urgent = |partition: &Partition| owners(&view, *partition).contains(&NodeId(2));
-    let (begin, skipped) = next_moves(&view, limits, |node| node != NodeId(2));
-    assert_eq!(skipped, []);
-    assert!(is_urgent(&begin[0]) && !is_urgent(begin.last().unwrap()));
-    assert!(begin.is_sorted_by_key(|partition| !is_urgent(partition)));
+    let (to_start, blocked) = next_moves(&view, limits, |node| node != NodeId(2));
+    assert_eq!(blocked, []);
+    assert!(is_urgent(&to_start[0]) && !is_urgent(to_start.last().unwrap()));
+    assert!(to_start.is_sorted_by_key(|partition| !is_urgent(partition)));
     // The dead node does not participate, so the per-node limit does not apply to it.
     let (few, _) = next_moves(&view, MoveLimits { per_node: 4 }, |node| node != NodeId(2));
     assert!(few.iter().filter(|partition| is_urgent(partition)).count() > 4, "{few:?}");
-    let (begin, skipped) = next_moves(&view, limits, |node| ![2, 3].contains(&node.0));
-    let named: BTreeSet<Partition> = skipped.iter().map(|(partition, _)| *partition).collect();
-    assert!(skipped.iter().all(|(_, node)| *node == NodeId(3)));
-    for partition in view.wanted().keys() {
-        let (old, new) = (owners(&view, *partition), &view.wanted()[partition]);
+    let (to_start, blocked) = next_moves(&view, limits, |node| ![2, 3].contains(&node.0));
+    let blocked_partitions: BTreeSet<Partition> =
+        blocked.iter().map(|(partition, _)| *partition).collect();
+    assert!(blocked.iter().all(|(_, node)| *node == NodeId(3)));
+    for partition in view.scheduled_moves().keys() {
+        let (old, new) = (owners(&view, *partition), &view.scheduled_moves()[partition]);
         let n3 = NodeId(3);
         let participates =
             leaving(old, new).contains(&n3) || new.contains(&n3) && !old.contains(&n3);
         let waits = participates || is_urgent(partition) && old.contains(&n3);
-        assert_eq!((named.contains(partition), begin.contains(partition)), (waits, !waits));
+        assert_eq!(
+            (blocked_partitions.contains(partition), to_start.contains(partition)),
+            (waits, !waits)
+        );
     }
-    let is_urgent_on_n3 = |at: &&Partition| view.wanted()[at].contains(&NodeId(3)) && is_urgent(at);
-    assert!(named.iter().any(|at| is_urgent_on_n3(&at) && owners(&view, *at).contains(&NodeId(3))));
+    let is_urgent_on_n3 =
+        |at: &&Partition| view.scheduled_moves()[at].contains(&NodeId(3)) && is_urgent(at);
+    assert!(
+        blocked_partitions
+            .iter()
+            .any(|at| is_urgent_on_n3(&at) && owners(&view, *at).contains(&NodeId(3)))
+    );
 }
 
 #[test]
@@ -412,7 +425,9 @@ fn changed_slots_and_leaving_owners_match_examples() {
     let check = |old: &[u32], new: &[u32], taken: &[(u32, u32)], left: &[u32]| {
         let taken: Vec<_> = taken
             .iter()
-            .map(|(held, joins)| ((*held > 0).then_some(NodeId(*held)), NodeId(*joins)))
+            .map(|(old_owner, new_owner)| {
+                ((*old_owner > 0).then_some(NodeId(*old_owner)), NodeId(*new_owner))
+            })
             .collect();
         assert_eq!(changed_slots(&nodes(old), &nodes(new)), taken);
         assert_eq!(leaving(&nodes(old), &nodes(new)), nodes(left));
@@ -449,12 +464,13 @@ fn replica_increase_waits_for_down_owners() {
     let view = cluster(64, 3, &["a"; 6]);
     let plan = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: 4 }).unwrap();
     let view = apply(&view, plan.command()).unwrap();
-    let (begin, skipped) = next_moves(&view, MoveLimits { per_node: 64 }, |node| node != NodeId(2));
-    assert!(!begin.is_empty() && !skipped.is_empty());
+    let (to_start, blocked) =
+        next_moves(&view, MoveLimits { per_node: 64 }, |node| node != NodeId(2));
+    assert!(!to_start.is_empty() && !blocked.is_empty());
     for partition in view.partitions().all() {
-        let participates = view.wanted()[&partition].contains(&NodeId(2));
-        assert_eq!(skipped.contains(&(partition, NodeId(2))), participates);
-        assert_eq!(begin.contains(&partition), !participates);
+        let participates = view.scheduled_moves()[&partition].contains(&NodeId(2));
+        assert_eq!(blocked.contains(&(partition, NodeId(2))), participates);
+        assert_eq!(to_start.contains(&partition), !participates);
     }
 }
 

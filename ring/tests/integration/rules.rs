@@ -37,11 +37,11 @@ fn invite(node: u32) -> MembershipCommand {
     MembershipCommand::Invite { invitation, node: NodeId(node), expires_ms: NOW_MS + 900_000 }
 }
 
-fn register(node: u32, last: u8) -> MembershipCommand {
+fn register(node: u32, last_octet: u8) -> MembershipCommand {
     MembershipCommand::Register {
         invitation: [node as u8; 16],
         node: NodeId(node),
-        address: ([10, 0, 9, last], 7400).into(),
+        address: ([10, 0, 9, last_octet], 7400).into(),
         zone: "a".to_owned(),
         weight: 1,
     }
@@ -52,14 +52,14 @@ fn registered() -> View {
     apply(&apply(&cluster(3), invite(4)).unwrap(), register(4, 4)).unwrap()
 }
 
-fn plan_and_apply(view: &View, plan_and_apply: TopologyChange) -> Result<View, Rejected> {
-    apply(view, RebalancePlan::new(view, &plan_and_apply)?.command())
+fn plan_and_apply(view: &View, change: TopologyChange) -> Result<View, Rejected> {
+    apply(view, RebalancePlan::new(view, &change)?.command())
 }
 
 /// Starts and finishes all scheduled moves.
 fn finish_all_moves(mut view: View) -> View {
-    while !view.wanted().is_empty() {
-        let partitions = view.wanted().keys().copied().collect();
+    while !view.scheduled_moves().is_empty() {
+        let partitions = view.scheduled_moves().keys().copied().collect();
         view = apply(&view, MembershipCommand::Begin { partitions }).unwrap();
         view = apply(&view, finish(&view)).unwrap();
     }
@@ -74,7 +74,7 @@ fn finish(view: &View) -> MembershipCommand {
 }
 
 #[track_caller]
-fn check(result: Result<View, Rejected>, message: &str) {
+fn assert_rejected(result: Result<View, Rejected>, message: &str) {
     let error = result.expect_err("the command is rejected").to_string();
     assert!(error.contains(message), "{error:?} instead of {message:?}");
 }
@@ -84,25 +84,28 @@ fn check(result: Result<View, Rejected>, message: &str) {
 #[test]
 fn invalid_registrations_are_rejected() {
     let view = apply(&cluster(3), invite(4)).unwrap();
-    check(apply(&view, register(5, 4)), "this join file was already used, has expired");
+    assert_rejected(apply(&view, register(5, 4)), "this join file was already used, has expired");
     let late = apply_at(&view, NOW_MS + 900_000 + 61_000, register(4, 4));
-    check(late, "this join file expired 61 s ago: create a new one with `atoll cluster invite`");
+    assert_rejected(
+        late,
+        "this join file expired 61 s ago: create a new one with `atoll cluster invite`",
+    );
     assert!(apply_at(&view, NOW_MS + 900_000, register(4, 4)).is_ok(), "in its last millisecond");
     let member = apply(&view, register(4, 4)).unwrap();
-    check(apply(&member, register(4, 5)), "this join file was already used");
-    check(apply(&member, invite(4)), "node ID n4 has already been assigned");
-    check(apply(&view, invite(4)), "node ID n4 has already been assigned");
+    assert_rejected(apply(&member, register(4, 5)), "this join file was already used");
+    assert_rejected(apply(&member, invite(4)), "node ID n4 has already been assigned");
+    assert_rejected(apply(&view, invite(4)), "node ID n4 has already been assigned");
     let five = apply(&member, invite(5)).unwrap();
-    check(apply(&five, register(5, 4)), "address 10.0.9.4:7400 is already used by n4");
+    assert_rejected(apply(&five, register(5, 4)), "address 10.0.9.4:7400 is already used by n4");
     let changed = |change: &dyn Fn(&mut String, &mut u32)| {
         let mut command = register(5, 5);
         let MembershipCommand::Register { zone, weight, .. } = &mut command else { unreachable!() };
         change(zone, weight);
         apply(&five, command)
     };
-    check(changed(&|_, weight| *weight = 0), "n5 cannot have weight 0: use at least 1");
-    check(changed(&|zone, _| zone.clear()), "a zone name must have 1 to 64 bytes");
-    check(changed(&|zone, _| *zone = "z".repeat(65)), "this one has 65");
+    assert_rejected(changed(&|_, weight| *weight = 0), "n5 cannot have weight 0: use at least 1");
+    assert_rejected(changed(&|zone, _| zone.clear()), "a zone name must have 1 to 64 bytes");
+    assert_rejected(changed(&|zone, _| *zone = "z".repeat(65)), "this one has 65");
     let now = apply(&five, register(5, 5)).unwrap();
     let new = now.member(NodeId(5)).unwrap();
     assert_eq!(
@@ -117,12 +120,12 @@ fn invalid_registrations_are_rejected() {
 fn id_of_expired_invitation_is_never_reused() {
     let view = apply(&cluster(3), invite(4)).unwrap();
     let later = NOW_MS + 900_001;
-    check(apply_at(&view, later, register(4, 4)), "expired");
-    check(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
+    assert_rejected(apply_at(&view, later, register(4, 4)), "expired");
+    assert_rejected(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
     let view = apply_at(&view, later, invite(5)).unwrap();
     assert_eq!(view.removed()[0].id, NodeId(4));
-    check(apply_at(&view, later, register(4, 4)), "was already used, has expired");
-    check(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
+    assert_rejected(apply_at(&view, later, register(4, 4)), "was already used, has expired");
+    assert_rejected(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
 }
 
 #[test]
@@ -131,9 +134,9 @@ fn invitation_and_member_limits_are_enforced() {
     for node in 0..INVITATIONS_MAX as u32 {
         view = apply(&view, invite(10 + node)).unwrap();
     }
-    check(apply(&view, invite(200)), "the limit of 64 unused join files");
+    assert_rejected(apply(&view, invite(200)), "the limit of 64 unused join files");
     let large = cluster(MEMBERS_MAX as u32);
-    check(apply(&large, invite(5000)), "a cluster is limited to 4096 members");
+    assert_rejected(apply(&large, invite(5000)), "a cluster is limited to 4096 members");
 }
 
 /// A removed node can never vote or acknowledge again under its old ID.
@@ -144,32 +147,41 @@ fn removed_node_id_is_permanently_rejected() {
     );
     let voters = [1, 2, 4].map(NodeId).to_vec();
     let view = apply(&view, MembershipCommand::Voters { voters }).unwrap();
-    check(
+    assert_rejected(
         apply(&view, MembershipCommand::Retire { node: NodeId(3) }),
         "n3 is active; decommission it first",
     );
     let view = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(3) }).unwrap();
-    check(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), "n3 still owns");
+    assert_rejected(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), "n3 still owns");
     let view =
         apply(&finish_all_moves(view), MembershipCommand::Retire { node: NodeId(3) }).unwrap();
-    let gone = "n3 was removed in epoch";
-    check(plan_and_apply(&view, TopologyChange::Join { node: NodeId(3) }), gone);
-    check(plan_and_apply(&view, TopologyChange::Reweight { node: NodeId(3), weight: 2 }), gone);
-    check(apply(&view, MembershipCommand::Incarnation { node: NodeId(3), incarnation: 5 }), gone);
-    check(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), gone);
-    check(apply(&view, invite(3)), "node ID n3 has already been assigned");
-    check(apply(&view, MembershipCommand::Voters { voters: vec![NodeId(3)] }), "n3 cannot vote");
-    check(apply(&view, MembershipCommand::Recovered { by: NodeId(3) }), "n3 cannot vote");
+    let message = "n3 was removed in epoch";
+    assert_rejected(plan_and_apply(&view, TopologyChange::Join { node: NodeId(3) }), message);
+    assert_rejected(
+        plan_and_apply(&view, TopologyChange::Reweight { node: NodeId(3), weight: 2 }),
+        message,
+    );
+    assert_rejected(
+        apply(&view, MembershipCommand::Incarnation { node: NodeId(3), incarnation: 5 }),
+        message,
+    );
+    assert_rejected(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), message);
+    assert_rejected(apply(&view, invite(3)), "node ID n3 has already been assigned");
+    assert_rejected(
+        apply(&view, MembershipCommand::Voters { voters: vec![NodeId(3)] }),
+        "n3 cannot vote",
+    );
+    assert_rejected(apply(&view, MembershipCommand::Recovered { by: NodeId(3) }), "n3 cannot vote");
 }
 
 #[test]
 fn leave_remove_and_replace_require_a_valid_member_state() {
     let three = registered();
-    check(
+    assert_rejected(
         plan_and_apply(&three, TopologyChange::Leave { node: NodeId(1) }),
         "2 nodes would be left for 3 replicas",
     );
-    check(
+    assert_rejected(
         plan_and_apply(&three, TopologyChange::RemoveDead { node: NodeId(1) }),
         "2 nodes would be left",
     );
@@ -177,11 +189,14 @@ fn leave_remove_and_replace_require_a_valid_member_state() {
     let gone = plan_and_apply(&three, TopologyChange::Leave { node: NodeId(4) }).unwrap();
     assert!(apply(&gone, MembershipCommand::Retire { node: NodeId(4) }).is_ok());
     let alone = TopologyChange::Replace { old: NodeId(1), new: NodeId(2), dead: false };
-    check(plan_and_apply(&three, alone), "n2 is active; only a newly registered node can join");
+    assert_rejected(
+        plan_and_apply(&three, alone),
+        "n2 is active; only a newly registered node can join",
+    );
     let itself = TopologyChange::Replace { old: NodeId(4), new: NodeId(4), dead: true };
-    check(plan_and_apply(&three, itself), "n4 is joining; a node cannot replace itself");
+    assert_rejected(plan_and_apply(&three, itself), "n4 is joining; a node cannot replace itself");
     let unknown_node = TopologyChange::Replace { old: NodeId(9), new: NodeId(4), dead: true };
-    check(plan_and_apply(&three, unknown_node), "n9 is not a member");
+    assert_rejected(plan_and_apply(&three, unknown_node), "n9 is not a member");
     let replaced = plan_and_apply(
         &three,
         TopologyChange::Replace { old: NodeId(1), new: NodeId(4), dead: true },
@@ -191,36 +206,36 @@ fn leave_remove_and_replace_require_a_valid_member_state() {
     let four =
         finish_all_moves(plan_and_apply(&three, TopologyChange::Join { node: NodeId(4) }).unwrap());
     let leaving = plan_and_apply(&four, TopologyChange::Leave { node: NodeId(2) }).unwrap();
-    check(
+    assert_rejected(
         plan_and_apply(&leaving, TopologyChange::Leave { node: NodeId(2) }),
         "partition moves are in progress",
     );
-    check(
+    assert_rejected(
         plan_and_apply(&leaving, TopologyChange::RemoveDead { node: NodeId(3) }),
         "2 nodes would be left",
     );
     let dead = plan_and_apply(&leaving, TopologyChange::RemoveDead { node: NodeId(2) }).unwrap();
     assert_eq!(dead.member(NodeId(2)).unwrap().state, MemberState::Dead, "it died while leaving");
-    check(
+    assert_rejected(
         plan_and_apply(&dead, TopologyChange::RemoveDead { node: NodeId(2) }),
         "wait until its partitions",
     );
-    check(
+    assert_rejected(
         apply(&dead, MembershipCommand::Incarnation { node: NodeId(2), incarnation: 5 }),
         "only rejoin as a new node",
     );
     // A dead node stays dead after a cancel. It cannot leave, but can be removed again.
     let cancelled = apply(&dead, MembershipCommand::Cancel).unwrap();
     assert_eq!(cancelled.member(NodeId(2)).unwrap().state, MemberState::Dead);
-    check(
+    assert_rejected(
         plan_and_apply(&cancelled, TopologyChange::Leave { node: NodeId(2) }),
         "remove it with `atoll cluster leave --dead n2`",
     );
-    check(
+    assert_rejected(
         plan_and_apply(&cancelled, TopologyChange::Reweight { node: NodeId(2), weight: 3 }),
         "would have no effect",
     );
-    check(
+    assert_rejected(
         plan_and_apply(&cancelled, TopologyChange::Rezone { node: NodeId(2), zone: "b".into() }),
         "would have no effect",
     );
@@ -235,44 +250,51 @@ fn cancel_reverts_unfinished_moves_and_reactivates_leaving_node() {
     let view = finish_all_moves(
         plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap(),
     );
-    check(apply(&view, MembershipCommand::Cancel), "nothing to cancel");
+    assert_rejected(apply(&view, MembershipCommand::Cancel), "nothing to cancel");
     let leaving = plan_and_apply(&view, TopologyChange::Leave { node: NodeId(1) }).unwrap();
-    let started =
-        MembershipCommand::Begin { partitions: leaving.wanted().keys().take(2).copied().collect() };
+    let started = MembershipCommand::Begin {
+        partitions: leaving.scheduled_moves().keys().take(2).copied().collect(),
+    };
     let started = apply(&leaving, started).unwrap();
-    let stays = apply(&started, MembershipCommand::Cancel).unwrap();
-    assert_eq!(stays.member(NodeId(1)).unwrap().state, MemberState::Active);
+    let cancelled = apply(&started, MembershipCommand::Cancel).unwrap();
+    assert_eq!(cancelled.member(NodeId(1)).unwrap().state, MemberState::Active);
     for partition in view.partitions().all() {
-        assert_eq!(stays.owners(partition), view.owners(partition));
+        assert_eq!(cancelled.owners(partition), view.owners(partition));
         let was_joint = started.moves().contains_key(&partition);
-        let last = if was_joint { stays.epoch() } else { view.last_changed(partition) };
-        assert_eq!(stays.last_changed(partition), last);
+        let last = if was_joint { cancelled.epoch() } else { view.last_changed(partition) };
+        assert_eq!(cancelled.last_changed(partition), last);
     }
-    check(apply(&stays, finish(&started)), "the move is no longer in progress");
+    assert_rejected(apply(&cancelled, finish(&started)), "the move is no longer in progress");
 }
 
 #[test]
 fn begin_and_finish_reject_partitions_in_the_wrong_stage() {
     let view = plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap();
-    let first = *view.wanted().first_key_value().unwrap().0;
+    let first = *view.scheduled_moves().first_key_value().unwrap().0;
     let begin =
         |partitions: &[Partition]| MembershipCommand::Begin { partitions: partitions.to_vec() };
-    check(apply(&view, begin(&[first, first])), "already in progress");
-    check(apply(&view, begin(&[Partition(9)])), "no move is scheduled");
+    assert_rejected(apply(&view, begin(&[first, first])), "already in progress");
+    assert_rejected(apply(&view, begin(&[Partition(9)])), "no move is scheduled");
     let joint = apply(&view, begin(&[first])).unwrap();
-    check(apply(&joint, begin(&[first])), "already in progress");
-    let session = joint.last_changed(first);
-    let done = |at: Partition, session: u64| MembershipCommand::Finish {
-        partitions: vec![(at, Epoch(session))],
+    assert_rejected(apply(&joint, begin(&[first])), "already in progress");
+    let start_epoch = joint.last_changed(first);
+    let done = |at: Partition, start_epoch: u64| MembershipCommand::Finish {
+        partitions: vec![(at, Epoch(start_epoch))],
     };
-    check(apply(&joint, done(first, session.0 - 1)), "the move is no longer in progress");
-    check(apply(&joint, done(Partition(9), session.0)), "the move is no longer in progress");
-    let twice = vec![(first, session), (first, session)];
-    check(
+    assert_rejected(
+        apply(&joint, done(first, start_epoch.0 - 1)),
+        "the move is no longer in progress",
+    );
+    assert_rejected(
+        apply(&joint, done(Partition(9), start_epoch.0)),
+        "the move is no longer in progress",
+    );
+    let twice = vec![(first, start_epoch), (first, start_epoch)];
+    assert_rejected(
         apply(&joint, MembershipCommand::Finish { partitions: twice }),
         "the move is no longer in progress",
     );
-    assert!(apply(&joint, done(first, session.0)).is_ok());
+    assert!(apply(&joint, done(first, start_epoch.0)).is_ok());
 }
 
 #[test]
@@ -282,32 +304,41 @@ fn incomplete_or_invalid_edited_plans_are_rejected() {
     );
     let leave = TopologyChange::Leave { node: NodeId(2) };
     let plan = RebalancePlan::new(&view, &leave).unwrap();
-    let (&first, row) = plan.moves.first_key_value().unwrap();
+    let (&first, target) = plan.moves.first_key_value().unwrap();
     type MoveMap = BTreeMap<Partition, Vec<NodeId>>;
-    let config = |edit: &dyn Fn(&mut MoveMap)| {
+    let apply_edited = |edit: &dyn Fn(&mut MoveMap)| {
         let mut edited = plan.clone();
         edit(&mut edited.moves);
         apply(&view, edited.command())
     };
-    let put = |row: &[NodeId]| config(&|moves| drop(moves.insert(first, row.to_vec())));
-    check(config(&|moves| drop(moves.remove(&first))), "on n2, which is not an active member");
-    check(put(&[row[0], row[1], NodeId(2)]), "target owner n2 is not an active member");
-    check(put(&[row[0], row[1], NodeId(9)]), "target owner n9 is not an active member");
-    check(put(&[row[0], row[1], row[1]]), "twice");
-    check(put(&row[..2]), "2 target owners, expected 3");
-    check(put(view.target_owners(first)), "target owner n2 is not an active member");
-    let foreign = config(&|moves| drop(moves.insert(Partition(8), row.clone())));
-    check(foreign, "partition 8: no such partition");
+    let put = |target: &[NodeId]| apply_edited(&|moves| drop(moves.insert(first, target.to_vec())));
+    assert_rejected(
+        apply_edited(&|moves| drop(moves.remove(&first))),
+        "on n2, which is not an active member",
+    );
+    assert_rejected(
+        put(&[target[0], target[1], NodeId(2)]),
+        "target owner n2 is not an active member",
+    );
+    assert_rejected(
+        put(&[target[0], target[1], NodeId(9)]),
+        "target owner n9 is not an active member",
+    );
+    assert_rejected(put(&[target[0], target[1], target[1]]), "twice");
+    assert_rejected(put(&target[..2]), "2 target owners, expected 3");
+    assert_rejected(put(view.target_owners(first)), "target owner n2 is not an active member");
+    let foreign = apply_edited(&|moves| drop(moves.insert(Partition(8), target.clone())));
+    assert_rejected(foreign, "partition 8: no such partition");
     let moves = BTreeMap::from([(first, view.target_owners(first).to_vec())]);
     let nowhere =
         MembershipCommand::Change { base: view.epoch(), change: TopologyChange::Rebalance, moves };
-    check(apply(&view, nowhere), "already assigned or moving");
+    assert_rejected(apply(&view, nowhere), "already assigned or moving");
     let more = MembershipCommand::Change {
         base: view.epoch(),
         change: TopologyChange::Replicas { replicas: 4 },
         moves: BTreeMap::new(),
     };
-    check(apply(&view, more), "the plan leaves it with 3 owners, expected 4");
+    assert_rejected(apply(&view, more), "the plan leaves it with 3 owners, expected 4");
 }
 
 #[test]
@@ -332,7 +363,7 @@ fn incarnation_must_increase_by_one_without_overflow() {
     let new_incarnation =
         |incarnation: u32| MembershipCommand::Incarnation { node: NodeId(1), incarnation };
     for wrong in [0, 3, 4, 6, u32::MAX] {
-        check(apply(&view, new_incarnation(wrong)), "n1 is at incarnation 4");
+        assert_rejected(apply(&view, new_incarnation(wrong)), "n1 is at incarnation 4");
     }
     let next = apply(&view, new_incarnation(5)).unwrap();
     assert_eq!(next.member(NodeId(1)).unwrap().incarnation, 5);
@@ -340,28 +371,28 @@ fn incarnation_must_increase_by_one_without_overflow() {
     let mut document = serde_json::to_value(&view).unwrap();
     document["members"][0]["incarnation"] = u32::MAX.into();
     let last: View = serde_json::from_value(document).unwrap();
-    check(apply(&last, new_incarnation(0)), "n1 is at incarnation 4294967295");
+    assert_rejected(apply(&last, new_incarnation(0)), "n1 is at incarnation 4294967295");
 }
 
 /// An address can change even during moves. Duplicate addresses and dead members are rejected.
 #[test]
 fn readdress_changes_only_the_address() {
     let view = cluster(4);
-    let to = |node: u32, last: u8| MembershipCommand::Readdress {
+    let readdress = |node: u32, last_octet: u8| MembershipCommand::Readdress {
         node: NodeId(node),
-        address: ([10, 0, 0, last], 7400).into(),
+        address: ([10, 0, 0, last_octet], 7400).into(),
     };
-    let moved = apply(&view, to(2, 77)).unwrap();
+    let moved = apply(&view, readdress(2, 77)).unwrap();
     assert_eq!(moved.member(NodeId(2)).unwrap().address, ([10, 0, 0, 77], 7400).into());
     assert_eq!(moved.last_changed(Partition(0)), Epoch(1), "requests remain valid");
-    apply(&moved, to(1, 2)).unwrap(); // it is free now
-    apply(&view, to(2, 2)).unwrap(); // its own
-    check(apply(&view, to(2, 1)), "address 10.0.0.1:7400 is already used by n1");
-    check(apply(&view, to(9, 9)), "n9 is not a member");
+    apply(&moved, readdress(1, 2)).unwrap(); // it is free now
+    apply(&view, readdress(2, 2)).unwrap(); // its own
+    assert_rejected(apply(&view, readdress(2, 1)), "address 10.0.0.1:7400 is already used by n1");
+    assert_rejected(apply(&view, readdress(9, 9)), "n9 is not a member");
     let leaving = plan_and_apply(&view, TopologyChange::Leave { node: NodeId(4) }).unwrap();
-    apply(&leaving, to(4, 9)).unwrap();
+    apply(&leaving, readdress(4, 9)).unwrap();
     let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(4) }).unwrap();
-    check(apply(&dead, to(4, 9)), "only rejoin as a new node");
+    assert_rejected(apply(&dead, readdress(4, 9)), "only rejoin as a new node");
 }
 
 #[test]
@@ -373,14 +404,17 @@ fn voters_must_be_one_to_five_sorted_live_members() {
             MembershipCommand::Voters { voters: ids.iter().map(|id| NodeId(*id)).collect() },
         )
     };
-    check(vote(&[]), "got 0 voters, expected 1 to 5");
-    check(vote(&[1, 2, 3, 4, 5, 6]), "got 6 voters");
-    check(vote(&[2, 1]), "not in ascending order");
-    check(vote(&[1, 1]), "not in ascending order");
-    check(vote(&[1, 9]), "n9 cannot vote");
+    assert_rejected(vote(&[]), "got 0 voters, expected 1 to 5");
+    assert_rejected(vote(&[1, 2, 3, 4, 5, 6]), "got 6 voters");
+    assert_rejected(vote(&[2, 1]), "not in ascending order");
+    assert_rejected(vote(&[1, 1]), "not in ascending order");
+    assert_rejected(vote(&[1, 9]), "n9 cannot vote");
     assert_eq!(vote(&[2, 4, 6]).unwrap().voters(), [2, 4, 6].map(NodeId));
     let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(6) }).unwrap();
-    check(apply(&dead, MembershipCommand::Voters { voters: vec![NodeId(6)] }), "n6 cannot vote");
+    assert_rejected(
+        apply(&dead, MembershipCommand::Voters { voters: vec![NodeId(6)] }),
+        "n6 cannot vote",
+    );
     let recovered = apply(&view, MembershipCommand::Recovered { by: NodeId(5) }).unwrap();
     assert_eq!(recovered.voters(), [NodeId(5)], "the other nodes are no longer voters");
 }
@@ -394,22 +428,25 @@ fn move_is_cancelled_if_owner_changing_slots_dies() {
         plan_and_apply(&cluster(6), TopologyChange::Replicas { replicas: 4 }).unwrap(),
     );
     let partition = Partition(0);
-    let row = four.target_owners(partition).to_vec();
-    let target = vec![row[3], row[1], row[2]];
+    let owners = four.target_owners(partition).to_vec();
+    let target = vec![owners[3], owners[1], owners[2]];
     let mut moves =
         RebalancePlan::new(&four, &TopologyChange::Replicas { replicas: 3 }).unwrap().moves;
     moves.insert(partition, target);
     let base = four.epoch();
     let change =
         MembershipCommand::Change { base, change: TopologyChange::Replicas { replicas: 3 }, moves };
-    let wanted = apply(&four, change).unwrap();
-    let joint = apply(&wanted, MembershipCommand::Begin { partitions: vec![partition] }).unwrap();
-    let after_death = plan_and_apply(&joint, TopologyChange::RemoveDead { node: row[3] }).unwrap();
+    let scheduled = apply(&four, change).unwrap();
+    let joint =
+        apply(&scheduled, MembershipCommand::Begin { partitions: vec![partition] }).unwrap();
+    let after_death =
+        plan_and_apply(&joint, TopologyChange::RemoveDead { node: owners[3] }).unwrap();
     assert!(!after_death.moves().contains_key(&partition));
-    assert_eq!(after_death.target_owners(partition), row);
+    assert_eq!(after_death.target_owners(partition), owners);
     assert_eq!(after_death.last_changed(partition), after_death.epoch());
     // If the leaving owner dies instead, the move continues.
-    let after_death = plan_and_apply(&joint, TopologyChange::RemoveDead { node: row[0] }).unwrap();
+    let after_death =
+        plan_and_apply(&joint, TopologyChange::RemoveDead { node: owners[0] }).unwrap();
     assert!(after_death.moves().contains_key(&partition));
     assert_eq!(after_death.last_changed(partition), joint.last_changed(partition));
 }

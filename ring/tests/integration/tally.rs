@@ -67,7 +67,7 @@ impl NaiveTally<'_> {
         (written, durable)
     }
 
-    fn won(&self, votes: &[(NodeId, ReplicaVote)]) -> bool {
+    fn is_reached(&self, votes: &[(NodeId, ReplicaVote)]) -> bool {
         let (written, durable) = NaiveTally::acks(votes);
         let among = |acks: &BTreeSet<NodeId>, set: &[NodeId]| {
             set.iter().filter(|id| acks.contains(id)).count()
@@ -81,7 +81,7 @@ impl NaiveTally<'_> {
         // More acks never hurt, so the best case is that all nodes ack durably.
         let all_durable = self.sets.iter().flatten().map(|node| (*node, ReplicaVote::Durable));
         let best: Vec<_> = votes.iter().copied().chain(all_durable).collect();
-        match (self.won(votes), self.won(&best)) {
+        match (self.is_reached(votes), self.is_reached(&best)) {
             (true, _) => QuorumOutcome::Reached,
             (false, true) => QuorumOutcome::Pending,
             (false, false) => QuorumOutcome::Failed,
@@ -107,9 +107,12 @@ fn tally_matches_naive_count_for_every_vote_order() {
         assert_eq!(tally.outcome(), naive.outcome(votes), "{:?} {votes:?}", naive.sets);
         assert_eq!(tally.is_pending(), tally.outcome() == QuorumOutcome::Pending);
         let (written, durable) = NaiveTally::acks(votes);
-        let known =
+        let count_owners =
             |acks: BTreeSet<NodeId>| acks.into_iter().filter(|id| *id != NON_OWNER).count() as u8;
-        assert_eq!((tally.acks(), tally.durable_acks()), (known(written), known(durable)));
+        assert_eq!(
+            (tally.acks(), tally.durable_acks()),
+            (count_owners(written), count_owners(durable))
+        );
         if votes.len() == 4 {
             return;
         }
@@ -136,7 +139,7 @@ fn tally_matches_naive_count_for_every_vote_order() {
         for needed in 1..=sets[0].len() {
             for durable in 0..=needed {
                 let tally = strict(owners(&sets), needed as u8, durable as u8);
-                assert_eq!(tally.needs().acks, needed as u8);
+                assert_eq!(tally.requirements().acks, needed as u8);
                 let naive = NaiveTally { sets: &sets, needed, durable };
                 explore(&tally, &naive, &mut Vec::new(), &voters);
             }
@@ -149,7 +152,7 @@ fn tally_matches_naive_count_for_every_vote_order() {
 #[test]
 fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
     type SlotVoteList = Vec<(NodeId, bool, ReplicaVote)>;
-    fn won(sets: &[Vec<NodeId>], votes: &SlotVoteList, needs: QuorumRequirements) -> bool {
+    fn is_reached(sets: &[Vec<NodeId>], votes: &SlotVoteList, needs: QuorumRequirements) -> bool {
         let acks_from = |want_fallback: bool| {
             let votes = votes.iter().filter(|(_, is_fallback, _)| *is_fallback == want_fallback);
             let votes: Vec<(NodeId, ReplicaVote)> =
@@ -177,7 +180,7 @@ fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
         let all_durable =
             all.iter().flat_map(|node| [false, true].map(|by| (*node, by, ReplicaVote::Durable)));
         let best: SlotVoteList = votes.iter().copied().chain(all_durable).collect();
-        let expected = match (won(sets, votes, needs), won(sets, &best, needs)) {
+        let expected = match (is_reached(sets, votes, needs), is_reached(sets, &best, needs)) {
             (true, _) => QuorumOutcome::Reached,
             (false, true) => QuorumOutcome::Pending,
             (false, false) => QuorumOutcome::Failed,
@@ -242,10 +245,10 @@ fn impossible_quorum_fails_immediately() {
 }
 
 /// Returns all node sets that form a quorum of `needed` among the first `n` owners.
-fn winning(sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<BTreeSet<NodeId>> {
+fn quorum_sets(sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<BTreeSet<NodeId>> {
     let owners = owners(sets).first(n);
     let all = owners.all();
-    let mut winning = Vec::new();
+    let mut quorums = Vec::new();
     for choice in 0..1_u32 << all.len() {
         let chosen = all.iter().enumerate().filter(|(index, _)| choice >> index & 1 == 1);
         let chosen: BTreeSet<NodeId> = chosen.map(|(_, node)| *node).collect();
@@ -254,28 +257,28 @@ fn winning(sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<BTreeSet<NodeId>> {
             tally.add(*node, ReplicaVote::Durable);
         }
         if tally.outcome() == QuorumOutcome::Reached {
-            winning.push(chosen);
+            quorums.push(chosen);
         }
     }
-    winning
+    quorums
 }
 
 fn always_overlap(writes: &[BTreeSet<NodeId>], reads: &[BTreeSet<NodeId>]) -> bool {
     writes.iter().all(|write| reads.iter().all(|read| !write.is_disjoint(read)))
 }
 
-/// If w acks come from the first nw owners, r responses from the first nr owners, and w + r >
-/// max(nw, nr), a read sees every write acked before it began. Checks for all 371 settings up to N
-/// = 5 that this condition is both sufficient and necessary.
+/// If w acks come from the first nw owners and r responses from the first nr owners, a read sees
+/// every earlier acked write exactly if w + r > max(nw, nr). Checks all 371 settings with up to
+/// five replicas.
 #[test]
 fn quorums_overlap_iff_w_plus_r_exceeds_both_n() {
     let mut settings = 0;
     for replicas in 1..=5_u8 {
         let sets = [(1..=replicas.into()).map(NodeId).collect::<Vec<_>>()];
         for (nw, w) in pairs(replicas) {
-            let writes = winning(&sets, nw, w);
+            let writes = quorum_sets(&sets, nw, w);
             for (nr, r) in pairs(replicas) {
-                let overlaps = always_overlap(&writes, &winning(&sets, nr, r));
+                let overlaps = always_overlap(&writes, &quorum_sets(&sets, nr, r));
                 assert_eq!(
                     overlaps,
                     w + r > nw.max(nr),
@@ -293,13 +296,13 @@ fn quorums_overlap_iff_w_plus_r_exceeds_both_n() {
 #[test]
 fn sloppy_quorums_overlap_iff_pw_plus_pr_exceeds_n() {
     let sets = [nodes(&[1, 2, 3])];
-    let winning = |needed: u8, owned: u8| -> Vec<BTreeSet<NodeId>> {
+    let quorum_sets = |needed: u8, owned: u8| -> Vec<BTreeSet<NodeId>> {
         let all = owners(&sets).all();
         let choices = (0..1_u32 << all.len()).map(|choice| {
             let chosen = all.iter().enumerate().filter(|(index, _)| choice >> index & 1 == 1);
             chosen.map(|(_, node)| *node).collect::<BTreeSet<NodeId>>()
         });
-        let wins = |chosen: &BTreeSet<NodeId>| {
+        let is_quorum = |chosen: &BTreeSet<NodeId>| {
             let needs = QuorumRequirements { acks: needed, owners: owned, durable: 0 };
             let mut tally = QuorumTally::new(owners(&sets), needs, true);
             for owner in &all {
@@ -310,11 +313,11 @@ fn sloppy_quorums_overlap_iff_pw_plus_pr_exceeds_n() {
             }
             tally.outcome() == QuorumOutcome::Reached
         };
-        choices.filter(wins).collect()
+        choices.filter(is_quorum).collect()
     };
     for (w, r) in pairs(3).flat_map(|(_, w)| (1..=3).map(move |r| (w, r))) {
         for (pw, pr) in (0..=w).flat_map(|pw| (0..=r).map(move |pr| (pw, pr))) {
-            let overlaps = always_overlap(&winning(w, pw), &winning(r, pr));
+            let overlaps = always_overlap(&quorum_sets(w, pw), &quorum_sets(r, pr));
             assert_eq!(overlaps, pw + pr > 3, "w={w} r={r} pw={pw} pr={pr}");
         }
     }
@@ -343,9 +346,9 @@ fn quorums_overlap_while_a_partition_moves() {
         for (nw, w) in pairs(replicas) {
             for (nr, r) in pairs(replicas).filter(|(nr, r)| w + r > nw.max(*nr)) {
                 let [write_before, write_joint, write_after] =
-                    [&before[..], &joint, &after].map(|sets| winning(sets, nw, w));
+                    [&before[..], &joint, &after].map(|sets| quorum_sets(sets, nw, w));
                 let [read_before, read_joint, read_after] =
-                    [&before[..], &joint, &after].map(|sets| winning(sets, nr, r));
+                    [&before[..], &joint, &after].map(|sets| quorum_sets(sets, nr, r));
                 assert!(always_overlap(&write_before, &read_joint));
                 assert!(always_overlap(&write_joint, &read_before));
                 assert!(always_overlap(&write_joint, &read_joint));

@@ -50,10 +50,10 @@ fn common_settings_have_the_expected_tolerance() {
         let fallbacks = nodes(&[4, 5]).iter().filter(|node| !down.contains(node)).count();
         let quorum = config.quorum().expect("a quorum");
         let is_down = |node: NodeId| down.contains(&node);
-        let found =
+        let actual =
             Tolerance::for_owners(PartitionOwners::One(&owners), &quorum, fallbacks, is_down);
         let loss = LossTolerance { running, after_power_loss };
-        assert_eq!(found, Tolerance { read, write, loss }, "{quorum:?} without {down:?}");
+        assert_eq!(actual, Tolerance { read, write, loss }, "{quorum:?} without {down:?}");
     };
     check(STRICT, &[], Some(1), Some(1), 1, Some(1));
     check(STRICT, &[2], Some(0), Some(0), 1, Some(1));
@@ -79,10 +79,10 @@ fn tolerance_accounts_for_both_owner_sets_during_a_move() {
         let (old, new, down) = (nodes(&[1, 2, 3]), nodes(new), nodes(down));
         let quorum = STRICT.quorum().expect("a quorum");
         let owners = PartitionOwners::Joint { old: &old, new: &new };
-        let found = Tolerance::for_owners(owners, &quorum, 0, |node| down.contains(&node));
-        assert_eq!((found.read, found.write), (read, write), "{new:?} without {down:?}");
+        let actual = Tolerance::for_owners(owners, &quorum, 0, |node| down.contains(&node));
+        assert_eq!((actual.read, actual.write), (read, write), "{new:?} without {down:?}");
         assert_eq!(
-            found.loss,
+            actual.loss,
             LossTolerance { running, after_power_loss: Some(running) },
             "{new:?}"
         );
@@ -121,23 +121,23 @@ fn tolerance_matches_brute_force() {
             for fallbacks in 0..=2_u32 {
                 for down in subsets(&owners.all()) {
                     let spare: Vec<NodeId> = (0..fallbacks).map(|at| NodeId(10 + at)).collect();
-                    let found = Tolerance::for_owners(owners, &quorum, spare.len(), |node| {
+                    let actual = Tolerance::for_owners(owners, &quorum, spare.len(), |node| {
                         down.contains(&node)
                     });
-                    let slow = brute_force_tolerance(owners, &quorum, &spare, &down);
+                    let expected = brute_force_tolerance(owners, &quorum, &spare, &down);
                     assert_eq!(
-                        (found.read, found.write),
-                        slow,
+                        (actual.read, actual.write),
+                        expected,
                         "{quorum:?} of {owners:?}, {fallbacks} fallbacks, without {down:?}"
                     );
                     tried += 1;
                 }
             }
-            let found = Tolerance::for_owners(owners, &quorum, 0, |_| false).loss;
-            assert_eq!(found.running, fewest_holders(owners, quorum.w()) - 1, "{quorum:?}");
+            let actual = Tolerance::for_owners(owners, &quorum, 0, |_| false).loss;
+            assert_eq!(actual.running, fewest_holders(owners, quorum.w()) - 1, "{quorum:?}");
             let after_power_loss =
                 (quorum.dw() > 0).then(|| fewest_holders(owners, quorum.dw()) - 1);
-            assert_eq!(found.after_power_loss, after_power_loss, "{quorum:?} {owners:?}");
+            assert_eq!(actual.after_power_loss, after_power_loss, "{quorum:?} {owners:?}");
         }
     }
     assert!(tried > 20_000, "{tried} cases");
@@ -181,13 +181,13 @@ fn brute_force_tolerance(
         .chain(spare.to_vec())
         .filter(|node| !down.contains(node))
         .collect();
-    let most = |answered: &dyn Fn(&[NodeId]) -> bool| {
+    let max_failures = |succeeds: &dyn Fn(&[NodeId]) -> bool| {
         let mut bound = None;
         for count in 0..=reachable.len() {
             let all = subsets(&reachable).into_iter().filter(|failed| failed.len() == count).all(
                 |failed| {
-                    let gone: Vec<NodeId> = down.iter().chain(&failed).copied().collect();
-                    answered(&gone)
+                    let unavailable: Vec<NodeId> = down.iter().chain(&failed).copied().collect();
+                    succeeds(&unavailable)
                 },
             );
             if !all {
@@ -198,23 +198,26 @@ fn brute_force_tolerance(
         bound
     };
     // A fallback's read response guarantees nothing.
-    let read = most(&|gone| is_won(owners, quorum.read_requirements(), false, &[], gone));
-    let write =
-        most(&|gone| is_won(owners, quorum.write_requirements(), quorum.sloppy(), spare, gone));
+    let read = max_failures(&|unavailable| {
+        is_quorum_reached(owners, quorum.read_requirements(), false, &[], unavailable)
+    });
+    let write = max_failures(&|unavailable| {
+        is_quorum_reached(owners, quorum.write_requirements(), quorum.sloppy(), spare, unavailable)
+    });
     (read, write)
 }
 
 /// Returns true if the surviving nodes reach the quorum, whichever vacant slots the fallbacks fill.
-fn is_won(
+fn is_quorum_reached(
     owners: PartitionOwners<'_>,
     needs: QuorumRequirements,
     sloppy: bool,
     spare: &[NodeId],
-    gone: &[NodeId],
+    unavailable: &[NodeId],
 ) -> bool {
     let (empty, reachable): (Vec<NodeId>, Vec<NodeId>) =
-        owners.all().into_iter().partition(|owner| gone.contains(owner));
-    let spare = spare.iter().filter(|node| !gone.contains(node)).count();
+        owners.all().into_iter().partition(|owner| unavailable.contains(owner));
+    let spare = spare.iter().filter(|node| !unavailable.contains(node)).count();
     let taken = if sloppy { spare.min(empty.len()) } else { 0 };
     subsets(&empty).into_iter().filter(|slots| slots.len() == taken).all(|slots| {
         let mut tally = QuorumTally::new(owners, needs, sloppy);
@@ -231,14 +234,14 @@ fn is_won(
 /// Returns the size of the smallest node set that forms a quorum of `needed`.
 fn fewest_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
     let needs = QuorumRequirements { acks: needed, owners: 0, durable: needed };
-    let winning = subsets(&owners.all()).into_iter().filter(|voters| {
+    let quorum_sets = subsets(&owners.all()).into_iter().filter(|voters| {
         let mut tally = QuorumTally::new(owners, needs, false);
         for owner in voters {
             tally.add(*owner, ReplicaVote::Durable);
         }
         tally.outcome() == QuorumOutcome::Reached
     });
-    let fewest = winning.map(|voters| voters.len()).min().expect("all owners form a quorum");
+    let fewest = quorum_sets.map(|voters| voters.len()).min().expect("all owners form a quorum");
     u8::try_from(fewest).expect("fits in u8")
 }
 
@@ -246,12 +249,12 @@ fn fewest_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
 fn common_settings_have_the_expected_consistency() {
     let check =
         |read: QuorumSettings, write: QuorumSettings, expected: Consistency, explanation: &str| {
-            let found = Consistency::for_quorums(
+            let actual = Consistency::for_quorums(
                 &read.quorum().expect("a quorum"),
                 &write.quorum().expect("a quorum"),
             );
-            assert_eq!(found, expected);
-            assert!(found.to_string().contains(explanation), "{found}");
+            assert_eq!(actual, expected);
+            assert!(actual.to_string().contains(explanation), "{actual}");
         };
     let strict = |r, w, after_power_loss| Consistency::Strict { r, w, n: 3, after_power_loss };
     let both = |config: QuorumSettings, expected, explanation: &str| {
@@ -294,13 +297,14 @@ fn consistency_matches_brute_force() {
         for read in &reads {
             for write in &writes {
                 let (Some(read), Some(write)) = (read.quorum(), write.quorum()) else { continue };
-                let found = Consistency::for_quorums(&read, &write);
+                let actual = Consistency::for_quorums(&read, &write);
                 let owners = nodes(&[1, 2, 3, 4]);
-                let answers = subsets(&owners[..usize::from(nr)]);
-                let answers = answers.into_iter().filter(|set| set.len() >= usize::from(read.pr()));
-                let answers: Vec<Vec<NodeId>> = answers.collect();
-                let meets = |held: &[NodeId]| {
-                    answers.iter().all(|read| read.iter().any(|node| held.contains(node)))
+                let read_sets = subsets(&owners[..usize::from(nr)]);
+                let read_sets =
+                    read_sets.into_iter().filter(|set| set.len() >= usize::from(read.pr()));
+                let read_sets: Vec<Vec<NodeId>> = read_sets.collect();
+                let overlaps_all_reads = |holders: &[NodeId]| {
+                    read_sets.iter().all(|read| read.iter().any(|node| holders.contains(node)))
                 };
                 // Of the w acks, the minimum come from owners and the rest from fallbacks.
                 let acked = subsets(&owners[..usize::from(nw)])
@@ -308,14 +312,14 @@ fn consistency_matches_brute_force() {
                     .filter(|set| set.len() == usize::from(write.pw()));
                 let acked: Vec<Vec<NodeId>> = acked.collect();
                 let fallbacks = write.w() - write.pw();
-                let left = usize::from(write.dw().saturating_sub(fallbacks));
-                let strict = acked.iter().all(|held| meets(held));
+                let fsynced_owners = usize::from(write.dw().saturating_sub(fallbacks));
+                let strict = acked.iter().all(|holders| overlaps_all_reads(holders));
                 let after = acked
                     .iter()
-                    .flat_map(|held| subsets(held))
-                    .filter(|held| held.len() == left)
-                    .all(|held| meets(&held));
-                match found {
+                    .flat_map(|holders| subsets(holders))
+                    .filter(|holders| holders.len() == fsynced_owners)
+                    .all(|holders| overlaps_all_reads(&holders));
+                match actual {
                     Consistency::Strict { after_power_loss, .. } => {
                         assert!(strict, "{read:?} {write:?}");
                         assert_eq!(after_power_loss, after, "{read:?} {write:?}");

@@ -1,8 +1,8 @@
 //! Tests of the binary view encoding and of view updates.
 
 use atoll_ring::{
-    ClusterId, Epoch, FollowError, Member, MemberState, MembershipCommand, MembershipEntry, NodeId,
-    Partitions, RebalancePlan, Rejected, RingDecodeError, TopologyChange, View, ViewUpdate,
+    ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partitions,
+    RebalancePlan, Rejected, RingDecodeError, TopologyChange, View, ViewUpdate, ViewUpdateError,
 };
 
 fn member(id: u32) -> Member {
@@ -54,7 +54,7 @@ impl MembershipHistory {
     }
 
     fn begin(&mut self, max_count: usize) {
-        let partitions = self.view.wanted().keys().take(max_count).copied().collect();
+        let partitions = self.view.scheduled_moves().keys().take(max_count).copied().collect();
         self.push(MembershipCommand::Begin { partitions });
     }
 
@@ -64,49 +64,56 @@ impl MembershipHistory {
         self.push(MembershipCommand::Finish { partitions });
     }
 
-    fn since(&self, have: u64) -> ViewUpdate {
+    fn since(&self, base: u64) -> ViewUpdate {
         let at = |epoch: Epoch| self.entries.iter().find(|entry| entry.epoch == epoch).cloned();
-        ViewUpdate::since(&self.view, at, Epoch(have))
+        ViewUpdate::since(&self.view, at, Epoch(base))
     }
 }
 
 /// Returns a history that exercises every part of a view: members in all states, an IPv6 address,
 /// removed members, invitations, and both active and scheduled moves.
-fn full() -> MembershipHistory {
-    let mut log = MembershipHistory::new(cluster(6, 32));
+fn rich_history() -> MembershipHistory {
+    let mut history = MembershipHistory::new(cluster(6, 32));
     for id in [9, 300, 301] {
-        log.register(id);
+        history.register(id);
     }
     let (invitation, node) = ([77; 16], NodeId(400));
-    log.push(MembershipCommand::Invite { invitation, node, expires_ms: 1 << 50 });
+    history.push(MembershipCommand::Invite { invitation, node, expires_ms: 1 << 50 });
     let address = "[fd00::1%7]:7400".parse().unwrap();
     let zone = "überall".to_owned();
-    log.push(MembershipCommand::Register { invitation, node, address, zone, weight: u32::MAX });
-    log.push(MembershipCommand::Invite {
+    history.push(MembershipCommand::Register { invitation, node, address, zone, weight: u32::MAX });
+    history.push(MembershipCommand::Invite {
         invitation: [78; 16],
         node: NodeId(401),
         expires_ms: 7_000,
     });
-    log.push(MembershipCommand::Retire { node: NodeId(301) });
-    log.apply_change(&TopologyChange::Join { node: NodeId(9) });
-    log.begin(9);
-    log.finish(2);
-    log.push(MembershipCommand::Incarnation { node: NodeId(9), incarnation: 1 });
-    log.apply_change(&TopologyChange::RemoveDead { node: NodeId(3) });
-    log.push(MembershipCommand::Voters { voters: [1, 4, 9].map(NodeId).to_vec() });
-    log
+    history.push(MembershipCommand::Retire { node: NodeId(301) });
+    history.apply_change(&TopologyChange::Join { node: NodeId(9) });
+    history.begin(9);
+    history.finish(2);
+    history.push(MembershipCommand::Incarnation { node: NodeId(9), incarnation: 1 });
+    history.apply_change(&TopologyChange::RemoveDead { node: NodeId(3) });
+    history.push(MembershipCommand::Voters { voters: [1, 4, 9].map(NodeId).to_vec() });
+    history
 }
 
 #[test]
 fn every_view_round_trips_in_all_formats() {
-    let mut log = full();
-    let waiting = log.view.moves().keys().filter(|at| log.view.wanted().contains_key(at)).count();
-    assert!(waiting > 0 && log.view.removed().len() == 1 && log.view.invitations().len() == 1);
-    log.push(MembershipCommand::Cancel);
-    log.apply_change(&TopologyChange::Replicas { replicas: 5 });
-    log.begin(7);
-    log.finish(3);
-    for view in &log.views {
+    let mut history = rich_history();
+    let waiting = history
+        .view
+        .moves()
+        .keys()
+        .filter(|at| history.view.scheduled_moves().contains_key(at))
+        .count();
+    assert!(
+        waiting > 0 && history.view.removed().len() == 1 && history.view.invitations().len() == 1
+    );
+    history.push(MembershipCommand::Cancel);
+    history.apply_change(&TopologyChange::Replicas { replicas: 5 });
+    history.begin(7);
+    history.finish(3);
+    for view in &history.views {
         assert_eq!(View::decode(&view.encode()).as_ref(), Ok(view));
         let bytes = postcard::to_stdvec(view).unwrap();
         assert_eq!(&postcard::from_bytes::<View>(&bytes).unwrap(), view);
@@ -119,13 +126,13 @@ fn every_view_round_trips_in_all_formats() {
 /// format number.
 #[test]
 fn view_encoding_matches_golden_bytes() {
-    let mut log = MembershipHistory::new(cluster(3, 2));
-    log.register(4);
-    log.apply_change(&TopologyChange::Join { node: NodeId(4) });
-    let bytes = log.view.encode();
+    let mut history = MembershipHistory::new(cluster(3, 2));
+    history.register(4);
+    history.apply_change(&TopologyChange::Join { node: NodeId(4) });
+    let bytes = history.view.encode();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, GOLDEN);
-    assert_eq!(View::decode(&bytes), Ok(log.view));
+    assert_eq!(View::decode(&bytes), Ok(history.view));
 }
 
 const GOLDEN: &str = concat!(
@@ -152,7 +159,7 @@ const GOLDEN: &str = concat!(
 /// Truncated, extended or bit-flipped input never panics.
 #[test]
 fn corrupt_bytes_are_rejected_or_decode_canonically() {
-    let bytes = full().view.encode();
+    let bytes = rich_history().view.encode();
     for length in 0..bytes.len() {
         assert_eq!(View::decode(&bytes[..length]), Err(RingDecodeError::Damaged), "{length}");
     }
@@ -188,52 +195,55 @@ fn oversized_list_length_is_rejected() {
 /// sent.
 #[test]
 fn outdated_view_catches_up_from_any_epoch() {
-    let log = full();
-    let last = log.view.epoch().0;
-    for view in &log.views {
-        let update = log.since(view.epoch().0);
+    let history = rich_history();
+    let last = history.view.epoch().0;
+    for view in &history.views {
+        let update = history.since(view.epoch().0);
         assert!(matches!(update, ViewUpdate::Entries(_)), "{update:?}");
-        let updated = view.follow(&update).unwrap();
-        assert_eq!(updated, log.view);
+        let updated = view.apply_update(&update).unwrap();
+        assert_eq!(updated, history.view);
         assert_eq!(
-            updated.follow(&update).as_ref(),
+            updated.apply_update(&update).as_ref(),
             Ok(&updated),
             "a duplicate update changes nothing"
         );
         let bytes = postcard::to_stdvec(&update).unwrap();
         let read: ViewUpdate = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(view.follow(&read).as_ref(), Ok(&log.view));
+        assert_eq!(view.apply_update(&read).as_ref(), Ok(&history.view));
     }
     // Entries that were already applied are skipped.
-    for view in &log.views {
-        assert_eq!(view.follow(&log.since(1)).as_ref(), Ok(&log.view));
+    for view in &history.views {
+        assert_eq!(view.apply_update(&history.since(1)).as_ref(), Ok(&history.view));
     }
-    assert_eq!(log.since(last), ViewUpdate::Entries(Vec::new()));
-    assert_eq!(log.since(last + 9), ViewUpdate::Entries(Vec::new()), "the requester is ahead");
-    let full_view = ViewUpdate::View(Box::new(log.view.clone()));
+    assert_eq!(history.since(last), ViewUpdate::Entries(Vec::new()));
+    assert_eq!(history.since(last + 9), ViewUpdate::Entries(Vec::new()), "the requester is ahead");
+    let full_view = ViewUpdate::View(Box::new(history.view.clone()));
     assert_eq!(
-        ViewUpdate::since(&log.view, |_| None, Epoch(last - 1)),
+        ViewUpdate::since(&history.view, |_| None, Epoch(last - 1)),
         full_view,
         "the entries are unavailable"
     );
-    assert_eq!(log.since(0), full_view, "the requester has no view");
-    assert_eq!(log.views[0].follow(&full_view).as_ref(), Ok(&log.view));
-    assert_eq!(log.view.follow(&ViewUpdate::View(Box::new(log.views[0].clone()))), Ok(log.view));
+    assert_eq!(history.since(0), full_view, "the requester has no view");
+    assert_eq!(history.views[0].apply_update(&full_view).as_ref(), Ok(&history.view));
+    assert_eq!(
+        history.view.apply_update(&ViewUpdate::View(Box::new(history.views[0].clone()))),
+        Ok(history.view)
+    );
 }
 
 /// An IPv6 scope ID is machine-specific and postcard drops it. If a view kept it, the proposer
 /// would have a different view than the nodes that read the entry from the log.
 #[test]
 fn registration_drops_the_ipv6_scope_id() {
-    let mut log = full();
-    assert_eq!(log.view.member(NodeId(400)).unwrap().address.to_string(), "[fd00::1]:7400");
-    log.push(MembershipCommand::Invite {
+    let mut history = rich_history();
+    assert_eq!(history.view.member(NodeId(400)).unwrap().address.to_string(), "[fd00::1]:7400");
+    history.push(MembershipCommand::Invite {
         invitation: [9; 16],
         node: NodeId(500),
         expires_ms: 9_000,
     });
     let entry = |scope: &str| MembershipEntry {
-        epoch: Epoch(log.view.epoch().0 + 1),
+        epoch: Epoch(history.view.epoch().0 + 1),
         at_ms: 5_000,
         command: MembershipCommand::Register {
             invitation: [9; 16],
@@ -243,32 +253,32 @@ fn registration_drops_the_ipv6_scope_id() {
             weight: 1,
         },
     };
-    assert_eq!(log.view.apply(&entry("%3")), log.view.apply(&entry("")));
+    assert_eq!(history.view.apply(&entry("%3")), history.view.apply(&entry("")));
 }
 
 #[test]
 fn inapplicable_updates_return_specific_errors() {
-    let log = full();
-    let gap = ViewUpdate::Entries(log.entries[3..].to_vec());
-    let error = FollowError::Gap { have: Epoch(1), next: Epoch(5) };
-    assert_eq!(log.views[0].follow(&gap), Err(error));
-    let strange = ViewUpdate::Entries(vec![MembershipEntry {
+    let history = rich_history();
+    let gap = ViewUpdate::Entries(history.entries[3..].to_vec());
+    let error = ViewUpdateError::Gap { have: Epoch(1), next: Epoch(5) };
+    assert_eq!(history.views[0].apply_update(&gap), Err(error));
+    let diverging = ViewUpdate::Entries(vec![MembershipEntry {
         epoch: Epoch(2),
         at_ms: 0,
         command: MembershipCommand::Retire { node: NodeId(70) },
     }]);
     let rejected = Rejected::NoMember { node: NodeId(70) };
-    let error = FollowError::Diverged { epoch: Epoch(2), rejected };
-    assert_eq!(log.views[0].follow(&strange), Err(error));
+    let error = ViewUpdateError::Diverged { epoch: Epoch(2), rejected };
+    assert_eq!(history.views[0].apply_update(&diverging), Err(error));
     let members = (1..=3).map(member).collect();
     let partitions = Partitions::new(8).unwrap();
     let other = View::create(ClusterId([8; 16]), partitions, 3, members).unwrap().0;
     let foreign = ViewUpdate::View(Box::new(other));
-    assert_eq!(log.view.follow(&foreign), Err(FollowError::OtherCluster));
+    assert_eq!(history.view.apply_update(&foreign), Err(ViewUpdateError::OtherCluster));
 }
 
-/// With 1,000 nodes and 32,768 partitions, a view is under 400 KB and a one-epoch update is under 1
-/// KB, even with the large epochs of an old cluster.
+/// With 1,000 nodes and 32,768 partitions, a view is under 400 KB and an update of one epoch is
+/// under 1 KB, even with the large epochs of an old cluster.
 #[test]
 fn thousand_node_view_and_updates_stay_within_size_limits() {
     let old = cluster(1000, 32_768);
@@ -281,23 +291,23 @@ fn thousand_node_view_and_updates_stay_within_size_limits() {
         *changed = (epoch - (index as u64 * 77) % 2_000_000).into();
     }
     let view: View = serde_json::from_value(document).unwrap();
-    let mut log = MembershipHistory::new(view);
-    let at_rest = log.view.encode().len();
-    log.register(1001);
-    log.apply_change(&TopologyChange::Join { node: NodeId(1001) });
-    let change = postcard::to_stdvec(&log.since(log.view.epoch().0 - 1)).unwrap().len();
+    let mut history = MembershipHistory::new(view);
+    let at_rest = history.view.encode().len();
+    history.register(1001);
+    history.apply_change(&TopologyChange::Join { node: NodeId(1001) });
+    let change = postcard::to_stdvec(&history.since(history.view.epoch().0 - 1)).unwrap().len();
     let mut steps = Vec::new();
-    while !log.view.wanted().is_empty() {
+    while !history.view.scheduled_moves().is_empty() {
         for step in [MembershipHistory::begin, MembershipHistory::finish] {
-            step(&mut log, 64);
-            let update = log.since(log.view.epoch().0 - 1);
+            step(&mut history, 64);
+            let update = history.since(history.view.epoch().0 - 1);
             assert!(matches!(update, ViewUpdate::Entries(_)));
             steps.push(postcard::to_stdvec(&update).unwrap().len());
         }
     }
-    let leaving = log.view.encode().len();
-    println!("view {at_rest} B, after a join {leaving} B; change {change} B, steps {steps:?} B");
-    assert!(at_rest < 400_000 && leaving < 400_000 && change < 1_000);
+    let after_join = history.view.encode().len();
+    println!("view {at_rest} B, after a join {after_join} B; change {change} B, steps {steps:?} B");
+    assert!(at_rest < 400_000 && after_join < 400_000 && change < 1_000);
     assert!(steps.iter().all(|bytes| *bytes < 1_000));
-    assert_eq!(View::decode(&log.view.encode()), Ok(log.view));
+    assert_eq!(View::decode(&history.view.encode()), Ok(history.view));
 }

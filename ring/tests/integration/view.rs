@@ -77,11 +77,11 @@ fn view_round_trips_through_json_and_postcard() {
 fn deserialization_does_not_replan_the_owner_table() {
     let mut document = moving();
     document["owners"][4] = json!([2, 3, 4]);
-    let one: View = serde_json::from_value(document.clone()).unwrap();
-    assert_eq!(one.owners(Partition(4)), PartitionOwners::One(&[2, 3, 4].map(NodeId)));
+    let original: View = serde_json::from_value(document.clone()).unwrap();
+    assert_eq!(original.owners(Partition(4)), PartitionOwners::One(&[2, 3, 4].map(NodeId)));
     document["owners"][4] = json!([4, 2, 3]);
-    let other: View = serde_json::from_value(document).unwrap();
-    assert_eq!(other.owners(Partition(4)), PartitionOwners::One(&[4, 2, 3].map(NodeId)));
+    let reordered: View = serde_json::from_value(document).unwrap();
+    assert_eq!(reordered.owners(Partition(4)), PartitionOwners::One(&[4, 2, 3].map(NodeId)));
 }
 
 /// A bucket with a smaller N uses the leading owners of each set.

@@ -42,7 +42,7 @@ impl Checker {
 
     /// Records all events of a file. Stops at the first invalid line and reports its number.
     pub fn observe_file(&mut self, lines: impl BufRead) -> Result<(), HistoryLineError> {
-        for event in file::numbered(lines) {
+        for event in file::read_with_line_numbers(lines) {
             let (line, event) = event?;
             self.observe(&event).map_err(|reason| HistoryLineError::Invalid { line, reason })?;
         }

@@ -44,7 +44,7 @@ pub fn context_with_watermark(context: &CausalContext, watermark: &GcWatermark) 
 #[must_use]
 pub fn to_ranges(context: &CausalContext) -> ContextRanges {
     let spans = context.iter();
-    spans.map(|known| (known.actor.node, known.actor.incarnation, known.lo, known.hi)).collect()
+    spans.map(|range| (range.actor.node, range.actor.incarnation, range.lo, range.hi)).collect()
 }
 
 /// Converts a dot.
@@ -60,7 +60,8 @@ fn collect_updates(operation: &Operation, path: &str, kind: Kind, updates: &mut 
         Operation::Put { .. } => CrdtAction::Put,
         Operation::Increment(Increment::Once(by)) => CrdtAction::Once(*by),
         Operation::Increment(Increment::Session { session, sequence, total }) => {
-            let by = u64::try_from(*session).expect("recorders give small numbers");
+            let by =
+                u64::try_from(*session).expect("recorders use session IDs that fit in 64 bits");
             CrdtAction::Count { by, sequence: *sequence, total: *total }
         }
         Operation::Add(elements) => CrdtAction::Add(names(elements)),
@@ -95,7 +96,8 @@ fn collect_fields(
 ) {
     let field_value = match read_value {
         ReadValue::Register(siblings) => {
-            let mut values: Vec<Op> = siblings.iter().map(|one| value(&one.value)).collect();
+            let mut values: Vec<Op> =
+                siblings.iter().map(|sibling| value(&sibling.value)).collect();
             values.sort_unstable();
             CrdtValue::Values(values)
         }

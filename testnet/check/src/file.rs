@@ -37,16 +37,16 @@ pub enum HistoryLineError {
 pub fn read_history(
     lines: impl BufRead,
 ) -> impl Iterator<Item = Result<HistoryEvent, HistoryLineError>> {
-    numbered(lines).map(|event| event.map(|(_, event)| event))
+    read_with_line_numbers(lines).map(|event| event.map(|(_, event)| event))
 }
 
 /// Like [`read_history`], but also returns the line numbers.
-pub(crate) fn numbered(
+pub(crate) fn read_with_line_numbers(
     lines: impl BufRead,
 ) -> impl Iterator<Item = Result<(u64, HistoryEvent), HistoryLineError>> {
-    let mut is_over = false;
+    let mut has_failed = false;
     lines.lines().zip(1..).filter_map(move |(text, line)| {
-        if is_over {
+        if has_failed {
             return None;
         }
         let event = match text {
@@ -57,7 +57,7 @@ pub(crate) fn numbered(
             },
             Err(reason) => Err(HistoryLineError::Unreadable { line, reason }),
         };
-        is_over = event.is_err();
+        has_failed = event.is_err();
         Some(event)
     })
 }

@@ -77,7 +77,7 @@ impl<C: WorkloadClient> ChangeGenerator<'_, C> {
     fn at_depth(&mut self, depth: u32, kind: Kind) -> Operation {
         match kind {
             Kind::Counter if self.happens(60) => Operation::Clear,
-            Kind::Counter => match self.one_of(&[1, 1, 2, 5, -1, -3]) {
+            Kind::Counter => match self.choose(&[1, 1, 2, 5, -1, -3]) {
                 by if depth == 0 => self.increment(by),
                 by => Operation::Increment(Increment::Once(by)),
             },
@@ -88,11 +88,11 @@ impl<C: WorkloadClient> ChangeGenerator<'_, C> {
             },
             Kind::Flag => {
                 use Operation::{Clear, Disable, Enable};
-                self.one_of(&[Enable, Enable, Disable, Clear])
+                self.choose(&[Enable, Enable, Disable, Clear])
             }
             Kind::Max => {
                 let behind = self.client.below(200) as i64;
-                Operation::Raise(i64::try_from(self.op).expect("small") - behind)
+                Operation::Raise(i64::try_from(self.op).expect("operation IDs fit in i64") - behind)
             }
             Kind::Lww if self.happens(100) => Operation::Clear,
             Kind::Lww | Kind::Register => {
@@ -107,7 +107,7 @@ impl<C: WorkloadClient> ChangeGenerator<'_, C> {
     fn elements(&mut self) -> Vec<Bytes> {
         let time = self.op / C::ELEMENT_LIFETIME + self.client.below(2);
         let mut all: Vec<Bytes> = (0..=self.client.below(2))
-            .map(|_| format!("{time}{}", self.one_of(&["x", "y"])).into())
+            .map(|_| format!("{time}{}", self.choose(&["x", "y"])).into())
             .collect();
         all.dedup();
         all
@@ -123,7 +123,7 @@ impl<C: WorkloadClient> ChangeGenerator<'_, C> {
         let fields: Vec<(&str, Kind)> = FIELDS.into_iter().filter(is_available).collect();
         let mut changes: Vec<(MapField, FieldChange)> = Vec::new();
         for _ in 0..=self.client.below(2) {
-            let (name, kind) = self.one_of(&fields);
+            let (name, kind) = self.choose(&fields);
             let field = MapField { name: Bytes::from_static(name.as_bytes()), kind };
             if changes.iter().any(|(other, _)| *other == field) {
                 continue;
@@ -143,7 +143,7 @@ impl<C: WorkloadClient> ChangeGenerator<'_, C> {
         self.client.below(1000) < in_1000
     }
 
-    fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+    fn choose<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.client.below(choices.len() as u64) as usize].clone()
     }
 }

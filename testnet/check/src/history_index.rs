@@ -185,9 +185,9 @@ impl HistoryIndex {
                 if let Some(last) = self.entries.last().filter(|last| last.op >= *op) {
                     return Err(InvalidHistory::NotIncreasing { op: *op, last: last.op });
                 }
-                let key = self.number_of(key);
+                let key = self.intern_key(key);
                 let context_from = context_from
-                    .map(|context_from| self.source(*op, key, context_from))
+                    .map(|context_from| self.context_source(*op, key, context_from))
                     .transpose()?;
                 self.entries.push(RegisterEntry {
                     op: *op,
@@ -239,7 +239,7 @@ impl HistoryIndex {
             }
             HistoryEvent::Replica(replica) => {
                 self.require_converged("a replica state")?;
-                let key = self.number_of(&replica.key);
+                let key = self.intern_key(&replica.key);
                 self.replicas.entry(key).or_default().push(replica.clone());
             }
             HistoryEvent::Hints { node, count } => {
@@ -345,7 +345,7 @@ impl HistoryIndex {
         self.find(op).ok_or(InvalidHistory::NotStarted(op))
     }
 
-    fn number_of(&mut self, key: &str) -> usize {
+    fn intern_key(&mut self, key: &str) -> usize {
         if let Some(number) = self.key_numbers.get(key) {
             return *number;
         }
@@ -355,7 +355,12 @@ impl HistoryIndex {
     }
 
     /// Returns the entry whose response supplied a context, after validating it.
-    fn source(&self, op: Op, key: usize, context_from: Op) -> Result<EntryIndex, InvalidHistory> {
+    fn context_source(
+        &self,
+        op: Op,
+        key: usize,
+        context_from: Op,
+    ) -> Result<EntryIndex, InvalidHistory> {
         let index = self.index_of(context_from)?;
         let source = &self.entries[index];
         let problem = match &source.reply {

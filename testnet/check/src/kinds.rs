@@ -69,16 +69,18 @@ impl CrdtEntry {
     }
 
     /// Returns true if this removal certainly observed `change`.
-    pub fn has_seen(&self, change: &CrdtEntry) -> bool {
+    pub fn has_observed(&self, change: &CrdtEntry) -> bool {
         match (&self.context, change.dot()) {
-            (Some(seen), Some(dot)) => seen.contains(dot),
-            (None, Some(_)) => change.ended < self.started && self.reads_enough_for(&change.levels),
+            (Some(context), Some(dot)) => context.contains(dot),
+            (None, Some(_)) => {
+                change.ended < self.started && self.read_overlaps_write(&change.levels)
+            }
             (_, None) => false,
         }
     }
 
     /// Returns true if the strict read that precedes a removal overlaps a write with these levels.
-    fn reads_enough_for(&self, write_levels: &Levels) -> bool {
+    fn read_overlaps_write(&self, write_levels: &Levels) -> bool {
         let n = self.levels.n.max(write_levels.n);
         let durable_owners = write_levels
             .owners
@@ -252,13 +254,13 @@ impl<'a> CrdtKeyHistory<'a> {
 
 /// Returns the value at `path`, if present.
 pub(crate) fn value_at<'a>(values: &'a [(String, CrdtValue)], path: &str) -> Option<&'a CrdtValue> {
-    values.iter().find(|(name, _)| name == path).map(|(_, values)| values)
+    values.iter().find(|(name, _)| name == path).map(|(_, value)| value)
 }
 
-fn is_below(path: &str, above: &str) -> bool {
-    path != above
-        && match above {
+fn is_below(path: &str, ancestor: &str) -> bool {
+    path != ancestor
+        && match ancestor {
             "" => true,
-            above => path.strip_prefix(above).is_some_and(|rest| rest.starts_with('/')),
+            ancestor => path.strip_prefix(ancestor).is_some_and(|rest| rest.starts_with('/')),
         }
 }

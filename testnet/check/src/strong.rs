@@ -26,7 +26,7 @@ pub(crate) struct StrongEntry {
 
 impl StrongEntry {
     /// Returns true if the outcome is unknown, so the operation has taken or may still take effect.
-    pub fn is_open(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         match &self.reply {
             StrongResult::Failed { effect, .. } => *effect != FailureEffect::NotApplied,
             StrongResult::NoResponse => true,

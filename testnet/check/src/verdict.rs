@@ -171,8 +171,8 @@ impl CheckResult {
     /// Returns the violation whose affected operation started first. Violations without an
     /// operation come from the final state and sort last.
     pub fn first(&self) -> Option<&PropertyViolation> {
-        let when = |violation: &&PropertyViolation| violation.operations.first().copied();
-        self.violations.iter().min_by_key(|violation| when(violation).unwrap_or(Op::MAX))
+        let first_op = |violation: &&PropertyViolation| violation.operations.first().copied();
+        self.violations.iter().min_by_key(|violation| first_op(violation).unwrap_or(Op::MAX))
     }
 
     /// Returns the number of violations that were counted but not stored.

@@ -45,7 +45,7 @@ struct TimelineEntry {
     at_us: u64,
     op: Option<Op>,
     description: String,
-    answer: Option<String>,
+    response: Option<String>,
 }
 
 impl ViolationContext {
@@ -60,7 +60,7 @@ impl ViolationContext {
         for event in events {
             collector.observe(event.borrow());
         }
-        collector.window()
+        collector.finish()
     }
 }
 
@@ -77,13 +77,13 @@ struct ContextCollector<'v> {
     entries: Vec<TimelineEntry>,
     /// The index of each operation in `entries`.
     positions: BTreeMap<Op, usize>,
-    end: Vec<String>,
+    final_state: Vec<String>,
 }
 
 impl<'v> ContextCollector<'v> {
     fn new(violation: &'v PropertyViolation) -> Self {
-        let (entries, positions, end) = (Vec::new(), BTreeMap::new(), Vec::new());
-        ContextCollector { violation, entries, positions, end }
+        let (entries, positions, final_state) = (Vec::new(), BTreeMap::new(), Vec::new());
+        ContextCollector { violation, entries, positions, final_state }
     }
 
     /// Matches the violation's key, which may be followed by a field path.
@@ -140,14 +140,14 @@ impl<'v> ContextCollector<'v> {
                     at_us: *at_us,
                     op: None,
                     description,
-                    answer: None,
+                    response: None,
                 });
             }
             HistoryEvent::Replica(record) if self.is_about(&record.key) => {
-                self.end.push(format_replica(record))
+                self.final_state.push(format_replica(record))
             }
             HistoryEvent::CrdtReplica(replica) if self.is_about(&replica.key) => {
-                self.end.push(format_crdt_replica(replica))
+                self.final_state.push(format_crdt_replica(replica))
             }
             HistoryEvent::Begin { .. }
             | HistoryEvent::CrdtBegin(_)
@@ -164,19 +164,19 @@ impl<'v> ContextCollector<'v> {
 
     fn record_start(&mut self, op: Op, at_us: u64, description: String) {
         self.positions.insert(op, self.entries.len());
-        self.entries.push(TimelineEntry { at_us, op: Some(op), description, answer: None });
+        self.entries.push(TimelineEntry { at_us, op: Some(op), description, response: None });
     }
 
-    fn record_end(&mut self, op: Op, at_us: u64, answer: impl FnOnce() -> String) {
+    fn record_end(&mut self, op: Op, at_us: u64, response: impl FnOnce() -> String) {
         if let Some(position) = self.positions.get(&op) {
             let entry = &mut self.entries[*position];
-            let took = at_us.saturating_sub(entry.at_us);
-            let (ms, us) = (took / 1000, took % 1000 / 100);
-            entry.answer = Some(format!("{}, after {ms}.{us} ms", answer()));
+            let elapsed_us = at_us.saturating_sub(entry.at_us);
+            let (ms, us) = (elapsed_us / 1000, elapsed_us % 1000 / 100);
+            entry.response = Some(format!("{}, after {ms}.{us} ms", response()));
         }
     }
 
-    fn window(self) -> ViolationContext {
+    fn finish(self) -> ViolationContext {
         let PropertyViolation { property, key, operations, description } = self.violation;
         let summary = match key {
             Some(key) => format!("key {key}: {property}: {description}"),
@@ -203,7 +203,7 @@ impl<'v> ContextCollector<'v> {
         if omitted > 0 {
             lines.push(format!("    ... {omitted} more operations of this key ..."));
         }
-        lines.extend(self.end.iter().map(|line| format!("    final state: {line}")));
+        lines.extend(self.final_state.iter().map(|line| format!("    final state: {line}")));
         ViolationContext { summary, lines }
     }
 
@@ -227,10 +227,10 @@ impl<'v> ContextCollector<'v> {
             ));
         }
         for (from, to) in ranges {
-            let some =
+            let window =
                 &key_positions[from.min(key_positions.len())..(to + 1).min(key_positions.len())];
-            let (Some(first), Some(last)) = (some.first(), some.last()) else { continue };
-            visible.extend(some);
+            let (Some(first), Some(last)) = (window.first(), window.last()) else { continue };
+            visible.extend(window);
             visible.extend((*first..*last).filter(|position| self.entries[*position].op.is_none()));
         }
         visible
@@ -241,12 +241,12 @@ impl TimelineEntry {
     fn line(&self, is_marked: bool) -> String {
         let mark = if is_marked { '>' } else { ' ' };
         let (seconds, rest) = (self.at_us / 1_000_000, self.at_us % 1_000_000);
-        let answer = match (&self.answer, self.op) {
-            (Some(answer), _) => format!("  {answer}"),
+        let response = match (&self.response, self.op) {
+            (Some(response), _) => format!("  {response}"),
             (None, Some(_)) => "  never answered".to_owned(),
             (None, None) => String::new(),
         };
-        format!("{mark} {seconds:>4}.{rest:06} s  {}{answer}", self.description)
+        format!("{mark} {seconds:>4}.{rest:06} s  {}{response}", self.description)
     }
 }
 
@@ -269,13 +269,13 @@ fn format_request(
     };
     format!(
         "session {session:<3} {operation} {op}{context_from}, {}",
-        levels(quorum, operation == "get")
+        format_levels(quorum, operation == "get")
     )
 }
 
-fn levels(quorum: &Levels, reads: bool) -> String {
+fn format_levels(quorum: &Levels, is_read: bool) -> String {
     let Levels { n, need, owners, durable, blocking } = quorum;
-    match (reads, blocking) {
+    match (is_read, blocking) {
         (true, false) => format!("n={n} r={need} pr={owners}:"),
         (true, true) => format!("n={n} r={need} pr={owners} blocking:"),
         (false, _) => format!("n={n} w={need} pw={owners} dw={durable}:"),
@@ -289,8 +289,8 @@ fn format_reply(reply: &RegisterReply) -> String {
             format!("stored as {}{}", format_dot(*dot), receipt_error.unwrap_or_default())
         }
         RegisterReply::Found { values, .. } if values.is_empty() => "found nothing".into(),
-        RegisterReply::Found { values, .. } => format!("found {}", pairs(values)),
-        RegisterReply::Failed { effect, code } => failed(*effect, code),
+        RegisterReply::Found { values, .. } => format!("found {}", format_siblings(values)),
+        RegisterReply::Failed { effect, code } => format_failure(*effect, code),
         RegisterReply::NoResponse => "no response".into(),
     }
 }
@@ -298,22 +298,22 @@ fn format_reply(reply: &RegisterReply) -> String {
 fn format_crdt_request(request: &CrdtRequest) -> String {
     let CrdtRequest { op, session, updates, context, levels: quorum, .. } = request;
     if updates.is_empty() {
-        return format!("session {session:<3} get {op}, {}", levels(quorum, true));
+        return format!("session {session:<3} get {op}, {}", format_levels(quorum, true));
     }
     let actions: Vec<String> = updates.iter().map(format_update).collect();
     let context = match context {
-        Some(context) => format!(" with context {}", spans(context)),
+        Some(context) => format!(" with context {}", format_context(context)),
         None => String::new(),
     };
     format!(
         "session {session:<3} change {op}: {}{context}, {}",
         actions.join("; "),
-        levels(quorum, false)
+        format_levels(quorum, false)
     )
 }
 
-fn format_update(touch: &CrdtUpdate) -> String {
-    let action = match &touch.action {
+fn format_update(update: &CrdtUpdate) -> String {
+    let action = match &update.action {
         CrdtAction::Count { by, sequence, total } => {
             format!("count to {total} (#{sequence} of {by})")
         }
@@ -326,16 +326,16 @@ fn format_update(touch: &CrdtUpdate) -> String {
         CrdtAction::PutLww | CrdtAction::Put => "put".into(),
         CrdtAction::Clear => "clear".into(),
     };
-    if touch.path.is_empty() { action } else { format!("{} {action}", touch.path) }
+    if update.path.is_empty() { action } else { format!("{} {action}", update.path) }
 }
 
 fn format_crdt_reply(reply: &CrdtReply) -> String {
     match reply {
         CrdtReply::Stored { dot } => format!("stored as {}", format_dot(*dot)),
         CrdtReply::Found { fields, context } => {
-            format!("found {}, context {}", format_fields(fields), spans(context))
+            format!("found {}, context {}", format_fields(fields), format_context(context))
         }
-        CrdtReply::Failed { effect, code } => failed(*effect, code),
+        CrdtReply::Failed { effect, code } => format_failure(*effect, code),
         CrdtReply::NoResponse => "no response".into(),
     }
 }
@@ -371,12 +371,12 @@ fn format_strong_result(result: &StrongResult) -> String {
         StrongResult::Found { revision, value: found } => {
             format!("found {}, revision {revision}", value(found))
         }
-        StrongResult::Failed { effect, code } => failed(*effect, code),
+        StrongResult::Failed { effect, code } => format_failure(*effect, code),
         StrongResult::NoResponse => "no response".into(),
     }
 }
 
-fn failed(effect: FailureEffect, code: &str) -> String {
+fn format_failure(effect: FailureEffect, code: &str) -> String {
     match effect {
         FailureEffect::NotApplied => format!("failed, not applied: {code}"),
         FailureEffect::Applied(count) => format!("failed, applied on {count}: {code}"),
@@ -388,9 +388,15 @@ fn format_replica(record: &RegisterReplica) -> String {
     let label = node_label(record.node, record.owner);
     match (record.readable, record.values.is_empty()) {
         (false, _) => format!("{label} cannot read its record"),
-        (true, true) => format!("{label} holds nothing, context {}", spans(&record.context)),
+        (true, true) => {
+            format!("{label} holds nothing, context {}", format_context(&record.context))
+        }
         (true, false) => {
-            format!("{label} holds {}, context {}", pairs(&record.values), spans(&record.context))
+            format!(
+                "{label} holds {}, context {}",
+                format_siblings(&record.values),
+                format_context(&record.context)
+            )
         }
     }
 }
@@ -402,7 +408,7 @@ fn format_crdt_replica(replica: &CrdtReplicaState) -> String {
         true => format!(
             "{label} holds {}, context {}",
             format_fields(&replica.fields),
-            spans(&replica.context)
+            format_context(&replica.context)
         ),
     }
 }
@@ -411,13 +417,13 @@ fn node_label(node: u32, is_owner: bool) -> String {
     if is_owner { format!("n{node}") } else { format!("n{node} (not an owner)") }
 }
 
-fn pairs(values: &[(u64, HistoryDot)]) -> String {
-    let one = |(value, dot): &(u64, HistoryDot)| format!("{value} ({})", format_dot(*dot));
-    values.iter().map(one).collect::<Vec<_>>().join(", ")
+fn format_siblings(values: &[(u64, HistoryDot)]) -> String {
+    let format_item = |(value, dot): &(u64, HistoryDot)| format!("{value} ({})", format_dot(*dot));
+    values.iter().map(format_item).collect::<Vec<_>>().join(", ")
 }
 
 fn format_fields(fields: &[(String, CrdtValue)]) -> String {
-    let one = |(path, value): &(String, CrdtValue)| {
+    let format_item = |(path, value): &(String, CrdtValue)| {
         let value = match value {
             CrdtValue::Number(number) | CrdtValue::Greatest(number) => number.to_string(),
             CrdtValue::Elements(elements) => format!("{{{}}}", elements.join(" ")),
@@ -429,7 +435,7 @@ fn format_fields(fields: &[(String, CrdtValue)]) -> String {
     };
     match fields {
         [] => "nothing".into(),
-        fields => fields.iter().map(one).collect::<Vec<_>>().join(", "),
+        fields => fields.iter().map(format_item).collect::<Vec<_>>().join(", "),
     }
 }
 
@@ -437,12 +443,12 @@ fn format_dot((node, incarnation, counter): HistoryDot) -> String {
     format!("n{node}:{incarnation}:{counter}")
 }
 
-fn spans(known: &[(u32, u32, u64, u64)]) -> String {
-    let one = |(node, incarnation, after, up_to): &(u32, u32, u64, u64)| {
+fn format_context(ranges: &[(u32, u32, u64, u64)]) -> String {
+    let format_item = |(node, incarnation, after, up_to): &(u32, u32, u64, u64)| {
         format!("n{node}:{incarnation}:{}-{up_to}", after + 1)
     };
-    match known {
+    match ranges {
         [] => "nothing".into(),
-        known => known.iter().map(one).collect::<Vec<_>>().join(" "),
+        ranges => ranges.iter().map(format_item).collect::<Vec<_>>().join(" "),
     }
 }

@@ -12,13 +12,13 @@ impl ValueCodec {
     /// The size of the ID in bytes.
     pub const BYTES: usize = 8;
 
-    /// Returns `noise` with its first bytes replaced by the operation ID.
+    /// Returns `filler` with its first bytes replaced by the operation ID.
     ///
     /// # Panics
-    /// If `noise` is shorter than [`ValueCodec::BYTES`].
+    /// If `filler` is shorter than [`ValueCodec::BYTES`].
     #[must_use]
-    pub fn encode(op: Op, noise: &[u8]) -> Vec<u8> {
-        let mut value = noise.to_vec();
+    pub fn encode(op: Op, filler: &[u8]) -> Vec<u8> {
+        let mut value = filler.to_vec();
         value[..ValueCodec::BYTES].copy_from_slice(&op.to_le_bytes());
         value
     }

@@ -28,12 +28,12 @@ use crate::{
     nemesis::Nemesis,
     recorder::Recorder,
     run::SimResult,
-    session::CLIENTS_FROM,
+    session::FIRST_CLIENT_ID,
     world::{SimWorld, boot},
 };
 
 const ROUNDS: u32 = 3;
-const OPERATOR: NodeId = NodeId(CLIENTS_FROM);
+const OPERATOR: NodeId = NodeId(FIRST_CLIENT_ID);
 const TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -51,19 +51,21 @@ pub async fn run_scenario(seed: u64, verbose: bool) -> SimResult {
     check_suspension(&world).await;
     let everything = Privilege::Right(Right::Write, BucketPattern::all());
     let open = Grant { grantee: Principal::all_users(), privilege: everything };
-    change(&world, NodeId(1), AccessChange::Ungrant(open)).await;
+    change_access(&world, NodeId(1), AccessChange::Ungrant(open)).await;
     for number in 1..=ROUNDS {
-        AccessRound { world: &world, number, informed: RefCell::default() }.run(&mut rng).await;
+        AccessRound { world: &world, number, acknowledged_by: RefCell::default() }
+            .run(&mut rng)
+            .await;
     }
     let SimWorld { recorder, stats, violations, mut cluster, .. } = world.into_inner();
-    cluster.nodes().into_iter().for_each(|node| cluster.end(node));
+    cluster.nodes().into_iter().for_each(|node| cluster.terminate(node));
     SimResult { seed, violations, stats, record: recorder.finish() }
 }
 
 /// Suspends access on one node as a restore does, and checks that a user is served there only after
 /// the operator's confirmation.
 async fn check_suspension(world: &RefCell<SimWorld>) {
-    let (via, user) = (NodeId(1), NodeId(CLIENTS_FROM + 1));
+    let (via, user) = (NodeId(1), NodeId(FIRST_CLIENT_ID + 1));
     let holder = CertificateHolder::named("user", Roles::new(&[Role::Client]));
     world.borrow().cluster.network.set_user(user, holder);
     let (mut registry, mut access) = (Registry::new(REPLICATION_FACTOR), AccessControl::default());
@@ -77,7 +79,7 @@ async fn check_suspension(world: &RefCell<SimWorld>) {
     });
     call(world, OPERATOR, via, "key", |_| join).await;
     let before = is_served(world, user, via).await;
-    change(world, via, AccessChange::ConfirmRestore).await;
+    change_access(world, via, AccessChange::ConfirmRestore).await;
     let after = is_served(world, user, via).await;
     if before || !after {
         let message =
@@ -86,7 +88,8 @@ async fn check_suspension(world: &RefCell<SimWorld>) {
     }
 }
 
-/// Returns true if a node answers a request that needs the right to read, but no other node.
+/// Returns true if the node serves the user a request that needs read access and involves no other
+/// node.
 async fn is_served(world: &RefCell<SimWorld>, user: NodeId, via: NodeId) -> bool {
     let explain = |key| Request::Explain(ExplainRequest { key, quorum: QuorumRequest::default() });
     matches!(call(world, user, via, "key", explain).await, Some(Reply::Explained(_)))
@@ -96,12 +99,12 @@ struct AccessRound<'a> {
     world: &'a RefCell<SimWorld>,
     number: u32,
     /// The nodes that have acknowledged the removal.
-    informed: RefCell<Vec<u32>>,
+    acknowledged_by: RefCell<Vec<u32>>,
 }
 
 impl AccessRound<'_> {
     fn port(&self) -> NodeId {
-        NodeId(CLIENTS_FROM + self.number)
+        NodeId(FIRST_CLIENT_ID + self.number)
     }
 
     /// Returns the round's register and its strong key.
@@ -117,7 +120,7 @@ impl AccessRound<'_> {
         let user: Principal = name.parse().expect("the name is valid");
         let permission = Privilege::Right(Right::Read, BucketPattern::all());
         let grant = Grant { grantee: user.clone(), privilege: permission };
-        change(world, rng.choose(&nodes), AccessChange::Grant(grant.clone())).await;
+        change_access(world, rng.choose(&nodes), AccessChange::Grant(grant.clone())).await;
         let (certificates, id) = (CertificateSelector::ByName(user), RevocationId(rng.next_u64()));
         let removal = match rng.happens(500) {
             true => AccessChange::Ungrant(grant),
@@ -149,7 +152,7 @@ impl AccessRound<'_> {
             isolate();
         }
         let via = rng.choose(&others);
-        *self.informed.borrow_mut() = change(world, via, removal).await;
+        *self.acknowledged_by.borrow_mut() = change_access(world, via, removal).await;
         network.heal_all();
         for key in self.keys() {
             let put = Operation::Put { value: Bytes::from_static(SECRET), expires_ms: None };
@@ -170,7 +173,7 @@ impl AccessRound<'_> {
             boot(world, victim).await;
             sleep(TIMEOUT).await;
         }
-        for via in self.informed.take().into_iter().map(NodeId) {
+        for via in self.acknowledged_by.take().into_iter().map(NodeId) {
             if is_served(world, self.port(), via).await {
                 let message =
                     format!("{via} served user{} after it acknowledged the removal", self.number);
@@ -200,7 +203,7 @@ impl AccessRound<'_> {
 }
 
 /// Changes access as the operator, and returns the nodes that have applied the change.
-async fn change(world: &RefCell<SimWorld>, via: NodeId, change: AccessChange) -> Vec<u32> {
+async fn change_access(world: &RefCell<SimWorld>, via: NodeId, change: AccessChange) -> Vec<u32> {
     world.borrow_mut().recorder.log(format_args!("{change}, through {via}"));
     let (change, registry) = (RegistryChange::Access(change), Bytes::new());
     let request = Request::BucketChange(BucketChange { change, requested_ms: 0, registry });

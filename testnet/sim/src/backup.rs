@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_check::{
     HistoryEvent, Op,
-    generator::strong::number,
+    generator::strong::decode_number,
     history::strong::{StrongInvocation, StrongOperation, StrongResult},
 };
 use atoll_node::{
@@ -29,7 +29,7 @@ use crate::{
     faults::SimFaultKind,
     mutations::{SearchScope, search_scope},
     run::SimSettings,
-    session::CLIENTS_FROM,
+    session::FIRST_CLIENT_ID,
     world::SimWorld,
 };
 
@@ -62,14 +62,14 @@ impl BackupClient {
             Some(mutation) => search_scope(mutation) == SearchScope::Backup,
             None => settings.kinds.len() < SimFaultKind::ALL.len() || rng.happens(350),
         };
-        let client = BackupClient { address: NodeId(CLIENTS_FROM + number), rng: rng.into() };
+        let client = BackupClient { address: NodeId(FIRST_CLIENT_ID + number), rng: rng.into() };
         (is_drawn && settings.kinds.contains(&SimFaultKind::Backup)).then_some(client)
     }
 
     /// Takes backups until the run is over, and returns those that completed.
     pub async fn run(&self, world: &RefCell<SimWorld>) -> Vec<RestoredBackup> {
         let (mut completed, mut id) = (Vec::new(), 0);
-        while !world.borrow().is_over {
+        while !world.borrow().is_finished {
             id += 1;
             let (idle_ms, lifetime_ms) = {
                 let rng = &mut self.rng.borrow_mut();
@@ -91,28 +91,29 @@ impl BackupClient {
         };
         let (started_us, were_disks_intact) =
             (world.borrow().recorder.now_us(), are_disks_intact());
-        let (without, stall_ms, max_pause_ms) = {
+        let (excluded, stall_ms, max_pause_ms) = {
             let (rng, members) = (&mut self.rng.borrow_mut(), world.borrow().cluster.members());
             let count = if were_disks_intact { rng.choose(&[0, 0, 0, 1, 1, 4]) } else { 0 };
-            let without: Vec<NodeId> = (0..count).map(|_| rng.choose(&members)).collect();
-            (without, rng.choose(&[0, 20, 150, 450]), rng.choose(&[500, 500, 2000]))
+            let excluded: Vec<NodeId> = (0..count).map(|_| rng.choose(&members)).collect();
+            (excluded, rng.choose(&[0, 20, 150, 450]), rng.choose(&[500, 500, 2000]))
         };
-        let nodes = SimBackupConnection { client: self, world, stall_ms };
+        let connection = SimBackupConnection { client: self, world, stall_ms };
         let cut =
-            ConsistentCut::take(&nodes, id, &without, Duration::from_millis(max_pause_ms)).await;
+            ConsistentCut::take(&connection, id, &excluded, Duration::from_millis(max_pause_ms))
+                .await;
         let mut cut = cut.ok()?;
         let add = async |_, mut rows: Vec<VerifiedRow>, page: BackupPage| {
             let page = page.decode_rows().expect("a node sends rows").into_iter();
             rows.extend(page.map(|row| VerifiedRow::decode(row).expect("a node sends valid rows")));
             Ok(rows)
         };
-        let rows = cut.read(&nodes, |_| Ok(Vec::new()), add).await.ok()?;
-        if !without.is_empty() && !are_disks_intact() {
+        let rows = cut.read(&connection, |_| Ok(Vec::new()), add).await.ok()?;
+        if !excluded.is_empty() && !are_disks_intact() {
             return None;
         }
         let world = &mut world.borrow_mut();
         *world.stats.faults.entry(SimFaultKind::Backup).or_default() += 1;
-        world.recorder.log(format_args!("FAULT backup: {id} is complete, without {without:?}"));
+        world.recorder.log(format_args!("FAULT backup: {id} is complete, without {excluded:?}"));
 
         let all = || rows.iter().flat_map(|(node, rows)| rows.iter().map(|row| (*node, row)));
         let mut contents = BackupContents::new(&cut.view);
@@ -170,8 +171,8 @@ fn resolve(
     let newest = |key: &str| {
         let (name, owners) = (cluster.row(key), view.owners(cluster.partition(key)));
         let owners = owners.first(cluster.replicas(key)).all();
-        let of_owners = owners.iter().filter_map(|owner| rows.get(owner)).flatten();
-        let copies = of_owners.filter(|row| row.space == Keyspace::Data && row.name == name);
+        let owner_rows = owners.iter().filter_map(|owner| rows.get(owner)).flatten();
+        let copies = owner_rows.filter(|row| row.space == Keyspace::Data && row.name == name);
         let paxos_record = copies.filter_map(|row| row.record.as_ref()?.state.paxos_record());
         paxos_record.max_by_key(|paxos_record| paxos_record.stamp).map_or_else(
             RegisterRecord::default,
@@ -196,7 +197,7 @@ fn resolve(
                 record = record.with_intent_applied();
             }
         }
-        (key.clone(), (record.revision, record.value.as_deref().map(number)))
+        (key.clone(), (record.revision, record.value.as_deref().map(decode_number)))
     };
     world.strong_keys.iter().map(resolve_key).collect()
 }
@@ -206,7 +207,7 @@ impl RestoredBackup {
     /// before the backup began. For each put that it contains, it must also contain the rest of
     /// that put's transaction and every revision that a client saw before the put began.
     pub fn check(&self, world: &mut SimWorld) {
-        let (mut requests, mut seen) = (BTreeMap::<Op, &StrongInvocation>::new(), Vec::new());
+        let (mut requests, mut observed) = (BTreeMap::<Op, &StrongInvocation>::new(), Vec::new());
         for event in world.recorder.events() {
             match event {
                 HistoryEvent::StrongBegin(invocation) => {
@@ -217,7 +218,7 @@ impl RestoredBackup {
                     | StrongResult::Found { revision, .. }
                     | StrongResult::Met { revision } = completion.reply
                     {
-                        seen.push((requests[&completion.op], completion.at_us, revision));
+                        observed.push((requests[&completion.op], completion.at_us, revision));
                     }
                 }
                 _ => {}
@@ -230,7 +231,7 @@ impl RestoredBackup {
                 .then_some(invocation)
         };
         let puts: Vec<&StrongInvocation> = self.keys.iter().filter_map(put_of).collect();
-        let violation = seen.into_iter().find_map(|(invocation, at_us, revision)| {
+        let violation = observed.into_iter().find_map(|(invocation, at_us, revision)| {
             let (restored, _) =
                 self.keys.get(&invocation.key).filter(|(own, _)| *own < revision)?;
             let is_part = |put: &&&StrongInvocation| {

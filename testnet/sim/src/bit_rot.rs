@@ -29,7 +29,7 @@ use crate::{
     cluster::{SimCluster, is_repairing},
     recorder::Recorder,
     run::CONVERGENCE_TIMEOUT,
-    session::CLIENTS_FROM,
+    session::FIRST_CLIENT_ID,
     world::{SimWorld, boot},
 };
 
@@ -37,7 +37,7 @@ use crate::{
 pub const FLIPS_PER_SEED: u64 = 100;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const CLIENT: NodeId = NodeId(CLIENTS_FROM);
+const CLIENT: NodeId = NodeId(FIRST_CLIENT_ID);
 const REQUEST_TIMEOUT_MS: u32 = 2000;
 
 /// Key prefixes, which select the bucket, and the number of keys with each.
@@ -95,7 +95,7 @@ pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> BitRotReport {
     crate::run::simulate(seed, mutation, async {
         let mut scenario = BitRotScenario::new(seed);
         let result = scenario.run(flips).await;
-        NODES.into_iter().for_each(|node| scenario.world.get_mut().cluster.end(node));
+        NODES.into_iter().for_each(|node| scenario.world.get_mut().cluster.terminate(node));
         let faults = scenario.last_faults.join(", ");
         let violation = result.err().map(|text| format!("seed {seed}, after {faults}: {text}"));
         BitRotReport { violations: violation.into_iter().collect(), ..scenario.report }
@@ -104,7 +104,7 @@ pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> BitRotReport {
 
 struct BitRotScenario {
     world: RefCell<SimWorld>,
-    random: SeededRng,
+    rng: SeededRng,
     /// The current values, members or count of each key, as sorted text.
     expected: BTreeMap<String, Vec<String>>,
     /// Descriptions of the faults in the current round.
@@ -114,15 +114,15 @@ struct BitRotScenario {
 
 impl BitRotScenario {
     fn new(seed: u64) -> BitRotScenario {
-        let mut random = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xb170).next_u64());
-        let mut cluster = SimCluster::new(3, HintLimits::default(), &mut random);
-        cluster.use_engine(random.split());
+        let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xb170).next_u64());
+        let mut cluster = SimCluster::new(3, HintLimits::default(), &mut rng);
+        cluster.use_engine(rng.split());
         cluster.gc_period = Some(Duration::from_secs(30));
         let recorder = Recorder::new(cluster.network.clone(), false);
         let names = |(prefix, count)| (0..count).map(move |number| format!("{prefix}k{number}"));
         BitRotScenario {
             world: RefCell::new(SimWorld::new(cluster, recorder, Vec::new())),
-            random,
+            rng,
             expected: KEYS.into_iter().flat_map(names).map(|key| (key, Vec::new())).collect(),
             last_faults: Vec::new(),
             report: BitRotReport::default(),
@@ -143,7 +143,7 @@ impl BitRotScenario {
         let mut remaining = flips;
         while remaining > 0 {
             for _ in 0..4 {
-                let key = self.random.choose(&keys);
+                let key = self.rng.choose(&keys);
                 self.change(&key).await?;
             }
             remaining -= self.round(remaining.min(2)).await?;
@@ -156,10 +156,10 @@ impl BitRotScenario {
     /// Flips up to `flips_max` bits, each on another node, and returns how many it flipped.
     async fn round(&mut self, flips_max: u64) -> Result<u64, String> {
         self.last_faults.clear();
-        let first = self.random.below(3) as usize;
+        let first = self.rng.below(3) as usize;
         let mut victims = Vec::new();
         let mut damaged = BTreeSet::new();
-        for index in 0..self.random.between(1, flips_max) as usize {
+        for index in 0..self.rng.between(1, flips_max) as usize {
             let node = NODES[(first + index) % 3];
             if let Some(keys) = self.flip_bit(node, &damaged) {
                 victims.push(node);
@@ -167,12 +167,12 @@ impl BitRotScenario {
             }
         }
         let damaged: Vec<String> = damaged.into_iter().collect();
-        for _ in 0..self.random.below(4) {
-            match self.random.below(5) {
+        for _ in 0..self.rng.below(4) {
+            match self.rng.below(5) {
                 0 => self.restart(&victims).await,
                 1 => self.restart(&NODES).await,
                 2 if victims.len() == 1 && !damaged.is_empty() => {
-                    let key = self.random.choose(&damaged);
+                    let key = self.rng.choose(&damaged);
                     self.change(&key).await?;
                 }
                 3 => self.check_listings(victims[0], &damaged).await?,
@@ -196,12 +196,12 @@ impl BitRotScenario {
         let disk = machine.engine.as_mut().expect("the cluster uses the engine");
         disk.quiesce();
         let fault = disk.draw_bit_flip().expect("the engine has files");
-        let found = disk.inspect(Some(&fault));
-        let unreadable = found.unreadable(&machine.store, Keyspace::Data);
+        let inspection = disk.inspect(Some(&fault));
+        let unreadable = inspection.unreadable(&machine.store, Keyspace::Data);
         let is_damaged = |key: &&String| {
             let row = cluster.row(key);
-            found.has_unknown_loss
-                || found.damage.iter().any(|one| one.covers(Keyspace::Data, &row))
+            inspection.has_unknown_loss
+                || inspection.damage.iter().any(|range| range.covers(Keyspace::Data, &row))
         };
         let keys: Vec<String> = self.expected.keys().filter(is_damaged).cloned().collect();
         if keys.iter().any(|key| key.starts_with("strong/") && damaged_elsewhere.contains(key)) {
@@ -211,14 +211,14 @@ impl BitRotScenario {
         self.last_faults.push(format!("{:?} in {} of {node}", fault.corruption, fault.file));
         let statistics = self.report.files.entry(fault.file_type().to_owned()).or_default();
         statistics.flips += 1;
-        statistics.harmful_flips += u64::from(!found.is_clean());
+        statistics.harmful_flips += u64::from(!inspection.is_clean());
         statistics.records_repaired += unreadable.len() as u64;
         Some(keys)
     }
 
     /// Stops nodes, cleanly or by a power failure, and starts them again.
     async fn restart(&mut self, nodes: &[NodeId]) {
-        let is_clean = self.random.happens(500);
+        let is_clean = self.rng.happens(500);
         let restart_kind = if is_clean { "restart" } else { "power failure" };
         self.last_faults.push(format!("{restart_kind} of {nodes:?}"));
         for node in nodes {
@@ -227,12 +227,12 @@ impl BitRotScenario {
                 Some(running) => drop(timeout(Duration::from_secs(5), running.stop()).await),
                 None => self.world.get_mut().cluster.crash(*node, 0),
             }
-            self.world.get_mut().cluster.end(*node);
+            self.world.get_mut().cluster.terminate(*node);
         }
         for node in nodes {
             boot(&self.world, *node).await;
         }
-        sleep(Duration::from_millis(self.random.choose(&[10, 700, 2000]))).await;
+        sleep(Duration::from_millis(self.rng.choose(&[10, 700, 2000]))).await;
     }
 
     /// Scrubs damaged disks and waits until no node has anything left to repair.
@@ -268,14 +268,13 @@ impl BitRotScenario {
     /// Changes a key on all replicas. Retries use the same operation ID, so it takes effect once.
     async fn change(&mut self, key: &str) -> Result<(), String> {
         let operation_id = self.world.get_mut().next_op();
-        let text =
-            format!("{operation_id:0width$}", width = self.random.choose(&[1, 1, 200, 1500]));
+        let text = format!("{operation_id:0width$}", width = self.rng.choose(&[1, 1, 200, 1500]));
         let values = self.expected.get_mut(key).expect("a key of the scenario");
         let operation = if key.starts_with("counter/") {
             let count = values.first().map_or(0, |count| count.parse().expect("a number"));
             *values = vec![(count + 1_u64).to_string()];
             Operation::Increment(Increment::Once(1))
-        } else if !values.is_empty() && self.random.happens(150) {
+        } else if !values.is_empty() && self.rng.happens(150) {
             values.clear();
             Operation::Clear
         } else if key.starts_with("set/") {
@@ -297,7 +296,7 @@ impl BitRotScenario {
             write.context = context;
         }
         loop {
-            let via = self.random.choose(&NODES);
+            let via = self.rng.choose(&NODES);
             match self.call(via, key, operation_id, Request::Write(write.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
@@ -311,13 +310,13 @@ impl BitRotScenario {
 
     async fn check_single_replica(
         &mut self,
-        vias: &[NodeId],
+        coordinators: &[NodeId],
         keys: &[String],
     ) -> Result<(), String> {
         for key in keys {
-            for via in vias {
-                if let Ok(found) = self.read(*via, key, 1).await {
-                    self.compare(key, &found)
+            for via in coordinators {
+                if let Ok(response) = self.read(*via, key, 1).await {
+                    self.compare(key, &response)
                         .map_err(|text| format!("at R=1 via {via}, {text}"))?;
                 }
             }
@@ -328,8 +327,8 @@ impl BitRotScenario {
     async fn check_all_replicas(&mut self, keys: &[String]) -> Result<(), String> {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         for key in keys {
-            let found = self.read_until(deadline, key, 3).await?;
-            self.compare(key, &found)?;
+            let response = self.read_until(deadline, key, 3).await?;
+            self.compare(key, &response)?;
         }
         self.check_single_replica(&NODES, keys).await
     }
@@ -363,15 +362,18 @@ impl BitRotScenario {
         Ok(())
     }
 
-    fn compare(&self, key: &str, found: &ReadResponse) -> Result<(), String> {
+    fn compare(&self, key: &str, response: &ReadResponse) -> Result<(), String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let mut values: Vec<String> = match ReadValue::decode(&found.reading).expect("a reading") {
-            ReadValue::Register(siblings) => siblings.iter().map(|one| text(&one.value)).collect(),
-            ReadValue::Counter(count) => vec![count.to_string()],
-            ReadValue::Set(members) => members.iter().map(text).collect(),
-            ReadValue::Strong { value, .. } => value.iter().map(text).collect(),
-            other => unreachable!("the scenario has no key that reads as {other:?}"),
-        };
+        let mut values: Vec<String> =
+            match ReadValue::decode(&response.reading).expect("a valid read value") {
+                ReadValue::Register(siblings) => {
+                    siblings.iter().map(|sibling| text(&sibling.value)).collect()
+                }
+                ReadValue::Counter(count) => vec![count.to_string()],
+                ReadValue::Set(members) => members.iter().map(text).collect(),
+                ReadValue::Strong { value, .. } => value.iter().map(text).collect(),
+                other => unreachable!("the scenario has no key that reads as {other:?}"),
+            };
         values.sort();
         let short = |values: &[String]| {
             values.iter().map(|value| value.trim_start_matches('0')).collect::<Vec<_>>().join(", ")
@@ -389,9 +391,9 @@ impl BitRotScenario {
         r: u8,
     ) -> Result<ReadResponse, String> {
         loop {
-            let via = self.random.choose(&NODES);
+            let via = self.rng.choose(&NODES);
             match self.read(via, key, r).await {
-                Ok(found) => return Ok(found),
+                Ok(response) => return Ok(response),
                 Err(error) if Instant::now() > deadline => {
                     return Err(format!("{key} cannot be read at R={r}: {error}"));
                 }
@@ -411,7 +413,7 @@ impl BitRotScenario {
         };
         let id = self.world.get_mut().next_op();
         match self.call(via, key, id, Request::Get(get)).await? {
-            Reply::Found(found) => Ok(found),
+            Reply::Found(response) => Ok(response),
             other => unreachable!("a get was answered with {other:?}"),
         }
     }

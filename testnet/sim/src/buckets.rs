@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{
-        KINDS, REPLICATION_FACTOR, SECOND, SECOND_KEYS, SECOND_REPLICAS, THIRD, THIRD_KEYS,
-        THIRD_REPLICAS,
+        KINDS, NARROW_BUCKET, NARROW_KEYS, NARROW_REPLICAS, REPLICATION_FACTOR, WIDE_BUCKET,
+        WIDE_KEYS, WIDE_REPLICAS,
     },
     world::SimWorld,
 };
@@ -22,15 +22,15 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Creates the register bucket with a lower replication factor.
-pub async fn create_second(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let created = create(world, client_id, SECOND, Kind::Register, SECOND_REPLICAS).await;
-    assert_eq!(created, world.borrow().cluster.bucket(SECOND_KEYS[0]));
+pub async fn create_narrow(world: &RefCell<SimWorld>, client_id: NodeId) {
+    let created = create(world, client_id, NARROW_BUCKET, Kind::Register, NARROW_REPLICAS).await;
+    assert_eq!(created, world.borrow().cluster.bucket(NARROW_KEYS[0]));
 }
 
 /// Creates the register bucket with a higher replication factor.
-pub async fn create_third(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let created = create(world, client_id, THIRD, Kind::Register, THIRD_REPLICAS).await;
-    assert_eq!(created, world.borrow().cluster.bucket(THIRD_KEYS[0]));
+pub async fn create_wide(world: &RefCell<SimWorld>, client_id: NodeId) {
+    let created = create(world, client_id, WIDE_BUCKET, Kind::Register, WIDE_REPLICAS).await;
+    assert_eq!(created, world.borrow().cluster.bucket(WIDE_KEYS[0]));
 }
 
 /// Creates one bucket for each of [`KINDS`], named after the kind.

@@ -78,7 +78,7 @@ pub struct SimCluster {
     pub keys: Vec<String>,
     /// The bucket of each kind, whether or not it exists yet. IDs are derived from the definition.
     buckets: Vec<(Kind, BucketId)>,
-    /// True if the run has the bucket [`THIRD`].
+    /// True if the run has the bucket [`WIDE_BUCKET`].
     pub is_wide: bool,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
@@ -98,7 +98,7 @@ pub struct SimMachine {
     /// True from the corruption of a file until the damage is repaired.
     pub is_corrupt: bool,
     /// The fsync latency of the disk.
-    pub pace: SyncLatency,
+    pub sync_latency: SyncLatency,
     /// The last commit known to be durable, stored separately from the store.
     mark: DurableMark,
     /// The wall clock.
@@ -157,9 +157,9 @@ impl SimCluster {
     }
 
     /// Raises the number of owners per partition above the default replication factor, so that
-    /// clients can create [`THIRD`]. Must be called before any node starts.
+    /// clients can create [`WIDE_BUCKET`]. Must be called before any node starts.
     pub fn widen(&mut self, rng: &mut SeededRng) {
-        let change = TopologyChange::Replicas { replicas: THIRD_REPLICAS };
+        let change = TopologyChange::Replicas { replicas: WIDE_REPLICAS };
         let plan = RebalancePlan::new(&self.head(), &change).expect("enough nodes for the owners");
         let mut view = View::clone(&self.head());
         let mut next = |command| {
@@ -227,7 +227,7 @@ impl SimCluster {
 
     /// Shuts a machine down permanently and discards its disk.
     pub fn remove_machine(&mut self, id: NodeId) {
-        self.end(id);
+        self.terminate(id);
         self.machine_mut(id).is_removed = true;
         self.network.resume(id);
     }
@@ -255,7 +255,7 @@ impl SimCluster {
     }
 
     /// Returns the running nodes, including paused ones.
-    pub fn up(&self) -> Vec<NodeId> {
+    pub fn running_nodes(&self) -> Vec<NodeId> {
         let machines = self.machines.iter();
         machines.filter(|(_, machine)| machine.process.is_some()).map(|(id, _)| *id).collect()
     }
@@ -304,7 +304,7 @@ impl SimCluster {
         Some(PendingStart {
             id,
             store,
-            pace: machine.pace.clone(),
+            sync_latency: machine.sync_latency.clone(),
             mark: machine.mark.clone(),
             clock: machine.clock.clone(),
             disk_history: std::mem::replace(&mut machine.disk_history, DiskHistory::Intact),
@@ -326,7 +326,7 @@ impl SimCluster {
         Some(PendingStart {
             id,
             store: Ok(store),
-            pace: SyncLatency::from(SYNC_LATENCY),
+            sync_latency: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
             clock: machine.clock.clone(),
             disk_history: DiskHistory::Intact,
@@ -355,7 +355,7 @@ impl SimCluster {
     }
 
     /// Connects a started node to the network and marks it as running.
-    pub fn started(&mut self, started: StartedNode) {
+    pub fn register_started(&mut self, started: StartedNode) {
         let StartedNode { node, writer } = started;
         let machine = self.machines.get_mut(&node.id()).expect("a node of this cluster");
         machine.is_starting = false;
@@ -381,13 +381,13 @@ impl SimCluster {
     pub fn crash(&mut self, id: NodeId, surviving_batches: usize) {
         let machine = self.machine_mut(id);
         machine.engine.iter_mut().for_each(EngineDisk::crash);
-        self.end(id);
+        self.terminate(id);
         self.machines[&id].store.crash(surviving_batches);
     }
 
     /// Terminates a node, leaving both synced and unsynced data on its disk. The node also loses
     /// leadership: after a restart it may lack the latest entries and must be elected again.
-    pub fn end(&mut self, id: NodeId) {
+    pub fn terminate(&mut self, id: NodeId) {
         self.network.unplug(id);
         if self.log.leader() == Some(id) {
             self.log.set_leader(None);
@@ -441,22 +441,23 @@ impl SimCluster {
     }
 
     /// Maps a key name to its bucket and key. A prefix before a slash names the kind of the bucket.
-    /// A few names belong to [`SECOND`] and [`THIRD`], and all others to the default bucket.
+    /// A few names belong to [`NARROW_BUCKET`] and [`WIDE_BUCKET`], and all others to the default
+    /// bucket.
     pub fn locate<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
         let Some((kind_name, key)) = name.split_once('/') else {
             let registers =
                 |bucket, replicas| BucketId::new(bucket, Kind::Register.as_str(), replicas, 0);
             let bucket = match name {
-                _ if SECOND_KEYS.contains(&name) => registers(SECOND, SECOND_REPLICAS),
-                _ if THIRD_KEYS.contains(&name) => registers(THIRD, THIRD_REPLICAS),
+                _ if NARROW_KEYS.contains(&name) => registers(NARROW_BUCKET, NARROW_REPLICAS),
+                _ if WIDE_KEYS.contains(&name) => registers(WIDE_BUCKET, WIDE_REPLICAS),
                 _ => BucketId::default_bucket(REPLICATION_FACTOR),
             };
             return (bucket, name);
         };
         let mut buckets = self.buckets.iter();
-        let found =
+        let entry =
             buckets.find(|(kind, _)| kind.as_str() == kind_name).expect("a bucket of this run");
-        (found.1, key)
+        (entry.1, key)
     }
 
     /// Returns the bucket of a key.
@@ -467,8 +468,8 @@ impl SimCluster {
     /// Returns the replication factor of a key, assuming partitions have enough owners.
     pub fn replicas(&self, name: &str) -> u8 {
         match name {
-            _ if SECOND_KEYS.contains(&name) => SECOND_REPLICAS,
-            _ if THIRD_KEYS.contains(&name) => THIRD_REPLICAS,
+            _ if NARROW_KEYS.contains(&name) => NARROW_REPLICAS,
+            _ if WIDE_KEYS.contains(&name) => WIDE_REPLICAS,
             _ => REPLICATION_FACTOR,
         }
     }
@@ -519,23 +520,23 @@ impl SimCluster {
 
 /// A bucket created at the start of a run. It has two replicas, so the third owner of a partition
 /// stores none of its keys.
-pub const SECOND: &str = "second";
+pub const NARROW_BUCKET: &str = "second";
 
-/// The replication factor of [`SECOND`].
-pub const SECOND_REPLICAS: u8 = 2;
+/// The replication factor of [`NARROW_BUCKET`].
+pub const NARROW_REPLICAS: u8 = 2;
 
-/// The keys in [`SECOND`].
-pub const SECOND_KEYS: [&str; 3] = ["p", "q", "r"];
+/// The keys in [`NARROW_BUCKET`].
+pub const NARROW_KEYS: [&str; 3] = ["p", "q", "r"];
 
 /// A bucket created in some runs. Its replication factor equals the initial number of owners per
 /// partition, which may later be lowered and raised again.
-pub const THIRD: &str = "third";
+pub const WIDE_BUCKET: &str = "third";
 
-/// The replication factor of [`THIRD`].
-pub const THIRD_REPLICAS: u8 = REPLICATION_FACTOR + 2;
+/// The replication factor of [`WIDE_BUCKET`].
+pub const WIDE_REPLICAS: u8 = REPLICATION_FACTOR + 2;
 
-/// The keys in [`THIRD`].
-pub const THIRD_KEYS: [&str; 3] = ["s", "t", "u"];
+/// The keys in [`WIDE_BUCKET`].
+pub const WIDE_KEYS: [&str; 3] = ["s", "t", "u"];
 
 /// Returns the ID of the bucket named after `kind`.
 fn bucket_for_kind(kind: Kind) -> BucketId {
@@ -573,7 +574,7 @@ impl SimMachine {
             store: Arc::new(MemoryStore::new()),
             engine: None,
             is_corrupt: false,
-            pace: SyncLatency::from(SYNC_LATENCY),
+            sync_latency: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
             clock: Arc::new(SimulatedClock::starting_at(WALL_MS)),
             faults: StoreFaults::new(),
@@ -590,7 +591,7 @@ impl SimMachine {
 pub struct PendingStart {
     id: NodeId,
     store: Result<Arc<FaultyStore>, StoreError>,
-    pace: SyncLatency,
+    sync_latency: SyncLatency,
     mark: DurableMark,
     clock: Arc<SimulatedClock>,
     disk_history: DiskHistory,
@@ -626,7 +627,7 @@ impl PendingStart {
     /// # Errors
     /// Fails if the storage fails or does not contain a valid data directory.
     pub async fn launch(self) -> Result<StartedNode, StoreError> {
-        let (disk, writer) = CommitQueue::on_task(self.store?, self.pace, Some(self.mark))?;
+        let (disk, writer) = CommitQueue::on_task(self.store?, self.sync_latency, Some(self.mark))?;
         let parts = NodeParts {
             id: self.id,
             view: self.view,

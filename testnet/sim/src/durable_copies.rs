@@ -35,10 +35,13 @@ impl DurableState {
             Entry::Occupied(mut occupied) => WatermarkedState::join(occupied.get_mut(), copy),
         };
         for node in cluster.nodes() {
-            let replaced = replacements.iter().find(|(at, _)| *at == node).map(|(_, store)| store);
+            let replaced =
+                replacements.iter().find(|(holder, _)| *holder == node).map(|(_, store)| store);
             let store = replaced.unwrap_or(&cluster.machine(node).store);
             for row in candidate_rows(cluster, store) {
-                record(cluster, store, &row).into_iter().for_each(|own| add(row.clone(), own));
+                synced_replica(cluster, store, &row)
+                    .into_iter()
+                    .for_each(|own| add(row.clone(), own));
             }
             for (row, value) in store.synced(Keyspace::Hints) {
                 if let (data_row, RowContent::State(state)) =
@@ -79,7 +82,11 @@ fn candidate_rows(cluster: &SimCluster, store: &MemoryStore) -> BTreeSet<Bytes> 
 }
 
 /// Returns a disk's synced replica of a key, or `None` if it is corrupt or absent.
-fn record(cluster: &SimCluster, store: &MemoryStore, row: &Bytes) -> Option<WatermarkedState> {
+fn synced_replica(
+    cluster: &SimCluster,
+    store: &MemoryStore,
+    row: &Bytes,
+) -> Option<WatermarkedState> {
     let key = cluster.key_name(row);
     let watermark = synced_watermark(cluster, store, &key);
     match store
@@ -98,7 +105,7 @@ fn record(cluster: &SimCluster, store: &MemoryStore, row: &Bytes) -> Option<Wate
 fn covers(own: &WatermarkedState, other: &WatermarkedState) -> bool {
     own.watermark.covers(&other.watermark)
         && (own.state.covers(&other.state)
-            || (!own.watermark.is_none() && own.knows(other.state.context())))
+            || (!own.watermark.is_none() && own.covers_events(other.state.context())))
 }
 
 /// Returns true if a fault that leaves the disks as in `replacements` loses no data, either
@@ -135,12 +142,12 @@ fn is_retained_elsewhere(
     after_fault: &MemoryStore,
 ) -> bool {
     let head = cluster.head();
-    let store_for = |at: NodeId| {
-        let replaced = replacements.iter().find(|(replaced, _)| *replaced == at);
-        replaced.map_or(&*cluster.machine(at).store, |(_, store)| store)
+    let store_for = |holder: NodeId| {
+        let replaced = replacements.iter().find(|(replaced, _)| *replaced == holder);
+        replaced.map_or(&*cluster.machine(holder).store, |(_, store)| store)
     };
-    let is_offline = |at: NodeId| {
-        cluster.node(at).is_none() || replacements.iter().any(|(offline, _)| *offline == at)
+    let is_offline = |holder: NodeId| {
+        cluster.node(holder).is_none() || replacements.iter().any(|(offline, _)| *offline == holder)
     };
     let state_in = |store: &MemoryStore, space, row: &Bytes| {
         let value = store.synced_row(space, row)?;
@@ -151,22 +158,27 @@ fn is_retained_elsewhere(
     };
     let store = &cluster.machine(node).store;
     candidate_rows(cluster, store).iter().all(|row| {
-        let Some(lost) = record(cluster, store, row) else { return true };
+        let Some(lost) = synced_replica(cluster, store, row) else { return true };
         let value = |store: &MemoryStore| store.synced_row(Keyspace::Data, row);
         if value(after_fault) == value(store)
-            && record(cluster, after_fault, row).as_ref() == Some(&lost)
+            && synced_replica(cluster, after_fault, row).as_ref() == Some(&lost)
         {
             return true;
         }
         let owners = rows::partition_of_data(row).map(|partition| head.owners(partition));
         let mut remaining = WatermarkedState::from(CrdtState::unknown(lost.state.kind()));
-        for at in cluster.nodes() {
-            let is_retained =
-                |at: NodeId| is_offline(at) || owners.is_some_and(|all| all.contains(at));
-            let record = is_retained(at).then(|| record(cluster, store_for(at), row)).flatten();
-            let targets = cluster.nodes().into_iter().filter(|to| *to != node || is_offline(at));
+        for holder in cluster.nodes() {
+            let is_retained = |holder: NodeId| {
+                is_offline(holder) || owners.is_some_and(|all| all.contains(holder))
+            };
+            let record = is_retained(holder)
+                .then(|| synced_replica(cluster, store_for(holder), row))
+                .flatten();
+            let targets =
+                cluster.nodes().into_iter().filter(|to| *to != node || is_offline(holder));
             let hints = targets.map(|to| rows::hint(to, row));
-            let hints = hints.filter_map(|hint| state_in(store_for(at), Keyspace::Hints, &hint));
+            let hints =
+                hints.filter_map(|hint| state_in(store_for(holder), Keyspace::Hints, &hint));
             record.into_iter().chain(hints).for_each(|state| remaining.join(state));
         }
         covers(&remaining, &lost)
@@ -180,7 +192,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
     let head = cluster.head();
     let store = &cluster.machine(node).store;
     candidate_rows(cluster, store).iter().all(|row| {
-        let Some(own) = record(cluster, store, row) else { return true };
+        let Some(own) = synced_replica(cluster, store, row) else { return true };
         let Some(partition) = rows::partition_of_data(row) else { return true };
         let owners = head.owners(partition).first(cluster.replicas(&cluster.key_name(row)));
         let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) = owners;
@@ -189,7 +201,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
         }
         let mut others = WatermarkedState::from(CrdtState::unknown(own.state.kind()));
         for owner in owners.iter().filter(|owner| **owner != node && !cluster.is_removed(**owner)) {
-            if let Some(other_copy) = record(cluster, &cluster.machine(*owner).store, row) {
+            if let Some(other_copy) = synced_replica(cluster, &cluster.machine(*owner).store, row) {
                 others.join(other_copy);
             }
         }

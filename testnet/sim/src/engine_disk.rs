@@ -28,7 +28,7 @@ pub struct EngineDisk {
     /// The model's rows when the store was closed. Faults that replace a whole disk change only
     /// the model; the next start sees the difference and writes new files.
     rows_at_close: ModelRows,
-    random: SeededRng,
+    rng: SeededRng,
     violations: Arc<Mutex<Vec<String>>>,
 }
 
@@ -84,10 +84,10 @@ impl Inspection {
 impl EngineDisk {
     /// Creates an empty disk. Memtables and WAL segments are so small that a run flushes,
     /// compacts and recycles files many times.
-    pub fn new(model: Arc<MemoryStore>, mut random: SeededRng) -> EngineDisk {
+    pub fn new(model: Arc<MemoryStore>, mut rng: SeededRng) -> EngineDisk {
         let settings = EngineSettings {
-            memtable_bytes: random.choose(&[2 << 10, 6 << 10, 16 << 10]),
-            segment_bytes: random.choose(&[8 << 10, 32 << 10]),
+            memtable_bytes: rng.choose(&[2 << 10, 6 << 10, 16 << 10]),
+            segment_bytes: rng.choose(&[8 << 10, 32 << 10]),
             has_threads: false,
             ..EngineSettings::default()
         };
@@ -98,7 +98,7 @@ impl EngineDisk {
             model,
             store: None,
             rows_at_close: ModelRows::new(),
-            random,
+            rng,
             violations,
         }
     }
@@ -143,13 +143,13 @@ impl EngineDisk {
     /// synced and a prefix of the remaining batches.
     pub fn crash(&mut self) {
         let Some(store) = self.store.take() else { return };
-        self.fs = self.fs.after_crash(self.random.next_u64());
+        self.fs = self.fs.after_crash(self.rng.next_u64());
         drop(store.engine.write().take());
-        let found = self.inspect(None);
+        let inspection = self.inspect(None);
         let difference = |batches| {
             let model = self.model.clone_state();
             model.crash(batches);
-            found.silent_difference(&all_rows(&model))
+            inspection.silent_difference(&all_rows(&model))
         };
         let surviving =
             (0..=self.model.unsynced()).rev().find(|surviving| difference(*surviving).is_none());
@@ -186,7 +186,7 @@ impl EngineDisk {
     /// Draws a single-bit error. All file types are equally likely.
     pub fn draw_bit_flip(&mut self) -> Option<FileFault> {
         let (file, offset) = self.draw_position()?;
-        let bit = self.random.below(8) as u32;
+        let bit = self.rng.below(8) as u32;
         Some(FileFault { file, corruption: Corruption::FlipBit { offset, bit } })
     }
 
@@ -195,9 +195,9 @@ impl EngineDisk {
     pub fn draw_fault(&mut self) -> Option<FileFault> {
         let (file, offset) = self.draw_position()?;
         let sector = offset - offset % SECTOR_BYTES;
-        let sectors = sector..sector + SECTOR_BYTES * self.random.choose(&[1, 1, 8]);
-        let corruption = match self.random.below(if self.store.is_some() { 6 } else { 8 }) {
-            0..=2 => Corruption::FlipBit { offset, bit: self.random.below(8) as u32 },
+        let sectors = sector..sector + SECTOR_BYTES * self.rng.choose(&[1, 1, 8]);
+        let corruption = match self.rng.below(if self.store.is_some() { 6 } else { 8 }) {
+            0..=2 => Corruption::FlipBit { offset, bit: self.rng.below(8) as u32 },
             3 => Corruption::Zero(sectors),
             4 => Corruption::Garbage(sectors),
             5 => Corruption::BadSector(offset),
@@ -253,9 +253,9 @@ impl EngineDisk {
             }
         }
         let types: Vec<_> = by_type.values().collect();
-        let files = types.get(self.random.below(types.len().max(1) as u64) as usize)?;
-        let (name, length) = self.random.choose(files);
-        Some((name, self.random.below(length as u64) as usize))
+        let files = types.get(self.rng.below(types.len().max(1) as u64) as usize)?;
+        let (name, length) = self.rng.choose(files);
+        Some((name, self.rng.below(length as u64) as usize))
     }
 }
 
@@ -281,7 +281,7 @@ struct CheckedStore {
 }
 
 impl CheckedStore {
-    fn with<T, E: From<StoreError>>(
+    fn with_engine<T, E: From<StoreError>>(
         &self,
         action: impl FnOnce(&EngineStore) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -291,7 +291,7 @@ impl CheckedStore {
 
     fn maintain(&self, steps: usize) -> Result<(), StoreError> {
         for _ in 0..steps {
-            if !self.with(EngineStore::maintain)? {
+            if !self.with_engine(EngineStore::maintain)? {
                 break;
             }
         }
@@ -306,18 +306,21 @@ impl CheckedStore {
         }
     }
 
-    /// Makes the selected rows of the model what the engine now returns for them.
+    /// Sets the selected rows of the model to the values that the engine now returns.
     fn adopt_engine_rows(
         &self,
         selects: impl Fn(Keyspace, &[u8]) -> bool,
     ) -> Result<(), StoreError> {
         let mut writes = Vec::new();
         for space in Keyspace::ALL {
-            let page = self.with(|engine| engine.read_page(space, b"", None, usize::MAX))?;
-            let is_damaged = |row: &Bytes| page.damage.iter().any(|one| one.covers(space, row));
+            let page = self.with_engine(|engine| engine.read_page(space, b"", None, usize::MAX))?;
+            let is_damaged =
+                |row: &Bytes| page.damage.iter().any(|damage| damage.covers(space, row));
             let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
             for (row, _) in rows_in(&self.model, space) {
-                if !is_damaged(&row) || self.with(|engine| engine.read(space, &row)) == Ok(None) {
+                if !is_damaged(&row)
+                    || self.with_engine(|engine| engine.read(space, &row)) == Ok(None)
+                {
                     rows.insert(row, None);
                 }
             }
@@ -342,13 +345,13 @@ impl Store for CheckedStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let rows = self.with(|engine| engine.scan(space, prefix, after, limit))?;
+        let rows = self.with_engine(|engine| engine.scan(space, prefix, after, limit))?;
         self.check(rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
         Ok(rows)
     }
 
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
-        let value = self.with(|engine| engine.read(space, row))?;
+        let value = self.with_engine(|engine| engine.read(space, row))?;
         self.check(value == self.model.get(space, row)?, space, row);
         Ok(value)
     }
@@ -360,7 +363,7 @@ impl Store for CheckedStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<StorePage, StoreError> {
-        let page = self.with(|engine| engine.read_page(space, prefix, after, limit))?;
+        let page = self.with_engine(|engine| engine.read_page(space, prefix, after, limit))?;
         if page.damage.is_empty() {
             self.check(page.rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
         }
@@ -378,21 +381,21 @@ impl Store for CheckedStore {
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
         let mut resolved = self.damage();
         resolved.retain(|damage| ids.contains(&damage.id));
-        self.with(|engine| engine.resolve_damage(ids))?;
-        self.adopt_engine_rows(|space, row| resolved.iter().any(|one| one.covers(space, row)))
+        self.with_engine(|engine| engine.resolve_damage(ids))?;
+        self.adopt_engine_rows(|space, row| resolved.iter().any(|damage| damage.covers(space, row)))
     }
 
     fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
-        self.with(|engine| engine.verify(budget_bytes))
+        self.with_engine(|engine| engine.verify(budget_bytes))
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
-        self.with(|engine| engine.apply(writes))?;
+        self.with_engine(|engine| engine.apply(writes))?;
         self.model.apply(writes)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.with(EngineStore::sync)?;
+        self.with_engine(EngineStore::sync)?;
         self.model.sync()?;
         self.maintain(2)
     }

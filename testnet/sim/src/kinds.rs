@@ -25,7 +25,7 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{REPLICATION_FACTOR, RowContent},
-    session::CLIENTS_FROM,
+    session::FIRST_CLIENT_ID,
     world::{SimWorld, decode_value, encode_value},
 };
 
@@ -67,7 +67,7 @@ pub struct TypedClient {
     epoch: Epoch,
     /// The newest token by key.
     latest_tokens: BTreeMap<String, Bytes>,
-    counted: SessionCounters,
+    session_counters: SessionCounters,
 }
 
 /// The outcome of a request.
@@ -91,8 +91,16 @@ struct TypedRequest {
 
 impl TypedClient {
     fn new(number: u32, in_session: bool, rng: SeededRng, pause_ms: u64) -> Self {
-        let (latest_tokens, counted) = (BTreeMap::new(), SessionCounters::new());
-        TypedClient { number, in_session, rng, pause_ms, epoch: Epoch(0), latest_tokens, counted }
+        let (latest_tokens, session_counters) = (BTreeMap::new(), SessionCounters::new());
+        TypedClient {
+            number,
+            in_session,
+            rng,
+            pause_ms,
+            epoch: Epoch(0),
+            latest_tokens,
+            session_counters,
+        }
     }
 
     /// Sends requests until the run ends.
@@ -100,7 +108,7 @@ impl TypedClient {
         loop {
             let pause = if self.rng.below(3) == 0 { 3 } else { self.pause_ms };
             tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
-            if world.borrow().is_over {
+            if world.borrow().is_finished {
                 return;
             }
             let key = self.rng.choose(&KEYS).to_owned();
@@ -115,7 +123,7 @@ impl TypedClient {
 
     /// Updates a key. An increment with an unknown outcome may be retried on another node.
     async fn change(&mut self, world: &RefCell<SimWorld>, key: String) {
-        let before = self.counted.get(&key).copied().unwrap_or_default();
+        let before = self.session_counters.get(&key).copied().unwrap_or_default();
         let op = world.borrow_mut().next_op();
         let change = self.random_operation(&key, op);
         let is_session_increment =
@@ -132,7 +140,7 @@ impl TypedClient {
             }
         }
         if is_session_increment && outcome == TypedOutcome::NotApplied {
-            self.counted.entry(key).or_default().1 = before.1; // the sequence number is not reused
+            self.session_counters.entry(key).or_default().1 = before.1; // sequence numbers are not reused
         }
     }
 
@@ -217,22 +225,22 @@ impl TypedClient {
             let (bucket, key) = world.cluster.locate(&planned.key);
             let key = Bytes::copy_from_slice(key.as_bytes());
             let kind = key_kind(&planned.key);
-            let touches = planned.change.as_ref().map(|change| to_updates(change, kind));
+            let updates = planned.change.as_ref().map(|change| to_updates(change, kind));
             let context = world.cluster.decode_context(&planned.key, &planned.context);
             let invocation = CrdtRequest {
                 op,
                 at_us: world.recorder.now_us(),
                 session: self.number,
                 key: planned.key.clone(),
-                updates: touches.unwrap_or_default(),
+                updates: updates.unwrap_or_default(),
                 context: context.as_ref().map(to_ranges),
                 levels: levels(&quorum, planned),
             };
             world.recorder.event(HistoryEvent::CrdtBegin(invocation));
-            let (epoch, left_ms, operation) = (self.epoch, planned.timeout_ms, op.into());
+            let (epoch, remaining_ms, operation) = (self.epoch, planned.timeout_ms, op.into());
             let envelope = Envelope {
                 epoch,
-                remaining_ms: left_ms,
+                remaining_ms: remaining_ms,
                 operation,
                 bucket,
                 trace: false,
@@ -255,7 +263,7 @@ impl TypedClient {
                     })
                 }
             };
-            let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
+            let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, request)
         };
         let timeout = Duration::from_millis(planned.timeout_ms.into()) + RESPONSE_GRACE;
@@ -296,13 +304,13 @@ impl TypedClient {
                 self.record_token(world, &planned.key, token);
                 (CrdtReply::Stored { dot: stored.dot }, TypedOutcome::Done)
             }
-            Reply::Found(found) => {
+            Reply::Found(response) => {
                 world.stats.typed_reads += 1;
-                let reading = ReadValue::decode(&found.reading).expect("valid read value");
-                let context = world.cluster.decode_context(&planned.key, &found.context);
+                let read_value = ReadValue::decode(&response.reading).expect("valid read value");
+                let context = world.cluster.decode_context(&planned.key, &response.context);
                 let context = context.unwrap_or_default();
-                self.record_token(world, &planned.key, found.context);
-                let values = to_fields(&reading, decode_value);
+                self.record_token(world, &planned.key, response.context);
+                let values = to_fields(&read_value, decode_value);
                 (
                     CrdtReply::Found { fields: values, context: to_ranges(&context) },
                     TypedOutcome::Done,
@@ -348,7 +356,7 @@ impl generator::WorkloadClient for TypedClient {
     }
 
     fn session_counters(&mut self) -> (u32, &mut SessionCounters) {
-        (self.number, &mut self.counted)
+        (self.number, &mut self.session_counters)
     }
 }
 

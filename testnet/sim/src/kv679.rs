@@ -54,7 +54,7 @@ pub fn run_all(count: u64, mutation: Option<Mutation>) -> Kv679Report {
     mutation::set(mutation);
     let mut result = Kv679Report { sequences: count, ..Kv679Report::default() };
     for seed in 1..=count {
-        if let Err(reason) = sequence(seed, &mut result.steps) {
+        if let Err(reason) = run_sequence(seed, &mut result.steps) {
             result.violations.push((seed, reason));
         }
     }
@@ -62,7 +62,7 @@ pub fn run_all(count: u64, mutation: Option<Mutation>) -> Kv679Report {
     result
 }
 
-fn sequence(seed: u64, steps: &mut u64) -> Result<(), String> {
+fn run_sequence(seed: u64, steps: &mut u64) -> Result<(), String> {
     let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed).next_u64());
     let mut model = KeyModel::new();
     for _ in 0..rng.between(10, 45) {

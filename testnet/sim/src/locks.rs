@@ -40,7 +40,7 @@ pub struct SimLockClient {
 impl SimLockClient {
     /// Acquires and uses the lock repeatedly until the run ends.
     pub async fn run(mut self, world: &RefCell<SimWorld>) {
-        while !world.borrow().is_over {
+        while !world.borrow().is_finished {
             self.random_sleep(TTL_MS).await;
             if let Some(revision) = self.acquire(world).await {
                 self.work(world, revision).await;
@@ -53,7 +53,7 @@ impl SimLockClient {
         let (revision, holder) = self.read_lock(world).await?;
         if holder.is_some() {
             tokio::time::sleep(Duration::from_millis(TTL_MS)).await;
-            self.read_lock(world).await.filter(|(now, _)| *now == revision)?;
+            self.read_lock(world).await.filter(|(current, _)| *current == revision)?;
         }
         match self
             .client

@@ -96,8 +96,7 @@ struct SimArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum ScenarioArg {
-    /// Riak's single-key model: three owners and three fallbacks put, forget, replicate and hand
-    /// off
+    /// Riak's single-key model: three owners and three fallbacks write, lose and hand off data
     Kv679,
     /// 100 single-bit errors per seed in the storage files of a three-node cluster
     BitRot,
@@ -159,7 +158,7 @@ fn main() -> ExitCode {
         (None, None) => mutations::SEEDS.collect(),
     };
     if let Some(ScenarioArg::BitRot) = cli.scenario {
-        return flip_bits(&seeds, jobs, &cli);
+        return run_bit_rot(&seeds, jobs, &cli);
     }
     let mut passed = true;
     if cli.scenario.is_some() || (cli.seeds.is_none() && cli.mutation.is_none()) {
@@ -172,7 +171,7 @@ fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn flip_bits(seeds: &[u64], jobs: usize, cli: &SimArgs) -> ExitCode {
+fn run_bit_rot(seeds: &[u64], jobs: usize, cli: &SimArgs) -> ExitCode {
     let mut total = bit_rot::BitRotReport::default();
     let mut progress = SeedProgress::new(seeds.len());
     let run = |seed| bit_rot::run(seed, bit_rot::FLIPS_PER_SEED, cli.mutation);
@@ -245,73 +244,77 @@ fn run_seeds(
     replay: &Replay,
 ) -> bool {
     let started_at = Instant::now();
-    let mut all = SimStats::default();
+    let mut total = SimStats::default();
     let mut failed = Vec::new();
     let mut progress = SeedProgress::new(seeds.len());
-    run_many(seeds, settings, jobs, |verdict| {
-        all.add(&verdict.stats);
+    run_many(seeds, settings, jobs, |result| {
+        total.add(&result.stats);
         progress.advance(failed.len());
         if let (Some(file), 1) = (&cli.trace, seeds.len()) {
-            write_trace(file, &verdict);
-            println!("trace {} written to {}", &verdict.record.hash[..16], file.display());
+            write_trace(file, &result);
+            println!("trace {} written to {}", &result.record.hash[..16], file.display());
         }
-        if verdict.violations.is_empty() {
+        if result.violations.is_empty() {
             return RunControl::Continue;
         }
-        failed.push(verdict.seed);
-        print_failure(&verdict, replay);
+        failed.push(result.seed);
+        print_failure(&result, replay);
         if cli.fail_fast { RunControl::Stop } else { RunControl::Continue }
     });
     progress.end();
     let elapsed = started_at.elapsed().as_secs_f64().max(0.001);
-    print!("{all}");
+    print!("{total}");
     println!(
         "  {} seeds in {elapsed:.1} s: {:.0} seeds per minute, {:.0} messages per second on {jobs} \
          threads",
-        all.seeds,
-        all.seeds as f64 / elapsed * 60.0,
-        all.messages as f64 / elapsed
+        total.seeds,
+        total.seeds as f64 / elapsed * 60.0,
+        total.messages as f64 / elapsed
     );
     match failed.as_slice() {
         [] => println!("  no violations"),
-        some => println!("  FAILED in {} of {} seeds: {some:?}", some.len(), all.seeds),
+        failed_seeds => println!(
+            "  FAILED in {} of {} seeds: {failed_seeds:?}",
+            failed_seeds.len(),
+            total.seeds
+        ),
     }
     failed.is_empty()
 }
 
-fn print_failure(verdict: &SimResult, replay: &Replay) {
-    let seed = verdict.seed;
-    println!("{CAUGHT}seed {seed}: {}", verdict.violations[0]);
-    for violation in verdict.violations.iter().skip(1).take(4) {
+fn print_failure(result: &SimResult, replay: &Replay) {
+    let seed = result.seed;
+    println!("{CAUGHT}seed {seed}: {}", result.violations[0]);
+    for violation in result.violations.iter().skip(1).take(4) {
         println!("  {violation}");
     }
-    if verdict.violations.len() > 5 {
-        println!("  and {} more", verdict.violations.len() - 5);
+    if result.violations.len() > 5 {
+        println!("  and {} more", result.violations.len() - 5);
     }
     println!("  replay: {}", replay.command(seed));
     if replay.mutation.is_none() {
         let dir = std::env::temp_dir().join("atoll-sim");
         let file = dir.join(format!("{seed}.trace"));
         let _ = fs::create_dir_all(&dir);
-        write_trace(&file, verdict);
+        write_trace(&file, result);
         println!("  trace:  {}", file.display());
     }
 }
 
 /// Writes the human-readable trace and, next to it, the history in the `atoll-check` format.
-fn write_trace(file: &Path, verdict: &SimResult) {
+fn write_trace(file: &Path, result: &SimResult) {
     let write = || -> io::Result<()> {
         let mut trace = io::BufWriter::new(fs::File::create(file)?);
-        for line in &verdict.record.lines {
+        for line in &result.record.lines {
             writeln!(trace, "{line}")?;
         }
-        for violation in &verdict.violations {
+        for violation in &result.violations {
             writeln!(trace, "VIOLATION {violation}")?;
         }
-        writeln!(trace, "hash {}", verdict.record.hash)?;
+        writeln!(trace, "hash {}", result.record.hash)?;
         trace.flush()?;
         let mut history = io::BufWriter::new(fs::File::create(file.with_extension("history"))?);
-        for event in &verdict.record.events {
+        for event in &result.record.events {
             atoll_check::write_event(&mut history, event)?;
         }
         history.flush()
@@ -339,7 +342,10 @@ fn install_panic_hook(replay: Replay) {
 
 fn run_mutation_tests(jobs: usize) -> ExitCode {
     let mut missed = Vec::new();
-    for mutation in Mutation::ALL {
+    let (scripted, seeded): (Vec<_>, Vec<_>) =
+        Mutation::ALL.into_iter().partition(|mutation| mutations::is_scripted(*mutation));
+    println!("skipping {} mutations that are covered by `cargo test`", scripted.len());
+    for &mutation in &seeded {
         let started_at = Instant::now();
         let name = mutations::name(mutation);
         let result = mutations::search(mutation, jobs);
@@ -356,11 +362,11 @@ fn run_mutation_tests(jobs: usize) -> ExitCode {
     }
     match missed.as_slice() {
         [] => {
-            println!("all {} mutations were caught", Mutation::ALL.len());
+            println!("all {} mutations were caught", seeded.len());
             ExitCode::SUCCESS
         }
-        some => {
-            println!("not caught: {}", some.join(", "));
+        names => {
+            println!("not caught: {}", names.join(", "));
             ExitCode::FAILURE
         }
     }

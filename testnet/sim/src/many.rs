@@ -29,7 +29,7 @@ pub fn for_each_seed<T: Send>(
     mut on_result: impl FnMut(T) -> RunControl,
 ) {
     let (next, should_stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let (sender, verdicts) = mpsc::channel();
+    let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let (sender, next, should_stop, run) = (sender.clone(), &next, &should_stop, &run);
@@ -41,8 +41,8 @@ pub fn for_each_seed<T: Send>(
             });
         }
         drop(sender);
-        for verdict in verdicts {
-            if on_result(verdict) == RunControl::Stop {
+        for result in results {
+            if on_result(result) == RunControl::Stop {
                 should_stop.store(true, Ordering::Relaxed);
             }
         }

@@ -289,6 +289,11 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
     }
 }
 
+/// Returns true if a scripted test of `cargo test` covers the mutation instead of a seed.
+pub fn is_scripted(mutation: Mutation) -> bool {
+    matches!(search_scope(mutation), SearchScope::ScenarioTest)
+}
+
 /// Searches for a mutation in a child process. Returns the violation that caught it, if any.
 ///
 /// # Errors
@@ -306,9 +311,7 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     };
     let seeds = format!("{}..{}", seeds.start(), seeds.end());
     match search_scope(mutation) {
-        SearchScope::ScenarioTest => {
-            return Ok(Some("a scripted test in tests/ (not run here)".into()));
-        }
+        SearchScope::ScenarioTest => return Ok(None),
         SearchScope::Model => command.args(["--scenario", "kv679"]),
         SearchScope::Registers | SearchScope::Gc => {
             command.args(["--registers-only", "--seeds", &seeds])

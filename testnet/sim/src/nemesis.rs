@@ -19,7 +19,7 @@ use crate::{
     cluster::SYNC_LATENCY,
     durable_copies,
     faults::SimFaultKind,
-    session::CLIENTS_FROM,
+    session::FIRST_CLIENT_ID,
     world::{SimWorld, boot},
 };
 
@@ -33,7 +33,7 @@ use copies::Rollback;
 use corruption::CorruptDisk;
 use destruction::has_undetected_damage;
 use membership::Election;
-use shapes::pairs;
+use shapes::links_between;
 
 /// The interval between checks for failed disks and expired faults.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ pub struct Nemesis {
     corrupt_disk: Option<CorruptDisk>,
     election: Election,
     next_status_poll: Instant,
-    faults: u64,
+    fault_count: u64,
 }
 
 struct ActiveSimFault {
@@ -115,7 +115,7 @@ impl Nemesis {
             corrupt_disk: None,
             election: Election::default(),
             next_status_poll: Instant::now(),
-            faults: 0,
+            fault_count: 0,
         }
     }
 
@@ -130,7 +130,7 @@ impl Nemesis {
 
     /// Injects faults until the given time.
     pub async fn run(&mut self, world: &RefCell<SimWorld>, until: Instant) {
-        let mut next = self.next_fault();
+        let mut next = self.next_fault_time();
         while Instant::now() < until {
             let wake_at = (Instant::now() + POLL_INTERVAL).min(next).min(until);
             let node_ready = world.borrow().cluster.node_ready.clone();
@@ -141,7 +141,7 @@ impl Nemesis {
             self.tick(world).await;
             if Instant::now() >= next {
                 self.inject(world).await;
-                next = self.next_fault();
+                next = self.next_fault_time();
             }
         }
     }
@@ -179,12 +179,12 @@ impl Nemesis {
 
     /// Stops nodes whose disk has failed since the last check, and tracks the progress of recovery.
     fn check_disks(&mut self, world: &mut SimWorld) {
-        for node in world.cluster.up() {
+        for node in world.cluster.running_nodes() {
             let running = world.cluster.node(node).expect("the node is up");
             let Err(error) = running.disk().check_writable() else { continue };
             if !world.cluster.is_member(node) {
                 world.recorder.log(format_args!("{node} exits: {error}"));
-                world.cluster.end(node); // the node has learned that it was removed
+                world.cluster.terminate(node); // the node has learned that it was removed
                 continue;
             }
             if world.cluster.machine(node).faults.broken().is_none() {
@@ -235,7 +235,7 @@ impl Nemesis {
         world.restarted_node = Some(node);
         let others: Vec<NodeId> =
             world.cluster.nodes().into_iter().filter(|other| *other != node).collect();
-        self.activate_randomly(NemesisEffect::Cut(pairs(&[node], &others)));
+        self.activate_randomly(NemesisEffect::Cut(links_between(&[node], &others)));
         self.record_fault(
             world,
             SimFaultKind::Isolated,
@@ -243,7 +243,7 @@ impl Nemesis {
         );
     }
 
-    fn next_fault(&mut self) -> Instant {
+    fn next_fault_time(&mut self) -> Instant {
         Instant::now() + Duration::from_millis(self.rng.between(100, self.pause_ms))
     }
 
@@ -257,8 +257,8 @@ impl Nemesis {
         if world.borrow().cluster.is_starting(node) {
             return;
         }
-        self.faults += 1;
-        if self.faults.is_multiple_of(8) {
+        self.fault_count += 1;
+        if self.fault_count.is_multiple_of(8) {
             let copy = world.borrow().cluster.machine(node).store.copy();
             self.copies.insert(node, copy);
         }
@@ -291,7 +291,7 @@ impl Nemesis {
                 format!("{node} loses power")
             }),
             SimFaultKind::Blackout => {
-                for node in world.cluster.up() {
+                for node in world.cluster.running_nodes() {
                     self.power_loss(world, node);
                     self.schedule_restart(node, 3000);
                 }
@@ -304,15 +304,19 @@ impl Nemesis {
             SimFaultKind::Corruption => self.corrupt_file(world, node),
             SimFaultKind::Restored => self.restore_one(world, node),
             SimFaultKind::Rollback => self.begin_rollback(world),
-            SimFaultKind::Clock => Some(self.clock(world, node)),
+            SimFaultKind::Clock => Some(self.skew_clock(world, node)),
             SimFaultKind::SlowDisk => {
                 let millis = self.rng.choose(&[20, 60, 150, 500, 2000]);
-                world.cluster.machine(node).pace.set(Duration::from_millis(millis));
+                world.cluster.machine(node).sync_latency.set(Duration::from_millis(millis));
                 self.activate_randomly(NemesisEffect::SlowDisk(node));
                 Some(format!("fsync on {node} takes {millis} ms"))
             }
             SimFaultKind::FullDisk => {
-                world.cluster.machine(node).store.set_capacity(disk_space(self.rng.below(2000)));
+                world
+                    .cluster
+                    .machine(node)
+                    .store
+                    .set_capacity(capacity_with_free(self.rng.below(2000)));
                 self.activate_randomly(NemesisEffect::FullDisk(node));
                 Some(format!("the disk of {node} is full"))
             }
@@ -370,7 +374,7 @@ impl Nemesis {
         let world = &mut world.borrow_mut();
         self.record_fault(world, SimFaultKind::Stop, &format!("{node} is stopped"));
         match stopped {
-            Ok(Ok(())) => world.cluster.end(node),
+            Ok(Ok(())) => world.cluster.terminate(node),
             // clean shutdown failed or timed out
             Ok(Err(_)) | Err(_) => self.power_loss(world, node),
         }
@@ -423,7 +427,7 @@ impl Nemesis {
         format!("{description}, flapping")
     }
 
-    fn clock(&mut self, world: &SimWorld, node: NodeId) -> String {
+    fn skew_clock(&mut self, world: &SimWorld, node: NodeId) -> String {
         let clock = &world.cluster.machine(node).clock;
         if self.rng.happens(500) {
             let ppm = self.rng.choose(&[-100_000, -200, 200, 100_000]);
@@ -443,11 +447,11 @@ impl Nemesis {
             .partition::<Vec<_>, _>(|active| active.ends_at <= now);
         self.active = active;
         for ActiveSimFault { effect, .. } in expired {
-            self.end_one(world, effect).await;
+            self.end_fault(world, effect).await;
         }
     }
 
-    async fn end_one(&mut self, world: &RefCell<SimWorld>, effect: NemesisEffect) {
+    async fn end_fault(&mut self, world: &RefCell<SimWorld>, effect: NemesisEffect) {
         match effect {
             NemesisEffect::Degraded(..) => {}
             NemesisEffect::Cut(_) => world.borrow_mut().restarted_node = None,
@@ -475,10 +479,15 @@ impl Nemesis {
                 return;
             }
             NemesisEffect::SlowDisk(node) => {
-                world.borrow().cluster.machine(node).pace.set(SYNC_LATENCY)
+                world.borrow().cluster.machine(node).sync_latency.set(SYNC_LATENCY)
             }
             NemesisEffect::FullDisk(node) => {
-                world.borrow().cluster.machine(node).store.set_capacity(disk_space(DISK_BYTES));
+                world
+                    .borrow()
+                    .cluster
+                    .machine(node)
+                    .store
+                    .set_capacity(capacity_with_free(DISK_BYTES));
             }
             NemesisEffect::StaleView(_) => {}
             NemesisEffect::PendingCrash(node) => {
@@ -498,7 +507,7 @@ impl Nemesis {
 
     fn all_links(&self, world: &SimWorld) -> Vec<DirectedLink> {
         let nodes = world.cluster.nodes();
-        let clients = (0..self.clients).map(|number| NodeId(CLIENTS_FROM + number));
+        let clients = (0..self.clients).map(|number| NodeId(FIRST_CLIENT_ID + number));
         let all: Vec<NodeId> = nodes.iter().copied().chain(clients).collect();
         let is_node = |id: NodeId| nodes.contains(&id);
         let links_from =
@@ -549,6 +558,6 @@ impl Nemesis {
     }
 }
 
-fn disk_space(free_bytes: u64) -> Option<DiskCapacity> {
+fn capacity_with_free(free_bytes: u64) -> Option<DiskCapacity> {
     Some(DiskCapacity { free_bytes, total_bytes: DISK_BYTES })
 }

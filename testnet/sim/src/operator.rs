@@ -48,11 +48,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Operator {
     rng: SeededRng,
     /// The operator's ID on the network.
-    number: NodeId,
+    address: NodeId,
     /// The longest pause between two changes.
     pause_ms: u64,
-    /// The id of the next machine.
-    next: u32,
+    /// The node ID of the next machine.
+    next_node_id: u32,
     /// If true, about a third of the changes alter the number of owners per partition.
     is_wide: bool,
 }
@@ -69,23 +69,23 @@ impl Operator {
     /// bucket has as many replicas as partitions have owners.
     pub fn new(
         rng: SeededRng,
-        number: NodeId,
+        address: NodeId,
         pause_ms: u64,
         machines: u32,
         is_wide: bool,
     ) -> Self {
-        Operator { rng, number, pause_ms, next: machines + 1, is_wide }
+        Operator { rng, address, pause_ms, next_node_id: machines + 1, is_wide }
     }
 
     /// Changes the ring until the run ends.
     pub async fn run(&mut self, world: &RefCell<SimWorld>) {
-        while !world.borrow().is_over {
+        while !world.borrow().is_finished {
             let pause = match self.rng.below(3) {
                 0 => 0, // back to back
                 _ => self.rng.below(self.pause_ms),
             };
             self.sleep(world, Duration::from_millis(pause + 1)).await;
-            if !world.borrow().is_over {
+            if !world.borrow().is_finished {
                 self.change(world).await;
             }
         }
@@ -173,7 +173,7 @@ impl Operator {
         let member_id = self.rng.choose(&active);
         let has_capacity = machines < MACHINES_MAX;
         let can_spare = active.len() > usize::from(replicas);
-        let others = self.other_replicas(active.len(), replicas);
+        let replica_counts = self.other_replica_counts(active.len(), replicas);
         let changes_replicas = self.is_wide && self.rng.happens(350);
         let topology_change = match if changes_replicas { 12 } else { self.rng.below(14) } {
             0..=2 if has_capacity || !joining.is_empty() => {
@@ -199,8 +199,8 @@ impl Operator {
             10 | 11 => {
                 TopologyChange::Rezone { node: member_id, zone: self.rng.choose(&ZONES).to_owned() }
             }
-            12 | 13 if !others.is_empty() => {
-                TopologyChange::Replicas { replicas: self.rng.choose(&others) }
+            12 | 13 if !replica_counts.is_empty() => {
+                TopologyChange::Replicas { replicas: self.rng.choose(&replica_counts) }
             }
             _ => {
                 TopologyChange::Reweight { node: member_id, weight: self.rng.between(1, 3) as u32 }
@@ -212,8 +212,8 @@ impl Operator {
     }
 
     /// Returns the valid numbers of owners per partition, other than the current one.
-    fn other_replicas(&self, active: usize, now: u8) -> Vec<u8> {
-        let possible = |replicas: &u8| *replicas != now && usize::from(*replicas) <= active;
+    fn other_replica_counts(&self, active: usize, current: u8) -> Vec<u8> {
+        let possible = |replicas: &u8| *replicas != current && usize::from(*replicas) <= active;
         (REPLICATION_FACTOR..=REPLICATION_FACTOR + SPARE_OWNERS_MAX).filter(possible).collect()
     }
 
@@ -224,32 +224,34 @@ impl Operator {
         let started_at = Instant::now();
         match roll {
             0..=2 => {
-                self.wait(world, Duration::from_millis(step_ms)).await;
-                if self.busy(world) && !world.borrow().is_over {
+                self.wait_for_moves(world, Duration::from_millis(step_ms)).await;
+                if self.has_pending_moves(world) && !world.borrow().is_finished {
                     self.propose(world, MembershipCommand::Cancel).await;
-                    if self.rng.happens(600) && !self.busy(world) {
+                    if self.rng.happens(600) && !self.has_pending_moves(world) {
                         // Repeat the same moves. Progress from the canceled attempt must not count.
                         self.sleep(world, Duration::from_millis(step_ms)).await;
                         self.plan_and_propose(world, TopologyChange::Rebalance).await;
-                        self.wait(world, MOVE_TIMEOUT).await;
+                        self.wait_for_moves(world, MOVE_TIMEOUT).await;
                     }
                 }
                 return;
             }
             3 => {
-                self.wait(world, Duration::from_millis(step_ms)).await;
+                self.wait_for_moves(world, Duration::from_millis(step_ms)).await;
                 self.kill_member(world).await;
             }
             _ => {}
         }
-        self.wait(world, MOVE_TIMEOUT).await;
-        while self.busy(world) && !world.borrow().is_over && started_at.elapsed() < 4 * MOVE_TIMEOUT
+        self.wait_for_moves(world, MOVE_TIMEOUT).await;
+        while self.has_pending_moves(world)
+            && !world.borrow().is_finished
+            && started_at.elapsed() < 4 * MOVE_TIMEOUT
         {
             if self.rng.happens(300) {
                 self.propose(world, MembershipCommand::Cancel).await;
                 return;
             }
-            self.wait(world, MOVE_TIMEOUT / 4).await;
+            self.wait_for_moves(world, MOVE_TIMEOUT / 4).await;
         }
     }
 
@@ -267,7 +269,7 @@ impl Operator {
             (head.eligible().filter(|member| member.id != member_id).count(), head.replicas())
         };
         if remaining < usize::from(replicas)
-            || world.borrow().is_over
+            || world.borrow().is_finished
             || !self.shut_down(world, member_id)
         {
             return;
@@ -313,8 +315,8 @@ impl Operator {
             let member_id = self.rng.choose(joining);
             return (!world.borrow().cluster.is_removed(member_id)).then_some(member_id);
         }
-        let node = NodeId(self.next);
-        self.next += 1;
+        let node = NodeId(self.next_node_id);
+        self.next_node_id += 1;
         let mut invitation = [0; 16];
         invitation[..8].copy_from_slice(&self.rng.next_u64().to_be_bytes());
         let invite = MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX };
@@ -332,23 +334,23 @@ impl Operator {
     async fn plan_and_propose(
         &mut self,
         world: &RefCell<SimWorld>,
-        plan_and_propose: TopologyChange,
+        topology_change: TopologyChange,
     ) -> bool {
         for _ in 0..3 {
             let view = self.planning_view(&world.borrow());
-            let plan = match RebalancePlan::new(&view, &plan_and_propose) {
+            let plan = match RebalancePlan::new(&view, &topology_change) {
                 Ok(plan) => plan,
                 Err(reason) => {
                     world
                         .borrow_mut()
                         .recorder
-                        .log(format_args!("cannot plan {plan_and_propose:?}: {reason}"));
+                        .log(format_args!("cannot plan {topology_change:?}: {reason}"));
                     return false;
                 }
             };
             match self.propose(world, plan.command()).await {
                 Some(ProposalOutcome::Done) => return true,
-                Some(ProposalOutcome::Refused(_)) => {} // the view may have been stale, so plan again
+                Some(ProposalOutcome::Refused(_)) => {} // the view may have been stale
                 None => return false,
             }
         }
@@ -357,7 +359,7 @@ impl Operator {
 
     /// Returns the view to plan against: usually the latest, sometimes that of a random node.
     fn planning_view(&mut self, world: &SimWorld) -> Arc<View> {
-        let nodes = world.cluster.up();
+        let nodes = world.cluster.running_nodes();
         let node_view = match nodes.is_empty() || self.rng.happens(850) {
             true => None,
             false => world.cluster.node(self.rng.choose(&nodes)).map(|node| node.view()),
@@ -401,7 +403,7 @@ impl Operator {
             }
             let can_wait =
                 matches!(command, MembershipCommand::Cancel | MembershipCommand::Change { .. });
-            if world.borrow().is_over && !can_wait {
+            if world.borrow().is_finished && !can_wait {
                 break;
             }
             let pause = Duration::from_millis(self.rng.between(20, 600));
@@ -448,7 +450,7 @@ impl Operator {
                 role: Role::Operator,
             };
             let command = postcard::to_stdvec(command).expect("a command is serializable").into();
-            let port = world.cluster.network.port(self.number);
+            let port = world.cluster.network.port(self.address);
             port.call(via, Channel::Control, envelope, Request::Propose(ProposeRequest { command }))
         };
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
@@ -456,21 +458,24 @@ impl Operator {
     }
 
     /// Waits until no moves are pending, for at most `longest`.
-    async fn wait(&self, world: &RefCell<SimWorld>, longest: Duration) {
+    async fn wait_for_moves(&self, world: &RefCell<SimWorld>, longest: Duration) {
         let started_at = Instant::now();
-        while self.busy(world) && started_at.elapsed() < longest && !world.borrow().is_over {
+        while self.has_pending_moves(world)
+            && started_at.elapsed() < longest
+            && !world.borrow().is_finished
+        {
             tokio::time::sleep(POLL_INTERVAL.min(longest)).await;
         }
     }
 
-    fn busy(&self, world: &RefCell<SimWorld>) -> bool {
+    fn has_pending_moves(&self, world: &RefCell<SimWorld>) -> bool {
         is_busy(&world.borrow().cluster.head())
     }
 
     /// Sleeps, waking early if the run ends.
     async fn sleep(&self, world: &RefCell<SimWorld>, duration: Duration) {
         let started_at = Instant::now();
-        while started_at.elapsed() < duration && !world.borrow().is_over {
+        while started_at.elapsed() < duration && !world.borrow().is_finished {
             let remaining = duration.saturating_sub(started_at.elapsed());
             tokio::time::sleep(remaining.min(Duration::from_millis(100))).await;
         }
@@ -479,7 +484,7 @@ impl Operator {
 
 /// Returns true if any move is in progress or planned.
 fn is_busy(head: &View) -> bool {
-    !head.moves().is_empty() || !head.wanted().is_empty()
+    !head.moves().is_empty() || !head.scheduled_moves().is_empty()
 }
 
 /// Returns true if the log contains the command after `start_epoch`.

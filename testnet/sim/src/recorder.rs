@@ -77,21 +77,21 @@ impl Recorder {
     /// Returns the writes and blocking reads that had not completed before `at_us`. Their
     /// responses, which may still be in flight, can acknowledge data stored after that time.
     pub fn pending_since(&self, at_us: u64) -> Vec<Op> {
-        let mut open = BTreeSet::new();
+        let mut pending = BTreeSet::new();
         for event in &self.events {
             match event {
-                HistoryEvent::Begin { op, operation: what, levels: with, .. }
-                    if *what != RegisterOperation::Get || with.blocking =>
+                HistoryEvent::Begin { op, operation, levels, .. }
+                    if *operation != RegisterOperation::Get || levels.blocking =>
                 {
-                    open.insert(*op);
+                    pending.insert(*op);
                 }
                 HistoryEvent::End { op, at_us: at, .. } if *at < at_us => {
-                    open.remove(op);
+                    pending.remove(op);
                 }
                 _ => {}
             }
         }
-        open.into_iter().collect()
+        pending.into_iter().collect()
     }
 
     /// Ends the recording and returns it.

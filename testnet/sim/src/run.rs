@@ -29,9 +29,7 @@ use tokio::time::Instant;
 
 use crate::{
     access, backup, buckets,
-    cluster::{
-        RowContent, SECOND_KEYS, SimCluster, THIRD_KEYS, THIRD_REPLICAS, decode_row, row_key,
-    },
+    cluster::{NARROW_KEYS, RowContent, SimCluster, WIDE_KEYS, WIDE_REPLICAS, decode_row, row_key},
     durable_copies,
     faults::SimFaultKind,
     kinds, locks,
@@ -41,7 +39,7 @@ use crate::{
     nemesis::Nemesis,
     operator::Operator,
     recorder::{Recorder, RunRecord},
-    session::{CLIENTS_FROM, RegisterClient},
+    session::{FIRST_CLIENT_ID, RegisterClient},
     stats::SimStats,
     strong, watch,
     world::SimWorld,
@@ -137,11 +135,11 @@ async fn run_scenarios(seed: u64, settings: &SimSettings) -> SimResult {
     if settings.mutation.map(search_scope) == Some(SearchScope::Access) {
         return access::run_scenario(seed, settings.verbose).await;
     }
-    let mut verdict = main_scenario(seed, settings).await;
+    let mut result = main_scenario(seed, settings).await;
     if settings.mutation.is_none() && seed.is_multiple_of(ACCESS_EVERY) {
-        verdict.violations.extend(access::run_scenario(seed, settings.verbose).await.violations);
+        result.violations.extend(access::run_scenario(seed, settings.verbose).await.violations);
     }
-    verdict
+    result
 }
 
 async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
@@ -156,7 +154,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let mut cluster = SimCluster::new(nodes, limits, &mut rng);
     let keys = ["a", "b", "c", "d"][..rng.between(2, 4) as usize].iter();
     let mut keys: Vec<String> =
-        keys.chain(&COLD_KEYS).chain(&SECOND_KEYS).map(|key| (*key).to_owned()).collect();
+        keys.chain(&COLD_KEYS).chain(&NARROW_KEYS).map(|key| (*key).to_owned()).collect();
     let sessions = rng.between(3, 6) as u32;
     let mut fault_kinds = draw_fault_kinds(&mut rng, &settings.kinds);
     draw_disk_copy_faults(seed, &settings.kinds, &mut fault_kinds);
@@ -165,10 +163,11 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
     // Searches for other bugs use no strong keys, so that the seeds that catch rare bugs still do.
     let has_strong =
-        // the in-memory log supports one process per node
+        // The in-memory log supports only one process per node.
         all_kinds && settings.mutation.is_none_or(affects_strong_keys) && !fault_kinds.contains(&SimFaultKind::Twin);
     // For the same reason, searches for other strong-key bugs use no locks or watchers.
-    let has_locks = has_strong && settings.mutation.is_none_or(|one| one == Mutation::IgnoreToken);
+    let has_locks =
+        has_strong && settings.mutation.is_none_or(|mutation| mutation == Mutation::IgnoreToken);
     let has_watchers = has_strong && settings.mutation.is_none_or(affects_watches);
     let fault_pause_ms = rng.choose(&[800, 2500, 6000]);
     let session_pause_ms = rng.choose(&[100, 400, 1200]);
@@ -181,15 +180,14 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x71de).next_u64());
         let may_be_wide =
             settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
-        if may_be_wide && has_ring_faults && nodes >= u32::from(THIRD_REPLICAS) && rng.happens(400)
-        {
+        if may_be_wide && has_ring_faults && nodes >= u32::from(WIDE_REPLICAS) && rng.happens(400) {
             cluster.widen(&mut rng);
-            keys.extend(THIRD_KEYS.map(str::to_owned));
+            keys.extend(WIDE_KEYS.map(str::to_owned));
         }
     }
     // GC also has a separate stream, and is disabled in searches for other bugs.
     let mut gc_rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xf100).next_u64());
-    let has_gc = settings.mutation.is_none_or(|one| search_scope(one) == SearchScope::Gc);
+    let has_gc = settings.mutation.is_none_or(|mutation| search_scope(mutation) == SearchScope::Gc);
     if has_gc {
         cluster.gc_period = Some(Duration::from_millis(gc_rng.choose(&GC_PERIODS_MS)));
         keys.extend(QUEUE_KEYS.map(str::to_owned));
@@ -197,7 +195,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if settings.mutation.map_or(seed % 2 == 1, affects_recovery) {
         cluster.unverified_start = UnverifiedStart::Wait;
     }
-    let first = cluster.head();
+    let initial_view = cluster.head();
 
     let mut recorder = Recorder::new(cluster.network.clone(), settings.verbose);
     recorder.log(format_args!(
@@ -216,9 +214,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let backups = backup::BackupClient::draw(seed, settings, clients).filter(|_| has_strong);
     let all_clients = clients + u32::from(backups.is_some());
     let mut nemesis = Nemesis::new(rng.split(), fault_kinds, fault_pause_ms, all_clients);
-    let number = NodeId(CLIENTS_FROM + sessions + 1);
+    let operator_address = NodeId(FIRST_CLIENT_ID + sessions + 1);
     let ring_pause_ms = rng.choose(&[300, 1500, 5000]);
-    let mut operator = Operator::new(rng.split(), number, ring_pause_ms, nodes, is_wide);
+    let mut operator = Operator::new(rng.split(), operator_address, ring_pause_ms, nodes, is_wide);
     let mut register_clients: Vec<RegisterClient> = (0..sessions)
         .map(|number| RegisterClient::new(number, rng.split(), session_pause_ms))
         .collect();
@@ -231,7 +229,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
                 .iter_mut()
                 .skip(1)
                 .step_by(2)
-                .for_each(|one| one.enable_session(&world));
+                .for_each(|client| client.enable_session(&world));
             kinds::clients(&mut world.borrow_mut(), &mut rng, sessions + 2)
         }
         false => Vec::new(),
@@ -260,22 +258,22 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     }
 
     nemesis.begin(&world).await;
-    buckets::create_second(&world, NodeId(CLIENTS_FROM)).await;
+    buckets::create_narrow(&world, NodeId(FIRST_CLIENT_ID)).await;
     if is_wide {
-        buckets::create_third(&world, NodeId(CLIENTS_FROM)).await;
+        buckets::create_wide(&world, NodeId(FIRST_CLIENT_ID)).await;
     }
     if all_kinds {
-        buckets::create_typed(&world, NodeId(CLIENTS_FROM + sessions + 2)).await;
+        buckets::create_typed(&world, NodeId(FIRST_CLIENT_ID + sessions + 2)).await;
     }
     if has_strong {
-        buckets::create_strong(&world, NodeId(CLIENTS_FROM + first_strong_client)).await;
+        buckets::create_strong(&world, NodeId(FIRST_CLIENT_ID + first_strong_client)).await;
     }
     let until = Instant::now() + phase;
     let workload = async {
         let faults = async {
             nemesis.run(&world, until).await;
             nemesis.end(&world).await;
-            world.borrow_mut().is_over = true;
+            world.borrow_mut().is_finished = true;
         };
         let operator_task = async {
             if has_ring_faults {
@@ -315,7 +313,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     stats.seconds = recorder.now_us() / 1_000_000;
     let entries = cluster.log.entries();
     stats.epochs = entries.len() as u64;
-    let mut view = first;
+    let mut view = initial_view;
     for entry in &entries {
         let next = Arc::new(view.apply(entry).expect("the entry was applied before"));
         if let MembershipCommand::Finish { partitions } = &entry.command {
@@ -325,7 +323,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         view = next;
     }
     // breaks the reference cycle with the network
-    cluster.nodes().into_iter().for_each(|node| cluster.end(node));
+    cluster.nodes().into_iter().for_each(|node| cluster.terminate(node));
     let record = recorder.finish();
     let check_result = crate::checker::check_history(&record.events);
     stats.quorum_overlap_reads = check_result.stats.guaranteed_reads;
@@ -350,7 +348,7 @@ fn draw_disk_copy_faults(seed: u64, allowed: &[SimFaultKind], fault_kinds: &mut 
         fault_kinds.retain(|kind| !matches!(kind, SimFaultKind::Ring | SimFaultKind::Clock));
     }
     if fault_kinds.contains(&SimFaultKind::Ring) {
-        fault_kinds.retain(|kind| *kind != SimFaultKind::Twin); // the in-memory log supports one process per node
+        fault_kinds.retain(|kind| *kind != SimFaultKind::Twin); // one process per node
     }
 }
 
@@ -362,11 +360,11 @@ fn draw_engine(
     cluster: &mut SimCluster,
     fault_kinds: &mut Vec<SimFaultKind>,
 ) {
-    let mut random = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xd15c).next_u64());
+    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xd15c).next_u64());
     let is_drawn =
-        settings.kinds != SimFaultKind::ALL || (settings.mutation.is_none() && random.happens(250));
+        settings.kinds != SimFaultKind::ALL || (settings.mutation.is_none() && rng.happens(250));
     if is_drawn && settings.kinds.contains(&SimFaultKind::Corruption) {
-        cluster.use_engine(random);
+        cluster.use_engine(rng);
         fault_kinds.retain(|kind| *kind != SimFaultKind::Damage);
         fault_kinds.extend([SimFaultKind::Corruption].repeat(1 + fault_kinds.len() / 6));
     }
@@ -413,9 +411,9 @@ fn draw_fault_kinds(rng: &mut SeededRng, allowed: &[SimFaultKind]) -> Vec<SimFau
         _ => {
             // The ring changes in about half of the runs.
             let per_mille = |kind| if kind == SimFaultKind::Ring { 450 } else { 350 };
-            let some: Vec<SimFaultKind> =
+            let selected: Vec<SimFaultKind> =
                 allowed.iter().copied().filter(|kind| rng.happens(per_mille(*kind))).collect();
-            if some.is_empty() { allowed.to_vec() } else { some }
+            if selected.is_empty() { allowed.to_vec() } else { selected }
         }
     }
 }
@@ -442,9 +440,9 @@ async fn finish_topology_changes(
     join(finishing, ticking).await;
     let world = &mut world.borrow_mut();
     let head = world.cluster.head();
-    let left = (head.moves().len(), head.wanted().len());
+    let remaining = (head.moves().len(), head.scheduled_moves().len());
     world.recorder.log(format_args!(
-        "topology changes ended at epoch {}; (active, planned) moves remaining: {left:?}",
+        "topology changes ended at epoch {}; (active, planned) moves remaining: {remaining:?}",
         head.epoch()
     ));
 }
@@ -472,7 +470,7 @@ async fn await_convergence(
                 continue;
             }
             // without a read, only a later scrub would detect the corruption
-            final_reader.read_all(world, &key).await;
+            final_reader.read_from_all_owners(world, &key).await;
         }
         divergence = find_divergence(&world.borrow());
     }
@@ -496,7 +494,7 @@ async fn await_convergence(
         world.recorder.log(format_args!("converged after {elapsed_ms} ms"));
     }
     for key in &keys {
-        final_reader.read_all(world, key).await;
+        final_reader.read_from_all_owners(world, key).await;
     }
     kinds::read_all(world, FINAL_READER).await;
     strong::read_all(world, FINAL_READER).await;
@@ -517,17 +515,18 @@ fn quarantined_keys(cluster: &SimCluster) -> Vec<String> {
 fn find_divergence(world: &SimWorld) -> Option<String> {
     let cluster = &world.cluster;
     let head = cluster.head();
-    let (moves, wanted) = (head.moves().len(), head.wanted().len());
+    let (moves, wanted) = (head.moves().len(), head.scheduled_moves().len());
     if moves + wanted > 0 {
-        let one = head.moves().keys().chain(head.wanted().keys()).next().expect("a move exists");
-        let (owners, target) = (head.owners(*one), head.wanted().get(one));
+        let partition =
+            head.moves().keys().chain(head.scheduled_moves().keys()).next().expect("a move exists");
+        let (owners, target) = (head.owners(*partition), head.scheduled_moves().get(partition));
         let members: Vec<String> = head
             .members()
             .iter()
             .map(|member| format!("{} {} up={}", member.id, member.state, cluster.is_up(member.id)))
             .collect();
         return Some(format!(
-            "{moves} moves in progress and {wanted} planned, e.g. {one} from {owners:?} to \
+            "{moves} moves in progress and {wanted} planned, e.g. {partition} from {owners:?} to \
              {target:?}; {} leader {:?}, voters {:?}, {members:?}",
             world.describe_unconfirmed(),
             cluster.log.leader(),

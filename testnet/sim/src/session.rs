@@ -20,13 +20,13 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    cluster::{REPLICATION_FACTOR, SECOND_KEYS, THIRD_KEYS},
+    cluster::{NARROW_KEYS, REPLICATION_FACTOR, WIDE_KEYS},
     run::{COLD_KEYS, QUEUE_KEYS},
     world::{IssuedContext, SimWorld, decode_value, encode_value},
 };
 
 /// The first client ID on the network. All node IDs are lower.
-pub const CLIENTS_FROM: u32 = 1000;
+pub const FIRST_CLIENT_ID: u32 = 1000;
 
 /// Extra time that a client waits after its request's timeout before recording no response.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
@@ -107,7 +107,7 @@ impl RegisterClient {
                 _ => self.rng.below(self.pause_ms),
             };
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            if world.borrow().is_over {
+            if world.borrow().is_finished {
                 return;
             }
             let planned = self.next_request(&world.borrow());
@@ -123,7 +123,7 @@ impl RegisterClient {
     }
 
     /// Reads a key from all its owners, with up to three attempts.
-    pub async fn read_all(&mut self, world: &RefCell<SimWorld>, key: &str) {
+    pub async fn read_from_all_owners(&mut self, world: &RefCell<SimWorld>, key: &str) {
         let level = |count| Some(ConsistencyLevel::Count(count));
         let owners =
             u8::try_from(world.borrow().cluster.owners(key).len()).expect("owner count fits in u8");
@@ -147,7 +147,7 @@ impl RegisterClient {
 
     fn next_request(&mut self, world: &SimWorld) -> Option<RegisterRequest> {
         let rng = &mut self.rng;
-        if let Some(newcomer) = world.restarted_node
+        if let Some(restarted) = world.restarted_node
             && rng.happens(400)
         {
             let level = |count| Some(ConsistencyLevel::Count(count));
@@ -155,7 +155,7 @@ impl RegisterClient {
             return Some(RegisterRequest {
                 key: rng.choose(&world.keys),
                 op_kind: RegisterOperation::Get,
-                via: Some(newcomer),
+                via: Some(restarted),
                 context_source: None,
                 quorum: QuorumRequest { r, sloppy, ..Default::default() },
                 repair: ReadRepairMode::Async,
@@ -177,10 +177,8 @@ impl RegisterClient {
         // About a fifth of the requests use the bucket with fewer replicas, and as many use the one
         // with more.
         let key = match !uses_moving_key && rng.happens(200) {
-            true => rng.choose(&SECOND_KEYS).to_owned(),
-            false if world.cluster.is_wide && rng.happens(250) => {
-                rng.choose(&THIRD_KEYS).to_owned()
-            }
+            true => rng.choose(&NARROW_KEYS).to_owned(),
+            false if world.cluster.is_wide && rng.happens(250) => rng.choose(&WIDE_KEYS).to_owned(),
             false => key,
         };
         let (key, queue_op) = match self.dequeued.take() {
@@ -308,7 +306,7 @@ impl RegisterClient {
                 key: planned.key.clone(),
                 operation: planned.op_kind,
                 context_from: context_source,
-                levels: levels,
+                levels,
             });
             let epoch = if self.rng.happens(100) { Epoch(0) } else { self.epoch };
             let padding = if self.rng.happens(30) { 2000 } else { 0 };
@@ -323,7 +321,7 @@ impl RegisterClient {
                 trace: false,
                 role: Role::Client,
             };
-            let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
+            let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             (op, port.call(via, Channel::Request, envelope, request))
         };
         let timeout = Duration::from_millis(planned.timeout_ms.into()) + RESPONSE_GRACE;
@@ -336,12 +334,12 @@ impl RegisterClient {
             Ok(Ok((_, Reply::Written(stored)))) => {
                 (self.on_written(world, op, planned, &quorum, stored), RetryDecision::Done)
             }
-            Ok(Ok((_, Reply::Found(found)))) => {
-                (self.on_found(world, op, planned, found), RetryDecision::Done)
+            Ok(Ok((_, Reply::Found(read)))) => {
+                (self.on_read(world, op, planned, read), RetryDecision::Done)
             }
             Ok(Ok((_, Reply::Failed(failure)))) => on_failure(world, planned, &failure),
             Ok(Ok((_, other))) => panic!("unexpected reply to {:?}: {other:?}", planned.op_kind),
-            Ok(Err(error)) if error.not_sent() => not_sent(world, planned, &error),
+            Ok(Err(error)) if error.not_sent() => on_not_sent(world, planned, &error),
             Ok(Err(_)) | Err(_) => {
                 world.stats.unanswered += 1;
                 (HistoryReply::NoResponse, RetryDecision::Retry)
@@ -386,25 +384,28 @@ impl RegisterClient {
         HistoryReply::Stored { dot: stored.dot, context, receipt_error }
     }
 
-    fn on_found(
+    fn on_read(
         &mut self,
         world: &mut SimWorld,
         op: Op,
         planned: &RegisterRequest,
-        on_found: ReadResponse,
+        response: ReadResponse,
     ) -> HistoryReply {
         world.stats.reads += 1;
-        let Ok(ReadValue::Register(siblings)) = ReadValue::decode(&on_found.reading) else {
+        let Ok(ReadValue::Register(siblings)) = ReadValue::decode(&response.reading) else {
             panic!("a get did not return a register");
         };
         let dot = |dot: &Dot| (dot.actor.node, dot.actor.incarnation, dot.counter);
-        let values = siblings.iter().map(|one| (decode_value(&one.value), dot(&one.dot))).collect();
-        let context = !on_found.context.is_empty();
-        if let Some(tokens) = self.session_tokens.as_mut().filter(|_| !on_found.context.is_empty())
+        let values = siblings
+            .iter()
+            .map(|sibling| (decode_value(&sibling.value), dot(&sibling.dot)))
+            .collect();
+        let context = !response.context.is_empty();
+        if let Some(tokens) = self.session_tokens.as_mut().filter(|_| !response.context.is_empty())
         {
-            tokens.insert(planned.key.clone(), on_found.context.clone());
+            tokens.insert(planned.key.clone(), response.context.clone());
         }
-        self.record_context(world, op, &planned.key, on_found.context);
+        self.record_context(world, op, &planned.key, response.context);
         HistoryReply::Found { values, context }
     }
 
@@ -475,7 +476,7 @@ fn on_failure(
     (HistoryReply::Failed { effect, code: failure.code.as_str().into() }, RetryDecision::Retry)
 }
 
-fn not_sent(
+fn on_not_sent(
     world: &mut SimWorld,
     planned: &RegisterRequest,
     error: &CallError,

@@ -18,7 +18,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use crate::{session::CLIENTS_FROM, world::SimWorld};
+use crate::{session::FIRST_CLIENT_ID, world::SimWorld};
 
 /// The number of strong-key clients in a run.
 pub const CLIENTS: u32 = 3;
@@ -81,7 +81,7 @@ impl StrongClient {
         loop {
             let pause = if self.rng.below(3) == 0 { 3 } else { self.pause_ms };
             tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
-            if world.borrow().is_over {
+            if world.borrow().is_finished {
                 return;
             }
             if self.rng.happens(300) {
@@ -89,10 +89,13 @@ impl StrongClient {
                 continue;
             }
             let key = self.rng.choose(&KEYS).to_owned();
-            let seen =
-                self.last.as_ref().filter(|(last_key, _)| *last_key == key).map(|(_, seen)| *seen);
+            let observed = self
+                .last
+                .as_ref()
+                .filter(|(last_key, _)| *last_key == key)
+                .map(|(_, observed)| *observed);
             let strong_op =
-                generator::random_operation(key == KEYS[2], seen, |end| self.rng.below(end));
+                generator::random_operation(key == KEYS[2], observed, |end| self.rng.below(end));
             self.execute(world, &key, strong_op).await;
         }
     }
@@ -136,14 +139,14 @@ impl StrongClient {
                 break;
             }
         }
-        if let Some(seen) = ObservedState::from_reply(op, strong_op, &reply) {
-            self.last = Some((key.to_owned(), seen));
+        if let Some(observed) = ObservedState::from_reply(op, strong_op, &reply) {
+            self.last = Some((key.to_owned(), observed));
         }
         let world = &mut world.borrow_mut();
         let at_us = world.recorder.now_us();
-        let known = is_known.then(|| reply.clone());
+        let outcome = is_known.then(|| reply.clone());
         world.recorder.event(HistoryEvent::StrongEnd(StrongCompletion { op, at_us, reply }));
-        known
+        outcome
     }
 
     async fn send(
@@ -153,16 +156,16 @@ impl StrongClient {
         name: &str,
         strong_op: StrongOperation,
         progress_token: &Bytes,
-        tried: bool,
+        is_retry: bool,
     ) -> AttemptOutcome {
         let key = Bytes::copy_from_slice(world.borrow().cluster.locate(name).1.as_bytes());
-        let request = request(op, key, strong_op, self.token, progress_token, tried);
+        let request = request(op, key, strong_op, self.token, progress_token, is_retry);
         match self.call(world, op, name, request).await {
             Some(Ok((epoch, reply))) => {
                 self.epoch = self.epoch.max(epoch);
-                self.on_reply(&mut world.borrow_mut(), reply, tried)
+                self.on_reply(&mut world.borrow_mut(), reply, is_retry)
             }
-            Some(Err(error)) if error.not_sent() && !tried => {
+            Some(Err(error)) if error.not_sent() && !is_retry => {
                 AttemptOutcome::Known(StrongResult::Failed {
                     effect: CheckEffect::NotApplied,
                     code: error.to_string(),
@@ -179,28 +182,32 @@ impl StrongClient {
         keys.truncate(2 + self.rng.below(2) as usize);
         let (mut parts, mut ops) = (Vec::new(), Vec::new());
         for key in keys {
-            let seen =
-                self.last.as_ref().filter(|(last_key, _)| *last_key == key).map(|(_, seen)| *seen);
-            let strong_op =
-                generator::random_transaction_part(key == KEYS[2], seen, |end| self.rng.below(end));
+            let observed = self
+                .last
+                .as_ref()
+                .filter(|(last_key, _)| *last_key == key)
+                .map(|(_, observed)| *observed);
+            let strong_op = generator::random_transaction_part(key == KEYS[2], observed, |end| {
+                self.rng.below(end)
+            });
             let world = &mut world.borrow_mut();
             let (op, at_us) = (world.next_op(), world.recorder.now_us());
             ops.push(op);
-            let (session, with) = (self.number, Some(ops[0]));
+            let (session, transaction) = (self.number, Some(ops[0]));
             let invocation = StrongInvocation {
                 op,
                 at_us,
                 session,
                 key: key.to_owned(),
                 operation: strong_op,
-                transaction: with,
+                transaction: transaction,
                 token: None,
             };
             world.recorder.event(HistoryEvent::StrongBegin(invocation));
-            let operation = generator::change(op.cast_signed(), strong_op);
+            let operation = generator::to_operation(op.cast_signed(), strong_op);
             parts.push(TransactionPart {
                 key: Bytes::copy_from_slice(world.cluster.locate(key).1.as_bytes()),
-                condition: generator::condition(strong_op),
+                condition: generator::to_condition(strong_op),
                 token: 0,
                 operation: operation.map_or_else(Bytes::new, |change| change.encode().into()),
             });
@@ -286,14 +293,14 @@ impl StrongClient {
                 trace: false,
                 role: Role::Client,
             };
-            let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
+            let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, request)
         };
         let timeout = Duration::from_millis(timeout_ms.into()) + RESPONSE_GRACE;
         tokio::time::timeout(timeout, call).await.ok()
     }
 
-    fn on_reply(&mut self, world: &mut SimWorld, reply: Reply, tried: bool) -> AttemptOutcome {
+    fn on_reply(&mut self, world: &mut SimWorld, reply: Reply, is_retry: bool) -> AttemptOutcome {
         match reply {
             Reply::Written(stored) => {
                 world.stats.strong_writes += 1;
@@ -305,17 +312,17 @@ impl StrongClient {
                     sum: commit.sum,
                 })
             }
-            Reply::Found(found) => {
+            Reply::Found(response) => {
                 world.stats.strong_reads += 1;
-                self.progress_token = found.context;
-                let reading = ReadValue::decode(&found.reading).expect("valid read value");
-                let ReadValue::Strong { revision, value } = reading else {
-                    panic!("unexpected value for a strong key: {reading:?}")
+                self.progress_token = response.context;
+                let read_value = ReadValue::decode(&response.reading).expect("valid read value");
+                let ReadValue::Strong { revision, value } = read_value else {
+                    panic!("unexpected value for a strong key: {read_value:?}")
                 };
-                let value = value.map(|value| generator::number(&value));
+                let value = value.map(|value| generator::decode_number(&value));
                 AttemptOutcome::Known(StrongResult::Found { revision, value })
             }
-            Reply::Failed(failure) => failure_outcome(*failure, tried),
+            Reply::Failed(failure) => failure_outcome(*failure, is_retry),
             other => panic!("unexpected reply for a strong key: {other:?}"),
         }
     }
@@ -323,7 +330,7 @@ impl StrongClient {
 
 /// Classifies a failure. "Not applied" on a retry does not rule out that an earlier attempt was
 /// applied.
-fn failure_outcome(failure: Failure, tried: bool) -> AttemptOutcome {
+fn failure_outcome(failure: Failure, is_retry: bool) -> AttemptOutcome {
     if failure.code == ErrorCode::ConditionNotMet {
         let commit = failure.receipt.and_then(|receipt| receipt.consensus);
         return AttemptOutcome::Known(StrongResult::NotMet {
@@ -335,7 +342,7 @@ fn failure_outcome(failure: Failure, tried: bool) -> AttemptOutcome {
     }
     let code = failure.code.as_str().into();
     match failure.effect {
-        WriteEffect::NotApplied if !tried => {
+        WriteEffect::NotApplied if !is_retry => {
             AttemptOutcome::Known(StrongResult::Failed { effect: CheckEffect::NotApplied, code })
         }
         WriteEffect::NotApplied | WriteEffect::Applied(_) | WriteEffect::Unknown => {
@@ -350,10 +357,10 @@ fn request(
     strong_op: StrongOperation,
     token: Option<u64>,
     progress_token: &Bytes,
-    tried: bool,
+    is_retry: bool,
 ) -> Request {
     let quorum = QuorumRequest::default();
-    let Some(operation) = generator::change(op.cast_signed(), strong_op) else {
+    let Some(operation) = generator::to_operation(op.cast_signed(), strong_op) else {
         return Request::Get(GetRequest {
             key,
             session: None,
@@ -363,9 +370,9 @@ fn request(
         });
     };
     let (write, condition) =
-        (WriteRequest::new(key, quorum, &operation), generator::condition(strong_op));
+        (WriteRequest::new(key, quorum, &operation), generator::to_condition(strong_op));
     let write =
-        WriteRequest { condition, is_retry: tried, context: progress_token.clone(), ..write };
+        WriteRequest { condition, is_retry: is_retry, context: progress_token.clone(), ..write };
     StrongWrite { token: token.unwrap_or(0), ..StrongWrite::from(write) }.into_request()
 }
 

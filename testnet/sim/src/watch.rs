@@ -9,7 +9,7 @@ use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, ops::Range,
 use atoll_antientropy::ReadValue;
 use atoll_check::{
     FailureEffect, HistoryEvent, Op,
-    generator::strong::number,
+    generator::strong::decode_number,
     history::strong::{StrongOperation, StrongResult},
 };
 use atoll_ring::{Epoch, NodeId, QuorumRequest};
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{session::CLIENTS_FROM, world::SimWorld};
+use crate::{session::FIRST_CLIENT_ID, world::SimWorld};
 
 /// The number of watchers in a run.
 pub const CLIENTS: u32 = 2;
@@ -57,7 +57,9 @@ pub async fn run_during(
         scenario.await;
         let history = WatchedKeyHistory::from_events(world.borrow().recorder.events());
         let until = Instant::now() + FINAL_STATE_TIMEOUT;
-        while watchers.iter().any(|one| one.revision() < history.last()) && Instant::now() < until {
+        while watchers.iter().any(|watcher| watcher.revision() < history.last_revision())
+            && Instant::now() < until
+        {
             sleep(RETRY_DELAY).await;
         }
         watchers.iter().for_each(|watcher| watcher.check(&mut world.borrow_mut(), &history));
@@ -89,7 +91,8 @@ impl Watcher {
                     self.delivered.borrow_mut().push(state);
                 } else if requested_at.elapsed() < WAIT - SLACK {
                     world.report_violation(format!(
-                        "a watcher of {KEY} was woken with {state:?} after revision {last_revision}"
+                        "a watcher of {KEY} was woken with {state:?} after revision \
+                             {last_revision}"
                     ));
                     break;
                 }
@@ -118,7 +121,7 @@ impl Watcher {
                 trace: false,
                 role: Role::Client,
             };
-            let port = cluster.network.port(NodeId(CLIENTS_FROM + self.number));
+            let port = cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, Request::Get(get))
         };
         let Ok(Ok((_, Reply::Found(found)))) = timeout(WAIT + SLACK, call).await else {
@@ -126,7 +129,7 @@ impl Watcher {
         };
         match ReadValue::decode(&found.reading).expect("valid read value") {
             ReadValue::Strong { revision, value } => {
-                Some((revision, value.map(|value| number(&value))))
+                Some((revision, value.map(|value| decode_number(&value))))
             }
             other => panic!("unexpected value for a strong key: {other:?}"),
         }
@@ -140,7 +143,7 @@ impl Watcher {
         if let Some(state) = self.delivered.borrow().iter().find(|state| !history.allows(**state)) {
             world.report_violation(format!("a watcher received {state:?}, which {KEY} never had"));
         }
-        let (revision, last) = (self.revision(), history.last());
+        let (revision, last) = (self.revision(), history.last_revision());
         if revision != last {
             world.report_violation(format!(
                 "a watcher of {KEY} ended at revision {revision}, but the key is at {last}"
@@ -167,10 +170,10 @@ impl WatchedKeyHistory {
                 && invocation.key == KEY
             {
                 pending.insert(invocation.op, invocation.operation);
-            } else if let HistoryEvent::StrongEnd(decided) = event
-                && let Some(strong_op) = pending.remove(&decided.op)
+            } else if let HistoryEvent::StrongEnd(completion) = event
+                && let Some(strong_op) = pending.remove(&completion.op)
             {
-                history.add(decided.op, strong_op, &decided.reply);
+                history.add(completion.op, strong_op, &completion.reply);
             }
         }
         history
@@ -208,7 +211,7 @@ impl WatchedKeyHistory {
         }
     }
 
-    fn last(&self) -> u64 {
+    fn last_revision(&self) -> u64 {
         self.states.last_key_value().map_or(0, |(revision, _)| *revision)
     }
 }

@@ -49,7 +49,7 @@ pub struct SimWorld {
     /// Corrupt records that are not yet repaired.
     pub damaged: BTreeSet<(NodeId, Bytes)>,
     /// True when the clients must stop.
-    pub is_over: bool,
+    pub is_finished: bool,
     last_op: Op,
     /// Writes acknowledged without an fsync, which a power failure may still lose.
     unsynced: Vec<(Op, String, Dot)>,
@@ -83,7 +83,7 @@ impl SimWorld {
             disrupted_node: None,
             recovering: BTreeMap::new(),
             damaged: BTreeSet::new(),
-            is_over: false,
+            is_finished: false,
             last_op: 0,
             unsynced: Vec::new(),
         }
@@ -259,7 +259,7 @@ impl SimWorld {
     /// Returns the running nodes whose view is older than the latest.
     pub fn lagging_nodes(&self) -> Vec<NodeId> {
         let head = self.cluster.head().epoch();
-        let nodes = self.cluster.up().into_iter();
+        let nodes = self.cluster.running_nodes().into_iter();
         let epoch = |node| self.cluster.node(node).map(|node| node.view().epoch());
         nodes.filter(|node| epoch(*node).is_some_and(|epoch| epoch < head)).collect()
     }
@@ -343,7 +343,7 @@ pub async fn boot(world: &RefCell<SimWorld>, node: NodeId) {
     };
     let Some(start) = start else { return };
     match start.launch().await {
-        Ok(started) => world.borrow_mut().cluster.started(started),
+        Ok(started) => world.borrow_mut().cluster.register_started(started),
         Err(error) => {
             let world = &mut world.borrow_mut();
             world.cluster.failed_to_start(node);

@@ -14,7 +14,7 @@ use crate::stop::Outage;
 /// against a testnet, each group is a list of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TestnetFault<Group = Vec<NodeId>> {
-    /// What the fault does.
+    /// The effect of the fault.
     pub effect: TestnetFaultEffect,
     /// The affected nodes. Only link faults can have no group or more than one.
     pub groups: Vec<Group>,
@@ -115,7 +115,7 @@ impl TestnetFaultEffect {
             TestnetFaultEffect::Corrupt(_) => "corrupt",
             TestnetFaultEffect::TruncateJournal(_) => "truncate-journal",
             TestnetFaultEffect::ExpireCertificate => "expire-cert",
-            TestnetFaultEffect::Node(NodeFault::Free(_)) => "disk-full",
+            TestnetFaultEffect::Node(NodeFault::FreeSpace(_)) => "disk-full",
             TestnetFaultEffect::Node(NodeFault::SlowDisk(_)) => "disk-slow",
             TestnetFaultEffect::Node(NodeFault::Clock(..0)) => "clock-behind",
             TestnetFaultEffect::Node(NodeFault::Clock(_)) => "clock-ahead",
@@ -134,7 +134,7 @@ impl TestnetFaultEffect {
 
     /// Returns true if nodes keep this effect in their fault lists and follow its schedule.
     #[must_use]
-    pub fn is_listed(self) -> bool {
+    pub fn uses_fault_list(self) -> bool {
         matches!(self, TestnetFaultEffect::Node(_) | TestnetFaultEffect::Link(_))
     }
 
@@ -158,7 +158,7 @@ impl TestnetFaultEffect {
             }
             TestnetFaultEffect::Corrupt(records) => records.to_string(),
             TestnetFaultEffect::TruncateJournal(bytes)
-            | TestnetFaultEffect::Node(NodeFault::Free(bytes @ 1..)) => bytes.to_string(),
+            | TestnetFaultEffect::Node(NodeFault::FreeSpace(bytes @ 1..)) => bytes.to_string(),
             TestnetFaultEffect::Node(NodeFault::SlowDisk(ms))
             | TestnetFaultEffect::Link(LinkEffect::Slow { delay_ms: ms, jitter_ms: 0 }) => {
                 format!("{ms}ms")
@@ -190,14 +190,14 @@ impl TestnetFault {
 
     /// Returns true if the node is in one of the groups.
     #[must_use]
-    pub fn names(&self, node: NodeId) -> bool {
+    pub fn involves(&self, node: NodeId) -> bool {
         self.groups.iter().any(|group| group.contains(&node))
     }
 
     /// Returns true if both faults name a common node.
     #[must_use]
     pub fn overlaps(&self, other: &TestnetFault) -> bool {
-        self.groups.iter().flatten().any(|node| other.names(*node))
+        self.groups.iter().flatten().any(|node| other.involves(*node))
     }
 }
 

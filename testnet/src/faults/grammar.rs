@@ -56,7 +56,7 @@ Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repe
 pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTiming>), String> {
     let (parts, schedule) = match parts {
         [parts @ .., "for", duration, "every", period] => {
-            let (duration, period) = (time(duration)?, time(period)?);
+            let (duration, period) = (parse_time(duration)?, parse_time(period)?);
             if period <= duration {
                 return Err(
                     "the time after `every` must be longer than the time after `for`".into()
@@ -66,7 +66,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
         }
         [.., "every", _] => return Err("`every` needs a duration: for 5s every 20s".into()),
         [parts @ .., "for", duration] => {
-            (parts, Some(FaultTiming { duration: time(duration)?, period: None }))
+            (parts, Some(FaultTiming { duration: parse_time(duration)?, period: None }))
         }
         parts => (parts, None),
     };
@@ -76,7 +76,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
         parts => (parts, None),
     };
     let [name, arguments @ ..] = parts else { return Err("no fault is given".into()) };
-    let (effect, groups) = effect(name, arguments)?;
+    let (effect, groups) = parse_effect(name, arguments)?;
     let groups = groups.iter().map(|group| group.parse::<Selectors>());
     let mut groups = groups.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
     let is_link = matches!(effect, TestnetFaultEffect::Link(_));
@@ -90,7 +90,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
         Some(_) if effect.is_restart() => {
             Err(format!("`{name}` has no duration; to keep a node down, use: stop n2 for 5s"))
         }
-        Some(FaultTiming { period: Some(_), .. }) if !effect.is_listed() => {
+        Some(FaultTiming { period: Some(_), .. }) if !effect.uses_fault_list() => {
             Err("only network, disk and clock faults can repeat".into())
         }
         _ => Ok((TestnetFault { effect, groups, direction }, schedule)),
@@ -98,7 +98,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
 }
 
 /// Parses the effect, and returns it with the arguments that name nodes.
-fn effect<'a>(
+fn parse_effect<'a>(
     name: &str,
     arguments: &'a [&'a str],
 ) -> Result<(TestnetFaultEffect, &'a [&'a str]), String> {
@@ -111,7 +111,7 @@ fn effect<'a>(
         ("bridge", []) => Some(Link(LinkEffect::Shape(PartitionShape::Bridge))),
         ("ring", []) => Some(Link(LinkEffect::Shape(PartitionShape::Ring))),
         ("wan3", []) => Some(Link(LinkEffect::Wan3)),
-        ("disk-full", [_]) => Some(Node(NodeFault::Free(0))),
+        ("disk-full", [_]) => Some(Node(NodeFault::FreeSpace(0))),
         ("kill", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Kill)),
         ("stop", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Stop)),
         ("pause", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Pause)),
@@ -126,7 +126,8 @@ fn effect<'a>(
         return Ok((effect, arguments));
     }
     let [groups @ .., value] = arguments else { return Err(usage(name)) };
-    let offset_ms = || time(value).map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+    let offset_ms =
+        || parse_time(value).map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
     let effect = match (name, groups.len()) {
         ("slow", _) => Link(delay(value)?),
         ("drop", _) => Link(LinkEffect::Drop(probability(value)?)),
@@ -134,7 +135,7 @@ fn effect<'a>(
         ("reorder", _) => Link(LinkEffect::Reorder(probability(value)?)),
         ("flaky", _) => Link(LinkEffect::Flaky(probability(value)?)),
         ("rate", _) => Link(LinkEffect::Rate(rate(value)?)),
-        ("disk-full", 1) => Node(NodeFault::Free(number(value, 0)?)),
+        ("disk-full", 1) => Node(NodeFault::FreeSpace(number(value, 0)?)),
         ("disk-slow", 1) => Node(NodeFault::SlowDisk(milliseconds(value)?)),
         ("clock-ahead", 1) => Node(NodeFault::Clock(offset_ms()?)),
         ("clock-behind", 1) => Node(NodeFault::Clock(-offset_ms()?)),
@@ -154,8 +155,8 @@ fn usage(name: &str) -> String {
     match forms.clone().find(|form| keyword(form) == name) {
         Some(form) => format!("wrong arguments for `{name}`; expected: {form}"),
         None => {
-            let known: Vec<&str> = forms.map(keyword).collect();
-            format!("unknown fault {name:?}; expected one of: {}", known.join(", "))
+            let keywords: Vec<&str> = forms.map(keyword).collect();
+            format!("unknown fault {name:?}; expected one of: {}", keywords.join(", "))
         }
     }
 }
@@ -166,14 +167,15 @@ fn number<T: FromStr>(text: &str, minimum: u64) -> Result<T, String> {
     number.ok_or_else(|| format!("invalid number {text:?}: expected {minimum} or more"))
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_time(text: &str) -> Result<Duration, String> {
     let valid = Duration::from_millis(1)..=Duration::from_secs(100 * 366 * 86_400);
     let time = humantime::parse_duration(text).ok().filter(|time| valid.contains(time));
     time.ok_or_else(|| format!("invalid time {text:?}: expected e.g. 500ms, 30s or 1h30m"))
 }
 
 fn milliseconds(text: &str) -> Result<u32, String> {
-    u32::try_from(time(text)?.as_millis()).map_err(|_| format!("the delay {text} is too long"))
+    u32::try_from(parse_time(text)?.as_millis())
+        .map_err(|_| format!("the delay {text} is too long"))
 }
 
 /// Parses `40ms`, `40ms±10ms` or `40ms+-10`; the unit of the jitter is optional.

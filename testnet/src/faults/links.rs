@@ -37,16 +37,16 @@ pub enum LinkPlanError {
     Unknown(NodeId),
     /// A node in two groups.
     #[error("{0} is in more than one group")]
-    TwoGroups(NodeId),
+    InSeveralGroups(NodeId),
     /// All nodes are in one group.
     #[error("all nodes are in one group, so no link would be cut")]
     OneGroup,
     /// A link from a node to itself.
     #[error("{0} is on both ends of the link")]
-    Same(NodeId),
+    SelfLink(NodeId),
     /// More than two groups for a link.
     #[error("expected at most two groups of nodes for a link, got {0}")]
-    TooManyNodes(usize),
+    TooManyGroups(usize),
     /// Too few nodes for the shape.
     #[error("{shape} needs at least {needed} nodes, but the testnet has {available}")]
     TooFew {
@@ -134,14 +134,14 @@ impl LinkPlan {
             rule.name == *name
                 && links.as_ref().is_none_or(|links| links.contains(&(node, rule.peer)))
         };
-        list.links.retain(|rule| !is_replaced(rule) && !is_over(rule, now_ms));
+        list.links.retain(|rule| !is_replaced(rule) && !has_expired(rule, now_ms));
         list.links.extend(self.rules.get(&node).cloned().unwrap_or_default());
     }
 }
 
 /// Returns true if a rule has expired and will not repeat.
 #[must_use]
-pub fn is_over(rule: &LinkFault, now_ms: u64) -> bool {
+pub fn has_expired(rule: &LinkFault, now_ms: u64) -> bool {
     rule.when
         .is_some_and(|when| !when.is_active_at(now_ms) && when.next_change_after(now_ms).is_none())
 }
@@ -172,7 +172,7 @@ fn between_groups(
     for (number, group) in groups.iter().enumerate() {
         for node in group {
             if side.insert(*node, number).is_some() {
-                return Err(LinkPlanError::TwoGroups(*node));
+                return Err(LinkPlanError::InSeveralGroups(*node));
             }
         }
     }
@@ -213,19 +213,19 @@ impl PartitionShape {
             });
         }
         // Whether the nodes at two positions remain connected.
-        let are_connected = |one: usize, other: usize| -> bool {
+        let are_connected = |first: usize, second: usize| -> bool {
             match self {
-                PartitionShape::Half => (one < available / 2) == (other < available / 2),
+                PartitionShape::Half => (first < available / 2) == (second < available / 2),
                 PartitionShape::Minority => {
-                    let few = ((available - 1) / 3).max(1);
-                    (one < few) == (other < few)
+                    let minority_size = ((available - 1) / 3).max(1);
+                    (first < minority_size) == (second < minority_size)
                 }
                 PartitionShape::Bridge => {
                     let bridge = (available - 1) / 2;
-                    one == bridge || other == bridge || (one < bridge) == (other < bridge)
+                    first == bridge || second == bridge || (first < bridge) == (second < bridge)
                 }
                 PartitionShape::Ring => {
-                    let apart = one.abs_diff(other);
+                    let apart = first.abs_diff(second);
                     // Enough neighbors for a majority, half of them on each side.
                     apart.min(available - apart) <= (available / 2).div_ceil(2)
                 }
@@ -242,16 +242,18 @@ fn selected_links(
     groups: &[Vec<NodeId>],
     nodes: &[NodeId],
 ) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
-    let (one, other) = match groups {
+    let (first_group, second_group) = match groups {
         [] => (nodes, nodes),
         [group] => (&group[..], nodes),
-        [one, other] => match one.iter().find(|node| other.contains(node)) {
-            Some(node) => return Err(LinkPlanError::Same(*node)),
-            None => (&one[..], &other[..]),
-        },
-        _ => return Err(LinkPlanError::TooManyNodes(groups.len())),
+        [first_group, second_group] => {
+            match first_group.iter().find(|node| second_group.contains(node)) {
+                Some(node) => return Err(LinkPlanError::SelfLink(*node)),
+                None => (&first_group[..], &second_group[..]),
+            }
+        }
+        _ => return Err(LinkPlanError::TooManyGroups(groups.len())),
     };
-    let connects = |from, to| one.contains(&from) && other.contains(&to);
+    let connects = |from, to| first_group.contains(&from) && second_group.contains(&to);
     Ok(pairs(nodes).filter(|&(from, to)| connects(from, to) || connects(to, from)).collect())
 }
 

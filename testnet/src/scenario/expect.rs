@@ -54,25 +54,28 @@ impl StepExpectation {
         match output.code {
             Some(code) if self.exit.contains(&code) => {}
             Some(code) => {
-                return Err(format!("exit code {code}, expected {}", either(&self.exit)));
+                return Err(format!(
+                    "exit code {code}, expected {}",
+                    format_alternatives(&self.exit)
+                ));
             }
             None => return Err("the command timed out or was killed by a signal".to_owned()),
         }
         if let Some(equals) = &self.equals {
-            let (equals, got) = (values.fill(equals)?, output.stdout.trim());
-            if got != equals.trim() {
-                return Err(format!("the output is `{got}`, expected `{}`", equals.trim()));
+            let (equals, actual) = (values.substitute(equals)?, output.stdout.trim());
+            if actual != equals.trim() {
+                return Err(format!("the output is `{actual}`, expected `{}`", equals.trim()));
             }
         }
         let printed = |text: &str| output.stdout.contains(text) || output.stderr.contains(text);
         for text in &self.contains {
-            let text = values.fill(text)?;
+            let text = values.substitute(text)?;
             if !printed(&text) {
                 return Err(format!("the output does not contain `{text}`"));
             }
         }
         for text in &self.excludes {
-            let text = values.fill(text)?;
+            let text = values.substitute(text)?;
             if printed(&text) {
                 return Err(format!("the output unexpectedly contains `{text}`"));
             }
@@ -82,12 +85,12 @@ impl StepExpectation {
         }
         let document = document(output)?;
         self.json.iter().try_for_each(|(path, test)| {
-            let filled_path = values.fill(&path.text)?;
-            let found = JsonPath::find(&filled_path, &document);
-            if found.is_empty() {
+            let filled_path = values.substitute(&path.text)?;
+            let matches = JsonPath::find(&filled_path, &document);
+            if matches.is_empty() {
                 return Err(format!("the JSON output has no {filled_path}"));
             }
-            found.into_iter().try_for_each(|value| {
+            matches.into_iter().try_for_each(|value| {
                 test.check(value, values)
                     .map_err(|reason| format!("{filled_path} is {value}, expected {reason}"))
             })
@@ -118,7 +121,7 @@ impl StepOutput {
     /// # Errors
     /// The output is not JSON, or the path does not match exactly one value.
     pub fn capture(&self, path: &JsonPath, values: &Variables) -> Result<String, String> {
-        let (filled_path, document) = (values.fill(&path.text)?, document(self)?);
+        let (filled_path, document) = (values.substitute(&path.text)?, document(self)?);
         match JsonPath::find(&filled_path, &document).as_slice() {
             [value] => Ok(plain(value)),
             [] => Err(format!("the JSON output has no {filled_path}")),
@@ -136,24 +139,22 @@ impl JsonCheck {
         let number = value.as_f64();
         let (passes, expectation) = match self {
             JsonCheck::Is(Value::String(text)) => {
-                let text = values.fill(text)?;
+                let text = values.substitute(text)?;
                 (plain(value) == text, format!("{text:?}"))
             }
             JsonCheck::Is(expected) => (value == expected, expected.to_string()),
-            JsonCheck::AtLeast(least) => {
-                (number.is_some_and(|n| n >= *least), format!("{least} or more"))
+            JsonCheck::AtLeast(min) => {
+                (number.is_some_and(|n| n >= *min), format!("{min} or more"))
             }
-            JsonCheck::AtMost(most) => {
-                (number.is_some_and(|n| n <= *most), format!("{most} or less"))
-            }
+            JsonCheck::AtMost(max) => (number.is_some_and(|n| n <= *max), format!("{max} or less")),
             JsonCheck::Count(count) => (
                 value.as_array().is_some_and(|all| all.len() == *count),
                 format!("an array of length {count}"),
             ),
             JsonCheck::Has(text) => {
-                let text = values.fill(text)?;
+                let text = values.substitute(text)?;
                 let has = match value {
-                    Value::Array(all) => all.iter().any(|one| plain(one) == text),
+                    Value::Array(all) => all.iter().any(|element| plain(element) == text),
                     other => plain(other).contains(&text),
                 };
                 (has, format!("a value that contains {text:?}"))
@@ -167,6 +168,6 @@ fn document(output: &StepOutput) -> Result<Value, String> {
     serde_json::from_str(&output.stdout).map_err(|_| "the output is not JSON".to_owned())
 }
 
-fn either(codes: &[i32]) -> String {
+fn format_alternatives(codes: &[i32]) -> String {
     codes.iter().map(i32::to_string).collect::<Vec<_>>().join(" or ")
 }

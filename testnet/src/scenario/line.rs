@@ -28,7 +28,8 @@ impl CommandLine {
         (begin, end): (usize, usize),
     ) -> Result<CommandLine, ScenarioError> {
         // Find the text in the source. If it contains escapes, only its start is known.
-        let shift = source.get(begin..end).and_then(|raw| raw.find(text)).map(|at| begin + at);
+        let shift =
+            source.get(begin..end).and_then(|raw| raw.find(text)).map(|offset| begin + offset);
         let locate = |byte: usize| match shift {
             Some(shift) => SourceLocation::from_offset(source, shift + byte),
             None => SourceLocation::from_offset(source, begin),
@@ -73,8 +74,8 @@ impl CommandLine {
     ///
     /// # Errors
     /// A variable is undefined.
-    pub fn fill(&self, values: &Variables) -> Result<Vec<String>, String> {
-        self.arguments.iter().map(|argument| values.fill(&argument.text)).collect()
+    pub fn substitute(&self, values: &Variables) -> Result<Vec<String>, String> {
+        self.arguments.iter().map(|argument| values.substitute(&argument.text)).collect()
     }
 
     /// Returns true if the command has the option `-o json`.

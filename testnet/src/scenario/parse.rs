@@ -86,10 +86,10 @@ impl Scenario {
         let mut steps = vec![None; raw.step.len()];
         // Each version must be valid without the steps of the other.
         for length in [ScenarioLength::Long, ScenarioLength::Short] {
-            let mut parser = ScenarioParser { source, known: Vec::new(), running: Vec::new() };
+            let mut parser = ScenarioParser { source, variables: Vec::new(), running: Vec::new() };
             values.clear();
             for (name, value) in &raw.values {
-                parser.name(name)?;
+                parser.define_variable(name)?;
                 values.push((name.get_ref().clone(), parser.both_lengths(value)?));
             }
             for (step, raw) in steps.iter_mut().zip(&raw.step) {
@@ -111,21 +111,21 @@ impl Scenario {
 struct ScenarioParser<'a> {
     source: &'a str,
     /// The defined variables, in order of definition.
-    known: Vec<String>,
+    variables: Vec<String>,
     /// Loads that were started and not ended.
     running: Vec<String>,
 }
 
 impl ScenarioParser<'_> {
-    fn error_at(&self, at: Range<usize>, message: impl Into<String>) -> ScenarioError {
+    fn error_at(&self, span: Range<usize>, message: impl Into<String>) -> ScenarioError {
         ScenarioError {
-            location: SourceLocation::from_offset(self.source, at.start),
+            location: SourceLocation::from_offset(self.source, span.start),
             message: message.into(),
         }
     }
 
     /// Validates a variable name and defines it.
-    fn name(&mut self, name: &Spanned<String>) -> Result<(), ScenarioError> {
+    fn define_variable(&mut self, name: &Spanned<String>) -> Result<(), ScenarioError> {
         let text = name.get_ref();
         if !Variables::is_name(text) {
             let message = format!(
@@ -134,8 +134,8 @@ impl ScenarioParser<'_> {
             );
             return Err(self.error_at(name.span(), message));
         }
-        if !self.known.contains(text) {
-            self.known.push(text.clone());
+        if !self.variables.contains(text) {
+            self.variables.push(text.clone());
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl ScenarioParser<'_> {
             toml::Value::Table(each) if each.len() == 2 => {
                 each.get("long").and_then(as_text).zip(each.get("short").and_then(as_text))
             }
-            one => as_text(one).map(|text| (text.clone(), text)),
+            single => as_text(single).map(|text| (text.clone(), text)),
         };
         match both {
             Some((long, short)) => Ok([long, short]),
@@ -191,7 +191,7 @@ impl ScenarioParser<'_> {
         captures.sort_by_key(|(name, _)| name.span().start); // file order
         for (name, path) in captures {
             self.check_variables(path.get_ref(), path.span())?;
-            self.name(name)?;
+            self.define_variable(name)?;
             capture.push((name.get_ref().clone(), JsonPath { text: path.get_ref().clone() }));
         }
         for text in [&step.claim, &step.note].into_iter().flatten() {
@@ -241,17 +241,17 @@ impl ScenarioParser<'_> {
                 self.running.push(name.get_ref().clone());
                 StepAction::Load { name: name.get_ref().clone(), line: self.line(load)? }
             }
-            (.., Some(ends)) => {
+            (.., Some(load_name)) => {
                 let before = self.running.len();
-                self.running.retain(|running| running != ends.get_ref());
+                self.running.retain(|running| running != load_name.get_ref());
                 if self.running.len() == before {
                     let message =
-                        format!("no load named {} is running at this step", ends.get_ref());
-                    return Err(self.error_at(ends.span(), message));
+                        format!("no load named {} is running at this step", load_name.get_ref());
+                    return Err(self.error_at(load_name.span(), message));
                 }
                 match end {
-                    Some(_) => StepAction::End(ends.get_ref().clone()),
-                    None => StepAction::Await(ends.get_ref().clone()),
+                    Some(_) => StepAction::End(load_name.get_ref().clone()),
+                    None => StepAction::Await(load_name.get_ref().clone()),
                 }
             }
             (None, None, None) => {
@@ -293,7 +293,7 @@ impl ScenarioParser<'_> {
         let raw = spanned.get_ref();
         let mut json = Vec::new();
         for (path, test) in &raw.json {
-            json.push((JsonPath { text: path.clone() }, self.test(test)?));
+            json.push((JsonPath { text: path.clone() }, self.json_check(test)?));
         }
         let expect = StepExpectation {
             exit: raw.exit.as_ref().map_or(vec![default_code], OneOrMore::all),
@@ -306,7 +306,7 @@ impl ScenarioParser<'_> {
         Ok(expect)
     }
 
-    fn test(&self, value: &Spanned<toml::Value>) -> Result<JsonCheck, ScenarioError> {
+    fn json_check(&self, value: &Spanned<toml::Value>) -> Result<JsonCheck, ScenarioError> {
         let toml::Value::Table(table) = value.get_ref() else {
             let json = serde_json::to_value(value.get_ref());
             return json
@@ -341,18 +341,18 @@ impl ScenarioParser<'_> {
     }
 
     fn check_variables(&self, text: &str, span: Range<usize>) -> Result<(), ScenarioError> {
-        let unknown = |name: &&str| !self.known.iter().any(|known| known == name);
+        let unknown = |name: &&str| !self.variables.iter().any(|variable| variable == name);
         match Variables::names(text).find(unknown) {
             None => Ok(()),
             Some(name) => {
                 // Point at the variable if it appears verbatim in the source.
-                let at = self.source[span.clone()].find(&format!("${name}")).unwrap_or(0);
-                let known = match self.known.as_slice() {
+                let offset = self.source[span.clone()].find(&format!("${name}")).unwrap_or(0);
+                let defined = match self.variables.as_slice() {
                     [] => "no variables are defined yet".to_owned(),
                     names => format!("defined: ${}", names.join(", $")),
                 };
-                let message = format!("undefined variable ${name}; {known}");
-                Err(self.error_at(span.start + at..span.end, message))
+                let message = format!("undefined variable ${name}; {defined}");
+                Err(self.error_at(span.start + offset..span.end, message))
             }
         }
     }

@@ -16,11 +16,11 @@ impl JsonPath {
     /// Returns all values that match a path whose variables have been substituted.
     #[must_use]
     pub fn find<'a>(filled: &str, document: &'a Value) -> Vec<&'a Value> {
-        let mut found = vec![document];
+        let mut matches = vec![document];
         for step in filled.split('.') {
-            found = found.into_iter().flat_map(|value| children(value, step)).collect();
+            matches = matches.into_iter().flat_map(|value| children(value, step)).collect();
         }
-        found
+        matches
     }
 }
 
@@ -29,8 +29,9 @@ fn children<'a>(value: &'a Value, step: &str) -> Vec<&'a Value> {
         (Value::Array(all), "*") => all.iter().collect(),
         (Value::Array(all), step) => match step.split_once('=') {
             Some((field, text)) => {
-                let has_field =
-                    |one: &&Value| one.get(field).is_some_and(|found| plain(found) == text);
+                let has_field = |element: &&Value| {
+                    element.get(field).is_some_and(|field_value| plain(field_value) == text)
+                };
                 all.iter().filter(has_field).collect()
             }
             None => step.parse().ok().and_then(|index: usize| all.get(index)).into_iter().collect(),

@@ -25,7 +25,7 @@ impl Variables {
     ///
     /// # Errors
     /// A variable is undefined.
-    pub fn fill(&self, text: &str) -> Result<String, String> {
+    pub fn substitute(&self, text: &str) -> Result<String, String> {
         let mut filled = String::new();
         for piece in pieces(text) {
             match piece {

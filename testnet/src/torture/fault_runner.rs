@@ -115,11 +115,11 @@ impl<'a> FaultRunner<'a> {
         let mut upcoming = plan.steps.iter().peekable();
         let mut active: Vec<(Instant, &TortureStep)> = Vec::new();
         loop {
-            let over = active.iter().map(|(until, _)| *until).min();
+            let next_heal = active.iter().map(|(until, _)| *until).min();
             // A fault that started late also ends late, so the next step may have to wait for it.
             let next = upcoming.peek().filter(|step| step.is_compatible_with(&active));
             let next = next.map(|step| self.started_at + step.at + self.delay);
-            let moment = over.into_iter().chain(next).min().unwrap_or(end).min(end);
+            let moment = next_heal.into_iter().chain(next).min().unwrap_or(end).min(end);
             let next_check = Instant::now() + CHECK_INTERVAL;
             sleep_until(moment.min(next_check)).await;
             self.restart_crashed_nodes().await?;
@@ -152,9 +152,10 @@ impl<'a> FaultRunner<'a> {
     pub async fn undo(&mut self) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
         stop::resume(&self.nodes, &mut |_| {})?;
-        let over = std::mem::take(&mut self.active);
-        if over.iter().any(|fault| fault.effect.is_listed()) {
-            self.push_fault_lists().await?; // first, because an isolated node may never become ready
+        let ended_faults = std::mem::take(&mut self.active);
+        if ended_faults.iter().any(|fault| fault.effect.uses_fault_list()) {
+            // first, because an isolated node may never become ready
+            self.push_fault_lists().await?;
         }
         let mut restarted = Vec::new();
         let mut on_event = |event| {
@@ -176,8 +177,9 @@ impl<'a> FaultRunner<'a> {
     /// Updates the fault list of every node to match the active faults.
     async fn push_fault_lists(&self) -> Result<(), TortureError> {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        let put = |node, list: &mut FaultList| lists::put(list, node, &ids, &self.active);
-        faults::change_within(self.launcher.ready_limit, self.testnet, &self.nodes, put).await?;
+        let put =
+            |node, list: &mut FaultList| lists::apply_active_faults(list, node, &ids, &self.active);
+        faults::change_within(self.launcher.ready_timeout, self.testnet, &self.nodes, put).await?;
         Ok(())
     }
 
@@ -212,8 +214,8 @@ impl<'a> FaultRunner<'a> {
         let text = if let TestnetFaultEffect::Outage(outage) = fault.effect {
             // Do not wait for readiness: starting while other nodes are down is part of the test.
             outage.end(self.testnet, self.launcher, &self.nodes_of(fault))?;
-            let done = if outage == Outage::Pause { "resumed" } else { "started" };
-            format!("{} {done}", names(&fault.groups.concat()))
+            let verb = if outage == Outage::Pause { "resumed" } else { "started" };
+            format!("{} {verb}", names(&fault.groups.concat()))
         } else {
             self.push_fault_lists().await?;
             format!("{fault} healed")
@@ -256,17 +258,17 @@ impl<'a> FaultRunner<'a> {
 
     /// Records and restarts nodes that have exited unexpectedly.
     async fn restart_crashed_nodes(&mut self) -> Result<(), TortureError> {
-        let is_out = |node: &TestnetNode| {
-            let mut active = self.active.iter().filter(|fault| fault.names(node.id));
-            active.any(|fault| !fault.effect.is_listed())
+        let is_down_by_fault = |node: &TestnetNode| {
+            let mut active = self.active.iter().filter(|fault| fault.involves(node.id));
+            active.any(|fault| !fault.effect.uses_fault_list())
         };
-        let mut gone = Vec::new();
-        for node in self.nodes.iter().filter(|node| !is_out(node)) {
+        let mut crashed = Vec::new();
+        for node in self.nodes.iter().filter(|node| !is_down_by_fault(node)) {
             if !node.has_process()? {
-                gone.push(node.clone());
+                crashed.push(node.clone());
             }
         }
-        for node in gone {
+        for node in crashed {
             self.report(format!("{} EXITED UNEXPECTEDLY; restarting it", node.id));
             let last_lines = start::last_lines(&node.log(), 0);
             self.unexpected_exits.push(UnexpectedExit { node: node.id, last_lines });
@@ -277,12 +279,12 @@ impl<'a> FaultRunner<'a> {
     }
 
     fn nodes_of(&self, fault: &TestnetFault) -> Vec<TestnetNode> {
-        self.nodes.iter().filter(|node| fault.names(node.id)).cloned().collect()
+        self.nodes.iter().filter(|node| fault.involves(node.id)).cloned().collect()
     }
 
     /// Acquires the lock for a single action, so that other commands can run in between.
     async fn lock(&self) -> Result<TestnetLock, TestnetOpenError> {
-        self.testnet.lock(self.launcher.lock_limit()).await
+        self.testnet.lock(self.launcher.lock_timeout()).await
     }
 }
 

@@ -85,8 +85,8 @@ impl FromStr for FaultKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = FaultKind::ALL.into_iter().find(|kind| kind.as_str() == text);
-        known.ok_or_else(|| {
+        let matching = FaultKind::ALL.into_iter().find(|kind| kind.as_str() == text);
+        matching.ok_or_else(|| {
             let all: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.as_str()).collect();
             format!("unknown fault kind; expected one of: {}", all.join(", "))
         })

@@ -9,16 +9,21 @@ use crate::faults::{TestnetFault, TestnetFaultEffect, links::ZonedNode};
 
 /// Replaces the torture's faults in a node's list with the active ones. Link rules from other
 /// sources are kept, but disk and clock faults are overwritten.
-pub(super) fn put(list: &mut FaultList, me: NodeId, all: &[NodeId], active: &[TestnetFault]) {
+pub(super) fn apply_active_faults(
+    list: &mut FaultList,
+    node_id: NodeId,
+    all: &[NodeId],
+    active: &[TestnetFault],
+) {
     list.links.retain(|link| link.name != NAME);
     (list.free_bytes, list.disk, list.clock) = (None, None, None);
     let nodes: Vec<ZonedNode> = all.iter().map(|node| (*node, String::new())).collect();
     for fault in active {
-        if let (TestnetFaultEffect::Node(effect), true) = (fault.effect, fault.names(me)) {
-            effect.put(list, None);
+        if let (TestnetFaultEffect::Node(effect), true) = (fault.effect, fault.involves(node_id)) {
+            effect.add_to(list, None);
         }
         // Planning fails only on a testnet of one node, which has no links.
-        let rules = fault.plan(&nodes, None).ok().and_then(|mut plan| plan.rules.remove(&me));
+        let rules = fault.plan(&nodes, None).ok().and_then(|mut plan| plan.rules.remove(&node_id));
         let renamed = |rule| LinkFault { name: NAME.to_owned(), ..rule };
         list.links.extend(rules.into_iter().flatten().map(renamed));
     }
@@ -46,7 +51,7 @@ mod tests {
     fn cuts(active: &[TestnetFault]) -> Vec<(u32, u32)> {
         let cut = |node: u32| {
             let mut list = FaultList::default();
-            put(&mut list, NodeId(node), &nodes(1..=3), active);
+            apply_active_faults(&mut list, NodeId(node), &nodes(1..=3), active);
             let links = list.links.into_iter().filter(|link| link.cut);
             links.map(move |link| (node, link.peer.0)).collect::<Vec<_>>()
         };
@@ -72,8 +77,8 @@ mod tests {
     #[test]
     fn generated_lists_are_valid_and_healing_restores_the_original() {
         let nodes = nodes(1..=5);
-        let own = LinkFault { cut: true, ..LinkFault::new(NodeId(2), "mine") };
-        let before = FaultList { links: vec![own], ..FaultList::default() };
+        let foreign_rule = LinkFault { cut: true, ..LinkFault::new(NodeId(2), "mine") };
+        let before = FaultList { links: vec![foreign_rule], ..FaultList::default() };
         for seed in 0..50 {
             let plan =
                 TorturePlan::generate(seed, Duration::from_secs(300), &nodes, &FaultKind::ALL);
@@ -81,10 +86,15 @@ mod tests {
                 let mut changed = false;
                 for node in &nodes {
                     let mut list = before.clone();
-                    put(&mut list, *node, &nodes, std::slice::from_ref(&step.fault));
+                    apply_active_faults(
+                        &mut list,
+                        *node,
+                        &nodes,
+                        std::slice::from_ref(&step.fault),
+                    );
                     list.check().unwrap_or_else(|error| panic!("{step}: {error}"));
                     changed |= list != before;
-                    put(&mut list, *node, &nodes, &[]);
+                    apply_active_faults(&mut list, *node, &nodes, &[]);
                     assert_eq!(list, before, "{step}");
                 }
                 // Exactly the faults that are not process faults change a list.

@@ -92,8 +92,8 @@ impl PlanGenerator<'_> {
             let kind = self.kind()?;
             if kind == FaultKind::Wipe {
                 // Start after all active faults have ended.
-                let rest = self.active.iter().map(|(until, _)| *until).max().unwrap_or(0);
-                self.now = self.now.max(rest);
+                let last_end = self.active.iter().map(|(until, _)| *until).max().unwrap_or(0);
+                self.now = self.now.max(last_end);
             }
             self.active.retain(|(until, _)| *until > self.now);
             if self.active.len() >= MAX_CONCURRENT_FAULTS {
@@ -101,12 +101,12 @@ impl PlanGenerator<'_> {
                 self.now = first.expect("there are active steps");
                 continue;
             }
-            let (least, most) = kind.parameters().2;
-            let duration = self.rng.between(least, most).min(self.end.checked_sub(self.now)?);
-            let Some(fault) = self.fault(kind) else { continue };
+            let (min_ms, max_ms) = kind.parameters().2;
+            let duration = self.rng.between(min_ms, max_ms).min(self.end.checked_sub(self.now)?);
+            let Some(fault) = self.generate_fault(kind) else { continue };
             let until = self.now + duration;
             if kind == FaultKind::Wipe {
-                self.next_wipe = until + ms(BETWEEN_WIPES);
+                self.next_wipe = until + ms(MIN_WIPE_INTERVAL);
             }
             self.active.push((until, fault.groups.concat()));
             let (at, duration) = (Duration::from_millis(self.now), Duration::from_millis(duration));
@@ -115,8 +115,9 @@ impl PlanGenerator<'_> {
     }
 
     fn kind(&mut self) -> Option<FaultKind> {
-        let may = |kind: &&FaultKind| **kind != FaultKind::Wipe || self.now >= self.next_wipe;
-        let kinds: Vec<FaultKind> = self.kinds.iter().filter(may).copied().collect();
+        let is_allowed =
+            |kind: &&FaultKind| **kind != FaultKind::Wipe || self.now >= self.next_wipe;
+        let kinds: Vec<FaultKind> = self.kinds.iter().filter(is_allowed).copied().collect();
         if kinds.is_empty() {
             self.now = self.next_wipe; // only wipes are enabled
             return (!self.kinds.is_empty()).then_some(FaultKind::Wipe);
@@ -134,7 +135,7 @@ impl PlanGenerator<'_> {
 
     /// Generates a fault. It usually affects one node, and sometimes two, a majority or all idle
     /// nodes.
-    fn fault(&mut self, kind: FaultKind) -> Option<TestnetFault> {
+    fn generate_fault(&mut self, kind: FaultKind) -> Option<TestnetFault> {
         let wanted = match (kind, self.rng.below(20)) {
             (FaultKind::Wipe | FaultKind::Isolate | FaultKind::DiskFull | FaultKind::Clock, _) => 1,
             (FaultKind::Partition, _) => self.rng.between(2, 3) as usize,
@@ -176,7 +177,7 @@ impl PlanGenerator<'_> {
                     millionths,
                 )?))
             }
-            FaultKind::DiskFull => TestnetFaultEffect::Node(NodeFault::Free(0)),
+            FaultKind::DiskFull => TestnetFaultEffect::Node(NodeFault::FreeSpace(0)),
             FaultKind::DiskSlow => {
                 TestnetFaultEffect::Node(NodeFault::SlowDisk(rng.choose(&[20, 100, 400])))
             }
@@ -214,7 +215,7 @@ const MAX_CONCURRENT_FAULTS: usize = 3;
 
 /// The minimum time from the end of one wipe to the start of the next. Recovery takes at least a
 /// minute.
-const BETWEEN_WIPES: Duration = Duration::from_secs(75);
+const MIN_WIPE_INTERVAL: Duration = Duration::from_secs(75);
 
 /// Fault-free periods that let the workload start, and observe the end of the last fault.
 const INITIAL_QUIET_PERIOD: Duration = Duration::from_secs(2);
@@ -291,7 +292,7 @@ mod tests {
                 if step.kind == FaultKind::Wipe {
                     assert!(active.is_empty(), "seed {seed}: {step}");
                     let mut wipes = before.iter().filter(|other| other.kind == FaultKind::Wipe);
-                    let apart = |wipe: &TortureStep| until(wipe) + BETWEEN_WIPES <= step.at;
+                    let apart = |wipe: &TortureStep| until(wipe) + MIN_WIPE_INTERVAL <= step.at;
                     assert!(wipes.all(apart), "seed {seed}: {step}");
                 }
             }

@@ -85,7 +85,8 @@ fn alternative_spellings_and_defaults_are_normalized() {
 
 #[test]
 fn schedule_is_converted_to_absolute_times() {
-    let when = |expected: &[&str]| faults::parse(expected).unwrap().1.map(|it| it.starting_at(5));
+    let when =
+        |args: &[&str]| faults::parse(args).unwrap().1.map(|schedule| schedule.starting_at(5));
     assert_eq!(when(&["half"]), None);
     let once = FaultWindow { from_ms: 5, until_ms: Some(90_005), every_ms: None };
     assert_eq!(when(&["half", "for", "1m30s"]), Some(once));
@@ -148,9 +149,9 @@ fn matrix(fault: &str, count: u32) -> Result<String, String> {
 
 #[test]
 fn partition_faults_cut_the_expected_links() {
-    let check = |fault: &str, count, drawn: &str| {
+    let check = |fault: &str, count, expected: &str| {
         let actual = matrix(fault, count).unwrap_or_else(|error| error);
-        assert_eq!(actual, drawn, "{fault}");
+        assert_eq!(actual, expected, "{fault}");
     };
     check("partition n1,n2 n3,n4,n5", 5, "..### ..### ##... ##... ##...");
     check("partition n2", 3, ".#. #.# .#.");
@@ -177,10 +178,10 @@ fn partition_faults_cut_the_expected_links() {
 #[test]
 fn ring_gives_each_node_a_different_majority() {
     for count in 4..=16 {
-        let drawn = matrix("ring", count).expect("enough nodes");
-        let rows: BTreeSet<&str> = drawn.split(' ').collect();
+        let rendered = matrix("ring", count).expect("enough nodes");
+        let rows: BTreeSet<&str> = rendered.split(' ').collect();
         let is_uncut = rows.len() == 1;
-        assert!(is_uncut || rows.len() == count as usize, "{count}: {drawn}");
+        assert!(is_uncut || rows.len() == count as usize, "{count}: {rendered}");
         assert!(!is_uncut || count < 5, "{count}: nothing is cut");
         for row in rows {
             let majority = count as usize / 2 + 1;
@@ -191,11 +192,11 @@ fn ring_gives_each_node_a_different_majority() {
 
 #[test]
 fn later_faults_replace_earlier_rules_of_the_same_kind() {
-    let over = FaultWindow { from_ms: 1, until_ms: Some(2), every_ms: None };
+    let expired = FaultWindow { from_ms: 1, until_ms: Some(2), every_ms: None };
     let mut list = FaultList::default();
     list.links.push(LinkFault {
         cut: true,
-        when: Some(over),
+        when: Some(expired),
         ..LinkFault::new(NodeId(3), "by-hand")
     });
     let mut rules_after = |fault: &str| -> String {
@@ -214,8 +215,8 @@ fn later_faults_replace_earlier_rules_of_the_same_kind() {
     assert_eq!(rules_after("slow n2 n3 60ms"), "n2 40, n3 50, n2 partition");
     assert_eq!(rules_after("slow 70ms"), "n2 partition, n2 70, n3 70");
     let refused = |fault: &str| parse(fault).unwrap().plan(&nodes(3), None).unwrap_err();
-    assert_eq!(refused("slow n2 n2 1ms"), LinkPlanError::Same(NodeId(2)));
-    assert_eq!(refused("slow n1 n2 n3 1ms"), LinkPlanError::TooManyNodes(3));
+    assert_eq!(refused("slow n2 n2 1ms"), LinkPlanError::SelfLink(NodeId(2)));
+    assert_eq!(refused("slow n1 n2 n3 1ms"), LinkPlanError::TooManyGroups(3));
     assert_eq!(refused("slow n7 1ms"), LinkPlanError::Unknown(NodeId(7)));
 }
 

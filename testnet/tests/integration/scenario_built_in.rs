@@ -11,8 +11,8 @@ fn built_in_scenarios_are_valid_in_both_versions() {
             Scenario::parse(name, file).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(!scenario.description.is_empty(), "{name}");
         for length in [ScenarioLength::Long, ScenarioLength::Short] {
-            let proves = scenario.steps(length).filter(|step| step.claim.is_some()).count();
-            assert!(proves >= 2, "{name} has only {proves} claims");
+            let claims = scenario.steps(length).filter(|step| step.claim.is_some()).count();
+            assert!(claims >= 2, "{name} has only {claims} claims");
         }
     }
     assert!(TOUR.iter().all(|name| built_in(name).is_some()));

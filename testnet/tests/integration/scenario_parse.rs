@@ -8,8 +8,8 @@ fn error_text(source: &str) -> String {
     Scenario::parse("x", source).expect_err(source).to_string()
 }
 
-fn step(step: &str) -> String {
-    error_text(&format!("title = 't'\n[[step]]\n{step}\n"))
+fn step_error(step_error: &str) -> String {
+    error_text(&format!("title = 't'\n[[step]]\n{step_error}\n"))
 }
 
 #[test]
@@ -42,8 +42,11 @@ fn complete_scenario_is_parsed_with_versions_and_defaults() {
     assert_eq!((scenario.requirements.nodes, scenario.requirements.replicas), (3, 3));
     assert_eq!(scenario.steps(ScenarioLength::Long).count(), 4);
     assert_eq!(scenario.steps(ScenarioLength::Short).count(), 3);
-    assert_eq!(scenario.values(ScenarioLength::Long).fill("$load $key"), Ok("20s cart".into()));
-    assert_eq!(scenario.values(ScenarioLength::Short).fill("$load"), Ok("2s".into()));
+    assert_eq!(
+        scenario.values(ScenarioLength::Long).substitute("$load $key"),
+        Ok("20s cart".into())
+    );
+    assert_eq!(scenario.values(ScenarioLength::Short).substitute("$load"), Ok("2s".into()));
     let steps: Vec<&ScenarioStep> = scenario.steps(ScenarioLength::Long).collect();
     assert_eq!(steps[2].expect.exit, [0, 5]);
     assert_eq!(steps[2].within, Some(Duration::from_secs(20)));
@@ -57,32 +60,40 @@ fn complete_scenario_is_parsed_with_versions_and_defaults() {
 fn errors_have_location_and_expected_form() {
     for (message, location, expected) in [
         (
-            step("rnu = 'atoll get x'"),
+            step_error("rnu = 'atoll get x'"),
             "line 3, column 1",
             "`rnu`, expected one of `narration`, `run`",
         ),
-        (step("run = 'atoll get $key'"), "line 3, column 18", "undefined variable $key"),
-        (step("run = 'rm -rf'"), "line 3, column 8", "must start with `atoll`"),
-        (step("run = 'atoll a'\nend = 'x'"), "line 4, column 7", "can have only one of"),
-        (step("end = 'x'"), "line 3, column 7", "no load named x"),
-        (step("load = 'atoll bench run'"), "line 3, column 8", "as = "),
-        (step("run = 'atoll a'\nas = 'b'"), "line 4, column 6", "allowed only in a `load` step"),
-        (step("run = 'atoll a'\nwithin = 'soon'"), "line 4, column 10", "such as 20s"),
-        (step("run = 'atoll a'\ncapture = { b = 'c' }"), "line 2, column 1", "-o json"),
+        (step_error("run = 'atoll get $key'"), "line 3, column 18", "undefined variable $key"),
+        (step_error("run = 'rm -rf'"), "line 3, column 8", "must start with `atoll`"),
+        (step_error("run = 'atoll a'\nend = 'x'"), "line 4, column 7", "can have only one of"),
+        (step_error("end = 'x'"), "line 3, column 7", "no load named x"),
+        (step_error("load = 'atoll bench run'"), "line 3, column 8", "as = "),
         (
-            step("run = 'atoll a -o json'\ncapture = { B = 'c' }"),
+            step_error("run = 'atoll a'\nas = 'b'"),
+            "line 4, column 6",
+            "allowed only in a `load` step",
+        ),
+        (step_error("run = 'atoll a'\nwithin = 'soon'"), "line 4, column 10", "such as 20s"),
+        (step_error("run = 'atoll a'\ncapture = { b = 'c' }"), "line 2, column 1", "-o json"),
+        (
+            step_error("run = 'atoll a -o json'\ncapture = { B = 'c' }"),
             "line 4, column 13",
             "invalid variable name",
         ),
-        (step("narration = 'x'\nwithin = '1s'"), "line 2, column 1", "need a step with an action"),
         (
-            step("run = 'atoll a -o json'\nexpect = { json = { a = { about = 2 } } }"),
+            step_error("narration = 'x'\nwithin = '1s'"),
+            "line 2, column 1",
+            "need a step with an action",
+        ),
+        (
+            step_error("run = 'atoll a -o json'\nexpect = { json = { a = { about = 2 } } }"),
             "line 4, column 25",
             "at_least",
         ),
-        (step("run = 'atoll a'\nexpect = { exti = 0 }"), "line 4, column 12", "`exti`"),
-        (step("run = 'atoll a'\nclaim = '$b'"), "line 4, column 10", "undefined variable $b"),
-        (step("run = "), "line 3, column 7", ""),
+        (step_error("run = 'atoll a'\nexpect = { exti = 0 }"), "line 4, column 12", "`exti`"),
+        (step_error("run = 'atoll a'\nclaim = '$b'"), "line 4, column 10", "undefined variable $b"),
+        (step_error("run = "), "line 3, column 7", ""),
         (error_text("title = 't'\nstep = []"), "line 1, column 1", "needs at least one [[step]]"),
         (error_text("[[step]]\nnarration = 'x'"), "line 1, column 1", "`title`"),
         (
@@ -100,10 +111,10 @@ fn errors_have_location_and_expected_form() {
 #[test]
 fn variable_is_defined_only_after_its_capture() {
     let scenario = |last: &str| {
-        let take = "run = 'atoll a -o json'\ncapture = { b = 'c' }\nnote = '$b'";
+        let capture_step = "run = 'atoll a -o json'\ncapture = { b = 'c' }\nnote = '$b'";
         Scenario::parse(
             "x",
-            &format!("title = 't'\n[[step]]\n{take}\n[[step]]\nnarration = '{last}'"),
+            &format!("title = 't'\n[[step]]\n{capture_step}\n[[step]]\nnarration = '{last}'"),
         )
     };
     assert!(scenario("$b").is_ok());

@@ -7,7 +7,7 @@ fn variables_are_substituted() {
     let mut values = Variables::default();
     values.set("first", "n3".into());
     values.set("first_zone", "z1".into());
-    let fill = |text: &str| values.fill(text);
+    let fill = |text: &str| values.substitute(text);
     assert_eq!(fill("kill $first, in $first_zone.").unwrap(), "kill n3, in z1.");
     assert_eq!(fill("$$first costs 5$ or $5, $$").unwrap(), "$first costs 5$ or $5, $");
     assert_eq!(fill("ä$first$first").unwrap(), "än3n3");

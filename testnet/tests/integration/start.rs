@@ -61,8 +61,8 @@ fn launcher(program: &str) -> Launcher {
         program: "atoll".into(),
         server: Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(program),
         node_arguments: Vec::new(),
-        ready_limit,
-        stop_limit: Duration::from_secs(5),
+        ready_timeout: ready_limit,
+        stop_timeout: Duration::from_secs(5),
     }
 }
 
@@ -140,7 +140,7 @@ async fn an_interrupt_leaves_nothing_running() {
 #[tokio::test]
 async fn node_that_ignores_sigterm_is_killed() {
     let fixture = StartFixture::new();
-    let slow = Launcher { stop_limit: Duration::from_millis(300), ..launcher("ignores-sigterm") };
+    let slow = Launcher { stop_timeout: Duration::from_millis(300), ..launcher("ignores-sigterm") };
     let outcome = up(&fixture.state_dir, &slow, &overrides(21_401), pending(), &mut |_| {}).await;
     assert!(matches!(outcome, Err(UpError::Start(_))));
     fixture.assert_all_stopped();
@@ -162,12 +162,13 @@ async fn process_in_stale_pid_file_is_not_signaled() {
     fs::write(node.dir().join("pid"), &stale).unwrap();
     fixture.up("invalid-config", &overrides(21_501)).await;
 
-    assert!(unrelated.try_wait().unwrap().is_none(), "it must have survived");
+    assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process must not be signaled");
     unrelated.kill().unwrap();
     unrelated.wait().unwrap();
 }
 
-/// A second testnet avoids them, and a stopped testnet reports a port that is now in use.
+/// A second testnet avoids the saved ports, and a stopped testnet reports a port that is now in
+/// use.
 #[tokio::test]
 async fn saved_ports_are_reserved_and_never_change() {
     let fixture = StartFixture::new();
@@ -180,23 +181,23 @@ async fn saved_ports_are_reserved_and_never_change() {
     );
     assert!(second >= first + 3, "{first} {second}");
 
-    let held = std::net::UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
+    let socket = std::net::UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
     let error = fixture.up("invalid-config", &overrides(21_601)).await;
     assert!(matches!(error, UpError::PortTaken { port, .. } if port == first + 1), "{error}");
-    drop(held);
+    drop(socket);
     assert_eq!(fixture.testnet().spec().first_port, first);
 }
 
 #[tokio::test]
 async fn ports_taken_before_first_start_are_replaced_by_next_block() {
     let fixture = StartFixture::new();
-    let mut held = Vec::new();
+    let mut sockets = Vec::new();
     let mut blocks = Vec::new();
     let mut on_event = |event| match event {
         TestnetEvent::Created { first_port, nodes, .. } => {
             if blocks.is_empty() {
                 let ports = first_port..first_port + u16::try_from(nodes).unwrap();
-                held.extend(ports.map(|port| std::net::UdpSocket::bind(("127.0.0.1", port))));
+                sockets.extend(ports.map(|port| std::net::UdpSocket::bind(("127.0.0.1", port))));
             }
             blocks.push(first_port);
         }
@@ -243,7 +244,7 @@ async fn invalid_settings_leave_no_directory() {
 async fn up_fails_immediately_while_testnet_is_locked() {
     let fixture = StartFixture::new();
     fixture.up("invalid-config", &overrides(21_901)).await;
-    let _held = fixture.testnet().lock(Duration::ZERO).await.unwrap();
+    let _lock = fixture.testnet().lock(Duration::ZERO).await.unwrap();
     let error = fixture.up("invalid-config", &overrides(21_901)).await;
     assert!(matches!(error, UpError::Open(TestnetOpenError::Busy { .. })), "{error}");
 }
@@ -292,10 +293,10 @@ async fn node_removed_from_ring_is_dropped_from_testnet() {
 async fn a_node_inherits_no_files() {
     let fixture = StartFixture::new();
     let path = fixture.dir.path().join("lock");
-    let ours = fs::File::create(&path).unwrap();
+    let file = fs::File::create(&path).unwrap();
     // Clear CLOEXEC, as for a descriptor inherited from the parent.
-    rustix::io::fcntl_setfd(&ours, rustix::io::FdFlags::empty()).unwrap();
-    let arguments = [ours.as_raw_fd().to_string(), path.display().to_string()];
+    rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).unwrap();
+    let arguments = [file.as_raw_fd().to_string(), path.display().to_string()];
     let launcher = Launcher { node_arguments: arguments.into(), ..launcher("checks-inherited-fd") };
     let outcome =
         up(&fixture.state_dir, &launcher, &overrides(22_301), pending(), &mut |_| {}).await;

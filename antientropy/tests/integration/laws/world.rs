@@ -9,15 +9,15 @@ use bytes::Bytes;
 
 #[derive(Clone, Debug)]
 pub enum LawStep {
-    /// A client writes through replica `at`, with the context of replica `seen` or without one. If
-    /// `extends` is true, the event covers the interval since the actor's last event.
-    Change { at: usize, seen: Option<usize>, extends: bool, operation: Operation },
+    /// A client writes through replica `at`, with the context of replica `context_from` or without
+    /// one. If `extends` is true, the event covers the interval since the actor's last event.
+    Change { at: usize, context_from: Option<usize>, extends: bool, operation: Operation },
     /// `to` joins the full state of `from`.
     Repair { from: usize, to: usize },
     /// `to` joins an earlier delta.
     Deliver { delta: usize, to: usize },
     /// A replica loses its record but not its counters.
-    Forget { at: usize },
+    LoseRecord { at: usize },
 }
 
 #[derive(Clone)]
@@ -42,24 +42,26 @@ impl LawModel {
     }
 
     /// Applies a step and returns the new states.
-    pub fn take(&mut self, step: &LawStep) -> Vec<CrdtState> {
+    pub fn apply(&mut self, step: &LawStep) -> Vec<CrdtState> {
         match *step {
-            LawStep::Change { at, seen, extends, ref operation } => {
+            LawStep::Change { at, context_from, extends, ref operation } => {
                 self.clock += 1;
                 self.issued[at] += 1 + self.clock % 3; // other keys take counters too
                 let mut event = DotEvent::single(Actor::new(at as u32, 0), self.issued[at]);
                 if extends {
                     event.after = self.last[at];
                 }
-                let seen = seen.map(|seen| self.records[seen].context().clone());
+                let context_from =
+                    context_from.map(|context_from| self.records[context_from].context().clone());
                 let stamp = WriteStamp {
                     event,
-                    at: HybridTimestamp::new(self.clock / 2, 0), // pairs of writes share a timestamp
+                    // pairs of writes share a timestamp
+                    at: HybridTimestamp::new(self.clock / 2, 0),
                     wall_ms: self.clock,
                     operation: 0,
                 };
-                check_part_changes(&self.records[at], operation, seen.as_ref(), &stamp);
-                match self.records[at].change(operation, seen.as_ref(), &stamp) {
+                check_part_changes(&self.records[at], operation, context_from.as_ref(), &stamp);
+                match self.records[at].change(operation, context_from.as_ref(), &stamp) {
                     Ok(delta) => {
                         self.last[at] = self.issued[at];
                         self.records[at].join(delta.clone());
@@ -81,7 +83,7 @@ impl LawModel {
                 vec![self.records[to].clone()]
             }
             LawStep::Deliver { .. } => Vec::new(),
-            LawStep::Forget { at } => {
+            LawStep::LoseRecord { at } => {
                 self.records[at] = CrdtState::unknown(self.records[at].kind());
                 Vec::new()
             }
@@ -128,20 +130,20 @@ pub fn check_pair(a: &CrdtState, b: &CrdtState) {
 fn check_part_changes(
     full: &CrdtState,
     operation: &Operation,
-    seen: Option<&CausalContext>,
+    observed: Option<&CausalContext>,
     stamp: &WriteStamp,
 ) {
     let Some(part) = full.causal_part() else { return };
     let mut encoded = Vec::new();
     part.encode_into(&mut encoded);
     assert_eq!(CausalPart::decode(&encoded.into()).as_ref(), Ok(&part));
-    let Some(mut enough) = part.for_change(operation, seen, stamp.operation) else { return };
+    let Some(mut partial) = part.for_change(operation, observed, stamp.operation) else { return };
     let (change, expected) =
-        (enough.change(operation, seen, stamp), full.change(operation, seen, stamp));
+        (partial.change(operation, observed, stamp), full.change(operation, observed, stamp));
     assert_eq!(change, expected, "{full:?} {operation:?}");
     if let Ok(delta) = change {
-        enough.join(delta.clone());
-        assert_eq!(enough, joined(full, &delta), "{full:?} {operation:?}");
+        partial.join(delta.clone());
+        assert_eq!(partial, joined(full, &delta), "{full:?} {operation:?}");
     }
 }
 

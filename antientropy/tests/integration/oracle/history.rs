@@ -22,15 +22,15 @@ pub enum HistoryResult {
 /// no wrong value follows.
 pub fn run<S: CausalityScheme>(scheme: &S, seed: u64) -> HistoryResult {
     let mut rng = HistoryRng(seed.wrapping_mul(0xa076_1d64_78bd_642f));
-    let mut world = OracleModel::new(scheme, 3 + rng.below(2));
+    let mut model = OracleModel::new(scheme, 3 + rng.below(2));
     for _ in 0..12 + rng.below(14) {
-        if let Err(found) = world.step(&mut rng) {
-            return found;
+        if let Err(failure) = model.step(&mut rng) {
+            return failure;
         }
     }
-    match world.check_final_state() {
-        Err(found) => found,
-        Ok(()) if world.misclaimed.get() => HistoryResult::Misclaimed,
+    match model.check_final_state() {
+        Err(failure) => failure,
+        Ok(()) if model.misclaimed.get() => HistoryResult::Misclaimed,
         Ok(()) => HistoryResult::Passed,
     }
 }
@@ -38,7 +38,7 @@ pub fn run<S: CausalityScheme>(scheme: &S, seed: u64) -> HistoryResult {
 /// The state in a record or message, with the set of writes that it really contains.
 struct OracleTrackedState<S: CausalityScheme> {
     state: S::State,
-    held: ContainedWrites,
+    writes: ContainedWrites,
 }
 
 /// A client's context, with the set of writes that it really represents.
@@ -57,7 +57,7 @@ struct OracleReplica<S: CausalityScheme> {
     reservation_end: u64,
     reservation_end_at_last_sync: u64,
     /// Indexed by role, because an owner's record and a fallback's hint are stored separately.
-    now: [RoleStorage<S>; 2],
+    current: [RoleStorage<S>; 2],
     /// The data that survives a crash.
     synced: [RoleStorage<S>; 2],
 }
@@ -122,7 +122,7 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
             73..79 => replica.sync(),
             79..87 => replica.crash(self.scheme),
             87..88 => replica.restart(),
-            88..91 => replica.forget(rng),
+            88..91 => replica.lose_record(rng),
             91..92 => replica.lose_disk(),
             92.. => {
                 let handed_off = replica.change_role(rng);
@@ -136,7 +136,7 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
     fn write(&mut self, at: usize, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
         let client = rng.index(self.clients.len());
         let newest = self.clients[client].len() - 1;
-        let which = match rng.below(4) {
+        let context_index = match rng.below(4) {
             0 => 0,                     // nothing
             1 => rng.index(newest + 1), // something old
             _ => newest,                // the newest
@@ -147,46 +147,46 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
 
         let counter = self.replicas[at].take_counter(rng);
         let replica = &self.replicas[at];
-        let slot = replica.slot();
-        let seen = &self.clients[client][which];
-        let omits_context = self.scheme.context_is_optional() && which == 0;
-        let by = CoordinatorInputs {
+        let storage = replica.storage();
+        let client_context = &self.clients[client][context_index];
+        let omits_context = self.scheme.context_is_optional() && context_index == 0;
+        let coordinator = CoordinatorInputs {
             actor_state: replica.actor_state(),
-            note: slot.note.as_ref(),
-            record: &slot.record.state,
+            note: storage.note.as_ref(),
+            record: &storage.record.state,
             counter,
         };
         let dot = Dot { actor: replica.actor, counter };
-        let context = (!omits_context).then_some(&seen.context);
+        let context = (!omits_context).then_some(&client_context.context);
         let Some(SchemeWrite { delta, delta_coverage, note, reply, reply_shows_record }) =
-            self.scheme.write(by, context, &actions, number, client)
+            self.scheme.write(coordinator, context, &actions, number, client)
         else {
             return Err(HistoryResult::Lost);
         };
 
-        let seen = seen.truth;
-        let truly_seen = (!omits_context).then_some(seen);
-        let own = self.truth.add(dot, &actions, truly_seen, slot.record.held);
-        let mut record = slot.record.held;
-        record.join(own);
-        let own_truth = seen | 1 << number;
-        let held = match delta_coverage {
-            DeltaCoverage::Event => own,
-            DeltaCoverage::Seen => ContainedWrites { truth: own_truth, ..own },
+        let observed = client_context.truth;
+        let observed_if_sent = (!omits_context).then_some(observed);
+        let event_writes = self.truth.add(dot, &actions, observed_if_sent, storage.record.writes);
+        let mut record = storage.record.writes;
+        record.join(event_writes);
+        let own_truth = observed | 1 << number;
+        let delta_writes = match delta_coverage {
+            DeltaCoverage::Event => event_writes,
+            DeltaCoverage::Observed => ContainedWrites { truth: own_truth, ..event_writes },
             DeltaCoverage::Record => ContainedWrites { truth: record.truth | own_truth, ..record },
         };
-        let delta = OracleTrackedState { state: delta, held };
+        let delta = OracleTrackedState { state: delta, writes: delta_writes };
         self.compare(&delta)?;
-        let slot = self.replicas[at].slot_mut();
-        slot.record.join(self.scheme, delta.clone());
-        slot.note = note;
-        let record_truth = slot.record.held.truth;
+        let storage = self.replicas[at].storage_mut();
+        storage.record.join(self.scheme, delta.clone());
+        storage.note = note;
+        let record_truth = storage.record.writes.truth;
         self.in_flight.push(delta);
         if rng.below(4) > 0 {
             let truth = if reply_shows_record { record_truth | own_truth } else { own_truth };
             self.clients[client].push(OracleClientContext { context: reply, truth });
         }
-        self.compare(&self.replicas[at].slot().record)
+        self.compare(&self.replicas[at].storage().record)
     }
 
     /// Fills in the session totals. A client either adds to its total or retries its last
@@ -198,9 +198,9 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
         number: usize,
         rng: &mut HistoryRng,
     ) -> WriteActions {
-        let mut with_total = |(position, act)| {
-            let PositionAction::Session(_) = act else {
-                return (position, act);
+        let mut with_total = |(position, action)| {
+            let PositionAction::Session(_) = action else {
+                return (position, action);
             };
             let total = self.sessions.entry((client, position)).or_default();
             if *total == 0 || rng.below(3) > 0 {
@@ -217,16 +217,19 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
             return Ok(());
         }
         let which = rng.index(self.in_flight.len());
-        let again = rng.below(2) == 0;
-        let piece =
-            if again { self.in_flight[which].clone() } else { self.in_flight.swap_remove(which) };
-        self.replicas[to].slot_mut().record.join(self.scheme, piece);
-        self.compare(&self.replicas[to].slot().record)
+        let duplicate = rng.below(2) == 0;
+        let message = if duplicate {
+            self.in_flight[which].clone()
+        } else {
+            self.in_flight.swap_remove(which)
+        };
+        self.replicas[to].storage_mut().record.join(self.scheme, message);
+        self.compare(&self.replicas[to].storage().record)
     }
 
     /// Sends a replica's full record, then delivers any message in flight.
     fn exchange(&mut self, from: usize, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
-        let full_record = self.replicas[from].slot().record.clone();
+        let full_record = self.replicas[from].storage().record.clone();
         self.in_flight.push(full_record);
         self.deliver(rng.index(self.replicas.len()), rng)
     }
@@ -243,42 +246,42 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
         let mut read = OracleTrackedState::<S>::default();
         for _ in 0..1 + rng.below(3) {
             let replica = &self.replicas[rng.index(self.replicas.len())];
-            read.join(self.scheme, replica.slot().record.clone());
+            read.join(self.scheme, replica.storage().record.clone());
         }
-        let mut seen =
-            OracleClientContext::<S> { context: S::context(&read.state), truth: read.held.truth };
+        let mut client_context =
+            OracleClientContext::<S> { context: S::context(&read.state), truth: read.writes.truth };
         let client = rng.index(self.clients.len());
         let in_session = rng.below(3) == 0;
         if let Some(before) = self.clients[client].last().filter(|_| in_session) {
-            S::join_context(&mut seen.context, &before.context);
-            seen.truth |= before.truth;
+            S::join_context(&mut client_context.context, &before.context);
+            client_context.truth |= before.truth;
         }
-        self.clients[client].push(seen);
+        self.clients[client].push(client_context);
     }
 
     /// Joins all surviving states and checks that no surviving write is missing.
     fn check_final_state(&mut self) -> Result<(), HistoryResult> {
         let mut all = OracleTrackedState::<S>::default();
         for replica in &self.replicas {
-            for slot in &replica.now {
-                all.join(self.scheme, slot.record.clone());
+            for storage in &replica.current {
+                all.join(self.scheme, storage.record.clone());
             }
         }
-        for piece in &self.in_flight {
-            all.join(self.scheme, piece.clone());
+        for message in &self.in_flight {
+            all.join(self.scheme, message.clone());
         }
         self.compare(&all)?;
-        match self.truth.has_lost_write(all.held.truth, &self.scheme.visible(&all.state)) {
+        match self.truth.has_lost_write(all.writes.truth, &self.scheme.visible(&all.state)) {
             true => Err(HistoryResult::Lost),
             false => Ok(()),
         }
     }
 
     /// Compares the visible values of a state with the oracle.
-    fn compare(&self, piece: &OracleTrackedState<S>) -> Result<(), HistoryResult> {
-        let visible = self.scheme.visible(&piece.state);
+    fn compare(&self, tracked: &OracleTrackedState<S>) -> Result<(), HistoryResult> {
+        let visible = self.scheme.visible(&tracked.state);
         for (visible, (at_least, at_most)) in
-            visible.into_iter().zip(self.truth.visible(piece.held))
+            visible.into_iter().zip(self.truth.visible(tracked.writes))
         {
             if at_least & !visible != 0 {
                 return Err(HistoryResult::Lost);
@@ -287,7 +290,7 @@ impl<'a, S: CausalityScheme> OracleModel<'a, S> {
                 return Err(HistoryResult::Resurrected);
             }
         }
-        if self.truth.claimed(|dot| S::knows(&piece.state, dot)) != piece.held.truth {
+        if self.truth.claimed(|dot| S::contains_dot(&tracked.state, dot)) != tracked.writes.truth {
             self.misclaimed.set(true);
         }
         Ok(())
@@ -304,17 +307,17 @@ impl<S: CausalityScheme> OracleReplica<S> {
             reservation: CounterReservation::resume(0),
             reservation_end: 0,
             reservation_end_at_last_sync: 0,
-            now: Default::default(),
+            current: Default::default(),
             synced: Default::default(),
         }
     }
 
-    fn slot(&self) -> &RoleStorage<S> {
-        &self.now[self.role as usize]
+    fn storage(&self) -> &RoleStorage<S> {
+        &self.current[self.role as usize]
     }
 
-    fn slot_mut(&mut self) -> &mut RoleStorage<S> {
-        &mut self.now[self.role as usize]
+    fn storage_mut(&mut self) -> &mut RoleStorage<S> {
+        &mut self.current[self.role as usize]
     }
 
     fn actor_state(&self) -> ActorState {
@@ -346,13 +349,13 @@ impl<S: CausalityScheme> OracleReplica<S> {
     }
 
     fn sync(&mut self) {
-        self.synced = self.now.clone();
+        self.synced = self.current.clone();
         self.reservation_end_at_last_sync = self.reservation_end;
     }
 
     /// Discards all unsynced data. The counter reservation is always synced.
     fn crash(&mut self, scheme: &S) {
-        self.now = self.synced.clone();
+        self.current = self.synced.clone();
         self.reservation_end =
             scheme.reservation_after_crash(self.reservation_end, self.reservation_end_at_last_sync);
         self.reservation = CounterReservation::resume(self.reservation_end);
@@ -366,11 +369,12 @@ impl<S: CausalityScheme> OracleReplica<S> {
     }
 
     /// Permanently loses the record and possibly its note, but not the counter reservation.
-    fn forget(&mut self, rng: &mut HistoryRng) {
+    fn lose_record(&mut self, rng: &mut HistoryRng) {
         let with_note = rng.below(4) > 0;
-        for slot in [&mut self.now[self.role as usize], &mut self.synced[self.role as usize]] {
-            slot.record = OracleTrackedState::default();
-            slot.note = slot.note.filter(|_| !with_note);
+        for storage in [&mut self.current[self.role as usize], &mut self.synced[self.role as usize]]
+        {
+            storage.record = OracleTrackedState::default();
+            storage.note = storage.note.filter(|_| !with_note);
         }
     }
 
@@ -390,9 +394,9 @@ impl<S: CausalityScheme> OracleReplica<S> {
     fn change_role(&mut self, rng: &mut HistoryRng) -> Option<OracleTrackedState<S>> {
         let handed_off = match rng.below(3) {
             0 => None,
-            1 => Some(std::mem::take(self.slot_mut()).record),
+            1 => Some(std::mem::take(self.storage_mut()).record),
             _ => {
-                *self.slot_mut() = RoleStorage::default();
+                *self.storage_mut() = RoleStorage::default();
                 None
             }
         };
@@ -408,14 +412,14 @@ impl<S: CausalityScheme> OracleReplica<S> {
 impl<S: CausalityScheme> OracleTrackedState<S> {
     fn join(&mut self, scheme: &S, other: Self) {
         scheme.join(&mut self.state, other.state);
-        self.held.join(other.held);
+        self.writes.join(other.writes);
     }
 }
 
 // Implemented manually because a derive would also require the trait of the scheme.
 impl<S: CausalityScheme> Clone for OracleTrackedState<S> {
     fn clone(&self) -> Self {
-        OracleTrackedState { state: self.state.clone(), held: self.held }
+        OracleTrackedState { state: self.state.clone(), writes: self.writes }
     }
 }
 
@@ -427,7 +431,7 @@ impl<S: CausalityScheme> Clone for RoleStorage<S> {
 
 impl<S: CausalityScheme> Default for OracleTrackedState<S> {
     fn default() -> Self {
-        OracleTrackedState { state: S::State::default(), held: ContainedWrites::default() }
+        OracleTrackedState { state: S::State::default(), writes: ContainedWrites::default() }
     }
 }
 

@@ -68,8 +68,8 @@ impl CausalityScheme for KindScheme {
 
     fn actions(&self, which: u64) -> WriteActions {
         use PositionAction::{Add, Once, Put, Remove, Session};
-        let everywhere = |act: fn(PositionType) -> PositionAction| {
-            self.positions().into_iter().map(act).enumerate().collect::<WriteActions>()
+        let everywhere = |action: fn(PositionType) -> PositionAction| {
+            self.positions().into_iter().map(action).enumerate().collect::<WriteActions>()
         };
         match (self.kind, which) {
             (Kind::Register, 0..18) => vec![(0, Put)],
@@ -93,22 +93,23 @@ impl CausalityScheme for KindScheme {
             (Kind::Map, 14..16) => vec![(HITS, Remove), (TEA, Remove)],
             (Kind::Map, 16..18) => vec![(NAME, Remove), (VISITS, Session(0))],
             (Kind::Map, 18..20) => vec![(TEA, Remove), (MILK, Remove)], // the whole field
-            (Kind::Map, 20..22) => vec![(DEEP_ON, Remove), (DEEP_HITS, Remove)], // the whole map inside
+            // the whole map inside
+            (Kind::Map, 20..22) => vec![(DEEP_ON, Remove), (DEEP_HITS, Remove)],
             _ => everywhere(|_| Remove),
         }
     }
 
     fn write(
         &self,
-        by: CoordinatorInputs<Option<CrdtState>>,
-        seen: Option<&CausalContext>,
+        coordinator: CoordinatorInputs<Option<CrdtState>>,
+        observed: Option<&CausalContext>,
         actions: &WriteActions,
         number: usize,
         client: usize,
     ) -> Option<SchemeWrite<Option<CrdtState>, CausalContext>> {
-        let own = self.state(by.record);
-        let (event, note) = self.rules.event(&by, own.context());
-        if seen.is_some_and(|seen| seen.contains(&event.dot())) {
+        let record = self.state(coordinator.record);
+        let (event, note) = self.rules.event(&coordinator, record.context());
+        if observed.is_some_and(|observed| observed.contains(&event.dot())) {
             return None; // a counter was detectably reused
         }
         let stamp = WriteStamp {
@@ -117,11 +118,12 @@ impl CausalityScheme for KindScheme {
             wall_ms: 1,
             operation: 0,
         };
-        let delta = own.change(&self.operation(actions, number, client), seen, &stamp).ok()?;
-        let mut reply = seen.cloned().unwrap_or_default();
+        let delta =
+            record.change(&self.operation(actions, number, client), observed, &stamp).ok()?;
+        let mut reply = observed.cloned().unwrap_or_default();
         reply.add(&event);
         let delta_coverage = match self.kind {
-            Kind::Register => DeltaCoverage::Seen,
+            Kind::Register => DeltaCoverage::Observed,
             _ => DeltaCoverage::Event,
         };
         Some(SchemeWrite {
@@ -150,13 +152,13 @@ impl CausalityScheme for KindScheme {
     }
 
     fn visible(&self, state: &Option<CrdtState>) -> Vec<u64> {
-        let reading = self.state(state).read(0);
+        let value = self.state(state).read(0);
         let mut visible = vec![0; self.positions().len()];
-        collect_visible(&reading, "", &mut visible);
+        collect_visible(&value, "", &mut visible);
         visible
     }
 
-    fn knows(state: &Option<CrdtState>, dot: &Dot) -> bool {
+    fn contains_dot(state: &Option<CrdtState>, dot: &Dot) -> bool {
         state.as_ref().is_some_and(|state| state.context().contains(dot))
     }
 
@@ -168,11 +170,11 @@ impl CausalityScheme for KindScheme {
 /// The set elements that represent positions.
 const ELEMENTS: [&str; 3] = ["tea", "milk", "rice"];
 
-fn collect_visible(reading: &ReadValue, path: &str, visible: &mut [u64]) {
+fn collect_visible(value: &ReadValue, path: &str, visible: &mut [u64]) {
     let in_map = !path.is_empty();
-    match reading {
+    match value {
         ReadValue::Register(siblings) => {
-            visible[NAME] = siblings.iter().fold(0, |all, own| all | 1 << own.value[0]);
+            visible[NAME] = siblings.iter().fold(0, |all, sibling| all | 1 << sibling.value[0]);
         }
         ReadValue::Set(elements) => {
             for element in elements {
@@ -194,10 +196,10 @@ fn collect_visible(reading: &ReadValue, path: &str, visible: &mut [u64]) {
             visible[position] = u64::try_from(*value).unwrap_or(u64::MAX);
         }
         ReadValue::Map(fields) => {
-            for (field, reading) in fields {
+            for (field, value) in fields {
                 let name = std::str::from_utf8(&field.name).expect("a known field");
                 let path = if in_map { format!("{path} {name}") } else { name.to_owned() };
-                collect_visible(reading, &path, visible);
+                collect_visible(value, &path, visible);
             }
         }
         ReadValue::Lww(_) | ReadValue::Max(_) | ReadValue::Strong { .. } => {
@@ -210,11 +212,11 @@ impl KindScheme {
     /// Returns the operation that performs these actions.
     fn operation(&self, actions: &WriteActions, number: usize, client: usize) -> Operation {
         let removes_all = actions.len() == self.positions().len()
-            && actions.iter().all(|(_, act)| *act == PositionAction::Remove);
+            && actions.iter().all(|(_, action)| *action == PositionAction::Remove);
         match self.kind {
             _ if removes_all => Operation::Clear,
             Kind::Set => {
-                elements(actions.iter().map(|(position, act)| (ELEMENTS[*position], *act)))
+                elements(actions.iter().map(|(position, action)| (ELEMENTS[*position], *action)))
             }
             Kind::Map => Operation::Update(fields(actions, number, client)),
             _ => single(actions[0].1, number, client),
@@ -224,13 +226,17 @@ impl KindScheme {
 
 /// Returns an add or remove operation for these elements.
 fn elements(all: impl Iterator<Item = (&'static str, PositionAction)>) -> Operation {
-    let (names, acts): (Vec<Bytes>, Vec<PositionAction>) =
-        all.map(|(name, act)| (Bytes::from_static(name.as_bytes()), act)).unzip();
-    if acts[0] == PositionAction::Remove { Operation::Remove(names) } else { Operation::Add(names) }
+    let (names, actions): (Vec<Bytes>, Vec<PositionAction>) =
+        all.map(|(name, action)| (Bytes::from_static(name.as_bytes()), action)).unzip();
+    if actions[0] == PositionAction::Remove {
+        Operation::Remove(names)
+    } else {
+        Operation::Add(names)
+    }
 }
 
-fn single(act: PositionAction, number: usize, client: usize) -> Operation {
-    match act {
+fn single(action: PositionAction, number: usize, client: usize) -> Operation {
+    match action {
         PositionAction::Put => {
             Operation::Put { value: vec![number as u8].into(), expires_ms: None }
         }
@@ -249,11 +255,12 @@ fn single(act: PositionAction, number: usize, client: usize) -> Operation {
 fn fields(actions: &WriteActions, number: usize, client: usize) -> Vec<(MapField, FieldChange)> {
     let field =
         |name: &'static str, kind| MapField { name: Bytes::from_static(name.as_bytes()), kind };
-    let act_at = |position| actions.iter().find(|(at, _)| *at == position).map(|(_, act)| *act);
+    let act_at =
+        |position| actions.iter().find(|(at, _)| *at == position).map(|(_, action)| *action);
     let change = |position, field| {
-        act_at(position).map(|act| match act {
+        act_at(position).map(|action| match action {
             PositionAction::Remove => (field, FieldChange::Remove),
-            act => (field, FieldChange::Change(single(act, number, client))),
+            action => (field, FieldChange::Change(single(action, number, client))),
         })
     };
     let mut all: Vec<_> = [

@@ -32,12 +32,12 @@ pub trait CausalityScheme {
         vec![(0, if which > 0 { PositionAction::Put } else { PositionAction::Remove })]
     }
 
-    /// Applies a write with client context `seen` at coordinator `by`. `number` is both the index
+    /// Applies a write with client context `observed` at `coordinator`. `number` is both the index
     /// and the value of the write. Returns `None` if the scheme detects an error.
     fn write(
         &self,
-        by: CoordinatorInputs<Self::State>,
-        seen: Option<&Self::Context>,
+        coordinator: CoordinatorInputs<Self::State>,
+        observed: Option<&Self::Context>,
         actions: &WriteActions,
         number: usize,
         client: usize,
@@ -49,7 +49,7 @@ pub trait CausalityScheme {
     /// Returns the visible value at each position.
     fn visible(&self, state: &Self::State) -> Vec<u64>;
     /// Returns true if the state's context contains this dot.
-    fn knows(state: &Self::State, dot: &Dot) -> bool;
+    fn contains_dot(state: &Self::State, dot: &Dot) -> bool;
 
     /// Returns the reservation end after a crash, given its current and last synced values.
     fn reservation_after_crash(&self, end: u64, _end_at_last_sync: u64) -> u64 {
@@ -82,7 +82,7 @@ pub enum DeltaCoverage {
     /// Only the write itself.
     Event,
     /// The write and the client's context.
-    Seen,
+    Observed,
     /// The write, the client's context and the coordinator's record.
     Record,
 }
@@ -132,20 +132,20 @@ impl ExactScheme {
     /// Returns the event for a write under the enabled rules.
     pub fn event<T>(
         &self,
-        by: &CoordinatorInputs<T>,
-        known: &CausalContext,
+        coordinator: &CoordinatorInputs<T>,
+        record_context: &CausalContext,
     ) -> (DotEvent, DotNote) {
-        let mut actor_state = by.actor_state;
+        let mut actor_state = coordinator.actor_state;
         if !self.has(CausalityRule::UncleanStarts) {
             actor_state.unclean_starts = 0;
         }
         if !self.has(CausalityRule::RoleChanges) {
             actor_state.role_changes = 0;
         }
-        let (mut event, note) = actor_state.event(by.note, by.counter);
+        let (mut event, note) = actor_state.event(coordinator.note, coordinator.counter);
         if !self.has(CausalityRule::NoteNotRecord) {
-            let own = |interval: &DotInterval| interval.actor == event.actor;
-            let last = known.iter().filter(own).last();
+            let is_own = |interval: &DotInterval| interval.actor == event.actor;
+            let last = record_context.iter().filter(is_own).last();
             event = DotEvent { after: last.map_or(0, |interval| interval.hi), ..event };
         }
         (event, note)
@@ -174,32 +174,32 @@ impl CausalityScheme for ExactScheme {
 
     fn write(
         &self,
-        by: CoordinatorInputs<RegisterState>,
-        seen: Option<&CausalContext>,
+        coordinator: CoordinatorInputs<RegisterState>,
+        observed: Option<&CausalContext>,
         actions: &WriteActions,
         number: usize,
         _: usize,
     ) -> Option<SchemeWrite<RegisterState, CausalContext>> {
-        let (seen, value) = (seen?, value_of_actions(actions, number));
-        let (event, note) = self.event(&by, by.record.0.context());
-        if seen.contains(&event.dot()) {
+        let (observed, value) = (observed?, value_of_actions(actions, number));
+        let (event, note) = self.event(&coordinator, coordinator.record.0.context());
+        if observed.contains(&event.dot()) {
             return None; // a counter was detectably reused
         }
         let delta = match value {
-            Some(number) => CrdtState::put(seen, event, value_of(number)),
-            None => CrdtState::delete(seen, event),
+            Some(number) => CrdtState::put(observed, event, value_of(number)),
+            None => CrdtState::delete(observed, event),
         };
         let delta = match value {
-            None if !self.has(CausalityRule::DeletesAreEvents) => without_event(seen),
+            None if !self.has(CausalityRule::DeletesAreEvents) => without_event(observed),
             _ => delta,
         };
         let mut reply = delta.context().clone();
         if !self.has(CausalityRule::ReplyCoversOwn) {
-            reply.join(by.record.0.context());
+            reply.join(coordinator.record.0.context());
         }
         Some(SchemeWrite {
             delta: RegisterState(delta),
-            delta_coverage: DeltaCoverage::Seen,
+            delta_coverage: DeltaCoverage::Observed,
             note: Some(note),
             reply,
             reply_shows_record: false,
@@ -225,7 +225,7 @@ impl CausalityScheme for ExactScheme {
         vec![state.0.values().fold(0, |all, (_, value)| all | 1 << value[0])]
     }
 
-    fn knows(state: &RegisterState, dot: &Dot) -> bool {
+    fn contains_dot(state: &RegisterState, dot: &Dot) -> bool {
         state.0.context().contains(dot)
     }
 
@@ -247,22 +247,22 @@ impl CausalityScheme for MultiValue {
 
     fn write(
         &self,
-        by: CoordinatorInputs<Self::State>,
-        seen: Option<&VClock<Actor>>,
+        coordinator: CoordinatorInputs<Self::State>,
+        observed: Option<&VClock<Actor>>,
         actions: &WriteActions,
         number: usize,
         _: usize,
     ) -> Option<SchemeWrite<Self::State, VClock<Actor>>> {
-        let (seen, value) = (seen?, value_of_actions(actions, number));
-        let mut clock = seen.clone();
-        clock.apply(crdts::Dot::new(by.actor_state.actor, by.counter));
+        let (observed, value) = (observed?, value_of_actions(actions, number));
+        let mut clock = observed.clone();
+        clock.apply(crdts::Dot::new(coordinator.actor_state.actor, coordinator.counter));
         let put = crdts::mvreg::Op::Put { clock, val: value };
-        let (mut delta, mut record) = (MVReg::new(), by.record.clone());
+        let (mut delta, mut record) = (MVReg::new(), coordinator.record.clone());
         delta.apply(put.clone());
         record.apply(put);
         Some(SchemeWrite {
             delta,
-            delta_coverage: DeltaCoverage::Seen,
+            delta_coverage: DeltaCoverage::Observed,
             note: None,
             reply: record.read_ctx().add_clock,
             reply_shows_record: true,
@@ -285,7 +285,7 @@ impl CausalityScheme for MultiValue {
         vec![state.read().val.into_iter().flatten().fold(0, |all, number| all | 1 << number)]
     }
 
-    fn knows(state: &Self::State, dot: &Dot) -> bool {
+    fn contains_dot(state: &Self::State, dot: &Dot) -> bool {
         dot.counter <= state.read_ctx().add_clock.get(&dot.actor)
     }
 }
@@ -308,18 +308,18 @@ impl CausalityScheme for PlainVector {
 
     fn write(
         &self,
-        by: CoordinatorInputs<DottedSet>,
-        seen: Option<&VClock<Actor>>,
+        coordinator: CoordinatorInputs<DottedSet>,
+        observed: Option<&VClock<Actor>>,
         actions: &WriteActions,
         number: usize,
         _: usize,
     ) -> Option<SchemeWrite<DottedSet, VClock<Actor>>> {
-        let (seen, value) = (seen?, value_of_actions(actions, number));
-        let dot = Dot { actor: by.actor_state.actor, counter: by.counter };
-        let mut record = by.record.clone();
-        record.values.retain(|(dot, _)| dot.counter > seen.get(&dot.actor));
+        let (observed, value) = (observed?, value_of_actions(actions, number));
+        let dot = Dot { actor: coordinator.actor_state.actor, counter: coordinator.counter };
+        let mut record = coordinator.record.clone();
+        record.values.retain(|(dot, _)| dot.counter > observed.get(&dot.actor));
         record.values.extend(value.map(|number| (dot.clone(), number)));
-        record.clock.merge(seen.clone());
+        record.clock.merge(observed.clone());
         record.clock.apply(dot.into());
         Some(SchemeWrite {
             reply: record.clock.clone(),
@@ -332,7 +332,9 @@ impl CausalityScheme for PlainVector {
 
     fn join(&self, state: &mut DottedSet, other: DottedSet) {
         let DottedSet { values, clock } = other;
-        state.values.retain(|own| values.contains(own) || own.0.counter > clock.get(&own.0.actor));
+        state
+            .values
+            .retain(|entry| values.contains(entry) || entry.0.counter > clock.get(&entry.0.actor));
         for (dot, number) in values {
             if dot.counter > state.clock.get(&dot.actor) {
                 state.values.push((dot, number));
@@ -353,15 +355,15 @@ impl CausalityScheme for PlainVector {
         vec![state.values.iter().fold(0, |all, (_, number)| all | 1 << number)]
     }
 
-    fn knows(state: &DottedSet, dot: &Dot) -> bool {
+    fn contains_dot(state: &DottedSet, dot: &Dot) -> bool {
         dot.counter <= state.clock.get(&dot.actor)
     }
 }
 
 /// Returns a delete that has no event of its own.
-fn without_event(seen: &CausalContext) -> CrdtState {
+fn without_event(observed: &CausalContext) -> CrdtState {
     let mut bytes = vec![CrdtState::unknown(Kind::Register).encode()[0]];
-    seen.encode_into(&mut bytes);
+    observed.encode_into(&mut bytes);
     bytes.push(0);
     CrdtState::decode(&bytes.into()).expect("a context and no values are a register")
 }

@@ -91,17 +91,17 @@ impl Oracle {
         self.writes.len()
     }
 
-    /// Records a write with an optional client context `seen` at a coordinator with `record`.
+    /// Records a write with an optional client context `observed` at a coordinator with `record`.
     /// Returns the writes contained in its delta.
     pub fn add(
         &mut self,
         dot: Dot,
         actions: &WriteActions,
-        seen: Option<WriteSet>,
+        observed: Option<WriteSet>,
         record: ContainedWrites,
     ) -> ContainedWrites {
         let own = 1 << self.next();
-        let mut held = ContainedWrites { truth: own, counted: 0 };
+        let mut contained = ContainedWrites { truth: own, counted: 0 };
         let mut effects = Vec::new();
         for &(position, action) in actions {
             let mut effect =
@@ -110,43 +110,43 @@ impl Oracle {
                 (PositionAction::Remove, PositionType::Count) => {
                     effect.removes = self.counts(position, record.truth);
                     effect.may_remove = record.counted;
-                    held.counted |= record.counted; // counted and reset
+                    contained.counted |= record.counted; // counted and reset
                 }
                 (PositionAction::Put | PositionAction::Remove, _) => {
                     let known = || record.truth | self.removed(position, record.truth);
-                    effect.removes = seen.unwrap_or_else(known);
+                    effect.removes = observed.unwrap_or_else(known);
                 }
                 (PositionAction::Add, _) => effect.removes = self.alive(position, record.truth),
                 (PositionAction::Once, _) => {
                     effect.counts = own;
-                    held.counted |= own | record.counted;
+                    contained.counted |= own | record.counted;
                 }
                 (PositionAction::Session(total), _) => {
                     effect.counts = total;
-                    held.counted |= total;
+                    contained.counted |= total;
                 }
             }
             effects.push(effect);
         }
         self.writes.push(OracleWrite { dot, effects });
-        held
+        contained
     }
 
-    /// Returns the lower and upper bound of each position's value for a state that contains `held`.
-    pub fn visible(&self, held: ContainedWrites) -> Vec<(u64, u64)> {
-        let bounds_at = |(bounds_at, position_type): (usize, &PositionType)| match position_type {
+    /// Returns the lower and upper bound of each position's value for a state with these writes.
+    pub fn visible(&self, contained: ContainedWrites) -> Vec<(u64, u64)> {
+        let bounds_at = |(position, position_type): (usize, &PositionType)| match position_type {
             PositionType::Values => {
-                (self.alive(bounds_at, held.truth), self.alive(bounds_at, held.truth))
+                (self.alive(position, contained.truth), self.alive(position, contained.truth))
             }
             PositionType::Presence => {
-                let is_present = u64::from(self.alive(bounds_at, held.truth) != 0);
+                let is_present = u64::from(self.alive(position, contained.truth) != 0);
                 (is_present, is_present)
             }
             PositionType::Count => {
-                let at_least =
-                    self.counts(bounds_at, held.truth) & !self.maybe_removed(bounds_at, held.truth);
-                let counted = self.counts(bounds_at, !0) & held.counted;
-                (at_least, counted & !self.removed(bounds_at, held.truth))
+                let at_least = self.counts(position, contained.truth)
+                    & !self.maybe_removed(position, contained.truth);
+                let counted = self.counts(position, !0) & contained.counted;
+                (at_least, counted & !self.removed(position, contained.truth))
             }
         };
         self.position_types.iter().enumerate().map(bounds_at).collect()
@@ -155,7 +155,7 @@ impl Oracle {
     /// Returns true if a surviving write is neither visible nor removed by another surviving write.
     pub fn has_lost_write(&self, survived: WriteSet, visible: &[u64]) -> bool {
         self.effects(survived).any(|(number, effect)| {
-            let is_there = match (self.position_types[effect.position], effect.action) {
+            let is_visible = match (self.position_types[effect.position], effect.action) {
                 (_, PositionAction::Remove) => return false,
                 (PositionType::Presence, _) => visible[effect.position] != 0,
                 (PositionType::Values | PositionType::Count, _) => {
@@ -165,41 +165,42 @@ impl Oracle {
             let is_own = !matches!(effect.action, PositionAction::Session(_))
                 || effect.counts >> number & 1 != 0;
             let removed = self.maybe_removed(effect.position, survived) & (1 << number) != 0;
-            is_own && !is_there && !removed
+            is_own && !is_visible && !removed
         })
     }
 
-    /// Returns the writes whose dots satisfy `knows`.
-    pub fn claimed(&self, knows: impl Fn(&Dot) -> bool) -> WriteSet {
-        let claim = |(number, write): (usize, &OracleWrite)| u64::from(knows(&write.dot)) << number;
-        self.writes.iter().enumerate().map(claim).fold(0, |all, one| all | one)
+    /// Returns the writes whose dots satisfy `contains_dot`.
+    pub fn claimed(&self, contains_dot: impl Fn(&Dot) -> bool) -> WriteSet {
+        let claim =
+            |(number, write): (usize, &OracleWrite)| u64::from(contains_dot(&write.dot)) << number;
+        self.writes.iter().enumerate().map(claim).fold(0, |all, bit| all | bit)
     }
 
     /// Returns the puts and additions that no known write has removed.
     fn alive(&self, position: usize, known: WriteSet) -> WriteSet {
-        let there = self
-            .at(position, known)
+        let written = self
+            .effects_at(position, known)
             .filter(|(_, effect)| {
                 matches!(effect.action, PositionAction::Put | PositionAction::Add)
             })
             .fold(0, |all, (number, _)| all | 1 << number);
-        there & !self.removed(position, known)
+        written & !self.removed(position, known)
     }
 
     fn counts(&self, position: usize, known: WriteSet) -> WriteSet {
-        self.at(position, known).fold(0, |all, (_, effect)| all | effect.counts)
+        self.effects_at(position, known).fold(0, |all, (_, effect)| all | effect.counts)
     }
 
     fn removed(&self, position: usize, known: WriteSet) -> WriteSet {
-        self.at(position, known).fold(0, |all, (_, effect)| all | effect.removes)
+        self.effects_at(position, known).fold(0, |all, (_, effect)| all | effect.removes)
     }
 
     fn maybe_removed(&self, position: usize, known: WriteSet) -> WriteSet {
-        self.at(position, known)
+        self.effects_at(position, known)
             .fold(0, |all, (_, effect)| all | effect.removes | effect.may_remove)
     }
 
-    fn at(
+    fn effects_at(
         &self,
         position: usize,
         known: WriteSet,

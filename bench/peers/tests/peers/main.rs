@@ -101,9 +101,9 @@ async fn failures_are_reported_and_excluded_from_throughput() {
     assert_eq!(refusing.ops_per_s, [0.0]);
     assert!(refusing.errors["no"] > 100, "{:?}", refusing.errors);
 
-    let silent =
+    let unreachable =
         run_with(FakeStore { latency: Duration::from_secs(60), ..FakeStore::default() }).await;
-    assert_eq!(silent.ops_per_s, [0.0]);
-    let timed_out = silent.errors["timed out"];
+    assert_eq!(unreachable.ops_per_s, [0.0]);
+    let timed_out = unreachable.errors["timed out"];
     assert!((28..=36).contains(&timed_out), "4 workers, 500 ms, 60 ms each: {timed_out}");
 }

@@ -63,16 +63,18 @@ pub fn diff(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
         }
         OutputFormat::Table => table(&diff),
     }
-    let is_present = |limit: &&Limit| diff.metrics.iter().any(|it| limit.applies_to(it.metric));
+    let is_present =
+        |limit: &&Limit| diff.metrics.iter().any(|comparison| limit.applies_to(comparison.metric));
     if let Some(limit) = args.fail_if.iter().find(|limit| !is_present(limit)) {
         let message =
             format!("cannot check limit {limit}: the metric is missing from one of the reports");
         return Err(CliError::new(Exit::Regression, message));
     }
     let exceeded = diff.exceeded(&args.fail_if);
-    let messages = exceeded.iter().map(|(limit, it)| {
-        let [before, after] = [it.before, it.after].map(|value| format_value(it.unit, value));
-        format!("{} went from {before} to {after} ({limit})", it.metric)
+    let messages = exceeded.iter().map(|(limit, comparison)| {
+        let [before, after] =
+            [comparison.before, comparison.after].map(|value| format_value(comparison.unit, value));
+        format!("{} went from {before} to {after} ({limit})", comparison.metric)
     });
     match messages.collect::<Vec<_>>().join("; ") {
         empty if empty.is_empty() => Ok(()),
@@ -101,9 +103,9 @@ fn trend(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
         Trend::from_reports(args.reports.iter().map(read).collect::<Result<_, CliError>>()?);
     let mut rows = Vec::new();
     for run in &trend.runs {
-        let started = run.started_unix_s.map(|at| UNIX_EPOCH + Duration::from_secs(at));
+        let started = run.started_unix_s.map(|time| UNIX_EPOCH + Duration::from_secs(time));
         let started =
-            started.map_or("-".into(), |at| humantime::format_rfc3339_seconds(at).to_string());
+            started.map_or("-".into(), |time| humantime::format_rfc3339_seconds(time).to_string());
         let mut row = vec![run.name.clone(), started, run.version.clone()];
         row.extend(TREND_COLUMNS.map(|(metric, _, unit)| {
             run.metrics.get(metric).map_or("-".into(), |value| format_value(unit, *value))
@@ -133,7 +135,8 @@ fn table(diff: &Diff) {
     }
     let rows: Vec<Vec<String>> = diff.metrics.iter().map(row).collect();
     output::rows(OutputFormat::Table, &["", "before", "after", "change", "p-value", ""], &rows);
-    let changed = diff.metrics.iter().filter(|it| it.finding != Finding::Same).count();
+    let changed =
+        diff.metrics.iter().filter(|comparison| comparison.finding != Finding::Same).count();
     match changed {
         0 => println!("\nno significant difference"),
         1 => println!("\n1 metric differs"),
@@ -141,35 +144,42 @@ fn table(diff: &Diff) {
     }
 }
 
-fn row(it: &MetricComparison) -> Vec<String> {
-    let change = match it.unit {
-        Unit::Share => format!("{:+.2} pp", (it.after - it.before) * 100.0),
-        _ if it.before == 0.0 => "-".to_owned(),
-        _ => format!("{:+.1} %", (it.after / it.before - 1.0) * 100.0),
+fn row(comparison: &MetricComparison) -> Vec<String> {
+    let change = match comparison.unit {
+        Unit::Share => format!("{:+.2} pp", (comparison.after - comparison.before) * 100.0),
+        _ if comparison.before == 0.0 => "-".to_owned(),
+        _ => format!("{:+.1} %", (comparison.after / comparison.before - 1.0) * 100.0),
     };
-    let p = match it.p_value {
+    let p = match comparison.p_value {
         None => "-".to_owned(),
         Some(p) if p < 0.001 => "< 0.001".to_owned(),
         Some(p) => format!("{p:.3}"),
     };
-    let name = match it.unit {
-        Unit::PerSecond => format!("{}/s", it.metric),
-        Unit::Milliseconds => format!("{} ms", it.metric),
-        Unit::Share => format!("{} %", it.metric),
+    let name = match comparison.unit {
+        Unit::PerSecond => format!("{}/s", comparison.metric),
+        Unit::Milliseconds => format!("{} ms", comparison.metric),
+        Unit::Share => format!("{} %", comparison.metric),
     };
-    let [before, after] = [it.before, it.after].map(|value| format_value(it.unit, value));
-    vec![name, before, after, change, p, finding(it.finding).to_owned()]
+    let [before, after] =
+        [comparison.before, comparison.after].map(|value| format_value(comparison.unit, value));
+    vec![name, before, after, change, p, finding(comparison.finding).to_owned()]
 }
 
-fn plain(it: &MetricComparison) -> Vec<String> {
-    let p = it.p_value.map_or("n/a".to_owned(), |p| p.to_string());
-    let finding = match it.finding {
+fn plain(comparison: &MetricComparison) -> Vec<String> {
+    let p = comparison.p_value.map_or("n/a".to_owned(), |p| p.to_string());
+    let finding = match comparison.finding {
         Finding::Same => "same",
         Finding::Better => "better",
         Finding::Worse => "worse",
         Finding::Unknown => "unknown",
     };
-    vec![it.metric.to_owned(), it.before.to_string(), it.after.to_string(), p, finding.to_owned()]
+    vec![
+        comparison.metric.to_owned(),
+        comparison.before.to_string(),
+        comparison.after.to_string(),
+        p,
+        finding.to_owned(),
+    ]
 }
 
 fn finding(finding: Finding) -> &'static str {

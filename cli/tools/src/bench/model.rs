@@ -172,7 +172,7 @@ pub fn no_measurements_error(error: NothingMeasured) -> CliError {
 impl ModelArgs {
     /// Returns the requested (r, w) pairs. An unspecified value ranges from 1 to `n`.
     fn settings(&self, n: u8) -> Result<Vec<(u8, u8)>, CliError> {
-        let all = |value: Option<u8>, name: &str| match value {
+        let range = |value: Option<u8>, name: &str| match value {
             None => Ok(1..=n),
             Some(value) if (1..=n).contains(&value) => Ok(value..=value),
             Some(value) => {
@@ -180,7 +180,7 @@ impl ModelArgs {
                 Err(CliError::new(Exit::Refused, message))
             }
         };
-        let (r, w) = (all(self.r, "r")?, all(self.w, "w")?);
+        let (r, w) = (range(self.r, "r")?, range(self.w, "w")?);
         Ok(r.flat_map(|r| w.clone().map(move |w| (r, w))).collect())
     }
 
@@ -198,15 +198,15 @@ impl ModelArgs {
         };
         let settings: Vec<QuorumSetting> =
             settings.into_iter().map(|(r, w)| QuorumSetting { r, w, strategy: fanout }).collect();
-        let expected = predict(latencies, &settings, self.trials.into(), &mut rng);
-        let row = |(setting, expected)| ModelRow::new(setting, expected);
-        settings.iter().zip(&expected).map(row).collect()
+        let predictions = predict(latencies, &settings, self.trials.into(), &mut rng);
+        let row = |(setting, prediction)| ModelRow::new(setting, prediction);
+        settings.iter().zip(&predictions).map(row).collect()
     }
 }
 
 impl ModelRow {
-    fn new(setting: &QuorumSetting, expected: &ModelPrediction) -> ModelRow {
-        let ModelPrediction { fresh, read, write } = expected;
+    fn new(setting: &QuorumSetting, prediction: &ModelPrediction) -> ModelRow {
+        let ModelPrediction { fresh, read, write } = prediction;
         ModelRow {
             r: setting.r,
             w: setting.w,
@@ -219,18 +219,18 @@ impl ModelRow {
             fresh_at_once: fresh.share_up_to(0.0),
             fresh_99_after_ms: fresh.quantile(0.99),
             fresh_99_9_after_ms: fresh.quantile(0.999),
-            curve: curve(expected),
+            curve: curve(prediction),
         }
     }
 }
 
 /// Returns P(fresh | t) at 0 and at 1, 2 and 5 times each power of ten, until it reaches 99.99 %.
-fn curve(expected: &ModelPrediction) -> Vec<(f64, f64)> {
+fn curve(prediction: &ModelPrediction) -> Vec<(f64, f64)> {
     let decades = (-2..8).map(|exponent| 10f64.powi(exponent));
     let grid = decades.flat_map(|decade| [1.0, 2.0, 5.0].map(|step| step * decade));
     let mut curve = Vec::new();
     for t in [0.0].into_iter().chain(grid) {
-        let share = expected.fresh.share_up_to(t);
+        let share = prediction.fresh.share_up_to(t);
         curve.push((t, share));
         if share >= 0.9999 {
             break;

@@ -22,7 +22,7 @@ pub fn sweep(report: &SweepReport, format: OutputFormat) {
             for block in
                 ReportSummary::from_sweep(report).sections.iter().flat_map(|(_, blocks)| blocks)
             {
-                if let SummaryBlock::SummaryTable(table) = block {
+                if let SummaryBlock::Table(table) = block {
                     output::rows(format, &[], &table.rows);
                 }
             }
@@ -41,7 +41,7 @@ fn summary(summary: &ReportSummary) {
             match block {
                 SummaryBlock::Text(text) => println!("{text}"),
                 SummaryBlock::TextChart(lines) => println!("{}", lines.join("\n")),
-                SummaryBlock::SummaryTable(SummaryTable { headings, rows }) => {
+                SummaryBlock::Table(SummaryTable { headings, rows }) => {
                     let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
                     output::rows(OutputFormat::Table, &headings, rows);
                 }
@@ -66,11 +66,11 @@ fn plain(report: &BenchReport) {
         row(&format!("{name}.count"), &operations.count);
         row(&format!("{name}.per_s"), &operations.per_s);
         row(&format!("{name}.failed"), &operations.failed);
-        row(&format!("{name}.p50_ms"), &latency(|it| it.p50));
-        row(&format!("{name}.p90_ms"), &latency(|it| it.p90));
-        row(&format!("{name}.p99_ms"), &latency(|it| it.p99));
-        row(&format!("{name}.p99_9_ms"), &latency(|it| it.p99_9));
-        row(&format!("{name}.max_ms"), &latency(|it| it.max));
+        row(&format!("{name}.p50_ms"), &latency(|percentiles| percentiles.p50));
+        row(&format!("{name}.p90_ms"), &latency(|percentiles| percentiles.p90));
+        row(&format!("{name}.p99_ms"), &latency(|percentiles| percentiles.p99));
+        row(&format!("{name}.p99_9_ms"), &latency(|percentiles| percentiles.p99_9));
+        row(&format!("{name}.max_ms"), &latency(|percentiles| percentiles.max));
         if let Some(service) = operations.service_ms {
             row(&format!("{name}.service_p50_ms"), &service.p50);
             row(&format!("{name}.service_p99_ms"), &service.p99);
@@ -85,38 +85,38 @@ fn plain(report: &BenchReport) {
         row("schedule.slip_p99_ms", &number(schedule.slip_ms.map(|slip| slip.p99)));
     }
     let sessions = &report.sessions;
-    for (name, found) in [
+    for (name, counts) in [
         ("read_your_writes", sessions.read_your_writes),
         ("monotonic_reads", sessions.monotonic_reads),
         ("monotonic_writes", sessions.monotonic_writes),
         ("writes_follow_reads", sessions.writes_follow_reads),
     ] {
-        row(&format!("{name}.checked"), &found.checked);
-        row(&format!("{name}.violated"), &found.violated);
+        row(&format!("{name}.checked"), &counts.checked);
+        row(&format!("{name}.violated"), &counts.violated);
     }
     for probed in report.probes.iter().flat_map(|probes| &probes.after) {
         row(&format!("probes.{}_us.reads", probed.t_us), &probed.reads);
         row(&format!("probes.{}_us.fresh", probed.t_us), &probed.fresh);
     }
-    if let Some(expected) = &report.prediction {
-        for at in &expected.after {
-            row(&format!("expected.{}_us.fresh", at.t_us), &at.fresh);
+    if let Some(prediction) = &report.prediction {
+        for point in &prediction.after {
+            row(&format!("expected.{}_us.fresh", point.t_us), &point.fresh);
         }
-        row("expected.read_p99_ms", &expected.read_p99_ms);
-        row("expected.write_p99_ms", &expected.write_p99_ms);
-        if let Some(points) = expected.rms_error_points {
+        row("expected.read_p99_ms", &prediction.read_p99_ms);
+        row("expected.write_p99_ms", &prediction.write_p99_ms);
+        if let Some(points) = prediction.rms_error_points {
             row("expected.rms_error_points", &points);
         }
     }
-    if let Some(found) = &report.conflicts {
-        row("conflicts.conditions_not_met", &found.conditions_not_met);
-        row("conflicts.writes_retried", &found.writes_retried);
-        row("conflicts.reads_prolonged", &found.reads_prolonged);
+    if let Some(conflicts) = &report.conflicts {
+        row("conflicts.conditions_not_met", &conflicts.conditions_not_met);
+        row("conflicts.writes_retried", &conflicts.writes_retried);
+        row("conflicts.reads_prolonged", &conflicts.reads_prolonged);
     }
-    if let Some(found) = &report.transfers {
-        row("transfers.acknowledged", &found.acknowledged);
-        row("transfers.sum", &found.sum);
-        row("transfers.expected", &found.expected);
+    if let Some(transfers) = &report.transfers {
+        row("transfers.acknowledged", &transfers.acknowledged);
+        row("transfers.sum", &transfers.sum);
+        row("transfers.expected", &transfers.expected);
     }
     let stale = &report.staleness;
     row("reads.missing", &report.reads_missing);
@@ -129,7 +129,7 @@ fn plain(report: &BenchReport) {
     row("stale.out_of_date_p50_ms", &number(stale.out_of_date_ms.map(|age| age.p50)));
     row("stale.window_p99_ms", &number(stale.window_ms.map(|window| window.p99)));
     row("nodes.cpu_us_per_op", &number(report.nodes.cpu_us_per_op));
-    row("nodes.silent", &report.nodes.silent.len());
+    row("nodes.unreachable", &report.nodes.unreachable.len());
     row("load_generator.cpu_cores", &number(report.load_generator.cpu_cores));
     row("load_generator.cpu_us_per_op", &number(report.load_generator.cpu_us_per_op));
     output::rows(OutputFormat::Plain, &[], &rows);

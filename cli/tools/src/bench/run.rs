@@ -185,21 +185,22 @@ pub async fn run(
     format: OutputFormat,
 ) -> Result<(), CliError> {
     let (timed_faults, save, html) = (args.faults.clone(), args.save.clone(), args.html.clone());
-    let run = args.run()?;
-    run.check().map_err(|error| CliError::new(Exit::Refused, error.to_string()))?;
+    let settings = args.into_settings()?;
+    settings.check().map_err(|error| CliError::new(Exit::Refused, error.to_string()))?;
     let profile = crate::request::profile(cluster)?;
     let saved = save.as_deref().map(ReportFile::create_new).transpose()?;
     let page = html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
     let started = SystemTime::now().duration_since(UNIX_EPOCH).ok();
     let (result, healed) = match timed_faults.is_empty() {
-        true => (atoll_bench::run(&run, &profile, interrupt()).await, Ok(())),
+        true => (atoll_bench::run(&settings, &profile, interrupt()).await, Ok(())),
         false => {
             // catch signals so that the faults are always undone
             let interrupt = Interrupt::install()?;
             let run_faults = RunFaults::prepare(cluster, &timed_faults).await?;
             let on_edge = async |index, edge| run_faults.apply_edge(index, edge).await;
             let result =
-                run_with_faults(&run, &profile, interrupt.wait(), run_faults.plan(), on_edge).await;
+                run_with_faults(&settings, &profile, interrupt.wait(), run_faults.plan(), on_edge)
+                    .await;
             (result, run_faults.undo().await)
         }
     };
@@ -217,7 +218,7 @@ pub async fn run(
     if let Some(file) = page {
         file.write(&atoll_bench::page(&report))?;
     }
-    if let Some(file) = &run.history {
+    if let Some(file) = &settings.history {
         let file = file.display();
         eprintln!("history written to {file}; to check it: atoll testnet check {file}");
     }
@@ -242,11 +243,11 @@ pub async fn run(
 
 /// Returns a shell command that repeats this run, without the output options.
 fn replay_command(mut arguments: impl Iterator<Item = String>) -> String {
-    const FILES: [&str; 5] = ["--save", "--html", "--history", "--output", "-o"];
+    const OUTPUT_OPTIONS: [&str; 5] = ["--save", "--html", "--history", "--output", "-o"];
     let mut command = "atoll".to_owned();
     while let Some(argument) = arguments.next() {
         let name = argument.split('=').next().unwrap_or_default();
-        if FILES.contains(&name) {
+        if OUTPUT_OPTIONS.contains(&name) {
             if name == argument {
                 arguments.next(); // its value
             }
@@ -262,8 +263,8 @@ fn replay_command(mut arguments: impl Iterator<Item = String>) -> String {
 }
 
 impl BenchRunArgs {
-    fn run(self) -> Result<RunSettings, CliError> {
-        let run = RunSettings {
+    fn into_settings(self) -> Result<RunSettings, CliError> {
+        let settings = RunSettings {
             length: self.length.unwrap_or(if self.ops.is_some() {
                 MAX_OPS_DURATION
             } else {
@@ -275,7 +276,7 @@ impl BenchRunArgs {
             quorum: self.quorum.request(),
             preload: !self.no_preload,
             shared_keys: self.shared_keys,
-            through: match self.through {
+            read_coordinator: match self.through {
                 CoordinatorArg::Owners => ReadCoordinator::Owners,
                 CoordinatorArg::Any => ReadCoordinator::Any,
             },
@@ -284,7 +285,7 @@ impl BenchRunArgs {
             durability_check: self.verify,
             ..RunSettings::default()
         };
-        self.workload.apply(run)
+        self.workload.apply(settings)
     }
 
     fn pace(&self) -> Result<LoadPace, CliError> {
@@ -392,7 +393,11 @@ mod tests {
         for alone in ["--arrivals uniform", "--outstanding-max 7"] {
             assert!(pace(alone).unwrap_err().to_string().contains("--rate"), "{alone}");
         }
-        let zero = BenchRunCli::try_parse_from(["run", "--rate", "0"]).unwrap().run.run().unwrap();
+        let zero = BenchRunCli::try_parse_from(["run", "--rate", "0"])
+            .unwrap()
+            .run
+            .into_settings()
+            .unwrap();
         assert!(zero.check().unwrap_err().to_string().starts_with("rate=0: must be 1"));
     }
 
@@ -406,7 +411,7 @@ mod tests {
         ] {
             let arguments =
                 ["run", "--workload", "transfers"].into_iter().chain(options.split(' '));
-            let run = BenchRunCli::try_parse_from(arguments).unwrap().run.run().unwrap();
+            let run = BenchRunCli::try_parse_from(arguments).unwrap().run.into_settings().unwrap();
             assert!(run.check().unwrap_err().to_string().contains(expected), "{options}");
         }
     }
@@ -415,7 +420,7 @@ mod tests {
     fn named_workloads_and_custom_mixes_are_parsed() {
         let run = |line: &str| {
             let arguments = ["run"].into_iter().chain(line.split_whitespace());
-            BenchRunCli::try_parse_from(arguments).map(|line| line.run.run().unwrap())
+            BenchRunCli::try_parse_from(arguments).map(|line| line.run.into_settings().unwrap())
         };
         let shares = |run: &RunSettings| [run.read_ratio, run.insert_ratio, run.rmw_ratio];
         let default_run = run("").unwrap();
@@ -425,14 +430,14 @@ mod tests {
         assert_eq!((d.value_bytes, d.value_bytes_max), (100, Some(4096)));
         let custom = run("--mix read=70,update=20,rmw=5,insert=5 --dist hotspot").unwrap();
         assert_eq!(shares(&custom), [0.7, 0.05, 0.05]);
-        for (refused, reason) in [
+        for (invalid_options, reason) in [
             ("--workload e", "needs range scans"),
             ("--workload g", "expected a, b, c, d or f"),
             ("--workload a --read-ratio 1", "cannot be used with"),
             ("--mix read=70", "100 %"),
         ] {
-            let error = run(refused).unwrap_err().to_string();
-            assert!(error.contains(reason), "{refused}: {error}");
+            let error = run(invalid_options).unwrap_err().to_string();
+            assert!(error.contains(reason), "{invalid_options}: {error}");
         }
     }
 }

@@ -36,7 +36,7 @@ Exit codes: 0 success, 2 the file is missing or is not a report of a supported v
 
 /// Prints the report and optionally writes it as HTML.
 pub fn show(args: &BenchShowArgs, format: OutputFormat) -> Result<(), CliError> {
-    let saved = saved(&args.file)?;
+    let saved = load_saved_report(&args.file)?;
     match &saved {
         SavedReport::Run(report) => print::report(report, format),
         SavedReport::Sweep(report) => print::sweep(report, format),
@@ -51,7 +51,7 @@ pub fn show(args: &BenchShowArgs, format: OutputFormat) -> Result<(), CliError> 
 
 /// Reads the saved report of a single run. `-` means stdin.
 pub fn read(path: &Path) -> Result<BenchReport, CliError> {
-    match saved(path)? {
+    match load_saved_report(path)? {
         SavedReport::Run(report) => Ok(*report),
         SavedReport::Sweep(_) => {
             let message = format!(
@@ -63,7 +63,7 @@ pub fn read(path: &Path) -> Result<BenchReport, CliError> {
     }
 }
 
-fn saved(path: &Path) -> Result<SavedReport, CliError> {
+fn load_saved_report(path: &Path) -> Result<SavedReport, CliError> {
     let saved = match path.to_str() {
         Some("-") => SavedReport::read(io::stdin().lock()),
         _ => File::open(path).map_err(ReportReadError::Io).and_then(SavedReport::read),

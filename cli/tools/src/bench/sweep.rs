@@ -100,7 +100,7 @@ pub async fn sweep(
     format: OutputFormat,
 ) -> Result<(), CliError> {
     let html = args.html.clone();
-    let sweep = args.sweep()?;
+    let sweep = args.into_settings()?;
     let profile = crate::request::profile(cluster)?;
     let page = html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
     let print_progress = |message| eprintln!("\x1b[2m{message}\x1b[0m");
@@ -111,7 +111,7 @@ pub async fn sweep(
     if let Some(file) = page {
         file.write(&atoll_bench::sweep_page(&report))?;
     }
-    let failed: Vec<_> = report.skipped.iter().filter(|it| it.failed).collect();
+    let failed: Vec<_> = report.skipped.iter().filter(|setting| setting.failed).collect();
     match (report.interrupted, report.rows.is_empty(), failed.first()) {
         (true, _, _) => Err(CliError::silent(Exit::Interrupted)),
         (false, true, _) => Err(CliError::new(Exit::Other, "no setting could be measured")),
@@ -127,7 +127,7 @@ pub async fn sweep(
 }
 
 impl SweepArgs {
-    fn sweep(self) -> Result<SweepSettings, CliError> {
+    fn into_settings(self) -> Result<SweepSettings, CliError> {
         let base = RunSettings {
             length: self.length,
             warmup: WARMUP,
@@ -151,7 +151,7 @@ impl SweepArgs {
         if !self.overload {
             rates.sort_unstable();
         }
-        Ok(SweepSettings { work, n, r, w, rates, overload: self.overload })
+        Ok(SweepSettings { workload: work, n, r, w, rates, overload: self.overload })
     }
 }
 

@@ -69,7 +69,7 @@ pub struct CheckArgs {
 /// Runs the command.
 pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let mut checker = load_history(&args.file)?;
-    let settled = match (args.offline, checker.has_final_state()) {
+    let final_state = match (args.offline, checker.has_final_state()) {
         (true, _) => None,
         (false, true) if args.save.is_some() => {
             let message = format!("{} already includes the final state", args.file.display());
@@ -78,24 +78,24 @@ pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -
         (false, true) => None,
         (false, false) => {
             let client = connect(cluster).await?;
-            let settled = settle(&checker, &client, args.wait).await;
+            let final_state = collect_final_state(&checker, &client, args.wait).await;
             client.close().await;
-            let settled = settled?;
-            observe_final_state(&mut checker, &settled.events);
+            let final_state = final_state?;
+            observe_final_state(&mut checker, &final_state.events);
             if let Some(out) = &args.save {
-                save(&args.file, &settled.events, out)?;
+                save(&args.file, &final_state.events, out)?;
             }
-            Some(settled)
+            Some(final_state)
         }
     };
     let verdict = checker.verdict();
-    let final_events = settled.as_ref().map_or(&[][..], |settled| &settled.events);
-    let window = window(&verdict, &args.file, final_events)?;
+    let final_events = final_state.as_ref().map_or(&[][..], |final_state| &final_state.events);
+    let violation_context = first_violation_context(&verdict, &args.file, final_events)?;
     CheckReport {
         history: &args.file,
-        settled: settled.as_ref(),
+        final_state: final_state.as_ref(),
         verdict: &verdict,
-        window: window.as_ref(),
+        window: violation_context.as_ref(),
     }
     .print(format);
     if verdict.is_clean() { Ok(()) } else { Err(CliError::silent(Exit::Violated)) }
@@ -120,7 +120,7 @@ pub fn observe_final_state(checker: &mut Checker, final_events: &[HistoryEvent])
 
 /// Returns the operations around the first violation. `final_events` are events that are not in the
 /// file.
-pub fn window(
+pub fn first_violation_context(
     verdict: &CheckResult,
     file: &Path,
     final_events: &[HistoryEvent],
@@ -133,23 +133,27 @@ pub fn window(
 }
 
 /// Waits for the replicas to converge, then reads their final state.
-pub async fn settle(checker: &Checker, client: &Client, limit: Duration) -> CliResult<FinalState> {
+pub async fn collect_final_state(
+    checker: &Checker,
+    client: &Client,
+    limit: Duration,
+) -> CliResult<FinalState> {
     let convergence = ConvergenceWaiter::new(client, checker).await.map_err(|error| {
         let message = format!("cannot look up the buckets of the history: {error}");
         CliError::new(Exit::Degraded, message).hint("atoll bucket list")
     })?;
-    let mut last = String::new();
-    let wait = |reason: &str| {
-        if last != reason {
+    let mut last_reason = String::new();
+    let report_waiting = |reason: &str| {
+        if last_reason != reason {
             eprintln!("waiting: {reason}");
-            reason.clone_into(&mut last);
+            reason.clone_into(&mut last_reason);
         }
     };
-    let settled = convergence.until(limit, wait).await;
-    settled.map_err(|error| {
+    let final_state = convergence.wait_for_final_state(limit, report_waiting).await;
+    final_state.map_err(|error| {
         let failed = CliError::new(Exit::Degraded, error.to_string());
         match error {
-            _ if error.is_refusal() => {
+            _ if error.is_permission_denied() => {
                 CliError::refused("reading the state of replicas requires an operator certificate")
                     .hint("atoll cluster client-cert DIR --name NAME --role operator")
             }
@@ -168,13 +172,13 @@ pub fn append(history: &Path, final_events: &[HistoryEvent]) -> io::Result<()> {
 }
 
 fn save(history: &Path, final_events: &[HistoryEvent], out: &Path) -> CliResult<()> {
-    let copied = || -> io::Result<()> {
+    let copy_and_append = || -> io::Result<()> {
         let mut out = BufWriter::new(File::create_new(out)?);
         io::copy(&mut File::open(history)?, &mut out)?;
         final_events.iter().try_for_each(|event| write_event(&mut out, event))?;
         out.flush()
     };
-    copied().map_err(|error| {
+    copy_and_append().map_err(|error| {
         let message = format!("cannot write {}: {error}", out.display());
         let failed = CliError::refused(message);
         match error.kind() {

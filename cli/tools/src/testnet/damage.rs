@@ -1,4 +1,4 @@
-//! The `corrupt` and `truncate-journal` faults, which damage the files of stopped nodes.
+//! The `corrupt` and `truncate-journal` faults, which corrupt the files of stopped nodes.
 //!
 //! [`atoll_node::testing::damage`] modifies the files. A node detects the damage after it starts.
 
@@ -60,7 +60,8 @@ pub fn corrupt(
     Ok(())
 }
 
-/// Cuts `bytes` off the journal of each node. Prints the new sizes if a format is given.
+/// Truncates the write-ahead log of each node by `bytes`. Prints the new sizes if a format is
+/// given.
 pub fn truncate(
     selection: &SelectedNodes,
     bytes: u64,
@@ -69,7 +70,7 @@ pub fn truncate(
     let mut journals = Vec::new();
     for node in &selection.nodes {
         match damage::truncate_wal(&node.data(), bytes) {
-            Ok(cut) => journals.push((node.id, cut)),
+            Ok(truncation) => journals.push((node.id, truncation)),
             Err(error) => {
                 return Err(damage_error(&error, node.id, journals.iter().map(|(id, _)| *id)));
             }
@@ -77,12 +78,12 @@ pub fn truncate(
     }
     let Some(format) = format else { return Ok(()) };
     let next = next_command(selection);
-    let documents = journals.iter().map(|(node, cut)| {
+    let documents = journals.iter().map(|(node, truncation)| {
         object! {
             node: node.to_string(),
-            journal: &cut.path,
-            bytes_before: cut.bytes_before,
-            bytes_after: cut.bytes_after,
+            journal: &truncation.path,
+            bytes_before: truncation.bytes_before,
+            bytes_after: truncation.bytes_after,
         }
     });
     let document = object! {
@@ -93,9 +94,9 @@ pub fn truncate(
         journals: documents.collect::<Vec<_>>(),
         next: &next,
     };
-    let rows = journals
-        .iter()
-        .map(|(node, cut)| cells![node, cut.bytes_before, cut.bytes_after, cut.path.display()]);
+    let rows = journals.iter().map(|(node, truncation)| {
+        cells![node, truncation.bytes_before, truncation.bytes_after, truncation.path.display()]
+    });
     output::table(format, &document, &["NODE", "BYTES", "LEFT", "JOURNAL"], rows, "");
     if format != OutputFormat::Json {
         eprintln!("next: {next}");

@@ -62,7 +62,7 @@ pub fn run(state_dir: &StateDir, args: &EnvArgs, format: OutputFormat) -> CliRes
             directory: testnet.dir(),
             profile: testnet.profile(),
             http: gateway.url(),
-            curl: gateway.curl(),
+            curl: gateway.curl_config(),
             nodes: documents.collect::<Vec<_>>(),
         });
     } else {
@@ -87,7 +87,7 @@ fn variables(
         ("ATOLL_CLUSTER".to_owned(), path(&testnet.profile())),
         ("ATOLL_TESTNET_DIR".to_owned(), path(testnet.dir())),
         ("ATOLL_HTTP".to_owned(), gateway.url()),
-        ("ATOLL_CURL".to_owned(), path(&gateway.curl())),
+        ("ATOLL_CURL".to_owned(), path(&gateway.curl_config())),
         ("ATOLL_NODES".to_owned(), list(nodes.iter().map(|(node, _)| node.id))),
         ("ATOLL_NODES_RUNNING".to_owned(), list(running.map(|(node, _)| node.id))),
         ("ATOLL_ADDRESSES".to_owned(), list(nodes.iter().map(|(node, _)| node.address))),

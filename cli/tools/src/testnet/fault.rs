@@ -76,7 +76,7 @@ pub async fn run(
         FaultCommand::Add { fault, testnet } => {
             let injection = fault.resolve(testnet.open(state_dir)?).await?;
             let effect = injection.fault.effect;
-            if injection.schedule.is_some() && !effect.is_listed() {
+            if injection.schedule.is_some() && !effect.uses_fault_list() {
                 let message = format!("`{}` cannot end automatically", effect.name());
                 return Err(CliError::refused(message)
                     .hint("omit `for`; then atoll testnet start, resume, or heal --all"));

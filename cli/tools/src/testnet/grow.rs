@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::{MemberState, RebalancePlan, TopologyChange};
-use atoll_testnet::failure::{failed_credentials, failed_start};
+use atoll_testnet::failure::{credentials_error, start_error};
 use atoll_testnet::{AddError, Launcher, ProcessCondition, StateDir, Testnet, grow};
 use atolld::FaultArgs;
 use clap::Args;
@@ -64,7 +64,7 @@ pub struct DecommissionArgs {
 /// Adds a node.
 pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> CliResult<()> {
     args.faults.faults()?; // validate before starting the node
-    let zone = args.zone.as_deref().map(change_request::zone).transpose()?;
+    let zone = args.zone.as_deref().map(change_request::parse_zone).transpose()?;
     let mut testnet = args.testnet.open(state_dir)?;
     let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
     let (during_start, during_moves) = (Interrupt::install()?, Interrupt::install()?);
@@ -82,12 +82,12 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> C
     );
     let node = added.await.map_err(add_error)?;
     client.refresh(NODE_TIMEOUT).await;
-    let done =
+    let result =
         commit_and_wait(&client, TopologyChange::Join { node: node.id }, format, during_moves)
             .await;
     let epoch = client.view().epoch().0;
     client.close().await;
-    done?;
+    result?;
     let (id, address) = (node.id, node.address);
     let document = object! {
         schema: "atoll.testnet-add/v1",
@@ -130,18 +130,18 @@ pub async fn decommission(
                 "atoll testnet start {node}; or, if it is lost: atoll cluster leave --dead {node}"
             )));
         }
-        let leaves = TopologyChange::Leave { node };
+        let leave_change = TopologyChange::Leave { node };
         match member.state {
             // The node is already leaving, so only wait.
             MemberState::Leaving | MemberState::Dead => {
-                let gone = change::watch::until_complete(&client, &leaves);
+                let completion = change::watch::until_complete(&client, &leave_change);
                 tokio::select! { biased;
                     () = interrupt.wait() => return Err(interrupted_error()),
-                    gone = gone => gone?,
+                    gone = completion => gone?,
                 }
             }
             MemberState::Joining | MemberState::Active => {
-                commit_and_wait(&client, leaves, format, interrupt).await?;
+                commit_and_wait(&client, leave_change, format, interrupt).await?;
             }
         }
     }
@@ -225,7 +225,7 @@ fn add_error(error: AddError) -> CliError {
         AddError::Propose(error) => change::proposal_error(&error),
         AddError::Up(error) => error.into(),
         AddError::File(error) => error.into(),
-        AddError::Credentials(error) => failed_credentials(&error),
+        AddError::Credentials(error) => credentials_error(&error),
         AddError::NoAuthority => {
             CliError::refused(message).hint("atoll testnet down && atoll testnet up")
         }
@@ -235,7 +235,7 @@ fn add_error(error: AddError) -> CliError {
              leave {node}`"
         )),
         AddError::Start { node, source } => {
-            let failed = failed_start(&source);
+            let failed = start_error(&source);
             let message = format!(
                 "{node} was registered and owns no partitions, but did not start: {}",
                 failed.message

@@ -51,7 +51,7 @@ pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> 
     let testnet = args.testnet.open(state_dir)?;
     let selectors = Selectors(args.nodes.into_iter().flat_map(|Selectors(all)| all).collect());
     let nodes = selection::choose_groups(&testnet, vec![selectors], None, None).await?.concat();
-    let several = nodes.len() > 1;
+    let has_several_nodes = nodes.len() > 1;
     let mut logs = LogReader::new(&nodes);
     let mut lines = logs.read()?;
     let max_lines = args.lines.unwrap_or(if args.follow { 20 } else { usize::MAX });
@@ -67,7 +67,7 @@ pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> 
         OutputFormat::Table | OutputFormat::Plain if args.merged => {
             println!("{:<15} {:<3} | {}", time_of_day(&line.time), line.node, line.message());
         }
-        OutputFormat::Table | OutputFormat::Plain if several => {
+        OutputFormat::Table | OutputFormat::Plain if has_several_nodes => {
             println!("{:<3} | {}", line.node, line.text);
         }
         OutputFormat::Table | OutputFormat::Plain => println!("{}", line.text),

@@ -2,7 +2,7 @@
 
 use atoll_cli::cluster::{
     restore::{
-        RestoreArgs, check, check_data, expect_data, print_result, refused, restore,
+        RestoreArgs, check, check_data, mark_restoring, print_result, refused, restore,
         set_aside_existing_data, verify,
     },
     restore_access::AccessSinceBackup,
@@ -35,7 +35,7 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let exists = state_dir.entry(name)?.join("testnet.toml").is_file();
     let (testnet, lock) = if exists {
         let testnet = Testnet::open(&state_dir, Some(name))?;
-        let lock = testnet.lock(launcher()?.lock_limit()).await?;
+        let lock = testnet.lock(launcher()?.lock_timeout()).await?;
         check_testnet(&testnet, set)?;
         (testnet, lock)
     } else {
@@ -59,24 +59,24 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
         for config in &configs {
             set_aside_existing_data(config, args.set_aside)?;
             if set.node(config.node).is_some() {
-                expect_data(config)?;
+                mark_restoring(config)?;
             }
         }
-        let mut done = Vec::new();
+        let mut results = Vec::new();
         for config in configs.into_iter().filter(|config| set.node(config.node).is_some()) {
             let restored = restore(set, &config, RestoreScope::Cluster, args, &access).await?;
-            done.push((config, restored));
+            results.push((config, restored));
         }
-        Ok(done)
+        Ok(results)
     };
-    let done = restored.await.map_err(|failed: CliError| {
+    let results = restored.await.map_err(|failed: CliError| {
         let message = failed.message.replace("nothing was restored", "not every node was restored");
         let retry_hint =
             "retry with --set-aside; no data was removed, and nodes will not start until the \
              restore completes";
         CliError { message, ..failed }.hint(retry_hint)
     })?;
-    print_result(set, Some(name), &done, format);
+    print_result(set, Some(name), &results, format);
     if format == OutputFormat::Table {
         println!("Now start it: atoll testnet up --name {name}");
     }

@@ -52,7 +52,7 @@ struct NodeSelectorArgs {
     all: bool,
 
     /// Choose COUNT of the given nodes at random, or of all nodes if none is given [default: 1]
-    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = count)]
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = parse_random_count)]
     random: Option<usize>,
 }
 
@@ -77,7 +77,7 @@ pub async fn choose_groups(
     let owners = owners(testnet, &NodeSelection { selectors, random }, bucket).await?;
     let choose =
         |Selectors(selectors)| NodeSelection { selectors, random }.choose(testnet, &owners);
-    groups.into_iter().map(choose).collect::<Result<_, _>>().map_err(failed_select)
+    groups.into_iter().map(choose).collect::<Result<_, _>>().map_err(select_error)
 }
 
 impl NodeSelectionArgs {
@@ -85,7 +85,7 @@ impl NodeSelectionArgs {
     ///
     /// # Errors
     /// A selector is invalid or matches no node.
-    pub async fn choose(self, state_dir: &StateDir) -> CliResult<SelectedNodes> {
+    pub async fn resolve(self, state_dir: &StateDir) -> CliResult<SelectedNodes> {
         if let (None, Some(seed)) = (self.selector_args.random, self.seed) {
             let message = format!("--seed {seed} has no effect without --random");
             return Err(CliError::refused(message).hint("add --random, or leave it out"));
@@ -98,13 +98,13 @@ impl NodeSelectionArgs {
             self.selector_args.random.zip(seed).map(|(count, seed)| RandomSample { count, seed });
         let selectors: Vec<_> =
             self.selector_args.selectors.into_iter().flat_map(|Selectors(all)| all).collect();
-        let are_names = selectors.iter().all(|selector| matches!(selector, Selector::Node(_)));
+        let are_node_names = selectors.iter().all(|selector| matches!(selector, Selector::Node(_)));
         let (groups, bucket) = (vec![Selectors(selectors)], self.bucket.as_deref());
         let nodes = choose_groups(&testnet, groups, random, bucket).await?.concat();
         let selected = SelectedNodes { testnet, nodes, seed };
         match seed {
             Some(seed) => eprintln!("chosen with --seed {seed}: {}", selected.names()),
-            None if !are_names => eprintln!("chosen: {}", selected.names()),
+            None if !are_node_names => eprintln!("chosen: {}", selected.names()),
             None => {}
         }
         Ok(selected)
@@ -160,12 +160,12 @@ async fn owners(
         ..failed
     })?;
     for key in selection.keys() {
-        let found = match ByteName::parse(key.as_bytes()) {
-            Ok(key) => ring::owners(&client, &key, bucket.unwrap_or("default")).await,
+        let lookup = match ByteName::parse(key.as_bytes()) {
+            Ok(key) => ring::locate_key(&client, &key, bucket.unwrap_or("default")).await,
             Err(message) => Err(CliError::refused(message)),
         };
-        match found {
-            Ok(found) => owners.insert(key.to_owned(), found.owners),
+        match lookup {
+            Ok(placement) => owners.insert(key.to_owned(), placement.owners),
             Err(failed) => {
                 client.close().await;
                 return Err(failed);
@@ -176,7 +176,7 @@ async fn owners(
     Ok(owners)
 }
 
-fn failed_select(error: SelectError) -> CliError {
+fn select_error(error: SelectError) -> CliError {
     let failed = CliError::refused(&error);
     match error {
         SelectError::Node(error) => error.into(),
@@ -190,7 +190,7 @@ fn failed_select(error: SelectError) -> CliError {
 }
 
 /// Parses the value of `--random`.
-pub fn count(text: &str) -> Result<usize, String> {
+pub fn parse_random_count(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(count) if count > 0 => Ok(count),
         Ok(_) => Err("the count must be at least 1".into()),

@@ -62,11 +62,11 @@ pub async fn run(
 /// removed or when stdout is closed.
 async fn watch(monitor: &mut TestnetMonitor, format: OutputFormat) -> CliResult<()> {
     let redraws = format == OutputFormat::Table && stdio::is_terminal();
-    let mut seconds = interval(Duration::from_secs(1));
-    seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_first = true;
     loop {
-        seconds.tick().await;
+        ticks.tick().await;
         let snapshot = monitor.snapshot(STATUS_TIMEOUT).await?;
         let mut rendered = text(monitor.testnet(), &snapshot, format);
         if redraws {
@@ -121,7 +121,7 @@ pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
         "UPTIME",
         "RSS",
     ];
-    output::coloured(format, &headings, rows)
+    output::render_colored(format, &headings, rows)
 }
 
 fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
@@ -144,9 +144,9 @@ fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
             0 => "0".into(),
             hints => StatusColor::Warning.cell(hints.to_string()),
         },
-        lag(status.compared_ms_ago).into(),
-        snapshot.net(node.id).map_or("-".into(), |net| {
-            let (label, color) = connections(&net);
+        format_lag(status.compared_ms_ago).into(),
+        snapshot.connectivity(node.id).map_or("-".into(), |net| {
+            let (label, color) = describe_connectivity(&net);
             color.cell(label)
         }),
         status.epoch.to_string().into(),
@@ -170,7 +170,7 @@ pub enum StatusColor {
 }
 
 impl StatusColor {
-    fn colour(self) -> Color {
+    fn color(self) -> Color {
         match self {
             StatusColor::Good => Color::Green,
             StatusColor::Warning => Color::Yellow,
@@ -180,7 +180,7 @@ impl StatusColor {
     }
 
     fn cell(self, label: String) -> ColoredCell {
-        ColoredCell::new(label, Some(self.colour()))
+        ColoredCell::new(label, Some(self.color()))
     }
 }
 
@@ -192,7 +192,8 @@ pub fn state(snapshot: &TestnetSnapshot, report: &NodeReport) -> (String, Status
         match problem {
             NodeProblem::Recovering => label.push_str(", recovering"),
             NodeProblem::ReadOnly => label.push_str(", read-only"),
-            NodeProblem::NotReady | NodeProblem::Cut => {} // shown by the state and in the NET column
+            // shown by the state and in the NET column
+            NodeProblem::NotReady | NodeProblem::Cut => {}
         }
     }
     let color = match report.state {
@@ -219,7 +220,7 @@ fn symbol(state: TestnetNodeState) -> char {
 }
 
 /// Formats the repair lag in seconds, rounded up so that it is never understated.
-pub fn lag(compared_ms_ago: u64) -> String {
+pub fn format_lag(compared_ms_ago: u64) -> String {
     match compared_ms_ago {
         u64::MAX => "not yet".into(),
         ms => format!("{} s", ms.div_ceil(1000)),
@@ -227,15 +228,16 @@ pub fn lag(compared_ms_ago: u64) -> String {
 }
 
 /// Describes a node's connectivity.
-pub fn connections(net: &NodeConnectivity) -> (String, StatusColor) {
+pub fn describe_connectivity(net: &NodeConnectivity) -> (String, StatusColor) {
     let cut = net.cut.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     let slow = match net.slow.iter().map(|(_, micros)| micros / 1000).max() {
         Some(max_ms) if net.slow.len() > 1 && net.slow.len() == net.connected => {
             format!("all, up to {max_ms} ms")
         }
         _ => {
-            let each = net.slow.iter().map(|(node, micros)| format!("{node} {} ms", micros / 1000));
-            each.collect::<Vec<_>>().join(", ")
+            let entries =
+                net.slow.iter().map(|(node, micros)| format!("{node} {} ms", micros / 1000));
+            entries.collect::<Vec<_>>().join(", ")
         }
     };
     match (cut.is_empty(), slow.is_empty()) {
@@ -262,7 +264,7 @@ pub fn documents(snapshot: &TestnetSnapshot) -> Vec<impl Serialize> {
             log: node.log(),
             // The node's share of all partition replicas, from 0 to 1.
             ?ring_share: snapshot.share(node.id),
-            ?net: snapshot.net(node.id).as_ref().map(net_document),
+            ?net: snapshot.connectivity(node.id).as_ref().map(net_document),
             ..reported,
         }
     });
@@ -351,13 +353,13 @@ mod tests {
             ),
         ];
         for (net, label, color) in cases {
-            assert_eq!(connections(&net), (label.to_owned(), color));
+            assert_eq!(describe_connectivity(&net), (label.to_owned(), color));
         }
     }
 
     #[test]
     fn repair_lag_is_rounded_up() {
-        let formatted = [0, 1, 1000, 1001, u64::MAX].map(lag);
+        let formatted = [0, 1, 1000, 1001, u64::MAX].map(format_lag);
         assert_eq!(formatted, ["0 s", "1 s", "1 s", "2 s", "not yet"]);
     }
 }

@@ -88,10 +88,11 @@ impl RunFaults {
             injections.push(injection);
         }
         let nodes = testnet.nodes();
-        let lists = match injections.iter().any(|one| one.fault.effect.is_listed()) {
-            true => Some(faults::read(&testnet, &nodes).await?),
-            false => None,
-        };
+        let lists =
+            match injections.iter().any(|candidate| candidate.fault.effect.uses_fault_list()) {
+                true => Some(faults::read(&testnet, &nodes).await?),
+                false => None,
+            };
         let mut running = Vec::new();
         for node in nodes {
             if let ProcessCondition::Running(_) = node.condition()? {
@@ -138,7 +139,8 @@ impl RunFaults {
                 }
             };
             // This comes first because a node that is cut off may never become ready.
-            faults::change_within(launcher.ready_limit, testnet, &testnet.nodes(), restore).await?;
+            faults::change_within(launcher.ready_timeout, testnet, &testnet.nodes(), restore)
+                .await?;
         }
         Ok(start::start(testnet, &launcher, self.running.clone(), pending(), &mut |_| {}).await?)
     }

@@ -119,7 +119,7 @@ struct TortureEnvironment {
     launcher: Launcher,
     is_dedicated: bool,
     /// The default testnet before this run.
-    current: Option<String>,
+    previous_current: Option<String>,
     history: PathBuf,
     seed: u64,
 }
@@ -128,7 +128,7 @@ struct TortureEnvironment {
 struct TortureRun {
     load: TortureReport,
     faults: BTreeMap<FaultKind, u64>,
-    ended: Vec<UnexpectedExit>,
+    unexpected_exits: Vec<UnexpectedExit>,
     length: Duration,
     interrupted: bool,
 }
@@ -168,7 +168,7 @@ pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) 
 
 /// Completes when Ctrl-C has been pressed `count` times.
 async fn interrupted(mut interrupts: watch::Receiver<u32>, count: u32) {
-    if interrupts.wait_for(|seen| *seen >= count).await.is_err() {
+    if interrupts.wait_for(|presses| *presses >= count).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -212,8 +212,8 @@ impl TortureEnvironment {
                  overwritten",
             ));
         }
-        let launcher = Launcher { ready_limit: READY_TIMEOUT, ..launcher()? };
-        let current = state_dir.current()?;
+        let launcher = Launcher { ready_timeout: READY_TIMEOUT, ..launcher()? };
+        let previous_current = state_dir.current()?;
         let is_dedicated = args.name.is_none();
         let overrides = SpecOverrides {
             name: Some(name),
@@ -241,7 +241,7 @@ impl TortureEnvironment {
                 return Err(error.into());
             }
         };
-        Ok(TortureEnvironment { testnet, launcher, is_dedicated, current, history, seed })
+        Ok(TortureEnvironment { testnet, launcher, is_dedicated, previous_current, history, seed })
     }
 
     /// Checks that the testnet allows the requested faults. A dedicated testnet always does.
@@ -282,19 +282,19 @@ impl TortureEnvironment {
             )
         })?;
         let mut checker = check::load_history(&self.history)?;
-        let settled = check::settle(&checker, &client, args.wait).await;
+        let final_state = check::collect_final_state(&checker, &client, args.wait).await;
         client.close().await;
-        let settled = settled?;
-        check::append(&self.history, &settled.events).map_err(|error| {
+        let final_state = final_state?;
+        check::append(&self.history, &final_state.events).map_err(|error| {
             CliError::new(Exit::Other, format!("cannot write {}: {error}", self.history.display()))
         })?;
-        check::observe_final_state(&mut checker, &settled.events);
+        check::observe_final_state(&mut checker, &final_state.events);
         let verdict = checker.verdict();
-        let window = check::window(&verdict, &self.history, &[])?;
+        let window = check::first_violation_context(&verdict, &self.history, &[])?;
         let report = TortureSummary {
             environment: self,
             run_result: &run_result,
-            settled: &settled,
+            final_state: &final_state,
             verdict: &verdict,
             window: window.as_ref(),
             unexpected_losses: &self.unexpected_losses(kinds, &before).await?,
@@ -334,11 +334,11 @@ impl TortureEnvironment {
             self.seed,
             plan.steps.len()
         );
-        let (notes, noted) = mpsc::unbounded_channel();
+        let (notes, note_receiver) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel();
         let load = async {
             let until = async { drop(stopped.await) };
-            load.run(noted, Box::pin(until)).await.map_err(bench::to_cli_error)
+            load.run(note_receiver, Box::pin(until)).await.map_err(bench::to_cli_error)
         };
         let faults = self.inject_and_heal(&plan, args.length, interrupts, notes, stop);
         let (load, run_result) = tokio::try_join!(load, faults)?;
@@ -373,16 +373,16 @@ impl TortureEnvironment {
                 false
             }
         };
-        let lasted = started.elapsed();
+        let elapsed = started.elapsed();
         let healed = runner.undo().await;
         let _ = stop.send(()); // a failed workload reports its own error
         healed?;
-        let ended = runner.unexpected_exits();
+        let unexpected_exits = runner.unexpected_exits();
         Ok(TortureRun {
             load: TortureReport::default(),
             faults,
-            ended,
-            length: lasted,
+            unexpected_exits,
+            length: elapsed,
             interrupted,
         })
     }
@@ -419,9 +419,10 @@ impl TortureEnvironment {
         if !self.is_dedicated {
             return Ok(());
         }
-        let mut quietly = |_| {};
-        atoll_testnet::down(state_dir, &self.launcher, &self.testnet, remove, &mut quietly).await?;
-        if let Some(current) = &self.current {
+        let mut ignore_event = |_| {};
+        atoll_testnet::down(state_dir, &self.launcher, &self.testnet, remove, &mut ignore_event)
+            .await?;
+        if let Some(current) = &self.previous_current {
             state_dir.set_current(current)?;
         }
         if !remove {
@@ -461,8 +462,9 @@ fn default_history(state_dir: &StateDir, name: &str) -> CliResult<PathBuf> {
     Ok(file)
 }
 
-/// Generous, because a node may have much data to recover while all other nodes are also starting.
+/// The timeout for a node to become ready. It is long because a node may have much data to recover
+/// while all other nodes are also starting.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A small count, so that anti-entropy covers the entire ring frequently.
+/// The number of partitions. It is small so that anti-entropy covers the entire ring frequently.
 const PARTITIONS: u32 = 128;

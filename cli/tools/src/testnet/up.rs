@@ -40,7 +40,7 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
         atoll_testnet::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event)
             .await?;
     let gateway = TestnetGateway::for_testnet(&up.testnet);
-    let opened = gateway.open(&up.testnet, &launcher, !up.was_up).await;
+    let opened = gateway.start(&up.testnet, &launcher, !up.was_up).await;
     if let Err(error) = &opened {
         output::warn(format_args!(
             "the nodes are ready, but the HTTP gateway did not start: {error}"
@@ -114,13 +114,13 @@ fn rest_of_banner(up: &UpResult, url: Option<&str>, ephemeral: bool) {
     if let Some(url) = url {
         println!("http       {url}");
     }
-    if let Some(greeting) = &up.smoke_check {
-        let SmokeCheck { key, value, quorum, .. } = greeting;
+    if let Some(smoke_check) = &up.smoke_check {
+        let SmokeCheck { key, value, quorum, .. } = smoke_check;
         println!("\nStored and read back just now:");
-        println!("  put {key} -w {quorum}  in {}", ms(greeting.put_took));
-        println!("      {}", receipt::line(&greeting.put));
-        println!("  get {key} -r {quorum}  in {}: {value}", ms(greeting.get_took));
-        println!("      {}", receipt::line(&greeting.get));
+        println!("  put {key} -w {quorum}  in {}", ms(smoke_check.put_latency));
+        println!("      {}", receipt::line(&smoke_check.put));
+        println!("  get {key} -r {quorum}  in {}: {value}", ms(smoke_check.get_latency));
+        println!("      {}", receipt::line(&smoke_check.get));
     }
     println!("\nTry:");
     println!("  {atoll} put greeting hello");
@@ -152,23 +152,26 @@ fn invocation() -> String {
     let in_path = env::var_os("PATH").and_then(|path| {
         env::split_paths(&path).map(|dir| dir.join("atoll")).find(|file| file.is_file())
     });
-    if in_path.and_then(|file| file.canonicalize().ok()).is_some_and(|found| found == program) {
+    if in_path.and_then(|file| file.canonicalize().ok()).is_some_and(|resolved| resolved == program)
+    {
         return "atoll".into();
     }
-    let here = env::current_dir().and_then(|here| here.canonicalize()).ok();
-    match here.and_then(|here| program.strip_prefix(here).map(PathBuf::from).ok()) {
-        Some(inside) => format!("./{}", inside.display()),
+    let working_dir = env::current_dir().and_then(|working_dir| working_dir.canonicalize()).ok();
+    match working_dir
+        .and_then(|working_dir| program.strip_prefix(working_dir).map(PathBuf::from).ok())
+    {
+        Some(relative) => format!("./{}", relative.display()),
         None => program.display().to_string(),
     }
 }
 
-fn smoke_check_document(greeting: &SmokeCheck) -> impl Serialize {
+fn smoke_check_document(smoke_check: &SmokeCheck) -> impl Serialize {
     object! {
-        key: &greeting.key,
-        value: &greeting.value,
-        put: receipt::for_write(&greeting.put),
-        put_ms: greeting.put_took.as_secs_f64() * 1000.0,
-        get: receipt::for_read(&greeting.get),
-        get_ms: greeting.get_took.as_secs_f64() * 1000.0,
+        key: &smoke_check.key,
+        value: &smoke_check.value,
+        put: receipt::for_write(&smoke_check.put),
+        put_ms: smoke_check.put_latency.as_secs_f64() * 1000.0,
+        get: receipt::for_read(&smoke_check.get),
+        get_ms: smoke_check.get_latency.as_secs_f64() * 1000.0,
     }
 }

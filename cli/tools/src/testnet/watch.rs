@@ -80,7 +80,7 @@ pub async fn run(
     }
     let testnet = args.testnet.open(state_dir)?;
     let interrupt = Interrupt::install()?;
-    let mut screen = RawScreen::acquire().map_err(failed_terminal)?;
+    let mut screen = RawScreen::acquire().map_err(terminal_error)?;
     let outcome = watch(&mut screen, testnet, interrupt.wait()).await;
     drop(screen); // restore the terminal before an error is printed
     outcome
@@ -93,7 +93,7 @@ async fn watch(
     interrupted: impl Future<Output = ()>,
 ) -> CliResult<()> {
     let no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let mode = if no_color { RenderMode::Monochrome } else { RenderMode::Colours };
+    let mode = if no_color { RenderMode::Monochrome } else { RenderMode::Colors };
     let (sender, mut snapshots) = mpsc::channel(1);
     let mut poller = JoinSet::new(); // aborts the task on drop
     poller.spawn(poll_snapshots(testnet.clone(), sender));
@@ -108,17 +108,17 @@ async fn watch(
     };
     loop {
         let scene = dashboard.scene();
-        screen.draw(|frame| draw(frame.buffer_mut(), &scene, mode)).map_err(failed_terminal)?;
+        screen.draw(|frame| draw(frame.buffer_mut(), &scene, mode)).map_err(terminal_error)?;
         tokio::select! { biased;
             () = &mut interrupted => return Err(CliError::silent(Exit::Interrupted)),
             event = keys.next() => {
                 let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
-                let event = event.ok_or_else(gone).flatten().map_err(failed_terminal)?;
+                let event = event.ok_or_else(gone).flatten().map_err(terminal_error)?;
                 match action_for_event(&event) {
                     Some(KeyAction::Quit) => return Ok(()),
                     Some(KeyAction::Interrupt) => return Err(CliError::silent(Exit::Interrupted)),
                     Some(KeyAction::Select(step)) => dashboard.select(step),
-                    Some(KeyAction::Do(action)) => dashboard.begin(action),
+                    Some(KeyAction::Run(action)) => dashboard.begin(action),
                     Some(KeyAction::Redraw) | None => {}
                 }
             }
@@ -155,8 +155,9 @@ impl Dashboard {
 
     fn nodes(&self) -> Vec<NodeId> {
         let snapshot = self.history.latest();
-        snapshot
-            .map_or(Vec::new(), |snapshot| snapshot.reports.iter().map(|one| one.node.id).collect())
+        snapshot.map_or(Vec::new(), |snapshot| {
+            snapshot.reports.iter().map(|report| report.node.id).collect()
+        })
     }
 
     fn select(&mut self, step: SelectionMove) {
@@ -188,14 +189,14 @@ async fn poll_snapshots(
         ticks.tick().await;
         let snapshot = monitor.snapshot(POLL_TIMEOUT).await;
         let snapshot = snapshot.map(|snapshot| (monitor.testnet().clone(), snapshot));
-        let is_over = snapshot.is_err();
-        if snapshots.send(snapshot).await.is_err() || is_over {
+        let has_failed = snapshot.is_err();
+        if snapshots.send(snapshot).await.is_err() || has_failed {
             return;
         }
     }
 }
 
-fn failed_terminal(error: io::Error) -> CliError {
+fn terminal_error(error: io::Error) -> CliError {
     CliError::new(Exit::Other, format!("cannot use the terminal: {error}"))
         .hint("atoll testnet status --watch")
 }

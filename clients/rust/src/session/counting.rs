@@ -69,12 +69,12 @@ impl RunningTotals {
     /// that cannot be tracked are left to the coordinator.
     pub(super) fn add(
         &mut self,
-        name: &SessionKey,
+        session_key: &SessionKey,
         operation: &Operation,
     ) -> (Operation, AddedIncrements) {
         let mut added = Vec::new();
         let operation = map_increments(operation, &mut Vec::new(), &mut |path, by| {
-            let counter = (name.clone(), path.clone());
+            let counter = (session_key.clone(), path.clone());
             let increment = self.increment(counter.clone(), by);
             if increment != Increment::Once(by) {
                 added.push((counter, by));
@@ -128,8 +128,8 @@ pub(super) fn is_increment_only(operation: &Operation) -> bool {
 
 /// Tags an operation's increments with an operation ID, so that they count once however often they
 /// are applied.
-pub(crate) fn with_operation_id(operation: &Operation, number: u128) -> Operation {
-    let first = |by| Increment::Session { session: number, sequence: 1, total: by };
+pub(crate) fn with_operation_id(operation: &Operation, operation_id: u128) -> Operation {
+    let first = |by| Increment::Session { session: operation_id, sequence: 1, total: by };
     map_increments(operation, &mut Vec::new(), &mut |_, by| first(by))
 }
 
@@ -171,7 +171,7 @@ mod tests {
         Operation::Increment(Increment::Once(by))
     }
 
-    fn name(key: usize) -> SessionKey {
+    fn session_key(key: usize) -> SessionKey {
         ([0; 16], key.to_string().into())
     }
 
@@ -189,12 +189,12 @@ mod tests {
     #[test]
     fn totals_accumulate_and_sequence_numbers_are_not_reused() {
         let mut totals = RunningTotals::new();
-        assert_eq!(sent(&totals.add(&name(1), &once(5)).0), Some((1, 5)));
-        let (second, added) = totals.add(&name(1), &once(3));
+        assert_eq!(sent(&totals.add(&session_key(1), &once(5)).0), Some((1, 5)));
+        let (second, added) = totals.add(&session_key(1), &once(3));
         assert_eq!(sent(&second), Some((2, 8)));
         totals.roll_back(&added);
-        assert_eq!(sent(&totals.add(&name(1), &once(1)).0), Some((3, 6)));
-        assert_eq!(sent(&totals.add(&name(2), &once(1)).0), Some((1, 1)), "another counter");
+        assert_eq!(sent(&totals.add(&session_key(1), &once(1)).0), Some((3, 6)));
+        assert_eq!(sent(&totals.add(&session_key(2), &once(1)).0), Some((1, 1)), "another counter");
     }
 
     /// The coordinator takes over if the session tracks 10,000 counters, if a counter cannot accept
@@ -203,20 +203,20 @@ mod tests {
     fn untrackable_increments_are_left_to_the_coordinator() {
         let mut totals = RunningTotals::new();
         for key in 0..SESSION_KEYS_MAX {
-            assert_eq!(sent(&totals.add(&name(key), &once(1)).0), Some((1, 1)));
+            assert_eq!(sent(&totals.add(&session_key(key), &once(1)).0), Some((1, 1)));
         }
-        let (beyond, added) = totals.add(&name(SESSION_KEYS_MAX), &once(1));
+        let (beyond, added) = totals.add(&session_key(SESSION_KEYS_MAX), &once(1));
         assert_eq!((beyond, added.len()), (once(1), 0));
         assert_eq!(
-            sent(&totals.add(&name(7), &once(1)).0),
+            sent(&totals.add(&session_key(7), &once(1)).0),
             Some((2, 2)),
             "a tracked counter continues"
         );
-        let (_, added) = totals.add(&name(7), &once(1));
+        let (_, added) = totals.add(&session_key(7), &once(1));
         totals.delegate_to_coordinators(added);
-        assert_eq!(totals.add(&name(7), &once(1)).0, once(1));
-        assert_eq!(sent(&totals.add(&name(8), &once(i64::MAX - 1)).0), Some((2, i64::MAX)));
-        assert_eq!(totals.add(&name(8), &once(1)).0, once(1));
+        assert_eq!(totals.add(&session_key(7), &once(1)).0, once(1));
+        assert_eq!(sent(&totals.add(&session_key(8), &once(i64::MAX - 1)).0), Some((2, i64::MAX)));
+        assert_eq!(totals.add(&session_key(8), &once(1)).0, once(1));
     }
 
     /// Each increment in a map has its own total, and an operation ID is applied to all of them.
@@ -226,9 +226,9 @@ mod tests {
         let change = |field, operation| (field, FieldChange::Change(operation));
         let hits = |by| change(field("hits", Kind::Counter), once(by));
         let inner = change(field("in", Kind::Map), Operation::Update(vec![hits(3)]));
-        let gone = (field("old", Kind::Set), FieldChange::Remove);
-        let update = Operation::Update(vec![hits(2), inner, gone]);
-        let (counted, added) = RunningTotals::new().add(&name(1), &update);
+        let removal = (field("old", Kind::Set), FieldChange::Remove);
+        let update = Operation::Update(vec![hits(2), inner, removal]);
+        let (counted, added) = RunningTotals::new().add(&session_key(1), &update);
         assert_eq!(added.iter().map(|(_, by)| *by).collect::<Vec<_>>(), [2, 3]);
         assert!(!counted.is_idempotent(), "the operation contains a removal");
         let Operation::Update(changes) = with_operation_id(&update, 9) else { panic!("an update") };

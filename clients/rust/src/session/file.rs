@@ -109,13 +109,13 @@ impl SessionFile {
     }
 
     fn try_save(&self, state: &SessionState) -> io::Result<()> {
-        let next = with_suffix(&self.path, "next");
+        let temp_path = with_suffix(&self.path, "next");
         let mut file = OpenOptions::new();
         file.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = file.open(&next)?;
+        let mut file = file.open(&temp_path)?;
         file.write_all(&encode(state))?;
         file.sync_all()?;
-        fs::rename(&next, &self.path)?;
+        fs::rename(&temp_path, &self.path)?;
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
     }

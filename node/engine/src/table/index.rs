@@ -76,9 +76,9 @@ impl TableIndex {
             if rows.len() == 0 {
                 return TableIndex { filter: filter.finish(), ..index };
             }
-            for (key, slot) in (0..rows.len()).map(|row| rows.row(row)) {
+            for (key, stored) in (0..rows.len()).map(|row| rows.row(row)) {
                 filter.add(key);
-                index.add_segment_usage(key, &slot);
+                index.add_segment_usage(key, &stored);
             }
             let key_at = |row| Bytes::copy_from_slice(rows.row(row).0);
             let (first, last) = (key_at(0), Some(key_at(rows.len() - 1)));
@@ -91,8 +91,8 @@ impl TableIndex {
         index
     }
 
-    pub fn add_segment_usage(&mut self, key: &[u8], slot: &StoredValue) {
-        if let StoredValue::Separated(pointer) = slot {
+    pub fn add_segment_usage(&mut self, key: &[u8], stored: &StoredValue) {
+        if let StoredValue::Separated(pointer) = stored {
             *self.segment_usage.entry(pointer.segment).or_default() +=
                 wal_bytes(key.len(), pointer.length);
         }

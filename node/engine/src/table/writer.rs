@@ -25,8 +25,8 @@ const WRITE_CHUNK_BYTES: usize = 256 << 10;
 /// table holds nearly all rows, so a filter only saves one block read per new key.
 const FILTERED_MAX: u64 = 8 << 20;
 
-/// Writes at most `rows_max` rows as a table, durably except for the file names. Returns `None` if
-/// no row is left. The oldest table omits removed rows, because they have nothing to hide.
+/// Writes at most `rows_max` rows as a table and syncs its files, but not the directory. Returns
+/// `None` if no row is left. The oldest table omits tombstones, because no older rows exist.
 ///
 /// # Errors
 /// A write failed, or the input has an unresolved hole. No file is left behind.
@@ -52,9 +52,9 @@ pub(crate) fn write_table(
             index: TableIndex { end, ..TableIndex::default() },
         };
         for row in rows {
-            let (key, slot) = row?;
-            if !is_oldest || slot != StoredValue::Tombstone {
-                writer.add(&key, &slot)?;
+            let (key, stored) = row?;
+            if !is_oldest || stored != StoredValue::Tombstone {
+                writer.add(&key, &stored)?;
             }
         }
         writer.finish(dir, shared)
@@ -82,7 +82,7 @@ struct TableWriter {
 }
 
 impl TableWriter {
-    fn add(&mut self, key: &RowKey, slot: &StoredValue) -> EngineResult<()> {
+    fn add(&mut self, key: &RowKey, stored: &StoredValue) -> EngineResult<()> {
         let key_bytes = key.as_bytes();
         if let Some(offset) = self.offsets.first() {
             let is_other_prefix = self.key_at(*offset).first() != key_bytes.first();
@@ -94,8 +94,8 @@ impl TableWriter {
             self.bytes.extend_from_slice(&[0; LENGTH_BYTES]);
         }
         self.offsets.push((self.bytes.len() - self.block_at) as u16);
-        encode_row(key_bytes, slot, &mut self.bytes);
-        self.index.add_segment_usage(key_bytes, slot);
+        encode_row(key_bytes, stored, &mut self.bytes);
+        self.index.add_segment_usage(key_bytes, stored);
         if let Some(filter) = &mut self.filter {
             filter.add(key_bytes);
         }

@@ -105,12 +105,12 @@ impl TestStore {
         for _ in 0..batches {
             let mut changes = Vec::new();
             for _ in 0..self.rng.random_range(1..4) {
-                let name = key(self.rng.random_range(0..KEYS));
+                let row_key = key(self.rng.random_range(0..KEYS));
                 let length = *[8, 64, 65, 200, 600].choose(&mut self.rng).expect("not empty");
                 let value: Bytes = (0..length).map(|_| self.rng.random::<u8>()).collect();
                 let value = self.rng.random_bool(0.8).then_some(value);
-                self.model.insert(name.clone(), value.clone());
-                changes.push(RowChange { key: name, value });
+                self.model.insert(row_key.clone(), value.clone());
+                changes.push(RowChange { key: row_key, value });
             }
             self.engine.apply(changes).and_then(|()| self.engine.sync()).expect("writable");
         }
@@ -252,13 +252,13 @@ fn truncated_or_missing_file_costs_only_its_own_rows() {
                 let damaged = copy.check();
                 assert_eq!(copy.engine.lost(), None);
                 let bytes = &store.fs.files(&name)[0].1;
-                let holds = |part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+                let contains = |part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
                 if name.starts_with("log-") {
                     assert!(
-                        damaged.iter().all(|key| store.model[key].as_deref().is_some_and(holds))
+                        damaged.iter().all(|key| store.model[key].as_deref().is_some_and(contains))
                     );
                 } else if name.starts_with("table-") {
-                    let others = damaged.iter().filter(|key| !holds(key)).count();
+                    let others = damaged.iter().filter(|key| !contains(key)).count();
                     assert!(others <= 3, "{others} false positives of the filter");
                 } else {
                     assert!(damaged.is_empty());
@@ -271,7 +271,7 @@ fn truncated_or_missing_file_costs_only_its_own_rows() {
 #[test]
 fn many_faults_never_become_silent_during_further_use() {
     let histories =
-        std::env::var("ATOLL_HISTORIES").map_or(150, |it| it.parse().expect("a number"));
+        std::env::var("ATOLL_HISTORIES").map_or(150, |count| count.parse().expect("a number"));
     for seed in 0..histories {
         with_description(format_args!("seed {seed}"), || {
             let mut store = TestStore::filled(seed);
@@ -426,10 +426,10 @@ fn verification_finds_latent_damage_within_its_budget() {
     let mut store = TestStore::filled(7);
     store.put(&key(0), Some(vec![9; 100].into()));
     let (log, offset) = store.locate(&key(0));
-    store.fs.flip(&log, offset, 0);
+    store.fs.flip_bit(&log, offset, 0);
     let table = store.newest("table-");
     store.fs.corrupt(&table, &Corruption::Zero(0..20));
-    assert_eq!((store.engine.damage_found(), store.engine.damage()), (0, Vec::new()));
+    assert_eq!((store.engine.damage_count(), store.engine.damage()), (0, Vec::new()));
     let mut calls = 1;
     while let Ok(step) = store.engine.verify(1000)
         && !step.is_complete
@@ -438,7 +438,7 @@ fn verification_finds_latent_damage_within_its_budget() {
         calls += 1;
     }
     let damage = store.engine.damage();
-    assert!(calls > 10 && damage.len() == 2 && store.engine.damage_found() == 2, "{damage:?}");
+    assert!(calls > 10 && damage.len() == 2 && store.engine.damage_count() == 2, "{damage:?}");
     store.run_maintenance();
     store = store.reopen();
     assert_eq!(store.engine.damage(), damage, "reports survive a restart");

@@ -39,24 +39,24 @@ impl CrashHistory {
         CrashHistory { rng, disk, engine, states: vec![RowMap::new()], snapshot: None }
     }
 
-    fn now(&self) -> &RowMap {
+    fn latest(&self) -> &RowMap {
         self.states.last().expect("there is an initial state")
     }
 
     /// Returns a small random batch, which may change a row twice, and the expected content after
     /// it.
     fn batch(&mut self) -> (Vec<RowChange>, RowMap) {
-        let mut after = self.now().clone();
+        let mut after = self.latest().clone();
         let changes = (0..self.rng.random_range(1..6)).map(|_| {
-            let name = format!("row {}", self.rng.random_range(0..60)).into_bytes();
+            let key = format!("row {}", self.rng.random_range(0..60)).into_bytes();
             let length = [0, 10, 64, 65, 300, 3000][self.rng.random_range(0..6)];
             let value = Bytes::from(vec![self.rng.random::<u8>(); length]);
             if self.rng.random_bool(0.3) {
-                after.remove(&name);
-                return RowChange::remove(name);
+                after.remove(&key);
+                return RowChange::remove(key);
             }
-            after.insert(name.clone(), value.clone());
-            RowChange::put(name, value)
+            after.insert(key.clone(), value.clone());
+            RowChange::put(key, value)
         });
         let changes = changes.collect();
         (changes, after)
@@ -79,7 +79,7 @@ impl CrashHistory {
             90..92 => self.engine.reclaim(),
             92..94 => {
                 self.snapshot =
-                    Some((self.engine.snapshot().expect("no I/O error"), self.now().clone()));
+                    Some((self.engine.snapshot().expect("no I/O error"), self.latest().clone()));
             }
             94..97 => self.check(),
             97 => self.restart(),
@@ -88,23 +88,31 @@ impl CrashHistory {
     }
 
     fn check(&mut self) {
-        let now = self.states.last().expect("there is an initial state");
-        assert_same_rows(&all(self.engine.rows(b"", Bound::Unbounded)), now, "all rows");
-        let from = format!("row {}", self.rng.random_range(0..60)).into_bytes();
-        let after_key = now.range::<Vec<u8>, _>((Bound::Excluded(&from), Bound::Unbounded));
-        let after_key =
-            after_key.map(|(name, value)| (name.clone(), value.clone())).collect::<RowMap>();
+        let latest = self.states.last().expect("there is an initial state");
         assert_same_rows(
-            &all(self.engine.rows(b"", Bound::Excluded(&from))),
+            &collect_rows(self.engine.rows(b"", Bound::Unbounded)),
+            latest,
+            "all rows",
+        );
+        let from = format!("row {}", self.rng.random_range(0..60)).into_bytes();
+        let after_key = latest.range::<Vec<u8>, _>((Bound::Excluded(&from), Bound::Unbounded));
+        let after_key =
+            after_key.map(|(key, value)| (key.clone(), value.clone())).collect::<RowMap>();
+        assert_same_rows(
+            &collect_rows(self.engine.rows(b"", Bound::Excluded(&from))),
             &after_key,
             "rows after a key",
         );
         assert!(
-            self.engine.get(&from).expect("no I/O error").as_ref() == now.get(&from),
+            self.engine.get(&from).expect("no I/O error").as_ref() == latest.get(&from),
             "one row"
         );
-        if let Some((snapshot, then)) = &self.snapshot {
-            assert_same_rows(&all(snapshot.rows(b"", Bound::Unbounded)), then, "a snapshot");
+        if let Some((snapshot, expected)) = &self.snapshot {
+            assert_same_rows(
+                &collect_rows(snapshot.rows(b"", Bound::Unbounded)),
+                expected,
+                "a snapshot",
+            );
         }
     }
 
@@ -121,8 +129,8 @@ impl CrashHistory {
         self.engine = open(&self.disk);
         assert_eq!(self.engine.lost(), None, "no synced batch is missing");
         assert_eq!(self.engine.damage(), [], "a torn write is not damage");
-        let found = all(self.engine.rows(b"", Bound::Unbounded));
-        let number = self.states.iter().rposition(|state| *state == found);
+        let actual = collect_rows(self.engine.rows(b"", Bound::Unbounded));
+        let number = self.states.iter().rposition(|state| *state == actual);
         let number = number.expect("the content must match the last synced batch or a later one");
         self.states = vec![self.states[number].clone()];
         self.snapshot = None;
@@ -134,26 +142,28 @@ fn open(disk: &MemoryFs) -> Engine {
 }
 
 /// Asserts that the rows are equal, and prints the keys and lengths of those that differ.
-fn assert_same_rows(found: &RowMap, expected: &RowMap, description: &str) {
-    let summary = |rows: &RowMap, name: &[u8]| {
-        rows.get(name).map(|value| (value.len(), value.first().copied()))
+fn assert_same_rows(actual: &RowMap, expected: &RowMap, description: &str) {
+    let summary = |rows: &RowMap, key: &[u8]| {
+        rows.get(key).map(|value| (value.len(), value.first().copied()))
     };
-    let names =
-        found.keys().chain(expected.keys()).filter(|name| found.get(*name) != expected.get(*name));
-    let differ: Vec<_> = names
-        .map(|name| (String::from_utf8_lossy(name), summary(found, name), summary(expected, name)))
+    let keys =
+        actual.keys().chain(expected.keys()).filter(|key| actual.get(*key) != expected.get(*key));
+    let differ: Vec<_> = keys
+        .map(|key| (String::from_utf8_lossy(key), summary(actual, key), summary(expected, key)))
         .collect();
-    assert!(differ.is_empty(), "{description}: name, found, expected: {differ:?}");
+    assert!(differ.is_empty(), "{description}: (key, actual, expected) differ: {differ:?}");
 }
 
-fn all<E: std::fmt::Debug>(rows: impl Iterator<Item = Result<(Bytes, Bytes), E>>) -> RowMap {
-    let mut names = Vec::new();
-    let rows = rows.map(|row| row.expect("no I/O error")).map(|(name, value)| {
-        names.push(name.clone());
-        (name.to_vec(), value)
+fn collect_rows<E: std::fmt::Debug>(
+    rows: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
+) -> RowMap {
+    let mut keys = Vec::new();
+    let rows = rows.map(|row| row.expect("no I/O error")).map(|(key, value)| {
+        keys.push(key.clone());
+        (key.to_vec(), value)
     });
     let rows: RowMap = rows.collect();
-    assert!(names.is_sorted() && names.len() == rows.len(), "in order, each once");
+    assert!(keys.is_sorted() && keys.len() == rows.len(), "keys must be sorted and unique");
     rows
 }
 
@@ -179,7 +189,7 @@ fn io_error_stops_writes_and_loses_no_synced_batch() {
         (0..history.rng.random_range(0..200)).for_each(|_| history.step());
         history.engine.sync().expect("no I/O error");
         history.states.drain(..history.states.len() - 1);
-        history.disk.refuse_after(history.rng.random_range(0..60));
+        history.disk.fail_after(history.rng.random_range(0..60));
         for _ in 0..200 {
             let (changes, after) = history.batch();
             history.states.push(after); // it may be applied despite an error

@@ -34,13 +34,17 @@ fn readers_never_see_an_older_value() {
         for reader in 0..2 {
             let (engine, is_done) = (&engine, &is_done);
             scope.spawn(move || {
-                let mut seen = vec![0; ROWS];
+                let mut previous = vec![0; ROWS];
                 while !is_done.load(Ordering::Relaxed) {
-                    let now = if reader == 0 { rounds(engine) } else { rounds_one_by_one(engine) };
-                    for (row, (before, now)) in seen.iter().zip(&now).enumerate() {
-                        assert!(now >= before, "row {row} went back from {before} to {now}");
+                    let current =
+                        if reader == 0 { rounds(engine) } else { rounds_one_by_one(engine) };
+                    for (row, (before, current)) in previous.iter().zip(&current).enumerate() {
+                        assert!(
+                            current >= before,
+                            "row {row} went back from {before} to {current}"
+                        );
                     }
-                    seen = now;
+                    previous = current;
                 }
             });
         }
@@ -66,8 +70,8 @@ fn readers_never_see_an_older_value() {
 fn rounds(engine: &Engine) -> Vec<u32> {
     let mut rounds = vec![0; ROWS];
     for row in engine.rows(b"", Bound::Unbounded) {
-        let (name, value) = row.expect("no I/O error");
-        rounds[usize::from(name[1])] = round(&value);
+        let (key, value) = row.expect("no I/O error");
+        rounds[usize::from(key[1])] = round(&value);
     }
     rounds
 }

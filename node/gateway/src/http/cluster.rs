@@ -83,9 +83,10 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
     if is_strong {
         explain_output::apply_strong_quorum(&mut options).map_err(HttpProblem::bad_request)?;
     }
-    let found = client.explain(&request.target.key, &options).await;
-    let found = found.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    Ok(document(&explain_output::document(&request.key(), &found, is_strong)))
+    let explanation = client.explain(&request.target.key, &options).await;
+    let explanation =
+        explanation.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    Ok(document(&explain_output::document(&request.key(), &explanation, is_strong)))
 }
 
 /// Returns the status of all nodes.

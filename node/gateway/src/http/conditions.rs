@@ -78,7 +78,7 @@ pub(crate) fn write_condition(
             "If-Unmodified-Since is not supported because strong keys have no timestamps; use \
              If-Match with an ETag",
         )),
-        (Some(tag), _) => revision(tag),
+        (Some(tag), _) => parse_if_match(tag),
         (None, Some("*")) => Ok(ChangeCondition::Absent),
         (None, Some(_)) => Err(HttpProblem::bad_request(
             "writes support only `If-None-Match: *`; use If-Match to replace a specific revision",
@@ -87,7 +87,7 @@ pub(crate) fn write_condition(
     }
 }
 
-fn revision(tag: &str) -> Result<ChangeCondition, HttpProblem> {
+fn parse_if_match(tag: &str) -> Result<ChangeCondition, HttpProblem> {
     if tag.starts_with("W/") {
         let status = StatusCode::PRECONDITION_FAILED;
         let detail = "a weak ETag never matches (RFC 9110, 13.1.1); remove the `W/` prefix to \
@@ -119,7 +119,8 @@ mod tests {
         let check = |all: &[(&'static str, &'static str)],
                      expected: Result<ChangeCondition, u16>| {
             let condition = |kind| {
-                write_condition(&headers(all), kind, &Options::default()).map_err(|it| it.status())
+                write_condition(&headers(all), kind, &Options::default())
+                    .map_err(|problem| problem.status())
             };
             assert_eq!(condition(Kind::Strong), expected, "{all:?}");
             let elsewhere = if all.is_empty() { Ok(ChangeCondition::None) } else { Err(409) };

@@ -103,7 +103,7 @@ fn format_event(request: &GatewayRequest, found: Result<ReadReply, RequestError>
     match found {
         Ok(found) => {
             let revision =
-                found.receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
+                found.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.key(), &found)))
         }
         Err(error) => {

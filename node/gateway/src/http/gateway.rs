@@ -215,7 +215,7 @@ impl HttpGateway {
         match resource.method {
             Method::Get => check()?,
             Method::Put | Method::Post | Method::Delete => {
-                check().map_err(HttpProblem::uncertain)?
+                check().map_err(HttpProblem::with_unknown_effect)?
             }
         }
         response

@@ -97,7 +97,7 @@ pub(crate) fn check_again(
     bucket: &str,
 ) -> Result<(), HttpProblem> {
     let Some(earlier) = earlier else { return Ok(()) };
-    let grant = tokens.find_again(earlier).ok_or_else(unknown_token)?;
+    let grant = tokens.revalidate(earlier).ok_or_else(unknown_token)?;
     match access {
         RequiredAccess::Right(right) => check(&grant, right, bucket),
         RequiredAccess::Public | RequiredAccess::Token => Ok(()),

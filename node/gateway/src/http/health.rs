@@ -59,8 +59,7 @@ pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProb
         unavailable => {
             let count = partitions.count();
             let reason = format!(
-                "{unavailable} of {count} partitions have fewer than {needed} available \
-                         owners"
+                "{unavailable} of {count} partitions have fewer than {needed} available owners"
             );
             Err(not_ready(reason))
         }

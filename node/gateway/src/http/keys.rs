@@ -87,7 +87,7 @@ async fn read_key(
 
 /// Formats the result of a read according to the `Accept` header and the kind of value.
 fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response, HttpProblem> {
-    let siblings = match &read.reading {
+    let siblings = match &read.value {
         ReadValue::Register(siblings) => siblings.as_slice(),
         ReadValue::Lww(latest) => latest.as_slice(),
         ReadValue::Strong { .. }
@@ -105,9 +105,9 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
             raw_response(&single.value, &EntityTag::from_dots([single]))
         }));
     }
-    let is_bytes = matches!(read.reading.kind(), Kind::Register | Kind::Lww | Kind::Strong);
-    if request.accepts_json() || (!is_bytes && !read.reading.is_absent()) {
-        let tag = match &read.reading {
+    let is_bytes = matches!(read.value.kind(), Kind::Register | Kind::Lww | Kind::Strong);
+    if request.accepts_json() || (!is_bytes && !read.value.is_absent()) {
+        let tag = match &read.value {
             ReadValue::Register(_) | ReadValue::Lww(_) => EntityTag::from_dots(siblings),
             ReadValue::Strong { revision, .. } => EntityTag::from_revision(*revision),
             other => EntityTag::from_text(&Value::Object(reading::document(other)).to_string()),
@@ -117,13 +117,13 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
         response.headers_mut().insert(header::ETAG, tag.weak());
         return Ok(response);
     }
-    Ok(match (&read.reading, siblings) {
+    Ok(match (&read.value, siblings) {
         (ReadValue::Strong { revision, value: Some(value) }, _) => {
             raw_response(value, &EntityTag::from_revision(*revision))
         }
         (_, [single]) => raw_response(&single.value, &EntityTag::from_dots([single])),
         (_, []) => {
-            let existed = match read.reading {
+            let existed = match read.value {
                 ReadValue::Strong { revision, .. } => revision > 0,
                 _ => read.context.is_some(),
             };
@@ -150,13 +150,13 @@ fn not_found(detail: String) -> Response {
 fn siblings_response(request: &GatewayRequest, read: &ReadReply, siblings: &[Sibling]) -> Response {
     let (path, query) = request.target.url();
     let query = query.map_or(String::new(), |query| query + "&");
-    let mut found = reading::document(&read.reading);
-    let values = found.get_mut("values").and_then(Value::as_array_mut).into_iter().flatten();
+    let mut fields = reading::document(&read.value);
+    let values = fields.get_mut("values").and_then(Value::as_array_mut).into_iter().flatten();
     for (value, sibling) in values.zip(siblings) {
         value["url"] = json!(format!("{path}?{query}dot={}", sibling.dot));
     }
     let name = request.key();
-    let several = key::read_with("atoll.get/v1", &name, read, found);
+    let several = key::read_with("atoll.get/v1", &name, read, fields);
     (StatusCode::MULTIPLE_CHOICES, document(&several)).into_response()
 }
 
@@ -185,9 +185,9 @@ pub(crate) async fn put(request: &GatewayRequest) -> Result<Response, HttpProble
             let session = session.as_ref();
             let read = |options: Options| async move { read_key(request, session, &options).await };
             let pre_read = PrewriteRead::perform(&options, read).await;
-            let seen = pre_read
+            let prewrite = pre_read
                 .map_err(|error| HttpProblem::from_error(RequestKind::BeforeWrite, &error))?;
-            (context, missed) = (seen.context, seen.missed);
+            (context, missed) = (prewrite.context, prewrite.missed);
         }
     }
     let put = Operation::Put { value, expires_ms: None };
@@ -257,8 +257,8 @@ async fn write(
         headers.insert("preference-applied", HeaderValue::from_static(REPRESENTATION));
     }
     match &written.receipt.consensus {
-        Some(agreement) => {
-            headers.insert(header::ETAG, EntityTag::from_revision(agreement.revision).strong());
+        Some(consensus) => {
+            headers.insert(header::ETAG, EntityTag::from_revision(consensus.revision).strong());
         }
         None => {
             headers.insert(CONTEXT, header_value(&context_text(&written.context)));

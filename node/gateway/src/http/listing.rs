@@ -40,15 +40,19 @@ pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProble
     let started = Instant::now();
     let (mut page, mut scanned) = (request.query.page.clone(), 0);
     loop {
-        let found = next_page(&request, page.as_ref()).await;
-        let found = found.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-        scanned += u64::from(found.scanned);
-        if !found.keys.is_empty() || found.next.is_none() || started.elapsed() >= SCAN_TIMEOUT {
+        let keys_page = next_page(&request, page.as_ref()).await;
+        let keys_page =
+            keys_page.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+        scanned += u64::from(keys_page.scanned);
+        if !keys_page.keys.is_empty()
+            || keys_page.next.is_none()
+            || started.elapsed() >= SCAN_TIMEOUT
+        {
             let prefix = ByteName::from(&request.query.prefix);
             let bucket = &request.target.bucket;
-            return Ok(document(&list(bucket, &prefix, &found.keys, scanned, &found)));
+            return Ok(document(&list(bucket, &prefix, &keys_page.keys, scanned, &keys_page)));
         }
-        page = found.next;
+        page = keys_page.next;
     }
 }
 
@@ -83,10 +87,10 @@ fn stream_keys(request: GatewayRequest) -> Response {
                 HttpProblem::from_error(RequestKind::Read, &error).document() + "\n",
                 ListCursor::Done,
             ),
-            Ok(found) => {
-                let keys = found.keys.iter().map(|key| compact(&list_entry(key)) + "\n");
+            Ok(keys_page) => {
+                let keys = keys_page.keys.iter().map(|key| compact(&list_entry(key)) + "\n");
                 let keys: String = keys.collect();
-                match found.next {
+                match keys_page.next {
                     Some(next) => (keys, ListCursor::From(Some(next))),
                     None => (keys + &compact(&object! { done: true }) + "\n", ListCursor::Done),
                 }

@@ -1,7 +1,8 @@
 //! Batch requests. Each key has its own outcome; a batch is not a transaction.
 //!
 //! ```text
-//!   {"change": [{"key": "a", "put": "x", "context": "…"}, {"key": "b", "delete": true}], "get": ["a", "c"]}
+//!   {"change": [{"key": "a", "put": "x", "context": "…"}, {"key": "b", "delete": true}],
+//!    "get": ["a", "c"]}
 //!
 //!   {"schema": "atoll.many/v1", "changed": [{…}, {…}], "found": [{…}, {…}]}
 //! ```

@@ -56,166 +56,183 @@ struct MetricSource<'a> {
 const UP_HELP: &str = "Whether the node is reachable.";
 
 const METRICS: &[Metric] = &[
-    gauge("atoll_build_info", "Version of the node; the value is always 1.", |it, out| {
-        out.add(&[("version", &it.status.version)], 1);
+    gauge("atoll_build_info", "Version of the node; the value is always 1.", |source, out| {
+        out.add(&[("version", &source.status.version)], 1);
     }),
-    counter("atoll_requests_total", "Requests coordinated by the node.", |it, out| {
-        out.add(&[("op", "write")], it.status.writes);
-        out.add(&[("op", "read")], it.status.reads);
+    counter("atoll_requests_total", "Requests coordinated by the node.", |source, out| {
+        out.add(&[("op", "write")], source.status.writes);
+        out.add(&[("op", "read")], source.status.reads);
     }),
     counter(
         "atoll_requests_unmet_total",
         "Requests that missed their quorum or timed out.",
-        |it, out| out.add_unlabeled(it.status.unmet),
+        |source, out| out.add_unlabeled(source.status.unmet),
     ),
     Metric {
         name: "atoll_request_duration_seconds",
         kind: MetricType::Histogram,
         help: "Coordinator latency of successful requests.",
-        read: |it, out| {
-            out.histogram("write", &it.status.write_times);
-            out.histogram("read", &it.status.read_times);
+        read: |source, out| {
+            out.histogram("write", &source.status.write_times);
+            out.histogram("read", &source.status.read_times);
         },
     },
     counter(
         "atoll_reads_behind_total",
         "Reads in which an owner returned stale data.",
-        |it, out| out.add_unlabeled(it.status.reads_behind),
+        |source, out| out.add_unlabeled(source.status.reads_behind),
     ),
     counter(
         "atoll_hedges_total",
         "Hedged (speculative) requests sent because an owner was slow.",
-        |it, out| out.add_unlabeled(it.status.hedges),
+        |source, out| out.add_unlabeled(source.status.hedges),
     ),
     counter(
         "atoll_repaired_keys_total",
         "Keys repaired by read repair or anti-entropy.",
-        |it, out| {
-            out.add(&[("by", "read")], it.status.repaired);
-            out.add(&[("by", "comparison")], it.status.exchanged);
+        |source, out| {
+            out.add(&[("by", "read")], source.status.repaired);
+            out.add(&[("by", "comparison")], source.status.exchanged);
         },
     ),
     gauge(
         "atoll_compared_age_seconds",
         "Time since every partition was last in sync with another owner; absent if that has not \
          happened yet.",
-        |it, out| {
-            if it.status.compared_ms_ago != u64::MAX {
-                out.add_unlabeled(seconds(it.status.compared_ms_ago));
+        |source, out| {
+            if source.status.compared_ms_ago != u64::MAX {
+                out.add_unlabeled(seconds(source.status.compared_ms_ago));
             }
         },
     ),
-    gauge("atoll_peer_up", "Whether the node can reach the peer.", |it, out| {
-        for peer in &it.status.peers {
+    gauge("atoll_peer_up", "Whether the node can reach the peer.", |source, out| {
+        for peer in &source.status.peers {
             out.add(&[("peer", &NodeId(peer.node).to_string())], u8::from(peer.up));
         }
     }),
-    gauge("atoll_peer_round_trip_seconds", "Smoothed round-trip time to the peer.", |it, out| {
-        for peer in it.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
-            let seconds = f64::from(peer.round_trip_micros) / 1e6;
-            out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
-        }
-    }),
-    gauge("atoll_hints", "Hints stored for the peer.", |it, out| {
-        for peer in &it.status.peers {
+    gauge(
+        "atoll_peer_round_trip_seconds",
+        "Smoothed round-trip time to the peer.",
+        |source, out| {
+            for peer in source.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
+                let seconds = f64::from(peer.round_trip_micros) / 1e6;
+                out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
+            }
+        },
+    ),
+    gauge("atoll_hints", "Hints stored for the peer.", |source, out| {
+        for peer in &source.status.peers {
             out.add(&[("peer", &NodeId(peer.node).to_string())], peer.hints);
         }
     }),
-    gauge("atoll_hint_bytes", "Total size of stored hints.", |it, out| {
-        out.add_unlabeled(it.status.hint_bytes)
+    gauge("atoll_hint_bytes", "Total size of stored hints.", |source, out| {
+        out.add_unlabeled(source.status.hint_bytes)
     }),
     counter(
         "atoll_hints_refused_total",
         "Hints rejected because a limit was reached.",
-        |it, out| out.add_unlabeled(it.status.hints_refused),
+        |source, out| out.add_unlabeled(source.status.hints_refused),
     ),
     gauge(
         "atoll_keys",
         "Estimated number of keys on the node, including tombstones.",
-        |it, out| {
-            out.add_unlabeled(it.status.keys);
+        |source, out| {
+            out.add_unlabeled(source.status.keys);
         },
     ),
-    gauge("atoll_tombstones", "Tombstones stored on the node.", |it, out| {
-        out.add_unlabeled(it.status.tombstones);
+    gauge("atoll_tombstones", "Tombstones stored on the node.", |source, out| {
+        out.add_unlabeled(source.status.tombstones);
     }),
     counter(
         "atoll_tombstones_collected_total",
         "Tombstones removed by garbage collection.",
-        |it, out| {
-            out.add_unlabeled(it.status.collected);
+        |source, out| {
+            out.add_unlabeled(source.status.collected);
         },
     ),
     gauge(
         "atoll_gc_lag_seconds",
         "Age of the oldest tombstones awaiting garbage collection.",
-        |it, out| {
-            out.add_unlabeled(it.status.gc_lag_ms / 1000);
+        |source, out| {
+            out.add_unlabeled(source.status.gc_lag_ms / 1000);
         },
     ),
-    gauge("atoll_disk_bytes", "Disk space used by the node.", |it, out| {
-        out.add_unlabeled(it.status.disk_bytes);
+    gauge("atoll_disk_bytes", "Disk space used by the node.", |source, out| {
+        out.add_unlabeled(source.status.disk_bytes);
     }),
-    gauge("atoll_disk_free_bytes", "Free space on the node's disk.", |it, out| {
-        out.add_unlabeled(it.status.free_bytes);
+    gauge("atoll_disk_free_bytes", "Free space on the node's disk.", |source, out| {
+        out.add_unlabeled(source.status.free_bytes);
     }),
-    counter("atoll_corrupt_records_total", "Corrupt records detected by the node.", |it, out| {
-        out.add_unlabeled(it.status.corrupt_records);
-    }),
+    counter(
+        "atoll_corrupt_records_total",
+        "Corrupt records detected by the node.",
+        |source, out| {
+            out.add_unlabeled(source.status.corrupt_records);
+        },
+    ),
     gauge(
         "atoll_unverified_partitions",
         "Partitions for which the node does not count toward quorums until they are repaired.",
-        |it, out| out.add_unlabeled(it.status.unverified_partitions),
+        |source, out| out.add_unlabeled(source.status.unverified_partitions),
     ),
     gauge(
         "atoll_unverified_keys",
-        "Keys for which the node does not count toward quorums because their records were corrupt.",
-        |it, out| out.add_unlabeled(it.status.unverified_keys),
+        "Keys for which the node does not count toward quorums because their records were \
+             corrupt.",
+        |source, out| out.add_unlabeled(source.status.unverified_keys),
     ),
     gauge(
         "atoll_quarantined_ranges",
         "Key ranges quarantined on the node because of data corruption.",
-        |it, out| out.add_unlabeled(it.status.quarantined_ranges),
+        |source, out| out.add_unlabeled(source.status.quarantined_ranges),
     ),
-    gauge("atoll_serving", "Whether the node serves requests.", |it, out| {
-        out.add_unlabeled(u8::from(it.status.starting_reason.is_empty()));
+    gauge("atoll_serving", "Whether the node serves requests.", |source, out| {
+        out.add_unlabeled(u8::from(source.status.starting_reason.is_empty()));
     }),
-    gauge("atoll_writable", "Whether the node accepts writes.", |it, out| {
-        out.add_unlabeled(u8::from(it.status.read_only.is_empty()));
+    gauge("atoll_writable", "Whether the node accepts writes.", |source, out| {
+        out.add_unlabeled(u8::from(source.status.read_only.is_empty()));
     }),
-    gauge("atoll_ring_epoch", "The epoch of the node's view of the ring.", |it, out| {
-        out.add_unlabeled(it.status.epoch);
+    gauge("atoll_ring_epoch", "The epoch of the node's view of the ring.", |source, out| {
+        out.add_unlabeled(source.status.epoch);
     }),
-    gauge("atoll_moves", "Partitions being moved, according to the gateway's view.", |it, out| {
-        out.add_unlabeled(it.cluster.view.moves().len());
-    }),
+    gauge(
+        "atoll_moves",
+        "Partitions being moved, according to the gateway's view.",
+        |source, out| {
+            out.add_unlabeled(source.cluster.view.moves().len());
+        },
+    ),
     gauge(
         "atoll_partitions_without_majority",
         "Partitions without a serving majority of owners, according to the gateway's view.",
-        |it, out| out.add_unlabeled(without_majority(it.cluster)),
+        |source, out| out.add_unlabeled(without_majority(source.cluster)),
     ),
     gauge(
         "atoll_clock_offset_seconds",
         "Offset of the node's clock from the cluster median; positive means ahead.",
-        |it, out| {
-            let ahead = seconds(it.status.clock_ahead_ms.unsigned_abs());
-            out.add_unlabeled(if it.status.clock_ahead_ms < 0 { -ahead } else { ahead });
+        |source, out| {
+            let ahead = seconds(source.status.clock_ahead_ms.unsigned_abs());
+            out.add_unlabeled(if source.status.clock_ahead_ms < 0 { -ahead } else { ahead });
         },
     ),
     gauge(
         "atoll_certificate_expiry_timestamp_seconds",
         "Expiry time of the node's certificate as a Unix timestamp.",
-        |it, out| {
-            if it.status.certificate_expires_ms > 0 {
-                out.add_unlabeled(seconds(it.status.certificate_expires_ms));
+        |source, out| {
+            if source.status.certificate_expires_ms > 0 {
+                out.add_unlabeled(seconds(source.status.certificate_expires_ms));
             }
         },
     ),
-    gauge("process_resident_memory_bytes", "Resident memory of the node's process.", |it, out| {
-        out.add_unlabeled(it.status.resident_bytes);
-    }),
-    counter("process_cpu_seconds_total", "CPU time used by the node's process.", |it, out| {
-        out.add_unlabeled(Duration::from_micros(it.status.cpu_micros).as_secs_f64());
+    gauge(
+        "process_resident_memory_bytes",
+        "Resident memory of the node's process.",
+        |source, out| {
+            out.add_unlabeled(source.status.resident_bytes);
+        },
+    ),
+    counter("process_cpu_seconds_total", "CPU time used by the node's process.", |source, out| {
+        out.add_unlabeled(Duration::from_micros(source.status.cpu_micros).as_secs_f64());
     }),
 ];
 
@@ -345,8 +362,8 @@ fn text(cluster: &ClusterStatus, requested_node: Option<NodeId>) -> String {
 /// Handles `GET /targets`: returns one scrape target per node, each pointing to this gateway.
 pub(crate) fn targets(request: &GatewayRequest) -> Response {
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let members = request.gateway.client.view();
-    let targets = members.members().iter().map(|member| {
+    let view = request.gateway.client.view();
+    let targets = view.members().iter().map(|member| {
         object! {
             targets: [host.unwrap_or_default()],
             labels: object! { __param_node: member.id.to_string(), zone: &member.zone },

@@ -250,7 +250,7 @@ fn field_operations() -> Value {
     let mut properties = operations();
     properties["drop"] = json!({"const": true});
     properties["field"] = json!({"$ref": "#/components/schemas/Bytes"});
-    properties["kind"] = json!({"enum": Kind::MERGED.map(Kind::as_str)});
+    properties["kind"] = json!({"enum": Kind::MERGEABLE.map(Kind::as_str)});
     properties
 }
 
@@ -277,8 +277,10 @@ fn change(bytes: &Value) -> Value {
     let changes = ["put", "increment", "delete"];
     let conditions = ["if-revision", "if-absent", "if-value", "if-at-least"];
     let pairs = |names: &[&str]| -> Vec<Value> {
-        let exclusions = |(at, one)| {
-            names[at + 1..].iter().map(move |two| json!({"not": {"required": [one, two]}}))
+        let exclusions = |(index, first)| {
+            names[index + 1..]
+                .iter()
+                .map(move |second| json!({"not": {"required": [first, second]}}))
         };
         names.iter().enumerate().flat_map(exclusions).collect()
     };

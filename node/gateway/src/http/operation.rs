@@ -8,7 +8,8 @@
 //!   {"enable": true}         {"enable": false}        a flag
 //!   {"raise": 9}                                      a maximum
 //!   {"put": "text"}                                   a register, same as PUT
-//!   {"update": [{"field": "visits", "kind": "counter", "increment": 1}, {"field": "old", "kind": "set", "drop": true}]}
+//!   {"update": [{"field": "visits", "kind": "counter", "increment": 1},
+//!               {"field": "old", "kind": "set", "drop": true}]}
 //! ```
 //!
 //! Names and values are strings, or `{"base64": "…"}` for arbitrary bytes. Integers may be quoted
@@ -103,7 +104,8 @@ pub(crate) fn from_object(document: Map<String, Value>, depth: usize) -> Result<
         return Err(format!("expected exactly one operation: {OPERATIONS}"));
     };
     let names = |value| {
-        read::<Vec<JsonBytes>>(&name, value).map(|all| all.into_iter().map(|it| it.0).collect())
+        read::<Vec<JsonBytes>>(&name, value)
+            .map(|all| all.into_iter().map(|bytes| bytes.0).collect())
     };
     Ok(match name.as_str() {
         "put" => Operation::Put { value: read::<JsonBytes>(&name, value)?.0, expires_ms: None },
@@ -150,12 +152,13 @@ fn field_change(
     };
     let name = read::<JsonBytes>("field", take("field")?)?.0;
     let label = read::<String>("kind", take("kind")?)?;
-    let kind = Kind::MERGED.into_iter().find(|kind| kind.as_str() == label).ok_or_else(|| {
-        format!(
-            "unknown field kind `{label}`; expected one of {}",
-            Kind::MERGED.map(Kind::as_str).join(", ")
-        )
-    })?;
+    let kind =
+        Kind::MERGEABLE.into_iter().find(|kind| kind.as_str() == label).ok_or_else(|| {
+            format!(
+                "unknown field kind `{label}`; expected one of {}",
+                Kind::MERGEABLE.map(Kind::as_str).join(", ")
+            )
+        })?;
     let field = MapField { name, kind };
     if change.len() == 1 && change.get("drop") == Some(&Value::Bool(true)) {
         return Ok((field, FieldChange::Remove));

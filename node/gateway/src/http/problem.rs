@@ -1,8 +1,8 @@
 //! Error responses: problem details (RFC 9457) and the HTTP status of each error.
 //!
 //! ```text
-//!   {"type": "urn:atoll:write-quorum-not-met", "title": "write quorum not met", "status": 503, "code": 100,
-//!    "detail": "…", "effect": "applied on 1", "applied_on": 1, "receipt": {…}}
+//!   {"type": "urn:atoll:write-quorum-not-met", "title": "write quorum not met", "status": 503,
+//!    "code": 100, "detail": "…", "effect": "applied on 1", "applied_on": 1, "receipt": {…}}
 //! ```
 //!
 //! `effect` reports whether a failed write was applied. Proxies and libraries automatically retry a
@@ -125,8 +125,8 @@ impl HttpProblem {
         self.status.as_u16()
     }
 
-    /// States that the change may have been applied.
-    pub(crate) fn uncertain(self) -> Self {
+    /// Marks the write's effect as unknown: it may have been applied.
+    pub(crate) fn with_unknown_effect(self) -> Self {
         HttpProblem { effect: Some(WriteEffect::Unknown), ..self }
     }
 

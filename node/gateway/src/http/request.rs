@@ -115,10 +115,10 @@ impl GatewayRequest {
     /// Returns the request options, with the operation ID from `Idempotency-Key`.
     pub(crate) fn options(&self) -> Result<Options, HttpProblem> {
         let header_value = header_text(&self.headers, &IDEMPOTENCY_KEY)?;
-        let number =
+        let operation_id =
             header_value.map(|header_value| header_value.trim_matches('"').replace('-', ""));
-        let number = number.map(|digits| parse_operation(&digits)).transpose();
-        let operation = number.map_err(|reason| {
+        let operation_id = operation_id.map(|digits| parse_operation(&digits)).transpose();
+        let operation = operation_id.map_err(|reason| {
             HttpProblem::bad_request(format!(
                 "invalid `Idempotency-Key` (use a UUID or a hexadecimal ID): {reason}"
             ))

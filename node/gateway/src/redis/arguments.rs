@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::redis::error::{RedisError, RedisResult};
 
-/// A length above that of every keyword. It limits the input quoted in errors.
+/// A length limit that exceeds every keyword. It bounds the input quoted in errors.
 const KEYWORD_BYTES_MAX: usize = 64;
 
 /// Parses an integer as Redis does: no plus sign, spaces or leading zeros.

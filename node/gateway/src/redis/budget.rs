@@ -8,7 +8,7 @@ use crate::redis::error::{RedisError, RedisResult};
 const GATEWAY_BYTES_MAX: usize = 512 << 20;
 
 /// The maximum size that one connection buffers or one command loads.
-pub(crate) const HOLDER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESERVATION_BYTES_MAX: usize = 64 << 20;
 
 /// The allowance that is not charged to the budget, so that small commands still run when large
 /// ones have exhausted it.
@@ -34,7 +34,7 @@ impl MemoryBudget {
 impl MemoryReservation<'_> {
     /// Sets the reserved size. Shrinking never fails.
     pub(crate) fn resize(&mut self, bytes: usize) -> RedisResult<()> {
-        if bytes > HOLDER_BYTES_MAX {
+        if bytes > RESERVATION_BYTES_MAX {
             return Err(RedisError::too_large());
         }
         let charged = bytes.saturating_sub(FREE_BYTES);
@@ -61,12 +61,16 @@ mod tests {
     #[test]
     fn exhausted_budget_rejects_large_reservations_until_one_is_released() {
         let budget = MemoryBudget::default();
-        assert!(budget.reserve().resize(HOLDER_BYTES_MAX + 1).is_err());
-        let mut holders: Vec<_> = (0..8).map(|_| budget.reserve()).collect();
-        assert!(holders.iter_mut().all(|holder| holder.resize(HOLDER_BYTES_MAX).is_ok()));
+        assert!(budget.reserve().resize(RESERVATION_BYTES_MAX + 1).is_err());
+        let mut reservations: Vec<_> = (0..8).map(|_| budget.reserve()).collect();
+        assert!(
+            reservations
+                .iter_mut()
+                .all(|reservation| reservation.resize(RESERVATION_BYTES_MAX).is_ok())
+        );
         assert!(budget.reserve().resize(1 << 20).is_err());
         assert!(budget.reserve().resize(FREE_BYTES).is_ok());
-        holders.pop();
-        assert!(budget.reserve().resize(HOLDER_BYTES_MAX).is_ok());
+        reservations.pop();
+        assert!(budget.reserve().resize(RESERVATION_BYTES_MAX).is_ok());
     }
 }

@@ -128,7 +128,7 @@ impl RedisConnection<'_> {
             };
             match self.session.admit(argv) {
                 Ok(call) if call.is_data_command() && self.session.multi.is_none() => {
-                    if !fits(&batch, &call) {
+                    if !fits_in_batch(&batch, &call) {
                         self.run_batch(&mut batch).await?;
                     }
                     batch.push(call);
@@ -141,7 +141,7 @@ impl RedisConnection<'_> {
             }
         }
         self.run_batch(&mut batch).await?;
-        self.account(0)
+        self.update_reservation(0)
     }
 
     async fn run_batch(&mut self, batch: &mut Vec<CommandCall>) -> RedisResult<()> {
@@ -152,7 +152,7 @@ impl RedisConnection<'_> {
 
     fn push(&mut self, reply: &RespReply) -> RedisResult<()> {
         // the command has run, and so have the others of its batch
-        self.account(reply.bytes()).map_err(|error| RedisError::uncertain(error.0))?;
+        self.update_reservation(reply.bytes()).map_err(|error| RedisError::uncertain(error.0))?;
         reply.encode(self.session.protocol, &mut self.output);
         Ok(())
     }
@@ -166,11 +166,11 @@ impl RedisConnection<'_> {
                 *buffer = BytesMut::from(&buffer[..]);
             }
         }
-        self.account(0)
+        self.update_reservation(0)
     }
 
     /// Reserves the connection's current memory usage plus `extra` bytes.
-    fn account(&mut self, extra: usize) -> RedisResult<()> {
+    fn update_reservation(&mut self, extra: usize) -> RedisResult<()> {
         self.output_peak = self.output_peak.max(self.output.len() + extra);
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
         let bytes = self.input.len() + self.parser.bytes + queued + self.output_peak;
@@ -182,7 +182,7 @@ impl RedisConnection<'_> {
 }
 
 /// Returns true if a command may run concurrently with a batch.
-fn fits(batch: &[CommandCall], call: &CommandCall) -> bool {
+fn fits_in_batch(batch: &[CommandCall], call: &CommandCall) -> bool {
     let keys: usize = batch.iter().chain([call]).map(|call| call.keys().len().max(1)).sum();
     let conflicts = |other: &CommandCall| {
         (call.writes() || other.writes())

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt::Display};
 
 use atoll_client::{ErrorCode, RequestError, WriteEffect};
 
-use crate::redis::budget::HOLDER_BYTES_MAX;
+use crate::redis::budget::RESERVATION_BYTES_MAX;
 
 pub(crate) type RedisResult<T> = std::result::Result<T, RedisError>;
 
@@ -36,7 +36,7 @@ impl RedisError {
     }
 
     pub(crate) fn too_large() -> RedisError {
-        let mib = HOLDER_BYTES_MAX >> 20;
+        let mib = RESERVATION_BYTES_MAX >> 20;
         RedisError::unsupported(format_args!(
             "the request needs more than {mib} MiB: use fewer keys or shorter pipelines"
         ))

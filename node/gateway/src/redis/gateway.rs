@@ -104,7 +104,8 @@ pub fn serve(
 async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
     match client.bucket_named(name).await.map(|(_, definition)| definition.kind) {
         Ok(kind @ (Kind::Flag | Kind::Max)) => Err(RequestError::Limit(format!(
-            "bucket kind `{kind}` has no Redis equivalent; remove bucket `{name}` from --databases"
+            "bucket kind `{kind}` has no Redis equivalent; remove bucket `{name}` from \
+                 --databases"
         ))),
         Err(RequestError::Bucket(ResolveBucketError::Unknown { .. }))
             if name == DEFAULT_DATABASE =>

@@ -57,9 +57,9 @@ fn consume(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     loop {
         let (low, high, rest) = match class {
             [b']', rest @ ..] | rest @ [] => return (is_member != is_negated).then_some(rest),
-            [b'\\', one, rest @ ..] => (one, one, rest),
+            [b'\\', literal, rest @ ..] => (literal, literal, rest),
             [from, b'-', to, rest @ ..] => (from.min(to), from.max(to), rest),
-            [one, rest @ ..] => (one, one, rest),
+            [literal, rest @ ..] => (literal, literal, rest),
         };
         is_member |= (*low..=*high).contains(&byte);
         class = rest;
@@ -74,9 +74,12 @@ mod tests {
     /// matcher.
     #[test]
     fn patterns_match_as_in_redis() {
-        let check = |pattern: &str, yes: &str, no: &str| {
+        let check = |pattern: &str, matching: &str, non_matching: &str| {
             let glob = Glob::new(pattern.as_bytes()).expect("short");
-            assert!(glob.matches(yes.as_bytes()) && !glob.matches(no.as_bytes()), "{pattern}");
+            assert!(
+                glob.matches(matching.as_bytes()) && !glob.matches(non_matching.as_bytes()),
+                "{pattern}"
+            );
         };
         check("h?llo", "hallo", "hllo");
         check("h*llo*", "hlllo", "hell");

@@ -21,7 +21,7 @@ pub(crate) struct KeySet<'a> {
     /// The gateway's clock when the keys were read, as a Unix timestamp in milliseconds.
     pub(crate) now_ms: i64,
     /// The gateway that builds the error for [`KeySet::require_strong`]. `None` in a strong bucket.
-    pub(crate) unordered: Option<&'a RedisGateway>,
+    pub(crate) non_strong_gateway: Option<&'a RedisGateway>,
 }
 
 #[derive(Default)]
@@ -82,7 +82,8 @@ impl KeySet<'_> {
     /// Fails unless the bucket is strong. In other buckets two owners could each find a condition
     /// met, and both writes would succeed.
     pub(crate) fn require_strong(&self, command: &str) -> RedisResult<()> {
-        self.unordered.map_or(Ok(()), |gateway| Err(gateway.strong_required_error(command)))
+        self.non_strong_gateway
+            .map_or(Ok(()), |gateway| Err(gateway.strong_required_error(command)))
     }
 }
 
@@ -138,7 +139,9 @@ impl KeySlot {
         static EMPTY: Elements = Elements::new();
         match self.value() {
             None => Ok(&EMPTY),
-            Some(RedisValue::Collection(found, elements)) if *found == collection_type => {
+            Some(RedisValue::Collection(actual_type, elements))
+                if *actual_type == collection_type =>
+            {
                 Ok(elements)
             }
             Some(_) => Err(RedisError::WRONG_TYPE),

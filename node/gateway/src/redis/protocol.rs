@@ -93,11 +93,11 @@ fn malformed(reason: &str) -> RedisError {
 mod tests {
     use super::*;
 
-    fn parse(bytes: &[u8], piece_bytes: usize) -> RedisResult<Vec<Vec<Bytes>>> {
+    fn parse(bytes: &[u8], chunk_bytes: usize) -> RedisResult<Vec<Vec<Bytes>>> {
         let (mut parser, mut input, mut commands) =
             (RespParser::default(), BytesMut::new(), Vec::new());
-        for piece in bytes.chunks(piece_bytes) {
-            input.extend_from_slice(piece);
+        for chunk in bytes.chunks(chunk_bytes) {
+            input.extend_from_slice(chunk);
             while let Some(command) = parser.next(&mut input)? {
                 commands.push(command);
             }
@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn commands_are_parsed_from_chunks_of_any_size() {
-        for piece_bytes in 1..=VALID_INPUT.len() {
-            let commands = parse(VALID_INPUT, piece_bytes).expect("well formed");
+        for chunk_bytes in 1..=VALID_INPUT.len() {
+            let commands = parse(VALID_INPUT, chunk_bytes).expect("well formed");
             assert_eq!(commands, [vec!["SET", "\r\n", ""], vec!["GET", "a"]]);
         }
     }

@@ -62,7 +62,7 @@ pub(crate) struct QueuedTransaction {
     is_aborted: bool,
     /// MULTI itself was rejected. Clients send their commands without waiting for that reply, and
     /// those must not run individually.
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl<'a> RedisSession<'a> {
@@ -125,18 +125,18 @@ impl<'a> RedisSession<'a> {
         right: Option<Right>,
         work: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
-        self.check_again(right)?;
+        self.recheck_permission(right)?;
         let outcome = work.await;
-        match self.check_again(right) {
+        match self.recheck_permission(right) {
             Ok(()) => outcome,
             Err(denied) if right > Some(Right::Read) => Err(RedisError::uncertain(denied.0)),
             Err(denied) => Err(denied),
         }
     }
 
-    fn check_again(&self, right: Option<Right>) -> RedisResult<()> {
+    fn recheck_permission(&self, right: Option<Right>) -> RedisResult<()> {
         let grant =
-            self.login.as_ref().and_then(|(_, grant)| self.gateway.tokens.find_again(grant));
+            self.login.as_ref().and_then(|(_, grant)| self.gateway.tokens.revalidate(grant));
         let (grant, bucket) =
             (grant.ok_or(RedisError::NO_AUTH)?, &self.gateway.databases[self.database]);
         match right.filter(|right| !grant.allows(*right, bucket)) {
@@ -192,7 +192,7 @@ impl<'a> RedisSession<'a> {
             (TransactionCommand::Multi, false) => {
                 let outcome = self.strong_store(call).await.map(|_| RespReply::OK);
                 self.multi = Some(QueuedTransaction {
-                    is_refused: outcome.is_err(),
+                    is_rejected: outcome.is_err(),
                     ..QueuedTransaction::default()
                 });
                 outcome
@@ -212,7 +212,7 @@ impl<'a> RedisSession<'a> {
             (TransactionCommand::Exec, true) => {
                 let watched = std::mem::take(&mut self.watched);
                 let multi =
-                    self.multi.take().filter(|multi| !multi.is_aborted && !multi.is_refused);
+                    self.multi.take().filter(|multi| !multi.is_aborted && !multi.is_rejected);
                 let multi = multi.ok_or(RedisError::new(
                     "EXECABORT Transaction discarded because of previous errors.",
                 ))?;
@@ -253,7 +253,7 @@ impl<'a> RedisSession<'a> {
 
 impl QueuedTransaction {
     fn queue(&mut self, call: CommandCall) -> RedisResult<RespReply> {
-        if self.is_refused {
+        if self.is_rejected {
             return Err(RedisError::unsupported(
                 "MULTI was rejected, so commands are ignored until EXEC or DISCARD",
             ));

@@ -66,18 +66,22 @@ impl<'a> DatabaseHandle<'a> {
         let (mut slots, mut reads) = (BTreeMap::new(), BTreeMap::new());
         let (mut memory, mut bytes) = (self.gateway.budget.reserve(), 0);
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
-            let found = try_join_all(names.iter().map(|name| self.read(name))).await?;
-            for (&name, read) in names.iter().zip(found) {
+            let replies = try_join_all(names.iter().map(|name| self.read(name))).await?;
+            for (&name, read) in names.iter().zip(replies) {
                 // an expired value takes memory too
-                let stored = KeySlot { entry: layout::entry(&read), edit: None };
+                let stored = KeySlot { entry: layout::entry_from_read(&read), edit: None };
                 bytes += stored.bytes() + size_of::<(KeySlot, ReadReply)>();
                 slots.insert(name.clone(), KeySlot::new(stored.entry, now_ms));
                 reads.insert(name.clone(), read);
             }
             memory.resize(bytes)?;
         }
-        let unordered = (self.kind != Kind::Strong).then_some(self.gateway);
-        Ok(LoadedKeys { keys: KeySet { slots, now_ms, unordered }, reads, _memory: memory })
+        let non_strong_gateway = (self.kind != Kind::Strong).then_some(self.gateway);
+        Ok(LoadedKeys {
+            keys: KeySet { slots, now_ms, non_strong_gateway },
+            reads,
+            _memory: memory,
+        })
     }
 
     async fn read(&self, key: &Bytes) -> RedisResult<ReadReply> {

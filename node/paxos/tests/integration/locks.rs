@@ -41,6 +41,9 @@ fn each_lock_bug_causes_the_expected_violation() {
         (LockBug::WriteWithoutToken, LockViolation::LostUpdate),
         (LockBug::WaitForRelease, LockViolation::Stuck),
     ] {
-        assert!(violations(Clocks::Similar, Some(bug)).any(|it| it == expected), "{bug:?}");
+        assert!(
+            violations(Clocks::Similar, Some(bug)).any(|violation| violation == expected),
+            "{bug:?}"
+        );
     }
 }

@@ -75,9 +75,9 @@ struct RecoveryRound {
     request: RecoveryRequest,
     token_changes: u64,
     /// The decided length of the list when the request began.
-    known: usize,
+    min_len: usize,
     votes: Vec<RecoveryVote>,
-    is_over: bool,
+    is_finished: bool,
 }
 
 enum RecoveryMessage {
@@ -88,7 +88,7 @@ enum RecoveryMessage {
 struct RecoveryModel {
     rule: RecoveryRule,
     rng: SmallRng,
-    /// The owners, and last a node that only coordinates reads.
+    /// The owners, followed by one node that only coordinates reads.
     nodes: Vec<RecoveryNode>,
     owners: Vec<NodeId>,
     rounds: Vec<RecoveryRound>,
@@ -171,7 +171,7 @@ impl RecoveryModel {
         &mut self,
         node: usize,
         request: RecoveryRequest,
-        known: usize,
+        min_len: usize,
         only: Option<usize>,
     ) {
         let is_proposal =
@@ -184,11 +184,11 @@ impl RecoveryModel {
             process,
             request,
             token_changes,
-            known,
+            min_len,
             votes,
-            is_over: false,
+            is_finished: false,
         });
-        if is_proposal && node < self.owners.len() && !self.answer(round, node) {
+        if is_proposal && node < self.owners.len() && !self.handle_request(round, node) {
             return;
         }
         for to in 0..self.owners.len() {
@@ -199,11 +199,11 @@ impl RecoveryModel {
     }
 
     /// Lets an owner handle a request. Returns false if it refuses.
-    fn answer(&mut self, round: usize, from: usize) -> bool {
+    fn handle_request(&mut self, round: usize, from: usize) -> bool {
         let is_recovered = self.is_recovered(from);
         let may_vote = is_recovered || self.rule == RecoveryRule::LargerQuorum;
         let (node, token) = (&mut self.nodes[from], self.rng.random());
-        let is_answered = match &self.rounds[round].request {
+        let responds = match &self.rounds[round].request {
             RecoveryRequest::Announce => {
                 (node.token, node.token_changes) = (token, node.token_changes + 1);
                 true
@@ -217,7 +217,7 @@ impl RecoveryModel {
                 false
             }
         };
-        if is_answered {
+        if responds {
             if matches!(self.rounds[round].request, RecoveryRequest::Accept(_)) {
                 self.last_voter = from;
             }
@@ -225,7 +225,7 @@ impl RecoveryModel {
                 RecoveryVote { from, token: node.token, is_recovered, disk: node.disk.clone() };
             self.send(RecoveryMessage::Vote { round, vote });
         }
-        is_answered
+        responds
     }
 
     fn observe(&mut self, node: usize, from: usize, token: u64) {
@@ -238,9 +238,9 @@ impl RecoveryModel {
             || votes.filter(|vote| vote.is_recovered).count() >= self.majority()
     }
 
-    fn count(&mut self, index: usize, vote: RecoveryVote) {
-        let RecoveryRound { node, process, known, is_over, .. } = self.rounds[index];
-        if is_over || self.nodes[node].process != process {
+    fn count_vote(&mut self, index: usize, vote: RecoveryVote) {
+        let RecoveryRound { node, process, min_len, is_finished, .. } = self.rounds[index];
+        if is_finished || self.nodes[node].process != process {
             return;
         }
         let request = self.rounds[index].request.clone();
@@ -263,13 +263,13 @@ impl RecoveryModel {
         match request {
             RecoveryRequest::Prepare(ballot) => {
                 let list = AppendList(Stamp { ballot, step: 0 }, [newest.1, vec![index]].concat());
-                self.start_round(node, RecoveryRequest::Accept(list), known, None);
+                self.start_round(node, RecoveryRequest::Accept(list), min_len, None);
             }
-            RecoveryRequest::Accept(list) => self.decide(list.1, known),
-            _ if self.is_quorum(votes.iter().filter(holds)) => self.decide(newest.1, known),
-            _ => self.start_round(node, RecoveryRequest::Accept(newest), known, None),
+            RecoveryRequest::Accept(list) => self.decide(list.1, min_len),
+            _ if self.is_quorum(votes.iter().filter(holds)) => self.decide(newest.1, min_len),
+            _ => self.start_round(node, RecoveryRequest::Accept(newest), min_len, None),
         }
-        self.rounds[index].is_over = true;
+        self.rounds[index].is_finished = true;
     }
 
     fn synchronize(&mut self, index: usize, request: &RecoveryRequest, vote: &RecoveryVote) {
@@ -289,9 +289,9 @@ impl RecoveryModel {
         }
     }
 
-    fn decide(&mut self, list: Vec<usize>, known: usize) {
+    fn decide(&mut self, list: Vec<usize>, min_len: usize) {
         let is_consistent = list.starts_with(&self.decided) || self.decided.starts_with(&list);
-        self.is_violated |= !is_consistent || list.len() < known;
+        self.is_violated |= !is_consistent || list.len() < min_len;
         if list.len() > self.decided.len() {
             self.decided = list;
         }
@@ -321,11 +321,11 @@ impl RecoveryModel {
                 self.network.extract_if(.., |(at, _)| *at <= step).collect::<Vec<_>>()
             {
                 match message {
-                    RecoveryMessage::Request { round, to } => drop(self.answer(round, to)),
-                    RecoveryMessage::Vote { round, vote } => self.count(round, vote),
+                    RecoveryMessage::Request { round, to } => drop(self.handle_request(round, to)),
+                    RecoveryMessage::Vote { round, vote } => self.count_vote(round, vote),
                 }
             }
-            let (owner, known) = (self.rng.random_range(0..n), self.decided.len());
+            let (owner, min_len) = (self.rng.random_range(0..n), self.decided.len());
             match self.rng.random_range(0..100) {
                 0 => self.restart(owner, has_rollbacks),
                 1..4 => self.restart(self.last_voter, has_rollbacks),
@@ -341,9 +341,9 @@ impl RecoveryModel {
                         self.owners[owner],
                         node.process,
                     );
-                    self.start_round(owner, RecoveryRequest::Prepare(ballot), known, None);
+                    self.start_round(owner, RecoveryRequest::Prepare(ballot), min_len, None);
                 }
-                13..40 => self.start_round(n, RecoveryRequest::Read, known, None),
+                13..40 => self.start_round(n, RecoveryRequest::Read, min_len, None),
                 // a heartbeat
                 _ => (0..=n).for_each(|node| self.observe(node, owner, self.nodes[owner].token)),
             }
@@ -356,9 +356,9 @@ fn assert_safe(rule: RecoveryRule, has_rollbacks: bool) {
     for n in [3, 5] {
         let mut decided = 0;
         for seed in 0..SAFE_SEEDS {
-            let world = RecoveryModel::new(rule, n, seed).run(has_rollbacks);
-            assert!(!world.is_violated, "{rule:?}, N={n}, seed {seed}");
-            decided += world.decided.len() as u64;
+            let model = RecoveryModel::new(rule, n, seed).run(has_rollbacks);
+            assert!(!model.is_violated, "{rule:?}, N={n}, seed {seed}");
+            decided += model.decided.len() as u64;
         }
         assert!(decided > 2 * SAFE_SEEDS, "N={n}: only {decided} writes succeeded");
     }

@@ -28,7 +28,7 @@ fn member(id: u32, address: &str) -> Member {
     }
 }
 
-fn plan(members: Vec<Member>) -> ClusterSpec {
+fn spec(members: Vec<Member>) -> ClusterSpec {
     let validity = ValidityDays::days(365).unwrap();
     ClusterSpec { members, replicas: 2, partitions: Partitions::DEFAULT, validity }
 }
@@ -39,12 +39,12 @@ fn two_members() -> Vec<Member> {
 
 fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, _) = ClusterDir::create(&dir.path().join("prod"), plan(two_members())).unwrap();
+    let (cluster, _) = ClusterDir::create(&dir.path().join("prod"), spec(two_members())).unwrap();
     (dir, cluster)
 }
 
 fn identity(dir: &Path, name: &str) -> Identity {
-    let path_with = |end: &str| dir.join(format!("{name}.{end}"));
+    let path_with = |extension: &str| dir.join(format!("{name}.{extension}"));
     let identity = Identity::load(&dir.join(CA), &path_with("pem"), &path_with("key")).unwrap();
     identity.check(SystemTime::now()).unwrap();
     identity
@@ -94,9 +94,9 @@ key = \"node.key\"
         let mode = fs::metadata(prod.join(secret)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{secret}");
     }
-    let again = ClusterDir::open(&prod).unwrap();
-    assert_eq!(again.view(), cluster.view());
-    assert_eq!(again.names().unwrap(), ["n1", "n2", CLIENT, OPERATOR]);
+    let reopened = ClusterDir::open(&prod).unwrap();
+    assert_eq!(reopened.view(), cluster.view());
+    assert_eq!(reopened.names().unwrap(), ["n1", "n2", CLIENT, OPERATOR]);
 }
 
 /// Each error message names the mistake.
@@ -105,7 +105,7 @@ fn invalid_specs_are_rejected_before_writing() {
     let dir = tempfile::tempdir().unwrap();
     let prod = dir.path().join("prod");
     let refused = |members: Vec<Member>, fragments: &[&str]| {
-        let error = ClusterDir::create(&prod, plan(members)).unwrap_err().to_string();
+        let error = ClusterDir::create(&prod, spec(members)).unwrap_err().to_string();
         for fragment in fragments {
             assert!(error.contains(fragment), "{error:?} does not mention {fragment}");
         }
@@ -127,14 +127,14 @@ fn existing_files_are_never_overwritten() {
     let (dir, cluster) = create_cluster();
     let prod = dir.path().join("prod");
     let before = read(prod.join(CA_KEY));
-    let error = ClusterDir::create(&prod, plan(two_members())).unwrap_err();
+    let error = ClusterDir::create(&prod, spec(two_members())).unwrap_err();
     assert!(matches!(error, ClusterError::NotEmpty { .. }));
     assert_eq!(read(prod.join(CA_KEY)), before);
 
     let file = dir.path().join("file");
     fs::write(&file, "mine").unwrap();
     assert!(matches!(
-        ClusterDir::create(&file, plan(two_members())),
+        ClusterDir::create(&file, spec(two_members())),
         Err(ClusterError::NotEmpty { .. })
     ));
     assert_eq!(read(file), b"mine");
@@ -147,7 +147,7 @@ fn existing_files_are_never_overwritten() {
     assert_eq!(read(client.join(USER_KEY)), before);
 
     fs::create_dir(dir.path().join("empty")).unwrap();
-    ClusterDir::create(&dir.path().join("empty"), plan(two_members())).unwrap();
+    ClusterDir::create(&dir.path().join("empty"), spec(two_members())).unwrap();
 }
 
 /// User certificates and the secret stay valid. Each node gets credentials for its new address, and
@@ -162,12 +162,12 @@ fn copy_with_new_addresses_keeps_authority_and_secret() {
             Some(([10, 1, 0, 1], port * u16::try_from(node.0).unwrap()).into())
         })
     };
-    let again = cluster.copy_with_view(&new, moved(7400), validity).unwrap();
+    let copy = cluster.copy_with_view(&new, moved(7400), validity).unwrap();
     for file in [CA, CA_KEY, CLUSTER_SECRET] {
         assert_eq!(read(old.join(file)), read(new.join(file)), "{file}");
     }
-    for member in again.view().members() {
-        let subdir = again.node_dir(member.id);
+    for member in copy.view().members() {
+        let subdir = copy.node_dir(member.id);
         assert!(identity(&subdir, "node").is_for_node(member.id));
         assert_eq!(read(subdir.join(VIEW)), read(new.join(VIEW)));
         let settings = fs::read_to_string(subdir.join("node.toml")).unwrap();
@@ -221,11 +221,16 @@ fn renewal_changes_only_named_certificates() {
     // Renewal also works after the key has been moved to its host.
     fs::remove_file(prod.join("n1/node.key")).unwrap();
     let renewed = cluster.renew(&names(&["n1", CLIENT]), validity, false).unwrap();
-    assert_eq!(renewed.iter().map(|one| &*one.name).collect::<Vec<_>>(), ["n1", CLIENT]);
+    assert_eq!(
+        renewed.iter().map(|certificate| &*certificate.name).collect::<Vec<_>>(),
+        ["n1", CLIENT]
+    );
     fs::write(prod.join("n1/node.key"), &n1[1]).unwrap();
     fs::set_permissions(prod.join("n1/node.key"), fs::Permissions::from_mode(0o600)).unwrap();
     let node = identity(&prod.join("n1"), "node");
-    assert!(node.is_for_node(NodeId(1)) && node.expires() == second(renewed[0].expires));
+    assert!(
+        node.is_for_node(NodeId(1)) && node.expires() == truncate_to_seconds(renewed[0].expires)
+    );
     assert_ne!(pair("n1")[0], n1[0]);
     assert_eq!(pair("n2"), n2);
 
@@ -235,7 +240,7 @@ fn renewal_changes_only_named_certificates() {
 }
 
 /// Truncates a time to seconds, the resolution of certificates.
-fn second(time: SystemTime) -> SystemTime {
+fn truncate_to_seconds(time: SystemTime) -> SystemTime {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap();
     SystemTime::UNIX_EPOCH + Duration::from_secs(since.as_secs())
 }
@@ -265,8 +270,8 @@ fn unusable_directories_return_specific_errors() {
     fs::copy(other.node_dir(NodeId(1)).join(NODE_CERTIFICATE), prod.join("n1/node.pem")).unwrap();
     assert!(renew().contains("was not signed by this cluster's authority"), "{}", renew());
 
-    let nothing = ClusterDir::open(dir.path()).unwrap_err();
-    assert!(matches!(nothing, ClusterError::NoCluster { missing: VIEW, .. }));
+    let error = ClusterDir::open(dir.path()).unwrap_err();
+    assert!(matches!(error, ClusterError::NoCluster { missing: VIEW, .. }));
     fs::write(prod.join(VIEW), "{}").unwrap();
     assert!(matches!(ClusterDir::open(&prod), Err(ClusterError::Corrupt { .. })));
 }

@@ -27,13 +27,13 @@ fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
         weight: 1,
         state: MemberState::Active,
     });
-    let plan = ClusterSpec {
+    let spec = ClusterSpec {
         members: members.collect(),
         replicas: 3,
         partitions: Partitions::new(64).unwrap(),
         validity: ValidityDays::days(30).unwrap(),
     };
-    let (cluster, _) = ClusterDir::create(&dir.path().join("prod"), plan).unwrap();
+    let (cluster, _) = ClusterDir::create(&dir.path().join("prod"), spec).unwrap();
     (dir, cluster)
 }
 
@@ -52,12 +52,12 @@ fn join_file_transfers_credentials_to_new_host() {
     assert!(cluster.names().unwrap().contains(&"n4".to_owned()), "it can be renewed");
     assert!(matches!(cluster.can_invite(&out), Err(ClusterError::FileExists { .. })));
 
-    let read = JoinFile::load(&out).unwrap();
-    assert_eq!((read.node, read.invitation, read.seeds.len()), (node, [7; 16], 3));
+    let join_file = JoinFile::load(&out).unwrap();
+    assert_eq!((join_file.node, join_file.invitation, join_file.seeds.len()), (node, [7; 16], 3));
     let authority = fs::read_to_string(cluster.authority_key()).unwrap();
     assert!(!fs::read_to_string(&out).unwrap().contains(authority.lines().nth(1).unwrap()));
-    let new = read.unpack(&host).unwrap();
-    let profile = read.profile(&host);
+    let new = join_file.unpack(&host).unwrap();
+    let profile = join_file.profile(&host);
     let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key).unwrap();
     identity.check(SystemTime::now()).unwrap();
     assert!(identity.is_for_node(node));
@@ -67,7 +67,7 @@ fn join_file_transfers_credentials_to_new_host() {
     );
     let config = new.finish(cluster.view(), "10.0.0.4:7400".parse().unwrap()).unwrap();
     assert!(fs::read_to_string(config).unwrap().contains("listen = \"10.0.0.4:7400\""));
-    assert!(matches!(read.unpack(&host), Err(ClusterError::NotEmpty { .. })));
+    assert!(matches!(join_file.unpack(&host), Err(ClusterError::NotEmpty { .. })));
     new.remove();
     assert!(!host.exists());
 }

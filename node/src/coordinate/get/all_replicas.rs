@@ -27,7 +27,7 @@ impl QuorumRead {
         let answered =
             |owner| self.responses.iter().any(|(target, _)| *target == ReadTarget::Owner(owner));
         let owners = self.route.owners(self.route.bucket_n()).all();
-        if self.damaged || !owners.into_iter().all(answered) {
+        if self.saw_corruption || !owners.into_iter().all(answered) {
             return false;
         }
         let (fallbacks, owner) =
@@ -46,7 +46,7 @@ impl QuorumRead {
             Some(ReplicaOutcome::Down) => is_sloppy,
             _ => false,
         };
-        !self.damaged && fallbacks.into_iter().all(has_responded)
+        !self.saw_corruption && fallbacks.into_iter().all(has_responded)
     }
 
     /// Queries the remaining owners and waits briefly for their responses.

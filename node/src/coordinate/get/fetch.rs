@@ -13,9 +13,9 @@ use bytes::Bytes;
 use super::{QuorumRead, ReadTarget};
 use crate::{
     coordinate::Coordinator,
+    fast_paths,
     replica::{fence, route::KeyRoute},
     request::{RequestContext, peer_latency::Hop},
-    short_paths,
 };
 
 /// The outcome of querying one replica.
@@ -69,22 +69,26 @@ pub(super) struct EncodedState {
 }
 
 impl QuorumRead {
-    /// Fetches a remote replica's state. If it equals `held`, the replica only confirms the match.
+    /// Fetches a remote replica's state. If it equals `expected`, the replica only confirms the
+    /// match.
     pub(super) fn fetch(
         &self,
         target: ReadTarget,
-        held: Option<EncodedState>,
+        expected: Option<EncodedState>,
     ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
-        let held = held.filter(|_| matches!(target, ReadTarget::Owner(_)) && short_paths::are_on());
+        let expected =
+            expected.filter(|_| matches!(target, ReadTarget::Owner(_)) && fast_paths::are_on());
         let request = FetchRequest {
             key: self.route.key.clone(),
             durable: self.options.durable(),
             hints: matches!(target, ReadTarget::Fallback(..)),
             bytes_max: u32::try_from(self.bytes_max()).unwrap_or(0),
-            known_digest: held.as_ref().map(|held| held.state.digest_with(&held.bytes).0),
+            known_digest: expected
+                .as_ref()
+                .map(|expected| expected.state.digest_with(&expected.bytes).0),
             ballot: None,
         };
-        fetch(&self.coordinator, target, &self.route, self.ctx, request, held)
+        fetch(&self.coordinator, target, &self.route, self.ctx, request, expected)
     }
 }
 
@@ -94,7 +98,7 @@ fn fetch(
     route: &KeyRoute,
     ctx: RequestContext,
     request: FetchRequest,
-    held: Option<EncodedState>,
+    expected: Option<EncodedState>,
 ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
     let (coordinator, durable) = (coordinator.clone(), request.durable);
     let (envelope, planned) = (route.envelope(&coordinator.cluster, ctx), route.epoch());
@@ -106,8 +110,8 @@ fn fetch(
         if response.is_ok() && !durable {
             coordinator.hedge.record_latency(coordinator.clock.now() - sent_at);
         }
-        if let Ok((_, Reply::Fetched(found))) = &mut response {
-            coordinator.cluster.restart_fence.observe(target.node(), found.fence);
+        if let Ok((_, Reply::Fetched(reply))) = &mut response {
+            coordinator.cluster.restart_fence.observe(target.node(), reply.fence);
             if !durable {
                 coordinator.peer_latencies.add(
                     target.node(),
@@ -115,21 +119,23 @@ fn fetch(
                     coordinator.clock.now() - sent_at,
                 );
             }
-            coordinator.traces.merge_remote(ctx, found.trace.take());
+            coordinator.traces.merge_remote(ctx, reply.trace.take());
         }
         let fetched = match (response, target) {
-            (Ok((_, Reply::Fetched(found))), _) if found.omitted_bytes > 0 => {
-                FetchOutcome::TooLarge(found.omitted_bytes as usize)
+            (Ok((_, Reply::Fetched(reply))), _) if reply.omitted_bytes > 0 => {
+                FetchOutcome::TooLarge(reply.omitted_bytes as usize)
             }
-            (Ok((_, Reply::Fetched(found))), ReadTarget::Fallback(..)) if !found.exists => {
+            (Ok((_, Reply::Fetched(reply))), ReadTarget::Fallback(..)) if !reply.exists => {
                 FetchOutcome::Nothing
             }
-            (Ok((_, Reply::Fetched(found))), _) if found.digest_matches => match held {
-                Some(held) => FetchOutcome::new(held.bytes, found.watermark, found.recovery_status),
+            (Ok((_, Reply::Fetched(reply))), _) if reply.digest_matches => match expected {
+                Some(expected) => {
+                    FetchOutcome::new(expected.bytes, reply.watermark, reply.recovery_status)
+                }
                 None => FetchOutcome::Refused, // The request contained no digest to match.
             },
-            (Ok((_, Reply::Fetched(found))), _) => {
-                FetchOutcome::new(found.state, found.watermark, found.recovery_status)
+            (Ok((_, Reply::Fetched(reply))), _) => {
+                FetchOutcome::new(reply.state, reply.watermark, reply.recovery_status)
             }
             (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Corrupt => {
                 FetchOutcome::Corrupt

@@ -3,7 +3,7 @@
 //! A read of a 60 MB state holds several copies: one per owner response, the joined state and the
 //! reply. A read that encounters a large state therefore drops it, waits for a permit and restarts,
 //! without delaying other reads. Replicas report the size of a large state instead of sending it
-//! ([`atoll_wire::Fetch::bytes_max`]).
+//! ([`atoll_wire::FetchRequest::bytes_max`]).
 
 use std::{sync::Arc, time::Duration};
 

@@ -106,8 +106,8 @@ impl QuorumRead {
         }
         // Owners that have not responded, or have only a corrupt record, can still be repaired.
         let unconfirmed = self.reports.iter().filter(|report| {
-            let owner = report.fallback_for.is_none();
-            owner
+            let is_owner = report.fallback_for.is_none();
+            is_owner
                 && (may_still_respond(report.outcome) || report.outcome == ReplicaOutcome::Corrupt)
         });
         let unconfirmed: Vec<NodeId> = unconfirmed.map(|report| NodeId(report.node)).collect();
@@ -124,11 +124,11 @@ impl QuorumRead {
                 {}
             }
             if repairs.steps.is_empty() {
-                let mut another = false;
+                let mut has_started = false;
                 for set in &sets {
-                    another |= self.repair_next_replica(set, &mut repairs, joined, &state);
+                    has_started |= self.repair_next_replica(set, &mut repairs, joined, &state);
                 }
-                if !another {
+                if !has_started {
                     break;
                 }
             }
@@ -164,7 +164,7 @@ impl QuorumRead {
                     self.coordinator.count_repair();
                     self.repaired.push(target.node().0);
                     if let Some((_, response)) =
-                        self.responses.iter_mut().find(|(at, _)| *at == target)
+                        self.responses.iter_mut().find(|(responder, _)| *responder == target)
                     {
                         response.state = state.clone();
                     }
@@ -258,19 +258,20 @@ impl QuorumRead {
             target,
             Some(EncodedState { state: joined.state.clone(), bytes: state.clone() }),
         );
-        let repaired = self.repair(target, joined, state);
+        let repair_call = self.repair(target, joined, state);
         let joined = joined.state.clone();
         Box::pin(async move {
             match fetch_call.await.1 {
-                FetchOutcome::State(held)
-                    if CrdtState::decode(&held.state).is_ok_and(|held| held.covers(&joined)) =>
+                FetchOutcome::State(remote)
+                    if CrdtState::decode(&remote.state)
+                        .is_ok_and(|remote| remote.covers(&joined)) =>
                 {
                     (target, RepairOutcome::AlreadyCurrent)
                 }
                 FetchOutcome::State(_)
                 | FetchOutcome::Unverified(..)
                 | FetchOutcome::Nothing
-                | FetchOutcome::Corrupt => repaired.await,
+                | FetchOutcome::Corrupt => repair_call.await,
                 FetchOutcome::Down
                 | FetchOutcome::Refused
                 | FetchOutcome::Stale
@@ -355,7 +356,7 @@ impl QuorumRead {
             return;
         }
         for owner in behind {
-            let done = if owner == self.coordinator.cluster.id {
+            let is_repaired = if owner == self.coordinator.cluster.id {
                 match self.repair(ReadTarget::Owner(owner), &joined, &state).await {
                     (_, RepairOutcome::Repaired) => true,
                     (_, RepairOutcome::AlreadyCurrent | RepairOutcome::Failed) => false,
@@ -367,7 +368,7 @@ impl QuorumRead {
                 };
                 send(self.coordinator.clone(), self.route.clone(), owner, replicate, self.ctx).await
             };
-            if done {
+            if is_repaired {
                 self.coordinator.count_repair();
             }
         }
@@ -396,9 +397,9 @@ async fn send(
         Request::Replicate(replicate),
     );
     let response = tokio::time::timeout_at(deadline, call).await;
-    if let Ok(Ok((_, Reply::Replicated(done)))) = &response {
-        coordinator.cluster.restart_fence.observe(owner, done.fence);
+    if let Ok(Ok((_, Reply::Replicated(ack)))) = &response {
+        coordinator.cluster.restart_fence.observe(owner, ack.fence);
     }
     // An acknowledgement does not count if the node may no longer be an owner.
-    matches!(response, Ok(Ok((_, Reply::Replicated(done)))) if !(is_owner && done.may_be_outdated))
+    matches!(response, Ok(Ok((_, Reply::Replicated(ack)))) if !(is_owner && ack.may_be_outdated))
 }

@@ -5,7 +5,7 @@
 //! each.
 //!
 //! ```text
-//!   r = 2    old  n1 n2 n3     n1 and n2 nodes_with_verb select_owners; n3 and n4 nodes_with_verb in reserve
+//!   r = 2    old  n1 n2 n3     n1 and n2 are queried; n3 and n4 are in reserve
 //!            new  n1 n2 n4     if n1 fails, n3 is queried for old and n4 for new
 //! ```
 
@@ -39,15 +39,16 @@ pub(super) fn select_owners(
     (selected, initial_count)
 }
 
-/// Removes from `reserve` the replacements for the owner `silent`, or one extra owner per set if it
-/// is `None`. Prefers a single owner that is in all affected sets. Also returns whether every
+/// Removes from `reserve` the replacements for the owner `unresponsive`, or one extra owner per set
+/// if it is `None`. Prefers a single owner that is in all affected sets. Also returns whether every
 /// affected set got a replacement.
 pub(super) fn select_replacements(
     reserve: &mut VecDeque<NodeId>,
     sets: &[OwnerSet],
-    silent: Option<NodeId>,
+    unresponsive: Option<NodeId>,
 ) -> (Vec<NodeId>, bool) {
-    let affected = |set: &&OwnerSet| silent.is_none_or(|silent| set.contains(&silent));
+    let affected =
+        |set: &&OwnerSet| unresponsive.is_none_or(|unresponsive| set.contains(&unresponsive));
     let affected: Vec<&OwnerSet> = sets.iter().filter(affected).collect();
     if let Some(index) =
         reserve.iter().position(|next| affected.iter().all(|set| set.contains(next)))
@@ -60,8 +61,8 @@ pub(super) fn select_replacements(
             next.extend(reserve.remove(index));
         }
     }
-    let all = next.len() == affected.len();
-    (next, all)
+    let covers_all_sets = next.len() == affected.len();
+    (next, covers_all_sets)
 }
 
 #[cfg(test)]
@@ -94,13 +95,16 @@ mod tests {
     #[test]
     fn unresponsive_owner_is_replaced_in_each_of_its_sets() {
         let sets = [nodes(&[1, 2, 3]).into(), nodes(&[1, 2, 4]).into()];
-        let check =
-            |reserve: &[u32], silent: Option<u32>, next: &[u32], all: bool, left: &[u32]| {
-                let mut queue = VecDeque::from(nodes(reserve));
-                let outcome = select_replacements(&mut queue, &sets, silent.map(NodeId));
-                assert_eq!(outcome, (nodes(next), all), "{reserve:?} for {silent:?}");
-                assert_eq!(Vec::from(queue), nodes(left), "{reserve:?} for {silent:?}");
-            };
+        let check = |reserve: &[u32],
+                     unresponsive: Option<u32>,
+                     next: &[u32],
+                     covers_all_sets: bool,
+                     remaining: &[u32]| {
+            let mut queue = VecDeque::from(nodes(reserve));
+            let outcome = select_replacements(&mut queue, &sets, unresponsive.map(NodeId));
+            assert_eq!(outcome, (nodes(next), covers_all_sets), "{reserve:?} for {unresponsive:?}");
+            assert_eq!(Vec::from(queue), nodes(remaining), "{reserve:?} for {unresponsive:?}");
+        };
         check(&[3, 4], Some(1), &[3, 4], true, &[]);
         check(&[3, 4, 2], Some(1), &[2], true, &[3, 4]);
         check(&[3, 4], Some(4), &[4], true, &[3]);

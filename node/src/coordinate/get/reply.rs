@@ -23,8 +23,8 @@ impl QuorumRead {
             ReadTarget::Fallback(..) => None,
         });
         let damaged = self.reports.iter().filter(|report| {
-            let owner = report.fallback_for.is_none();
-            owner
+            let is_owner = report.fallback_for.is_none();
+            is_owner
                 && report.outcome == ReplicaOutcome::Corrupt
                 && !self.repaired.contains(&report.node)
         });
@@ -71,18 +71,18 @@ impl QuorumRead {
             }
         };
 
-        let reading = joined.state.read(self.coordinator.clock.wall_ms());
-        let alive: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
+        let value = joined.state.read(self.coordinator.clock.wall_ms());
+        let live_dots: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
         // Keep garbage-collected events in the session's context, as one interval per actor.
-        let mut known = Cow::Borrowed(joined.state.context());
-        if !known.covers(&self.options.required_context) {
-            let collected = GcWatermark::covering(&self.options.required_context.without(&known));
-            known.to_mut().join(collected.context());
+        let mut context = Cow::Borrowed(joined.state.context());
+        if !context.covers(&self.options.required_context) {
+            let collected = GcWatermark::covering(&self.options.required_context.without(&context));
+            context.to_mut().join(collected.context());
         }
-        let found = ReadResponse {
-            context: self.route.seal_context(&self.coordinator.cluster, &known, &alive),
+        let response = ReadResponse {
+            context: self.route.seal_context(&self.coordinator.cluster, &context, &live_dots),
             receipt,
-            reading: reading.encode().into(),
+            reading: value.encode().into(),
         };
         if let Some(permit) = permit {
             let coordinator = self.coordinator.clone();
@@ -91,7 +91,7 @@ impl QuorumRead {
                 drop(permit);
             });
         }
-        found
+        response
     }
 
     /// Returns the join of all responses. Identical responses are decoded only once.
@@ -103,9 +103,9 @@ impl QuorumRead {
             if seen_before {
                 continue;
             }
-            let own = self.local_state.as_ref().filter(|own| own.bytes == response.state);
-            let state = match own {
-                Some(own) => own.state.clone(),
+            let local = self.local_state.as_ref().filter(|local| local.bytes == response.state);
+            let state = match local {
+                Some(local) => local.state.clone(),
                 None if response.state.is_empty() => CrdtState::unknown(self.route.kind),
                 None => self
                     .coordinator
@@ -149,7 +149,7 @@ impl QuorumRead {
         let damaged = |report: &ReplicaReport| report.outcome == ReplicaOutcome::Corrupt;
         let none_counts =
             owners().all(|report| damaged(report) || report.outcome == ReplicaOutcome::Unverified);
-        if self.options.quorum.n() < self.route.bucket_n() || !none_counts || !self.damaged {
+        if self.options.quorum.n() < self.route.bucket_n() || !none_counts || !self.saw_corruption {
             return None;
         }
         let partition = self.route.partition.0;
@@ -169,14 +169,14 @@ impl QuorumRead {
     /// observed.
     pub(super) fn session_failure(&self) -> Failure {
         let missing = self.options.required_context.without(&self.known_context);
-        let state: Vec<String> =
+        let responders: Vec<String> =
             self.responses.iter().map(|(target, _)| target.node().to_string()).collect();
         let detail = format!(
             "the session has observed {missing} for this key, but the replicas that responded ({}) \
              do not have it. The missing writes are on unreachable nodes, or were acknowledged \
              with --dw below -w and lost in a crash. Wait for the nodes to return (see `atoll \
              status`), or start a new session, which may read older data",
-            state.join(", ")
+            responders.join(", ")
         );
         Failure {
             received: self.tally.acks(),
@@ -252,22 +252,22 @@ impl QuorumRead {
             let acks = set.iter().filter(|owner| self.tally.has_acked(**owner)).count();
             u8::try_from(acks).expect("a partition has at most 16 owners")
         };
-        let got = self.sets.iter().map(acked).min().unwrap_or(0);
-        let both = if self.sets.len() > 1 { JOINT_QUORUM_SUFFIX } else { "" };
+        let received = self.sets.iter().map(acked).min().unwrap_or(0);
+        let joint_suffix = if self.sets.len() > 1 { JOINT_QUORUM_SUFFIX } else { "" };
         let answered = |owner: &&NodeId| {
             self.reports.iter().any(|report| {
-                let own = report.node == owner.0 && report.fallback_for.is_none();
-                own && report.outcome == ReplicaOutcome::Current
+                let is_from_owner = report.node == owner.0 && report.fallback_for.is_none();
+                is_from_owner && report.outcome == ReplicaOutcome::Current
             })
         };
         let owners = self.sets.iter().map(|set| set.iter().filter(answered).count());
-        let of_owners = match (self.options.quorum.sloppy(), self.options.quorum.pr()) {
+        let owners_suffix = match (self.options.quorum.sloppy(), self.options.quorum.pr()) {
             (true, pr @ 1..) => {
                 format!(", {} of {pr} from owners (--pr)", owners.min().unwrap_or(0))
             }
             (true, 0) | (false, _) => String::new(),
         };
-        let when = match code {
+        let cause = match code {
             ErrorCode::DeadlinePassed => "before the deadline",
             ErrorCode::StaleView => STALE_VIEW_REASON,
             _ => "and no other replica is available",
@@ -275,11 +275,12 @@ impl QuorumRead {
         Failure {
             code,
             effect: WriteEffect::NotApplied,
-            received: got,
+            received: received,
             needed: self.options.quorum.r(),
             retry_after_ms: 0,
             detail: format!(
-                "received only {got} of {} required responses {when}{of_owners}{both}{}",
+                "received only {received} of {} required responses \
+                     {cause}{owners_suffix}{joint_suffix}{}",
                 self.options.quorum.r(),
                 self.describe_unverified()
             ),

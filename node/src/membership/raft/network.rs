@@ -52,7 +52,7 @@ pub(super) enum RaftRpc {
 impl RaftRpc {
     /// Rejects requests that no correct voter could send. openraft trusts all messages and aborts
     /// the process if a term or index overflows.
-    pub(super) fn check(&self, from: NodeId, our_term: u64) -> Result<(), String> {
+    pub(super) fn check(&self, from: NodeId, local_term: u64) -> Result<(), String> {
         let (vote, mut log_ids): (RaftVote, Vec<LogId>) = match self {
             RaftRpc::Append(rpc) => {
                 let entries = rpc.entries.iter().map(|entry| entry.log_id);
@@ -67,17 +67,19 @@ impl RaftRpc {
         if RaftMember(vote.leader_id.node_id).node() != from {
             return Err(format!("{from} sent a Raft message on behalf of another node"));
         }
-        log_ids.retain(|at| at.index > INDEX_MAX || at.leader_id.term > vote.leader_id.term);
+        log_ids.retain(|log_id| {
+            log_id.index > INDEX_MAX || log_id.leader_id.term > vote.leader_id.term
+        });
         match log_ids.first() {
-            Some(at) => Err(format!("{from} sent the invalid log ID {at}")),
-            None => check_term(&vote, our_term),
+            Some(log_id) => Err(format!("{from} sent the invalid log ID {log_id}")),
+            None => check_term(&vote, local_term),
         }
     }
 }
 
 /// Rejects a term that is implausibly far ahead.
-fn check_term(vote: &RaftVote, our_term: u64) -> Result<(), String> {
-    match vote.leader_id.term.saturating_sub(our_term) {
+fn check_term(vote: &RaftVote, local_term: u64) -> Result<(), String> {
+    match vote.leader_id.term.saturating_sub(local_term) {
         ahead if ahead > TERMS_AHEAD_MAX => {
             Err(format!("invalid Raft term {}: too far ahead", vote.leader_id.term))
         }

@@ -21,7 +21,7 @@ use openraft::{CommittedLeaderId, EmptyNode, Membership};
 
 use super::{
     LogId, RaftMember, StoredMembership, identity,
-    storage::{AppliedState, highest, single_voter_writes},
+    storage::{AppliedState, highest_term_and_index, single_voter_writes},
 };
 use crate::storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows};
 
@@ -72,7 +72,7 @@ pub(crate) fn single_voter_log(
         next = next.apply(&entry).map_err(|_| RecoverError::NotMember(me))?;
         history.push(entry);
     }
-    let (term, index) = highest(disk)?;
+    let (term, index) = highest_term_and_index(disk)?;
     let last = LogId::new(CommittedLeaderId::new(term + 1, member.0), index + 1);
     let voters = Membership::new(
         vec![[member.0].into()],
@@ -84,7 +84,7 @@ pub(crate) fn single_voter_log(
         view: Some(Arc::new(next.clone())),
     };
     let mut writes = single_voter_writes(disk, member, &applied)?;
-    writes.push(identity::write(member.number()));
+    writes.push(identity::write(member.voter_id()));
     Ok(SingleVoterLog { view: next, history, writes })
 }
 

@@ -1,9 +1,9 @@
 //! Recovery of a voter after a start: its disk may have lost votes and acknowledged entries.
 //!
-//! Before it takes part, the voter asks the other voters for their vote and last log ID. It adopts
-//! the highest vote, so it cannot vote twice in a term or follow a deposed leader. It neither
-//! grants nor requests a vote for a log that ends before the highest log ID, so no committed entry
-//! is lost.
+//! Before it takes part, the voter queries the other voters for their vote and last log ID. It
+//! adopts the highest vote, so it cannot vote twice in a term or follow a deposed leader. It
+//! neither grants nor requests a vote for a log that ends before the highest log ID, so no
+//! committed entry is lost.
 //!
 //! It waits for all other voters, which include any leader or candidate that still counts a lost
 //! acknowledgement. With `unverified_start = "serve"` the reachable ones are enough if they form a
@@ -35,7 +35,8 @@ pub(super) struct LogPosition {
 pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosition, String> {
     let (cluster, view) = (&membership.cluster, membership.cluster.view());
     let is_other = |voter: &NodeId| {
-        *voter != cluster.id && view.member(*voter).is_some_and(|it| it.state != MemberState::Dead)
+        *voter != cluster.id
+            && view.member(*voter).is_some_and(|member| member.state != MemberState::Dead)
     };
     let others: Vec<NodeId> = view.voters().iter().copied().filter(is_other).collect();
     let position_of = |voter: NodeId| async move {

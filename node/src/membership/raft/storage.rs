@@ -148,9 +148,9 @@ impl DurableLog {
     /// Adopts the highest vote of the other voters if it is above the stored one. A former leader
     /// must be elected again, because its log may have lost entries that it had sent.
     pub(super) async fn rejoin(&self, me: RaftMember, highest: RaftVote) -> Result<(), StoreError> {
-        let own = self.state.lock().vote.unwrap_or_default();
-        let leader = own.leader_id.max(highest.leader_id);
-        if leader == own.leader_id && leader.node_id != me.0 {
+        let stored = self.state.lock().vote.unwrap_or_default();
+        let leader = stored.leader_id.max(highest.leader_id);
+        if leader == stored.leader_id && leader.node_id != me.0 {
             return Ok(());
         }
         let vote = RaftVote::new(leader.term, leader.node_id);
@@ -205,11 +205,11 @@ pub(super) fn position(disk: &CommitQueue, me: RaftMember) -> Result<LogPosition
 }
 
 /// Returns the highest term and index in the stored rows, regardless of their voter ID.
-pub(super) fn highest(disk: &CommitQueue) -> Result<(u64, u64), StoreError> {
+pub(super) fn highest_term_and_index(disk: &CommitQueue) -> Result<(u64, u64), StoreError> {
     let (mut term, mut index) = (0, 0);
     for (row, sealed) in disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)? {
         let value = meta::open(&row, &sealed)?;
-        let at = match &row[..] {
+        let log_id = match &row[..] {
             ID => None,
             VOTE => {
                 term = term.max(read::<RaftVote>(&row, &value)?.leader_id().term);
@@ -219,9 +219,9 @@ pub(super) fn highest(disk: &CommitQueue) -> Result<(u64, u64), StoreError> {
             APPLIED => read::<AppliedState>(&row, &value)?.last,
             _ => Some(read::<RaftEntry>(&row, &value)?.log_id),
         };
-        if let Some(at) = at {
-            term = term.max(at.leader_id.term);
-            index = index.max(at.index);
+        if let Some(log_id) = log_id {
+            term = term.max(log_id.leader_id.term);
+            index = index.max(log_id.index);
         }
     }
     Ok((term, index))
@@ -263,8 +263,8 @@ impl RaftLogReader<Group> for LogStore {
         // `BTreeMap::range` panics if the end precedes the start, which openraft requests after the
         // log was replaced.
         let state = self.0.state.lock();
-        let wanted = state.entries.iter().filter(|(index, _)| range.contains(*index));
-        Ok(wanted.map(|(_, entry)| entry.clone()).collect())
+        let in_range = state.entries.iter().filter(|(index, _)| range.contains(*index));
+        Ok(in_range.map(|(_, entry)| entry.clone()).collect())
     }
 }
 

@@ -152,9 +152,9 @@ async fn change_voters(
             let change = ChangeMembers::RemoveNodes(new);
             let rollback = raft.change_membership(change, true);
             commit_result(tokio::time::timeout(COMMIT_TIMEOUT, rollback).await)?;
-            let who = member.node();
+            let node = member.node();
             return Err(MembershipProposeError::Frozen(format!(
-                "{who} has not caught up with the membership log yet"
+                "{node} has not caught up with the membership log yet"
             )));
         }
     }
@@ -172,14 +172,14 @@ async fn wait_for_catch_up(running: &RaftInstance, member: RaftMember, until: In
     }
     let mut metrics = running.raft.metrics();
     loop {
-        let now = metrics.borrow_and_update().clone();
-        let matched = now.replication.as_ref().and_then(|all| all.get(&member.0).copied());
-        if let (Some(Some(matched)), Some(last)) = (matched, now.last_log_index)
+        let current = metrics.borrow_and_update().clone();
+        let matched = current.replication.as_ref().and_then(|all| all.get(&member.0).copied());
+        if let (Some(Some(matched)), Some(last)) = (matched, current.last_log_index)
             && matched.index + LAG_ENTRIES_MAX >= last
         {
             return true;
         }
-        if now.state != ServerState::Leader
+        if current.state != ServerState::Leader
             || !matches!(tokio::time::timeout_at(until, metrics.changed()).await, Ok(Ok(())))
         {
             return false;

@@ -97,10 +97,10 @@ pub(crate) async fn push_all(replica: &LocalReplica, deadline: Instant) -> (Vec<
         .others()
         .into_iter()
         .map(|peer| push_to(&replica.cluster, peer, registry.clone(), until));
-    let (known, missing): (Vec<_>, Vec<_>) =
-        join_all(pushes).await.into_iter().partition(|(_, knows)| *knows);
+    let (acknowledged, missing): (Vec<_>, Vec<_>) =
+        join_all(pushes).await.into_iter().partition(|(_, is_stored)| *is_stored);
     let ids = |peers: Vec<(NodeId, bool)>| peers.into_iter().map(|(peer, _)| peer.0).collect();
-    (ids(known), ids(missing))
+    (ids(acknowledged), ids(missing))
 }
 
 async fn push_to(
@@ -130,10 +130,10 @@ pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: 
     if !gossip.pulling.lock().insert(peer) {
         return;
     }
-    let pulls = replica.clone();
+    let task_replica = replica.clone();
     replica.cluster.tasks.spawn(async move {
-        pull(&pulls, peer, pulls.clock.now() + RESPONSE_TIMEOUT).await;
-        let gossip = &pulls.buckets.gossip;
+        pull(&task_replica, peer, task_replica.clock.now() + RESPONSE_TIMEOUT).await;
+        let gossip = &task_replica.buckets.gossip;
         gossip.pulling.lock().remove(&peer);
     });
 }
@@ -141,13 +141,13 @@ pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: 
 /// Fetches and merges a peer's registry. Returns true once the result is durable, or false on
 /// failure.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
-    let have = replica.buckets.digest();
-    let request = Request::Buckets(BucketsQuery { known_digest: have });
-    let Some(Reply::Buckets(known)) = call_peer(&replica.cluster, peer, request, until).await
+    let digest = replica.buckets.digest();
+    let request = Request::Buckets(BucketsQuery { known_digest: digest });
+    let Some(Reply::Buckets(reply)) = call_peer(&replica.cluster, peer, request, until).await
     else {
         return false;
     };
-    merge_registry(replica, peer, &known).await
+    merge_registry(replica, peer, &reply).await
 }
 
 /// Merges the registry in a peer's reply. Returns true once the result is durable, or false on
@@ -155,13 +155,13 @@ pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -
 pub(crate) async fn merge_registry(
     replica: &LocalReplica,
     peer: NodeId,
-    known: &BucketsReply,
+    reply: &BucketsReply,
 ) -> bool {
-    if known.registry.is_empty() {
+    if reply.registry.is_empty() {
         replica.buckets.is_access_stale.store(false, Ordering::Relaxed);
         return true;
     }
-    match Registry::decode(&known.registry, replica.cluster.view().bucket_n()) {
+    match Registry::decode(&reply.registry, replica.cluster.view().bucket_n()) {
         Ok(registry) => replica.buckets.join(&registry).done().await.is_ok(),
         Err(error) => {
             tracing::warn!(%peer, %error, "the peer sent an invalid bucket registry");

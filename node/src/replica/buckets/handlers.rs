@@ -36,8 +36,8 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
     }
     let mut registry = replica.buckets.registry();
     if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
-        let own = registry.access().visible_to(&caller.holder.name);
-        registry.set_access(own);
+        let visible = registry.access().visible_to(&caller.holder.name);
+        registry.set_access(visible);
     }
     Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() })
 }
@@ -114,10 +114,10 @@ async fn apply_change(
     }
     let result = replica.buckets.change(|registry| {
         let (bucket, changed) = match change {
-            RegistryChange::Create(wanted) => {
-                let (bucket, is_new) = registry.create(wanted, replicas, me)?;
+            RegistryChange::Create(spec) => {
+                let (bucket, is_new) = registry.create(spec, replicas, me)?;
                 if is_new {
-                    min_revision::for_new_bucket(replica, registry, wanted);
+                    min_revision::for_new_bucket(replica, registry, spec);
                 }
                 (bucket, is_new)
             }
@@ -143,7 +143,7 @@ async fn apply_access_change(
 ) -> Result<BucketChangeReply, Failure> {
     let me = replica.cluster.id.0;
     let at_ms = if requested_ms > 0 { requested_ms } else { replica.clock.wall_ms() };
-    let result = replica.buckets.change_access(|access| access.change(change, me, at_ms));
+    let result = replica.buckets.change_access(|access| access.apply_change(change, me, at_ms));
     let refused = |reason: GrantError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
     let (changed, commit) = result.map_err(refused)?;
     commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
@@ -158,14 +158,14 @@ async fn commit_and_push(
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
     commit.done().await.map_err(|error| storage_failure(&error))?;
-    let (mut known, missing) = gossip::push_all(replica, deadline).await;
-    known.push(replica.cluster.id.0);
-    known.sort_unstable();
-    Ok(BucketChangeReply { bucket, changed, acknowledged: known, missing })
+    let (mut acknowledged, missing) = gossip::push_all(replica, deadline).await;
+    acknowledged.push(replica.cluster.id.0);
+    acknowledged.sort_unstable();
+    Ok(BucketChangeReply { bucket, changed, acknowledged: acknowledged, missing })
 }
 
-fn failure(refused: &BucketChangeError) -> Failure {
-    let code = match refused {
+fn failure(error: &BucketChangeError) -> Failure {
+    let code = match error {
         BucketChangeError::Invalid(_) | BucketChangeError::CannotDropDefault => {
             ErrorCode::BadBucket
         }
@@ -174,5 +174,5 @@ fn failure(refused: &BucketChangeError) -> Failure {
         BucketChangeError::Dropped { .. } => ErrorCode::BucketDropped,
         BucketChangeError::TooMany => ErrorCode::TooManyBuckets,
     };
-    Failure::refused(code, refused.to_string())
+    Failure::refused(code, error.to_string())
 }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Rows scanned without yielding.
-const PAGE: usize = 256;
+const PAGE_ROWS: usize = 256;
 
 /// Pause after each page while the node is serving clients.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(20);
@@ -43,29 +43,29 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     let mut removed = 0u64;
     let mut after: Option<Bytes> = None;
     loop {
-        let page = replica.disk.scan_queued(Keyspace::Digests, b"", after.as_deref(), PAGE)?;
+        let page = replica.disk.scan_queued(Keyspace::Digests, b"", after.as_deref(), PAGE_ROWS)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (row, _) in page {
-            if is_of_dropped(replica, bucket_of_row(&row)) {
+            if is_dropped_bucket(replica, bucket_of_row(&row)) {
                 replica::remove(replica, &row)?;
                 removed += 1;
             }
         }
         throttle(replica, activity).await;
     }
-    for (row, damage) in replica.quarantine.keys() {
-        if is_of_dropped(replica, bucket_of_row(&row)) {
-            replica.quarantine.release(&row, damage).await?;
+    for (row, corruption_id) in replica.quarantine.keys() {
+        if is_dropped_bucket(replica, bucket_of_row(&row)) {
+            replica.quarantine.release(&row, corruption_id).await?;
         }
     }
     let mut after: Option<Bytes> = None;
     loop {
-        let page = replica.disk.scan(Keyspace::Hints, b"", after.as_deref(), PAGE)?;
+        let page = replica.disk.scan(Keyspace::Hints, b"", after.as_deref(), PAGE_ROWS)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (row, value) in page {
-            if is_of_dropped(replica, bucket_of_row(&rows::data_of_hint(&row))) {
+            if is_dropped_bucket(replica, bucket_of_row(&rows::data_of_hint(&row))) {
                 replica.hints.discard(&row, &value)?;
                 removed += 1;
             }
@@ -82,7 +82,7 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     Ok(())
 }
 
-fn is_of_dropped(replica: &LocalReplica, bucket: BucketId) -> bool {
+fn is_dropped_bucket(replica: &LocalReplica, bucket: BucketId) -> bool {
     replica.buckets.is_dropped(bucket)
 }
 

@@ -78,7 +78,8 @@ pub(crate) fn for_new_bucket(
 
 /// Raises the minimum revision if the new view declares a member dead, which abandons its records.
 pub(crate) fn follow_view(replica: &LocalReplica, before: &View, next: &View) {
-    let is_dead = |view: &View, id| view.member(id).is_some_and(|it| it.state == MemberState::Dead);
+    let is_dead =
+        |view: &View, id| view.member(id).is_some_and(|member| member.state == MemberState::Dead);
     let mut members = next.members().iter().map(|member| member.id);
     if replica.buckets.any_strong() && members.any(|id| is_dead(next, id) && !is_dead(before, id)) {
         raise_after_loss(replica, MinRevision::GAP);
@@ -92,18 +93,20 @@ pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
         if replica.paxos.has_pending_loss() && pull_from_any(&replica).await {
             let (view, registry) = (replica.cluster.view(), replica.buckets.registry());
             let mut definitions = registry.entries().map(|(_, entry)| &entry.definition);
-            if definitions.any(|it| it.kind == Kind::Strong && has_one_owner(&view, it.n)) {
+            if definitions.any(|definition| {
+                definition.kind == Kind::Strong && has_one_owner(&view, definition.n)
+            }) {
                 raise_after_loss(&replica, MinRevision::GAP);
             }
             replica.paxos.clear_pending_loss(&replica.disk);
         }
         let step = replica.paxos.highest_step();
-        let is_far_ahead = |known: MinRevision| {
-            step.saturating_sub(known.highest()) > MinRevision::REPORT_EVERY
+        let is_far_ahead = |current: MinRevision| {
+            step.saturating_sub(current.highest()) > MinRevision::REPORT_EVERY
                 && !mutation::is_on(Mutation::ForgetHighWater)
         };
-        replica.buckets.update_min_revision(|known| {
-            is_far_ahead(known).then_some(MinRevision { high_water: step, ..known })
+        replica.buckets.update_min_revision(|current| {
+            is_far_ahead(current).then_some(MinRevision { high_water: step, ..current })
         });
         tokio::time::sleep(PERIOD).await;
     }
@@ -120,7 +123,7 @@ async fn pull_from_any(replica: &LocalReplica) -> bool {
 fn raise_after_loss(replica: &LocalReplica, gap: u64) {
     if !mutation::is_on(Mutation::ReuseLostRevisions) {
         let step = replica.paxos.highest_step();
-        replica.buckets.update_min_revision(|known| Some(known.raised(step, gap)));
+        replica.buckets.update_min_revision(|current| Some(current.raised(step, gap)));
     }
 }
 

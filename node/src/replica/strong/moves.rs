@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Rows read per scan.
-const PAGE: usize = 1024;
+const PAGE_ROWS: usize = 1024;
 
 /// Returns the owners from which `node` copies strong keys with replication factor `n`. The result
 /// is empty unless the node is joining the first `n` owners.
@@ -28,12 +28,12 @@ pub(crate) fn sources(view: &View, node: NodeId, partition: Partition, n: u8) ->
     let PartitionOwners::Joint { old, new } = view.owners(partition).first(n) else {
         return Vec::new();
     };
-    let mut enters = new.iter().filter(|owner| !old.contains(owner));
-    let Some(index) = enters.position(|owner| *owner == node) else { return Vec::new() };
+    let mut joining = new.iter().filter(|owner| !old.contains(owner));
+    let Some(index) = joining.position(|owner| *owner == node) else { return Vec::new() };
     let is_dead =
         |owner: &NodeId| view.member(*owner).is_none_or(|member| member.state == MemberState::Dead);
     match old.iter().filter(|owner| !new.contains(owner)).nth(index) {
-        Some(leaves) if !is_dead(leaves) => vec![*leaves],
+        Some(leaving) if !is_dead(leaving) => vec![*leaving],
         Some(_) | None => old.iter().copied().filter(|owner| !is_dead(owner)).collect(),
     }
 }
@@ -66,21 +66,25 @@ pub(crate) fn clear_regained_partitions(
     if copies.is_empty() {
         return Ok(writes);
     }
-    let keeps =
+    let owns =
         |view: &View, partition: Partition, n: u8| view.owners(partition).first(n).contains(me);
     let is_new = |partition: Partition, n: u8| {
         let is_another_move = next.last_changed(partition) != view.last_changed(partition);
-        keeps(next, partition, n)
-            && (!keeps(&view, partition, n)
+        owns(next, partition, n)
+            && (!owns(&view, partition, n)
                 || (is_another_move && !sources(next, me, partition, n).is_empty()))
     };
-    let enters = |partition: &Partition| copies.iter().any(|n| is_new(*partition, *n));
-    for partition in next.partitions().all().filter(enters) {
+    let is_regained = |partition: &Partition| copies.iter().any(|n| is_new(*partition, *n));
+    for partition in next.partitions().all().filter(is_regained) {
         let mut after = None;
         loop {
             let prefix = partition.0.to_be_bytes();
-            let page =
-                replica.disk.scan_queued(Keyspace::Digests, &prefix, after.as_deref(), PAGE)?;
+            let page = replica.disk.scan_queued(
+                Keyspace::Digests,
+                &prefix,
+                after.as_deref(),
+                PAGE_ROWS,
+            )?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             for (row, digest_value) in page {

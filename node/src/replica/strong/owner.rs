@@ -48,7 +48,8 @@ pub(crate) fn accept(
     accept_or_copy(replica, row, record, ack, false)
 }
 
-/// Stores a record that was fetched during recovery; as a copy, if a promise forbids accepting it.
+/// Stores a record that was fetched during recovery. If a promise forbids accepting it, it is
+/// stored as a copy, which does not count as a vote.
 pub(crate) fn recover(
     replica: &LocalReplica,
     row: &Bytes,
@@ -59,7 +60,7 @@ pub(crate) fn recover(
 
 /// Returns true if the row holds a strong key's record that was copied and not accepted.
 pub(crate) fn holds_copy(replica: &LocalReplica, row: &Bytes) -> bool {
-    let is_copy = |own: PriorCopy| matches!(own.note, Some(LocalNote::Copied(_)));
+    let is_copy = |local: PriorCopy| matches!(local.note, Some(LocalNote::Copied(_)));
     super::is_strong(replica, buckets::bucket_of_row(row))
         && replica::read_prior(replica, row, |_| Some(StrongState::empty().0))
             .map_or(true, |own| own.is_some_and(is_copy))
@@ -75,29 +76,30 @@ fn accept_or_copy(
     check_ownership(replica, row)?;
     // Accepting a copy stores it again, so its value must be read.
     let is_copy = holds_copy(replica, row);
-    let own = read_prior(replica, row, |part| part.for_join(&record.0).filter(|_| !is_copy));
-    let (summary, mut own) =
-        build_acceptor(replica, row, own.map_err(|error| replica::storage_failure(&error))?);
-    let position =
-        |own: &Acceptor<StrongState>| (own.record().stamp(), own.promised(), own.is_copy());
-    let before = position(&own);
+    let local = read_prior(replica, row, |part| part.for_join(&record.0).filter(|_| !is_copy));
+    let (summary, mut acceptor) =
+        build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
+    let position = |acceptor: &Acceptor<StrongState>| {
+        (acceptor.record().stamp(), acceptor.promised(), acceptor.is_copy())
+    };
+    let before = position(&acceptor);
     replica.paxos.observe_step(record.stamp().step);
     if mutation::is_on(Mutation::RepairAgainstPromise) {
-        own.copy(&record);
+        acceptor.copy(&record);
     } else if !may_vote(replica, row) {
-        own.recover(&record);
-    } else if let Err(refused) = own.accept(&record) {
+        acceptor.recover(&record);
+    } else if let Err(refused) = acceptor.accept(&record) {
         if !is_recovery {
             return Ok(AcceptOutcome::Outbid(refused.promised));
         }
-        own.recover(&record);
+        acceptor.recover(&record);
     }
     // Store even an empty record: other owners may have one because they made a promise.
-    if position(&own) == before && summary.is_some() {
+    if position(&acceptor) == before && summary.is_some() {
         return Ok(AcceptOutcome::Accepted(replica.disk.all_queued(ack)));
     }
     replica.check_change_allowed(record.0.is_tombstone())?;
-    Ok(AcceptOutcome::Accepted(store(replica, row, summary, &own, ack)))
+    Ok(AcceptOutcome::Accepted(store(replica, row, summary, &acceptor, ack)))
 }
 
 /// Accepts the local proposer's record, which is newer than the local copy. No other task may have
@@ -106,14 +108,14 @@ pub(crate) fn accept_own(
     replica: &LocalReplica,
     row: &Bytes,
     summary: Option<RecordSummary>,
-    own: &mut Acceptor<StrongState>,
+    acceptor: &mut Acceptor<StrongState>,
     record: &StrongState,
 ) -> Result<CommitTicket, Failure> {
     replica.check_change_allowed(record.0.is_tombstone())?;
-    if own.accept(record).is_err() {
-        own.copy(record); // Reachable only with a mutation: the promise was just checked.
+    if acceptor.accept(record).is_err() {
+        acceptor.copy(record); // Reachable only with a mutation: the promise was just checked.
     }
-    Ok(store(replica, row, summary, own, AckLevel::Durable))
+    Ok(store(replica, row, summary, acceptor, AckLevel::Durable))
 }
 
 /// Takes over a record from the owner that this node replaces, regardless of local promises,
@@ -124,25 +126,25 @@ pub(crate) fn store_moved_record(
     row: &Bytes,
     record: StrongState,
 ) -> Result<Vec<RowWrite>, StoreError> {
-    let (summary, mut own) = build_acceptor(replica, row, read_prior(replica, row, |_| None)?);
-    let stamp = own.record().stamp();
+    let (summary, mut acceptor) = build_acceptor(replica, row, read_prior(replica, row, |_| None)?);
+    let stamp = acceptor.record().stamp();
     replica.paxos.observe_step(record.stamp().step);
-    if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < own.promised() {
+    if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < acceptor.promised() {
         return Ok(Vec::new());
     }
     // The source may itself hold the record only as a copy, and the stream does not indicate that.
     match mutation::is_on(Mutation::MovedRecordIsVote) {
-        false => own.recover(&record),
-        true => own.copy(&record),
+        false => acceptor.recover(&record),
+        true => acceptor.copy(&record),
     }
-    if own.record().stamp() == stamp && summary.is_some() {
+    if acceptor.record().stamp() == stamp && summary.is_some() {
         return Ok(Vec::new());
     }
     // A slice would keep the entire page alive in the engine's memory.
     let row = &Bytes::copy_from_slice(row);
-    replica.paxos.reserve_round(&replica.disk, own.promised());
+    replica.paxos.reserve_round(&replica.disk, acceptor.promised());
     let EncodedRecord { value, summary: after, .. } =
-        StoredRecord::build(row, promise_note(&own).as_ref(), &own.record().0);
+        StoredRecord::build(row, promise_note(&acceptor).as_ref(), &acceptor.record().0);
     replica.trees.update(row, summary, Some(after));
     let record = RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) };
     Ok(vec![record, after.write(row)])
@@ -158,12 +160,13 @@ pub(crate) fn promise(
     ballot: Ballot,
 ) -> Result<Result<CommitTicket, Ballot>, Failure> {
     check_ownership(replica, row)?;
-    let (summary, mut own) = load_for_voting(replica, row)?;
-    if let Err(refused) = own.prepare(ballot) {
+    let (summary, mut acceptor) = load_for_voting(replica, row)?;
+    if let Err(refused) = acceptor.prepare(ballot) {
         return Ok(Err(refused.promised));
     }
-    replica.check_change_allowed(true)?; // Allowed on a full disk: a promise is small, and deletes need it.
-    Ok(Ok(store(replica, row, summary, &own, AckLevel::Durable)))
+    // Allowed on a full disk: a promise is small, and deletes need it.
+    replica.check_change_allowed(true)?;
+    Ok(Ok(store(replica, row, summary, &acceptor, AckLevel::Durable)))
 }
 
 /// Reads the local acceptor state, including the value, and its summary. Fails if this owner may
@@ -172,9 +175,9 @@ pub(crate) fn load_for_voting(
     replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<(Option<RecordSummary>, Acceptor<StrongState>), Failure> {
-    let own = replica::read(replica, row).map_err(|error| replica::storage_failure(&error))?;
+    let local = replica::read(replica, row).map_err(|error| replica::storage_failure(&error))?;
     match may_vote(replica, row) {
-        true => Ok(build_acceptor(replica, row, own.map(PriorCopy::from))),
+        true => Ok(build_acceptor(replica, row, local.map(PriorCopy::from))),
         false => Err(unverified_failure(replica, row)),
     }
 }
@@ -183,8 +186,8 @@ pub(crate) fn load_for_voting(
 /// this node.
 pub(crate) fn reset_lost_promise(replica: &LocalReplica, row: &Bytes) {
     let Some(partition) = rows::partition_of_data(row) else { return };
-    let own = Acceptor::new(promise_bound(replica, partition), StrongState::empty());
-    drop(store(replica, row, None, &own, AckLevel::Written));
+    let acceptor = Acceptor::new(promise_bound(replica, partition), StrongState::empty());
+    drop(store(replica, row, None, &acceptor, AckLevel::Written));
 }
 
 /// Returns a ballot that is at least as high as any that this node has promised in a partition.
@@ -198,9 +201,9 @@ pub(crate) fn raise_promise(
     row: &Bytes,
     bound: Ballot,
 ) -> Result<(), StoreError> {
-    let (summary, mut own) = build_acceptor(replica, row, read_prior(replica, row, |_| None)?);
-    if own.promised() < bound && own.prepare(bound).is_ok() {
-        drop(store(replica, row, summary, &own, AckLevel::Written));
+    let (summary, mut acceptor) = build_acceptor(replica, row, read_prior(replica, row, |_| None)?);
+    if acceptor.promised() < bound && acceptor.prepare(bound).is_ok() {
+        drop(store(replica, row, summary, &acceptor, AckLevel::Written));
     }
     Ok(())
 }
@@ -210,27 +213,27 @@ pub(crate) fn raise_promise(
 fn read_prior(
     replica: &LocalReplica,
     row: &Bytes,
-    enough: impl FnOnce(CausalPart) -> Option<CrdtState>,
+    from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
-    match replica::read_prior(replica, row, enough)? {
+    match replica::read_prior(replica, row, from_causal_part)? {
         None if replica.quarantine.covers(row) => {
             Ok(replica::read(replica, row)?.map(PriorCopy::from))
         }
-        own => Ok(own),
+        local => Ok(local),
     }
 }
 
 fn build_acceptor(
     replica: &LocalReplica,
     row: &Bytes,
-    own: Option<PriorCopy>,
+    local: Option<PriorCopy>,
 ) -> (Option<RecordSummary>, Acceptor<StrongState>) {
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
     let min_ballot = replica.paxos.promised_for_all(replica.cluster.view().last_changed(partition));
-    let Some(PriorCopy { note, state, summary, .. }) = own else {
+    let Some(PriorCopy { note, state, summary, .. }) = local else {
         return (None, Acceptor::new(min_ballot, StrongState::empty()));
     };
-    let own = match note {
+    let acceptor = match note {
         Some(LocalNote::Promise(promised)) => {
             Acceptor::new(promised.max(min_ballot), StrongState(state))
         }
@@ -239,27 +242,27 @@ fn build_acceptor(
         }
         Some(LocalNote::Dot(_)) | None => Acceptor::new(min_ballot, StrongState(state)),
     };
-    (Some(summary), own)
+    (Some(summary), acceptor)
 }
 
-fn promise_note(own: &Acceptor<StrongState>) -> Option<LocalNote> {
-    let promised = own.promised();
-    if own.is_copy() && !mutation::is_on(Mutation::CopyIsVote) {
+fn promise_note(acceptor: &Acceptor<StrongState>) -> Option<LocalNote> {
+    let promised = acceptor.promised();
+    if acceptor.is_copy() && !mutation::is_on(Mutation::CopyIsVote) {
         return Some(LocalNote::Copied(promised));
     }
-    (promised > own.record().stamp().ballot).then_some(LocalNote::Promise(promised))
+    (promised > acceptor.record().stamp().ballot).then_some(LocalNote::Promise(promised))
 }
 
 fn store(
     replica: &LocalReplica,
     row: &Bytes,
     before: Option<RecordSummary>,
-    own: &Acceptor<StrongState>,
+    acceptor: &Acceptor<StrongState>,
     ack: AckLevel,
 ) -> CommitTicket {
-    replica.paxos.reserve_round(&replica.disk, own.promised());
+    replica.paxos.reserve_round(&replica.disk, acceptor.promised());
     replica.watches.accepted(row);
-    replica::store(replica, row, promise_note(own).as_ref(), before, &own.record().0, ack)
+    replica::store(replica, row, promise_note(acceptor).as_ref(), before, &acceptor.record().0, ack)
 }
 
 /// Checks that this node owns the key and that its bucket is active.

@@ -192,11 +192,12 @@ impl PaxosCounters {
                 }
             };
             let detail = format!(
-                "{error}; strong keys need no context: use `--if-revision` for a conditional write"
+                "{error}; strong keys need no context: use `--if-revision` for a \
+                     conditional write"
             );
             Failure::refused(code, detail)
         })?;
-        Ok(context.iter().map(|known| known.hi).max().unwrap_or(0))
+        Ok(context.iter().map(|interval| interval.hi).max().unwrap_or(0))
     }
 }
 

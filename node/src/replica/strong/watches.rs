@@ -95,7 +95,7 @@ impl Watches {
         let mut keys = self.keys.lock();
         if let Some(watched) = keys.get(row) {
             // Reread for a new watcher, unless it already has the result of a recent read.
-            let is_up_to_date = matches!(&*watched.latest.borrow(), Some(Ok(found)) if revision(found) == seen_revision);
+            let is_up_to_date = matches!(&*watched.latest.borrow(), Some(Ok(response)) if revision(response) == seen_revision);
             if !is_up_to_date || now >= watched.read_at + REREAD_DELAY {
                 watched.reread.notify_one();
             }
@@ -114,21 +114,21 @@ impl Watches {
     }
 
     /// Returns true if the key still has watchers. Otherwise stops watching it.
-    pub(crate) fn is_wanted(&self, row: &Bytes) -> bool {
+    pub(crate) fn has_watchers(&self, row: &Bytes) -> bool {
         let mut keys = self.keys.lock();
-        let is_wanted = keys.get(row).is_some_and(|watched| watched.latest.receiver_count() > 0);
-        if !is_wanted {
+        let has_watchers = keys.get(row).is_some_and(|watched| watched.latest.receiver_count() > 0);
+        if !has_watchers {
             keys.remove(row);
             self.any.store(!keys.is_empty(), Ordering::Relaxed);
         }
-        is_wanted
+        has_watchers
     }
 
     /// Publishes a read result to the key's watchers. Returns how many of them see a change.
     pub(crate) fn publish(
         &self,
         row: &Bytes,
-        found: Result<ReadResponse, Failure>,
+        result: Result<ReadResponse, Failure>,
         now: Instant,
     ) -> usize {
         let mut keys = self.keys.lock();
@@ -138,9 +138,9 @@ impl Watches {
             if mutation::is_on(Mutation::WatchKeepsFirst) && matches!(latest, Some(Ok(_))) {
                 return false;
             }
-            let is_known = matches!((&*latest, &found), (Some(Ok(known)), Ok(found))
+            let is_known = matches!((&*latest, &result), (Some(Ok(known)), Ok(found))
                 if revision(known) == revision(found));
-            *latest = Some(found);
+            *latest = Some(result);
             !is_known
         });
         if has_changed {
@@ -160,6 +160,6 @@ fn too_many_watches() -> Failure {
     Failure::refused(ErrorCode::Overloaded, detail)
 }
 
-pub(crate) fn revision(found: &ReadResponse) -> u64 {
-    found.receipt.consensus.as_ref().map_or(0, |agreed| agreed.revision)
+pub(crate) fn revision(response: &ReadResponse) -> u64 {
+    response.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision)
 }

@@ -38,13 +38,13 @@ impl TreeStats {
             Lifetime::Alive | Lifetime::Expires(_) => {}
             Lifetime::Tombstone | Lifetime::PermanentTombstone => {
                 let bucket = bucket_of_row(row);
-                let both = self.tombstones.entry(bucket).or_default();
+                let counts = self.tombstones.entry(bucket).or_default();
                 let count = match lifetime {
-                    Lifetime::Tombstone => &mut both.to_collect,
-                    _ => &mut both.permanent,
+                    Lifetime::Tombstone => &mut counts.to_collect,
+                    _ => &mut counts.permanent,
                 };
                 *count = count.saturating_add_signed(by);
-                if *both == TombstoneCounts::default() {
+                if *counts == TombstoneCounts::default() {
                     self.tombstones.remove(&bucket);
                 }
             }
@@ -70,15 +70,19 @@ impl MerkleTrees {
     /// Returns the number of the partition's trees that have collectable tombstones.
     pub(crate) fn with_tombstones_to_collect(&self, partition: Partition) -> usize {
         let has_any =
-            |stats: &&mut TreeStats| stats.tombstones.values().any(|it| it.to_collect > 0);
+            |stats: &&mut TreeStats| stats.tombstones.values().any(|entry| entry.to_collect > 0);
         self.state.lock().partition_stats(partition).filter(has_any).count()
     }
 
     /// Returns a lower bound on the partition's next expiry time, or `u64::MAX` if no value
     /// expires.
     pub(crate) fn next_expiry_ms(&self, partition: Partition) -> u64 {
-        let next =
-            self.state.lock().partition_stats(partition).filter_map(|it| it.next_expiry_ms).min();
+        let next = self
+            .state
+            .lock()
+            .partition_stats(partition)
+            .filter_map(|entry| entry.next_expiry_ms)
+            .min();
         next.unwrap_or(u64::MAX)
     }
 

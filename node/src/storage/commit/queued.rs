@@ -42,12 +42,12 @@ impl CommitQueue {
         if queued.is_empty() {
             return Ok(applied);
         }
-        let more = applied.len() == wanted;
+        let is_page_full = applied.len() == wanted;
         let mut rows: BTreeMap<Bytes, Bytes> = applied.into_iter().collect();
         let last = rows.last_key_value().map(|(row, _)| row.clone());
         for (row, value) in queued {
             // Beyond the last row of a full page, unread stored rows may precede this one.
-            if more && last.as_ref().is_some_and(|last| row > *last) {
+            if is_page_full && last.as_ref().is_some_and(|last| row > *last) {
                 continue;
             }
             match value {

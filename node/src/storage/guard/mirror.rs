@@ -53,8 +53,8 @@ pub(super) fn reconcile(primary: &MetadataCopy, mirror: &MetadataCopy) -> Reconc
     for range in &primary.damaged {
         result.lost.extend(mirror.damaged.iter().filter_map(|other| range.intersection(other)));
     }
-    let names: BTreeSet<&Bytes> = primary.rows.keys().chain(mirror.rows.keys()).collect();
-    for row in names {
+    let row_keys: BTreeSet<&Bytes> = primary.rows.keys().chain(mirror.rows.keys()).collect();
+    for row in row_keys {
         let (first, second) = (primary.valid(row), mirror.valid(row));
         let value = if primary.is_intact(row) || mutation::is_on(Mutation::DamagedMetadataIsAbsent)
         {

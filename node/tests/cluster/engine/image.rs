@@ -72,7 +72,7 @@ fn scratch() -> TempDir {
     memory.or_else(|_| tempfile::tempdir()).expect("a directory")
 }
 
-/// The row of a key.
+/// Returns the row key of a key.
 pub fn row(key: usize) -> Bytes {
     rows::data(Partition(7), Token(key as u64), BucketId([1; 16]), format!("key{key}").as_bytes())
 }
@@ -127,15 +127,16 @@ impl Image {
         let mut files = Vec::new();
         collect(&self.dir.path().join("store"), &mut files);
         files.sort();
-        let relative =
-            |path: &Path| path.strip_prefix(self.dir.path()).expect("within the limit").to_owned();
+        let relative = |path: &Path| {
+            path.strip_prefix(self.dir.path()).expect("the path is inside the image").to_owned()
+        };
         let files = files.into_iter().map(|path| (relative(&path), length(&path)));
         files
             .filter(|(path, length)| path.to_string_lossy().contains(pattern) && *length > 0)
             .collect()
     }
 
-    /// The bytes of a file.
+    /// Returns the contents of a file.
     pub fn bytes(&self, file: &Path) -> Vec<u8> {
         fs::read(self.dir.path().join(file)).expect("test file I/O succeeds")
     }
@@ -161,15 +162,15 @@ impl Image {
         let Ok((disk, _writer)) =
             CommitQueue::on_task(store.clone(), std::time::Duration::ZERO, Some(mark(dir)))
         else {
-            return OpenOutcome::CorruptionDetected; // Like every row, the commit number's row has a checksum.
+            return OpenOutcome::CorruptionDetected; // The commit number's row has a checksum.
         };
         if disk.lost().is_some() {
             return OpenOutcome::LossDetected;
         }
         let mut outcome = OpenOutcome::Intact;
         for (row, value) in &self.expected {
-            let found = match store.read(Keyspace::Data, row) {
-                Ok(found) => found,
+            let stored = match store.read(Keyspace::Data, row) {
+                Ok(stored) => stored,
                 Err(StoreReadError::Damaged(_)) if outcome == OpenOutcome::Intact => {
                     outcome = OpenOutcome::OneRowDamaged;
                     continue;
@@ -179,18 +180,22 @@ impl Image {
             let Ok(digest) = store.get(Keyspace::Digests, row) else {
                 return OpenOutcome::EngineRefuses;
             };
-            outcome = outcome.max(match found {
-                Some(found) if found == *value => OpenOutcome::Intact,
-                Some(found) if StoredRecord::decode(row, &found).is_err() => {
+            outcome = outcome.max(match stored {
+                Some(stored) if stored == *value => OpenOutcome::Intact,
+                Some(stored) if StoredRecord::decode(row, &stored).is_err() => {
                     OpenOutcome::CorruptionDetected
                 }
                 None if digest.is_some() => OpenOutcome::CorruptionDetected,
                 // A stale version is detected if its digest is newer.
-                Some(found) => {
-                    let state = StoredRecord::decode(row, &found).expect("decoded").state;
+                Some(stored) => {
+                    let state = StoredRecord::decode(row, &stored).expect("decoded").state;
                     let (_, value) = state.values().next().expect("a value was put");
-                    let fits = digest.is_some_and(|digest| value.starts_with(&digest));
-                    if fits { OpenOutcome::SilentLoss } else { OpenOutcome::CorruptionDetected }
+                    let digest_matches = digest.is_some_and(|digest| value.starts_with(&digest));
+                    if digest_matches {
+                        OpenOutcome::SilentLoss
+                    } else {
+                        OpenOutcome::CorruptionDetected
+                    }
                 }
                 None => OpenOutcome::SilentLoss,
             });

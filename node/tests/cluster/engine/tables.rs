@@ -12,8 +12,8 @@ fn flipped_bit_at_rest_costs_at_most_one_row() {
     let mut outcomes: BTreeMap<(String, OpenOutcome), usize> = BTreeMap::new();
     let files = image.files("store");
     for kind in ["manifest", "table-", "index-", "log-"] {
-        let is_there = files.iter().any(|(path, _)| path.to_string_lossy().contains(kind));
-        assert!(is_there, "no {kind} among {files:?}");
+        let exists = files.iter().any(|(path, _)| path.to_string_lossy().contains(kind));
+        assert!(exists, "no {kind} among {files:?}");
     }
     for (file, length) in files {
         let bytes = image.bytes(&file);

@@ -67,7 +67,7 @@ fn flipped_bit_in_the_wal_costs_at_most_one_row() {
     let (image, wal_path, frames) = image();
     let bytes = without_zero_fill(image.bytes(&wal_path), &frames);
     let mut outcomes: BTreeMap<(String, OpenOutcome), usize> = BTreeMap::new();
-    let mut worse = Vec::new();
+    let mut violations = Vec::new();
     for number in [frames.len() / 4, frames.len() / 2, frames.len() - 1] {
         for (name, range) in frames[number].iter().filter(|(_, range)| !range.is_empty()) {
             for at in edge_offsets(range) {
@@ -77,7 +77,7 @@ fn flipped_bit_in_the_wal_costs_at_most_one_row() {
                     let outcome = image.open_with(&wal_path, &damaged);
                     *outcomes.entry(((*name).to_owned(), outcome)).or_default() += 1;
                     if outcome > OpenOutcome::OneRowDamaged {
-                        worse.push(format!(
+                        violations.push(format!(
                             "{name} of frame {number}, byte {}, bit {bit}",
                             at - range.start
                         ));
@@ -87,7 +87,7 @@ fn flipped_bit_in_the_wal_costs_at_most_one_row() {
         }
     }
     print_outcomes("one flipped bit in the WAL", &outcomes);
-    assert!(worse.is_empty(), "{worse:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 /// Returns the offsets of the first and last byte of a field.

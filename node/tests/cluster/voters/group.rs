@@ -33,12 +33,12 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 const CLIENT: NodeId = NodeId(99);
 
 /// The default duration of a disk sync.
-const SYNC: Duration = Duration::from_millis(2);
+const SYNC_TIME: Duration = Duration::from_millis(2);
 
 pub struct RaftGroup {
     pub network: Arc<Network>,
-    sync: Duration,
-    first: Arc<View>,
+    sync_time: Duration,
+    initial_view: Arc<View>,
     stores: BTreeMap<NodeId, Arc<MemoryStore>>,
     marks: BTreeMap<NodeId, DurableMark>,
     /// Nodes that have run and have not been wiped since.
@@ -59,11 +59,11 @@ struct RunningVoter {
 impl RaftGroup {
     /// Starts the given number of nodes.
     pub async fn start(nodes: u32) -> RaftGroup {
-        RaftGroup::start_on(nodes, SYNC).await
+        RaftGroup::start_with_sync_time(nodes, SYNC_TIME).await
     }
 
     /// Like `start`, with the given duration for disk syncs.
-    pub async fn start_on(nodes: u32, sync: Duration) -> RaftGroup {
+    pub async fn start_with_sync_time(nodes: u32, sync_time: Duration) -> RaftGroup {
         let address = |id: u32| {
             SocketAddr::from(([127, 0, 0, 1], u16::try_from(id).expect("the number is small")))
         };
@@ -81,8 +81,8 @@ impl RaftGroup {
             View::create(CLUSTER, partitions, copies, members.collect()).expect("a valid view");
         let mut group = RaftGroup {
             network: Network::new(),
-            sync,
-            first: Arc::new(view),
+            sync_time,
+            initial_view: Arc::new(view),
             stores: BTreeMap::new(),
             marks: BTreeMap::new(),
             used: BTreeSet::new(),
@@ -109,7 +109,7 @@ impl RaftGroup {
     pub async fn start_node(&mut self, id: NodeId) -> Arc<Node> {
         let (disk, writer) = CommitQueue::on_task(
             self.stores[&id].clone(),
-            self.sync,
+            self.sync_time,
             Some(self.marks[&id].clone()),
         )
         .expect("the in-memory store does not fail");
@@ -123,7 +123,7 @@ impl RaftGroup {
         self.starts += 1;
         let parts = NodeParts {
             id,
-            view: self.stored_view(id).map_or_else(|| self.first.clone(), Arc::new),
+            view: self.stored_view(id).map_or_else(|| self.initial_view.clone(), Arc::new),
             secret: ClusterSecret([3; 32]),
             transport: self.network.port(id),
             log: log.clone(),
@@ -184,9 +184,12 @@ impl RaftGroup {
 
     /// Performs `atoll cluster recover` on a stopped node.
     pub async fn recover(&self, id: NodeId, cluster: ClusterId) -> Result<Epoch, RecoverError> {
-        let (disk, writer) =
-            CommitQueue::on_task(self.stores[&id].clone(), SYNC, Some(self.marks[&id].clone()))
-                .expect("the in-memory store does not fail");
+        let (disk, writer) = CommitQueue::on_task(
+            self.stores[&id].clone(),
+            SYNC_TIME,
+            Some(self.marks[&id].clone()),
+        )
+        .expect("the in-memory store does not fail");
         let recovered = recover(&disk, cluster, id, 5).await;
         disk.close();
         writer.await.expect("the task completes");
@@ -240,8 +243,8 @@ impl RaftGroup {
         mut condition: impl FnMut(&RaftGroup) -> Option<T>,
     ) -> T {
         for _ in 0..1200 {
-            if let Some(found) = condition(self) {
-                return found;
+            if let Some(value) = condition(self) {
+                return value;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -304,8 +307,8 @@ impl RaftGroup {
         });
         match self.call(id, Role::Client, get).await {
             Reply::Found(found) => {
-                let reading = ReadValue::decode(&found.reading).expect("a reading");
-                assert!(!reading.is_absent());
+                let read_value = ReadValue::decode(&found.reading).expect("a valid read value");
+                assert!(!read_value.is_absent());
                 Ok(())
             }
             Reply::Failed(failure) => Err(*failure),
@@ -333,7 +336,7 @@ impl RaftGroup {
             epoch: Epoch(0),
             remaining_ms: 20_000,
             operation: u128::from(role != Role::Node),
-            bucket: BucketId::default_bucket(self.first.bucket_n()),
+            bucket: BucketId::default_bucket(self.initial_view.bucket_n()),
             trace: false,
             role,
         };

@@ -36,7 +36,7 @@ pub(crate) struct LinkModel {
 /// The combined effect of the rules that are active at one time.
 #[derive(Debug, Default)]
 struct CombinedFaults {
-    any: bool,
+    has_rules: bool,
     cut: bool,
     drop: Millionths,
     delay_ms: u64,
@@ -75,64 +75,72 @@ impl LinkModel {
     }
 
     pub(crate) fn has_rules_at(&self, wall_ms: u64) -> bool {
-        self.combined_at(wall_ms).any
+        self.combined_at(wall_ms).has_rules
     }
 
     pub(crate) fn is_cut_at(&self, wall_ms: u64) -> bool {
         self.combined_at(wall_ms).cut
     }
 
-    /// Decides the delivery of the next datagram, which has the given size and is sent at `now`.
-    pub(crate) fn delivery(&mut self, bytes: usize, now: u64, wall_ms: u64) -> DatagramOutcome {
+    /// Decides the outcome for the next datagram, which has the given size and is sent at `now`.
+    pub(crate) fn decide_outcome(
+        &mut self,
+        bytes: usize,
+        now: u64,
+        wall_ms: u64,
+    ) -> DatagramOutcome {
         let random = [(); DRAWS].map(|()| self.rng.next_u64());
-        let [lost, jittered, overtaken, doubled] = random;
-        let sum = self.combined_at(wall_ms);
-        if sum.cut || sum.drop.occurs(lost) {
+        let [drop_draw, jitter_draw, reorder_draw, duplicate_draw] = random;
+        let combined = self.combined_at(wall_ms);
+        if combined.cut || combined.drop.occurs(drop_draw) {
             return DatagramOutcome::Lost;
         }
-        let Some(leaves_at) = self.leaves_at(bytes, now, sum.bandwidth_bits) else {
+        let Some(leaves_at) = self.leaves_at(bytes, now, combined.bandwidth_bits) else {
             return DatagramOutcome::Lost;
         };
-        let shortest = (sum.delay_ms - sum.jitter_ms.min(sum.delay_ms)) * 1000;
-        let spread = 2 * sum.jitter_ms.min(sum.delay_ms) * 1000 + 1;
-        let arrives_at = leaves_at + shortest + jittered % spread;
-        let at_micros = if sum.reorder.occurs(overtaken) {
+        let shortest = (combined.delay_ms - combined.jitter_ms.min(combined.delay_ms)) * 1000;
+        let spread = 2 * combined.jitter_ms.min(combined.delay_ms) * 1000 + 1;
+        let arrives_at = leaves_at + shortest + jitter_draw % spread;
+        let at_micros = if combined.reorder.occurs(reorder_draw) {
             arrives_at + REORDER_DELAY_MICROS
         } else {
             self.last_arrival = self.last_arrival.max(arrives_at);
             self.last_arrival
         };
-        DatagramOutcome::Arrives { at_micros, duplicated: sum.duplicate.occurs(doubled) }
+        DatagramOutcome::Arrives {
+            at_micros,
+            duplicated: combined.duplicate.occurs(duplicate_draw),
+        }
     }
 
     /// Returns the time at which a datagram finishes transmission, or `None` if it would be queued
     /// for too long.
     fn leaves_at(&mut self, bytes: usize, now: u64, bandwidth_bits: Option<u64>) -> Option<u64> {
         let Some(bits_per_second) = bandwidth_bits else { return Some(now) };
-        let begins = self.free_at.max(now);
-        if begins - now > QUEUE_DELAY_MICROS_MAX {
+        let starts_at = self.free_at.max(now);
+        if starts_at - now > QUEUE_DELAY_MICROS_MAX {
             return None;
         }
         let bits = bytes as u64 * 8;
-        self.free_at = begins + (bits * MILLION).div_ceil(bits_per_second);
+        self.free_at = starts_at + (bits * MILLION).div_ceil(bits_per_second);
         Some(self.free_at)
     }
 
     fn combined_at(&self, wall_ms: u64) -> CombinedFaults {
-        let mut sum = CombinedFaults::default();
+        let mut combined = CombinedFaults::default();
         let is_active = |rule: &&LinkFault| rule.when.is_none_or(|when| when.is_active_at(wall_ms));
         for rule in self.rules.iter().filter(is_active) {
-            sum.any = true;
-            sum.cut |= rule.cut;
-            sum.drop.or(rule.drop);
-            sum.delay_ms += u64::from(rule.delay_ms.unwrap_or(0));
-            sum.jitter_ms += u64::from(rule.jitter_ms.unwrap_or(0));
-            sum.duplicate.or(rule.duplicate);
-            sum.reorder.or(rule.reorder);
-            let narrower = sum.bandwidth_bits.into_iter().chain(rule.bandwidth_bits).min();
-            sum.bandwidth_bits = narrower;
+            combined.has_rules = true;
+            combined.cut |= rule.cut;
+            combined.drop.or(rule.drop);
+            combined.delay_ms += u64::from(rule.delay_ms.unwrap_or(0));
+            combined.jitter_ms += u64::from(rule.jitter_ms.unwrap_or(0));
+            combined.duplicate.or(rule.duplicate);
+            combined.reorder.or(rule.reorder);
+            let narrower = combined.bandwidth_bits.into_iter().chain(rule.bandwidth_bits).min();
+            combined.bandwidth_bits = narrower;
         }
-        sum
+        combined
     }
 }
 
@@ -155,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    fn none() -> LinkFault {
+    fn no_fault() -> LinkFault {
         LinkFault::new(NodeId(2), "test")
     }
 
@@ -169,7 +177,7 @@ mod tests {
 
     /// Returns the deliveries of `count` datagrams of 1250 bytes, sent one per millisecond.
     fn deliveries(model: &mut LinkModel, count: u64) -> Vec<DatagramOutcome> {
-        (0..count).map(|number| model.delivery(1250, number * 1000, 0)).collect()
+        (0..count).map(|number| model.decide_outcome(1250, number * 1000, 0)).collect()
     }
 
     /// Returns the latency of each delivered datagram in microseconds.
@@ -195,32 +203,34 @@ mod tests {
                 let p = millionths / 1e6;
                 let expected = p * COUNT as f64;
                 let deviation = (expected * (1.0 - p)).sqrt();
-                let off = (observed as f64 - expected).abs();
-                assert!(off <= 5.0 * deviation, "{rules:?}: {observed} of {COUNT}");
+                let error = (observed as f64 - expected).abs();
+                assert!(error <= 5.0 * deviation, "{rules:?}: {observed} of {COUNT}");
             };
         let is_lost = |delivery: &DatagramOutcome| *delivery == DatagramOutcome::Lost;
         let is_double = |delivery: &DatagramOutcome| {
             matches!(delivery, DatagramOutcome::Arrives { duplicated: true, .. })
         };
         for millionths in [1_000, 50_000, 500_000, 1_000_000] {
-            let dropping = LinkFault { drop: probability(millionths), ..none() };
+            let dropping = LinkFault { drop: probability(millionths), ..no_fault() };
             check(&[dropping], f64::from(millionths), is_lost);
-            let doubling = LinkFault { duplicate: probability(millionths), ..none() };
+            let doubling = LinkFault { duplicate: probability(millionths), ..no_fault() };
             check(&[doubling], f64::from(millionths), is_double);
         }
-        let half = LinkFault { drop: probability(500_000), ..none() };
+        let half = LinkFault { drop: probability(500_000), ..no_fault() };
         check(&[half.clone(), half], 750_000.0, is_lost);
-        let slow_and_overtaken = LinkFault { reorder: probability(100_000), ..none() };
-        let overtaken = deliveries(&mut model(&[slow_and_overtaken]), COUNT);
-        let late =
-            latencies(&overtaken).iter().filter(|took| **took >= REORDER_DELAY_MICROS).count();
+        let reordering = LinkFault { reorder: probability(100_000), ..no_fault() };
+        let overtaken = deliveries(&mut model(&[reordering]), COUNT);
+        let late = latencies(&overtaken)
+            .iter()
+            .filter(|latency| **latency >= REORDER_DELAY_MICROS)
+            .count();
         assert!((3_600..4_400).contains(&late), "{late}");
     }
 
     /// Adding other faults does not change the drops, but another seed or link does.
     #[test]
     fn same_seed_drops_same_datagrams() {
-        let flaky = LinkFault { drop: probability(300_000), ..none() };
+        let flaky = LinkFault { drop: probability(300_000), ..no_fault() };
         let lost = |mut model: LinkModel| -> Vec<bool> {
             deliveries(&mut model, 500)
                 .iter()
@@ -229,7 +239,7 @@ mod tests {
         };
         let first = lost(model(std::slice::from_ref(&flaky)));
         assert_eq!(lost(model(std::slice::from_ref(&flaky))), first);
-        let slow = LinkFault { delay_ms: Some(40), jitter_ms: Some(10), ..none() };
+        let slow = LinkFault { delay_ms: Some(40), jitter_ms: Some(10), ..no_fault() };
         assert_eq!(lost(model(&[slow, flaky.clone()])), first);
         assert_ne!(lost(LinkModel::new(8, 1, vec![flaky.clone()])), first);
         assert_ne!(lost(LinkModel::new(7, 2, vec![flaky])), first);
@@ -239,14 +249,19 @@ mod tests {
     /// more closely than the jitter.
     #[test]
     fn jitter_stays_in_range_and_preserves_order() {
-        let slow = LinkFault { delay_ms: Some(40), ..none() };
+        let slow = LinkFault { delay_ms: Some(40), ..no_fault() };
         assert!(
-            latencies(&deliveries(&mut model(&[slow]), 100)).iter().all(|took| *took == 40_000)
+            latencies(&deliveries(&mut model(&[slow]), 100))
+                .iter()
+                .all(|latency| *latency == 40_000)
         );
-        let jittering = LinkFault { delay_ms: Some(40), jitter_ms: Some(10), ..none() };
+        let jittering = LinkFault { delay_ms: Some(40), jitter_ms: Some(10), ..no_fault() };
         let deliveries = deliveries(&mut model(&[jittering]), 2000);
-        let took = latencies(&deliveries);
-        let (least, most) = (took.iter().min().expect("some"), took.iter().max().expect("some"));
+        let latencies_micros = latencies(&deliveries);
+        let (least, most) = (
+            latencies_micros.iter().min().expect("some"),
+            latencies_micros.iter().max().expect("some"),
+        );
         assert!(*least >= 30_000 && *most <= 50_000, "{least} to {most}");
         assert!(*least < 40_000 && *most > 49_000, "{least} to {most}");
         let arrivals = deliveries.iter().map(|delivery| match delivery {
@@ -258,10 +273,15 @@ mod tests {
 
     #[test]
     fn reordered_datagrams_are_overtaken() {
-        let reordering = LinkFault { delay_ms: Some(5), reorder: probability(200_000), ..none() };
-        let took = latencies(&deliveries(&mut model(&[reordering]), 500));
-        assert!(took.iter().all(|took| [5_000, 5_000 + REORDER_DELAY_MICROS].contains(took)));
-        let late = took.iter().filter(|took| **took > 5_000).count();
+        let reordering =
+            LinkFault { delay_ms: Some(5), reorder: probability(200_000), ..no_fault() };
+        let latencies_micros = latencies(&deliveries(&mut model(&[reordering]), 500));
+        assert!(
+            latencies_micros
+                .iter()
+                .all(|latency| [5_000, 5_000 + REORDER_DELAY_MICROS].contains(latency))
+        );
+        let late = latencies_micros.iter().filter(|latency| **latency > 5_000).count();
         assert!((50..150).contains(&late), "{late}");
     }
 
@@ -269,7 +289,7 @@ mod tests {
     /// grows to its limit, after which nine in ten are dropped. The rest leave at the link's rate.
     #[test]
     fn bandwidth_spaces_datagrams() {
-        let narrow = LinkFault { bandwidth_bits: Some(1_000_000), ..none() };
+        let narrow = LinkFault { bandwidth_bits: Some(1_000_000), ..no_fault() };
         let deliveries = deliveries(&mut model(std::slice::from_ref(&narrow)), 2000);
         let arrivals: Vec<u64> = deliveries
             .iter()
@@ -281,10 +301,10 @@ mod tests {
         assert_eq!(arrivals[0], 10_000);
         assert!(arrivals.windows(2).all(|two| two[1] - two[0] == 10_000));
         assert!((200..=222).contains(&arrivals.len()), "{}", arrivals.len());
-        let waits = latencies(&deliveries).into_iter().max().expect("some");
-        assert!(waits <= QUEUE_DELAY_MICROS_MAX + 10_000, "{waits}");
+        let max_latency = latencies(&deliveries).into_iter().max().expect("some");
+        assert!(max_latency <= QUEUE_DELAY_MICROS_MAX + 10_000, "{max_latency}");
         // The lower of two bandwidth limits applies.
-        let wide = LinkFault { bandwidth_bits: Some(100_000_000), ..none() };
+        let wide = LinkFault { bandwidth_bits: Some(100_000_000), ..no_fault() };
         let both = self::deliveries(&mut model(&[wide, narrow]), 2000);
         assert_eq!(both, deliveries);
     }
@@ -292,23 +312,23 @@ mod tests {
     #[test]
     fn rules_apply_within_their_windows_and_delays_add_up() {
         let when = Some(FaultWindow { from_ms: 10, until_ms: Some(20), every_ms: None });
-        let slow = LinkFault { delay_ms: Some(3), ..none() };
-        let cut = LinkFault { cut: true, when, ..none() };
-        let slower = LinkFault { delay_ms: Some(4), when, ..none() };
+        let slow = LinkFault { delay_ms: Some(3), ..no_fault() };
+        let cut = LinkFault { cut: true, when, ..no_fault() };
+        let slower = LinkFault { delay_ms: Some(4), when, ..no_fault() };
         let mut link = model(&[slow.clone(), cut]);
         assert_eq!(
-            link.delivery(9, 0, 9),
+            link.decide_outcome(9, 0, 9),
             DatagramOutcome::Arrives { at_micros: 3000, duplicated: false }
         );
-        assert_eq!(link.delivery(9, 0, 10), DatagramOutcome::Lost);
+        assert_eq!(link.decide_outcome(9, 0, 10), DatagramOutcome::Lost);
         assert!(link.is_cut_at(19) && !link.is_cut_at(20));
         assert_eq!(
-            link.delivery(9, 9, 20),
+            link.decide_outcome(9, 9, 20),
             DatagramOutcome::Arrives { at_micros: 3009, duplicated: false }
         );
         let mut link = model(&[slow, slower.clone()]);
         assert_eq!(
-            link.delivery(9, 0, 15),
+            link.decide_outcome(9, 0, 15),
             DatagramOutcome::Arrives { at_micros: 7000, duplicated: false }
         );
         assert!(!model(&[slower]).has_rules_at(25));

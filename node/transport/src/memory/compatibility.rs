@@ -24,7 +24,7 @@ impl WireVersion {
         [WireVersion::Current, WireVersion::Earlier, WireVersion::Later];
 
     /// Re-encodes a frame as this version would.
-    pub(super) fn write(self, frame: EncodedFrame) -> EncodedFrame {
+    pub(super) fn reencode(self, frame: EncodedFrame) -> EncodedFrame {
         let [head, tail] = &frame;
         let (fixed, header) = head.split_at(FIXED_BYTES);
         let (length, parts) = header.split_first_chunk().expect("a header has two parts");

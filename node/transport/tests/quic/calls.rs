@@ -43,7 +43,7 @@ async fn every_channel_carries_every_kind() {
             let result =
                 with_timeout(link.call(channel, &envelope(role), &sample_request(kind))).await;
             let (_, reply) = result.unwrap();
-            let fits = match kind {
+            let is_expected = match kind {
                 MessageKind::Hello => matches!(reply, Reply::Welcome(_)),
                 MessageKind::Ping => matches!(reply, Reply::Pong(_)),
                 MessageKind::View => matches!(reply, Reply::View(_)),
@@ -78,7 +78,7 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::Residual => matches!(reply, Reply::Residual(_)),
                 MessageKind::Covered => matches!(reply, Reply::Covering(_)),
             };
-            assert!(fits, "{kind:?} on {channel:?} was answered with {reply:?}");
+            assert!(is_expected, "{kind:?} on {channel:?} was answered with {reply:?}");
         }
     }
 }
@@ -88,8 +88,8 @@ async fn every_channel_carries_every_kind() {
 #[tokio::test]
 async fn values_of_every_size_arrive_intact() {
     let (_pki, _server, link) = pair().await;
-    let border = CHANNEL_FRAME_BYTES_MAX - 120..CHANNEL_FRAME_BYTES_MAX + 2;
-    for length in [0, 1, 1 << 10].into_iter().chain(border.step_by(3)).chain([VALUE_BYTES_MAX]) {
+    let boundary = CHANNEL_FRAME_BYTES_MAX - 120..CHANNEL_FRAME_BYTES_MAX + 2;
+    for length in [0, 1, 1 << 10].into_iter().chain(boundary.step_by(3)).chain([VALUE_BYTES_MAX]) {
         put_and_check(&link, Channel::Request, length).await;
         get_and_check(&link, Channel::Request, length).await;
     }
@@ -122,7 +122,7 @@ async fn oversized_reply_becomes_internal_error() {
     let (_pki, _server, link) = pair().await;
     let key = (STATE_TAIL_BYTES_MAX + 1).to_string();
     let Reply::Failed(failure) = send(&link, Channel::Bulk, &fetch(key)).await.unwrap() else {
-        panic!("it cannot be encoded");
+        panic!("expected a failure, because the reply cannot be encoded");
     };
     assert_eq!(failure.code, atoll_wire::ErrorCode::Internal);
 }
@@ -236,7 +236,7 @@ async fn full_send_queue_fails_calls_immediately() {
         for _ in 0..CALLS {
             let mut call = Box::pin(link.call(Channel::Request, &envelope, &request));
             match call.as_mut().poll(context) {
-                Poll::Ready(answer) => refused.push(answer),
+                Poll::Ready(result) => refused.push(result),
                 Poll::Pending => waiting.push(call),
             }
         }
@@ -244,7 +244,7 @@ async fn full_send_queue_fails_calls_immediately() {
     })
     .await;
     assert_eq!((waiting.len(), refused.len()), (QUEUE, CALLS - QUEUE));
-    assert!(refused.iter().all(|answer| *answer == Err(CallError::Overloaded)));
+    assert!(refused.iter().all(|result| *result == Err(CallError::Overloaded)));
     for call in waiting {
         assert!(with_timeout(call).await.is_ok());
     }
@@ -326,7 +326,7 @@ async fn unsupported_kind_is_not_sent_to_older_peer() {
     let pki = TestPki::new();
     pki.node(1);
     let endpoint = raw::listen(&pki, "n1");
-    let greet = async {
+    let accept_hellos = async {
         let connection = endpoint.accept().await.unwrap().await.unwrap();
         let mut channels = Vec::new();
         for _ in Channel::ALL {
@@ -339,7 +339,7 @@ async fn unsupported_kind_is_not_sent_to_older_peer() {
     let quic = Quic::bind(loopback(), &pki.node(2)).unwrap();
     let dialled =
         quic.dial(endpoint.local_addr().unwrap(), ExpectedPeer::AnyNode, Role::Node, None);
-    let (link, (_connection, _channels)) = tokio::join!(dialled, greet);
+    let (link, (_connection, _channels)) = tokio::join!(dialled, accept_hellos);
     let refused = send(&link.unwrap(), Channel::Control, &ping()).await.unwrap_err();
     let too_new = FrameError::TooNew { kind: MessageKind::Ping, since: 5, peer_protocol: 0 };
     assert_eq!(refused, CallError::Unsendable(too_new));

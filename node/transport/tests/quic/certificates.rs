@@ -69,14 +69,14 @@ async fn an_expired_client_is_refused() {
 async fn slow_previously_accepted_certificate_is_rejected_after_expiry() {
     let pki = TestPki::new();
     let server = serve(&pki, 1);
-    for valid in [2, 4, 8, 16, 32].map(Duration::from_secs) {
+    for validity in [2, 4, 8, 16, 32].map(Duration::from_secs) {
         let issued = SystemTime::now();
-        let identity = pki.user_for(&[Role::Client], valid);
+        let identity = pki.user_for(&[Role::Client], validity);
         let quic = Quic::bind(loopback(), &identity).unwrap();
         let dial =
             || with_timeout(quic.dial(server.address, ExpectedPeer::AnyNode, Role::Client, None));
         let Ok(link) = dial().await else { continue }; // A slow machine needs a longer validity.
-        while issued.elapsed().unwrap() <= valid + Duration::from_secs(1) {
+        while issued.elapsed().unwrap() <= validity + Duration::from_secs(1) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         rejection_reason(dial().await);
@@ -92,11 +92,11 @@ async fn slow_previously_accepted_certificate_is_rejected_after_expiry() {
 #[tokio::test]
 async fn slow_connection_closes_when_either_certificate_expires() {
     let pki = TestPki::new();
-    for valid in [2, 4, 8, 16, 32].map(Duration::from_secs) {
-        pki.issue_node(1, valid);
+    for validity in [2, 4, 8, 16, 32].map(Duration::from_secs) {
+        pki.issue_node(1, validity);
         let (short, long) = (serve(&pki, 1), serve(&pki, 2));
         let client = Quic::bind(loopback(), &pki.user(&[Role::Client])).unwrap();
-        let expiring = pki.user_for(&[Role::Client], valid);
+        let expiring = pki.user_for(&[Role::Client], validity);
         let expiring = Quic::bind(loopback(), &expiring).unwrap();
         let to_short =
             with_timeout(client.dial(short.address, ExpectedPeer::AnyNode, Role::Client, None))
@@ -104,11 +104,12 @@ async fn slow_connection_closes_when_either_certificate_expires() {
         let from_short =
             with_timeout(expiring.dial(long.address, ExpectedPeer::AnyNode, Role::Client, None))
                 .await;
-        let stays =
+        let long_lived =
             with_timeout(client.dial(long.address, ExpectedPeer::AnyNode, Role::Client, None))
                 .await;
         // A slow machine needs a longer validity.
-        let (Ok(to_short), Ok(from_short), Ok(stays)) = (to_short, from_short, stays) else {
+        let (Ok(to_short), Ok(from_short), Ok(long_lived)) = (to_short, from_short, long_lived)
+        else {
             continue;
         };
         for link in [&to_short, &from_short] {
@@ -119,11 +120,11 @@ async fn slow_connection_closes_when_either_certificate_expires() {
             with_timeout(to_short.call(Channel::Control, &envelope(Role::Client), &status)).await;
         assert!(matches!(late, Err(CallError::Down(_))), "{late:?}");
         assert!(
-            with_timeout(stays.call(Channel::Control, &envelope(Role::Client), &status))
+            with_timeout(long_lived.call(Channel::Control, &envelope(Role::Client), &status))
                 .await
                 .is_ok()
         );
-        assert!(stays.is_open(), "its certificates are valid for a day");
+        assert!(long_lived.is_open(), "its certificates are valid for a day");
         return;
     }
     panic!("no connection succeeded");
@@ -232,8 +233,8 @@ async fn identity_errors_name_the_unusable_file() {
     assert!(Quic::bind(loopback(), &mixed).is_err());
 
     // A key that is readable by others.
-    let open = std::fs::Permissions::from_mode(0o640);
-    std::fs::set_permissions(pki.path("n1.key"), open).unwrap();
+    let group_readable = std::fs::Permissions::from_mode(0o640);
+    std::fs::set_permissions(pki.path("n1.key"), group_readable).unwrap();
     assert!(matches!(load_error("n1.pem", "n1.key"), IdentityError::Exposed { mode: 0o640, .. }));
 }
 

@@ -20,10 +20,10 @@ use crate::{
 /// Returns malformed frames with their descriptions.
 fn malformed_frames() -> Vec<(&'static str, Vec<u8>)> {
     let put = MessageKind::Write.number();
-    let mut cap_and_one = raw::frame(put, 0, &[0; 100], &[]);
-    cap_and_one[..4]
+    let mut over_limit = raw::frame(put, 0, &[0; 100], &[]);
+    over_limit[..4]
         .copy_from_slice(&(14 + (32 << 10) + OPERATION_TAIL_BYTES_MAX as u32 + 1).to_le_bytes());
-    let mut endless = cap_and_one.clone();
+    let mut endless = over_limit.clone();
     endless[..4].copy_from_slice(&u32::MAX.to_le_bytes());
     let mut version = raw::frame(put, 0, &[0; 100], &[]);
     version[4] = 9;
@@ -39,7 +39,7 @@ fn malformed_frames() -> Vec<(&'static str, Vec<u8>)> {
         ("an unknown kind", raw::frame(99, 0, &[0; 100], &[])),
         ("unknown flags", raw::frame(put, 0x8000, &[0; 100], &[])),
         ("a length below the minimum", short),
-        ("a length one over the limit", cap_and_one),
+        ("a length one over the limit", over_limit),
         ("a length of four gigabytes", endless),
         ("a header past the end", header_past_the_end),
         ("an unexpected tail", raw::frame(MessageKind::Ping.number(), 0, &[0; 10], &[0; 1])),
@@ -52,7 +52,7 @@ async fn malformed_frame_closes_only_that_connection() {
     let (pki, server, healthy_link) = setup().await;
     for (case, bytes) in malformed_frames() {
         for own_stream in [false, true] {
-            let (connection, _channel) = hostile(&pki, &server).await;
+            let (connection, _channel) = connect_with_hello(&pki, &server).await;
             let mut stream = if own_stream {
                 connection.open_uni().await.unwrap()
             } else {
@@ -69,7 +69,7 @@ async fn malformed_frame_closes_only_that_connection() {
 #[tokio::test]
 async fn malformed_frame_after_valid_requests_closes_connection() {
     let (pki, server, healthy_link) = setup().await;
-    let (connection, mut channel) = hostile(&pki, &server).await;
+    let (connection, mut channel) = connect_with_hello(&pki, &server).await;
     channel.send.write_all(&encoded(&ping())).await.unwrap();
     assert!(matches!(channel.read().await.reply(), Ok((_, Reply::Pong(_)))));
     // The connection may close during the write.
@@ -82,7 +82,7 @@ async fn malformed_frame_after_valid_requests_closes_connection() {
 #[tokio::test]
 async fn large_frame_on_channel_closes_connection() {
     let (pki, server, healthy_link) = setup().await;
-    let (connection, mut channel) = hostile(&pki, &server).await;
+    let (connection, mut channel) = connect_with_hello(&pki, &server).await;
     let long = encoded(&put("key", pattern(CHANNEL_FRAME_BYTES_MAX)));
     let mut uni_stream = connection.open_uni().await.unwrap();
     uni_stream.write_all(&long).await.unwrap();
@@ -98,7 +98,7 @@ async fn large_frame_on_channel_closes_connection() {
 #[tokio::test]
 async fn malformed_message_in_valid_frame_gets_error_reply() {
     let (pki, server, _healthy_link) = setup().await;
-    let (_connection, mut channel) = hostile(&pki, &server).await;
+    let (_connection, mut channel) = connect_with_hello(&pki, &server).await;
     for (flags, header) in [(0, &[0xff; 60][..]), (0, &[]), (1, &[0; 10]), (2, &[0; 10]), (3, &[])]
     {
         let bytes = raw::frame(MessageKind::Get.number(), flags, header, &[]);
@@ -115,7 +115,7 @@ async fn malformed_message_in_valid_frame_gets_error_reply() {
 #[tokio::test]
 async fn incomplete_frames_do_not_block_other_connections() {
     let (pki, server, healthy_link) = setup().await;
-    let (connection, _channel) = hostile(&pki, &server).await;
+    let (connection, _channel) = connect_with_hello(&pki, &server).await;
     let mut streams = Vec::new();
     for _ in 0..7 {
         let (mut stream, other) = connection.open_bi().await.unwrap();
@@ -145,14 +145,14 @@ async fn malformed_reply_closes_link_and_fails_pending_calls() {
             let (dialled, (connection, mut channels)) =
                 tokio::join!(dial(&pki, &endpoint), raw::accept_with_hello(&endpoint));
             let (link, request) = (dialled.unwrap(), ping());
-            let (answer, ()) =
+            let (result, ()) =
                 tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
                     let request_id = channels[0].read().await.id;
                     let mut uni_stream = connection.open_uni().await.unwrap();
                     let stream = if own_stream { &mut uni_stream } else { &mut channels[0].send };
                     stream.write_all(&raw::with_request_id(request_id, &bytes)).await.unwrap();
                 });
-            assert!(matches!(answer, Err(CallError::Lost(_))), "{case}: {answer:?}");
+            assert!(matches!(result, Err(CallError::Lost(_))), "{case}: {result:?}");
             with_timeout(link.closed()).await;
             assert!(matches!(
                 send(&link, atoll_wire::Channel::Bulk, &ping()).await,
@@ -192,11 +192,11 @@ async fn unrequested_large_replies_are_not_read() {
             buckets: 0,
         }),
     );
-    let (answer, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
+    let (result, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
         let request_id = channels[0].read().await.id;
         channels[0].reply(MessageKind::Ping, request_id, &pong).await;
     });
-    assert_eq!(answer, Ok(pong.clone()));
+    assert_eq!(result, Ok(pong.clone()));
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn truncated_large_reply_fails_the_call() {
     let (dialled, (connection, mut channels)) =
         tokio::join!(dial(&pki, &endpoint), raw::accept_with_hello(&endpoint));
     let (link, request) = (dialled.unwrap(), ping());
-    let (answer, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
+    let (result, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
         let request_id = channels[0].read().await.id;
         let mut uni_stream = connection.open_uni().await.unwrap();
         let reply = raw::with_request_id(
@@ -217,7 +217,7 @@ async fn truncated_large_reply_fails_the_call() {
         uni_stream.write_all(&reply[..50]).await.unwrap();
         uni_stream.finish().unwrap();
     });
-    assert_eq!(answer, Err(CallError::Lost("the stream ended inside a frame".into())));
+    assert_eq!(result, Err(CallError::Lost("the stream ended inside a frame".into())));
 }
 
 /// Otherwise, keep-alives would hold one more connection open for every failed attempt.
@@ -283,7 +283,10 @@ async fn setup() -> (TestPki, TestServer, Link) {
 }
 
 /// Connects as node 2 and completes the hello on one channel.
-async fn hostile(pki: &TestPki, server: &TestServer) -> (quinn::Connection, raw::RawChannel) {
+async fn connect_with_hello(
+    pki: &TestPki,
+    server: &TestServer,
+) -> (quinn::Connection, raw::RawChannel) {
     let connection = with_timeout(raw::dial(pki, Some("n2"), ALPN, server.address)).await.unwrap();
     let channel =
         with_timeout(raw::RawChannel::open_with_hello(&connection, atoll_wire::Channel::Request))

@@ -24,9 +24,9 @@ async fn requests_before_hello_are_rejected() {
     let (pki, server, healthy_link) = setup().await;
     let connection = connect(&pki, &server).await;
     let mut channel = raw::RawChannel::open(&connection).await;
-    let wrong =
+    let wrong_node =
         Hello { channel: Channel::Request, node: Some(1), cluster: None, protocol: PROTOCOL };
-    let other =
+    let wrong_cluster =
         Hello { channel: Channel::Request, node: None, cluster: Some([8; 16]), protocol: PROTOCOL };
     for kind in MessageKind::ALL.into_iter().filter(|kind| *kind != MessageKind::Hello) {
         assert_eq!(
@@ -36,7 +36,7 @@ async fn requests_before_hello_are_rejected() {
         );
     }
     assert_eq!(
-        expect_rejection(&mut channel, &Request::Hello(wrong)).await,
+        expect_rejection(&mut channel, &Request::Hello(wrong_node)).await,
         ErrorCode::NotPermitted
     );
     assert_eq!(
@@ -44,7 +44,7 @@ async fn requests_before_hello_are_rejected() {
         ErrorCode::NotPermitted
     );
     assert_eq!(
-        expect_rejection(&mut channel, &Request::Hello(other)).await,
+        expect_rejection(&mut channel, &Request::Hello(wrong_cluster)).await,
         ErrorCode::OtherCluster
     );
     assert_eq!(
@@ -88,7 +88,7 @@ async fn slow_connection_without_hello_is_closed() {
         silent.push(connection);
     }
     for connection in silent {
-        closed_with(&connection, "no hello").await;
+        assert_closed_with(&connection, "no hello").await;
         assert_responsive(&healthy_link).await;
     }
     assert!(server.stub.requests().iter().all(|(_, kind, _)| *kind == MessageKind::Ping));
@@ -153,7 +153,7 @@ async fn invalid_large_frame_is_rejected_by_its_prefix() {
             frame[..4].copy_from_slice(&u32::try_from(over).unwrap().to_le_bytes());
             let mut uni_stream = connection.open_uni().await.unwrap();
             uni_stream.write_all(&frame).await.unwrap();
-            closed_with(&connection, "malformed frame").await;
+            assert_closed_with(&connection, "malformed frame").await;
         }
     }
     assert_responsive(&healthy_link).await;
@@ -307,7 +307,7 @@ fn error_code(frame: atoll_wire::Frame) -> ErrorCode {
     }
 }
 
-async fn closed_with(connection: &quinn::Connection, reason: &str) {
+async fn assert_closed_with(connection: &quinn::Connection, reason: &str) {
     match with_timeout(connection.closed()).await {
         quinn::ConnectionError::ApplicationClosed(close) => assert_eq!(close.reason, reason),
         other => panic!("{other}"),

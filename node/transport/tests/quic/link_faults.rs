@@ -19,7 +19,7 @@ use crate::support::{
 };
 
 const ME: NodeId = NodeId(9);
-const HOST: NodeId = NodeId(1);
+const SERVER: NodeId = NodeId(1);
 
 /// Returns an endpoint with fault injection, and its fault controls.
 fn faulty(pki: &TestPki, me: NodeId) -> (Quic, Arc<LinkFaults>) {
@@ -38,9 +38,9 @@ fn cut(peer: NodeId) -> LinkFault {
 
 /// Connects to the server from an endpoint with fault injection.
 async fn link_to(server: &TestServer, quic: &Quic, faults: &LinkFaults) -> Arc<Link> {
-    faults.set_members(&[(HOST, server.address)]);
+    faults.set_members(&[(SERVER, server.address)]);
     let dialled =
-        with_timeout(quic.dial(server.address, ExpectedPeer::Node(HOST), Role::Node, Some(ME)));
+        with_timeout(quic.dial(server.address, ExpectedPeer::Node(SERVER), Role::Node, Some(ME)));
     Arc::new(dialled.await.unwrap())
 }
 
@@ -52,13 +52,13 @@ async fn slow_cut_link_drops_all_datagrams() {
     let socket = UdpSocket::bind(loopback()).unwrap();
     socket.set_nonblocking(true).unwrap();
     let address = socket.local_addr().unwrap();
-    faults.set_members(&[(HOST, address)]);
+    faults.set_members(&[(SERVER, address)]);
     let dial = |address: SocketAddr| {
         let quic = quic.clone();
-        async move { quic.dial(address, ExpectedPeer::Node(HOST), Role::Node, Some(ME)).await }
+        async move { quic.dial(address, ExpectedPeer::Node(SERVER), Role::Node, Some(ME)).await }
     };
     let received = || socket.recv(&mut [0; 2000]);
-    faults.set_faults(0, &[cut(HOST)]);
+    faults.set_faults(0, &[cut(SERVER)]);
     assert!(with_timeout(dial(address)).await.is_err(), "the socket never responds");
     assert_eq!(received().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     faults.set_faults(0, &[]);
@@ -72,12 +72,12 @@ async fn slow_cut_link_drops_all_datagrams() {
 #[tokio::test]
 async fn a_link_can_be_cut_in_one_direction() {
     let pki = TestPki::new();
-    let (host_quic, host_faults) = faulty(&pki, HOST);
-    let server = crate::support::serve_on(host_quic, HOST.0);
+    let (server_quic, server_faults) = faulty(&pki, SERVER);
+    let server = crate::support::serve_on(server_quic, SERVER.0);
     let (quic, faults) = faulty(&pki, ME);
-    host_faults.set_members(&[(ME, quic.address().unwrap())]);
+    server_faults.set_members(&[(ME, quic.address().unwrap())]);
     let link = link_to(&server, &quic, &faults).await;
-    host_faults.set_faults(0, &[cut(ME)]);
+    server_faults.set_faults(0, &[cut(ME)]);
     let mut calls = Vec::new();
     for number in 1..=3 {
         let link = link.clone();
@@ -87,7 +87,7 @@ async fn a_link_can_be_cut_in_one_direction() {
         wait_until("the request arrives", || server.stub.requests().len() == number).await;
     }
     assert!(calls.iter().all(|call| !call.is_finished()), "a reply crossed the cut link");
-    host_faults.set_faults(0, &[]);
+    server_faults.set_faults(0, &[]);
     for call in calls {
         let (_, reply) = with_timeout(call).await.unwrap().unwrap();
         assert!(matches!(reply, Reply::Pong(_)));
@@ -97,11 +97,11 @@ async fn a_link_can_be_cut_in_one_direction() {
 #[tokio::test]
 async fn round_trip_takes_at_least_the_injected_delay() {
     let pki = TestPki::new();
-    let server = serve(&pki, HOST.0);
+    let server = serve(&pki, SERVER.0);
     let (quic, faults) = faulty(&pki, ME);
     let link = link_to(&server, &quic, &faults).await;
     for delay_ms in [30, 120] {
-        faults.set_faults(0, &[LinkFault { delay_ms: Some(delay_ms), ..fault(HOST) }]);
+        faults.set_faults(0, &[LinkFault { delay_ms: Some(delay_ms), ..fault(SERVER) }]);
         let started = Instant::now();
         with_timeout(link.call(Channel::Control, &envelope(Role::Node), &ping())).await.unwrap();
         let elapsed = started.elapsed();
@@ -114,10 +114,10 @@ async fn round_trip_takes_at_least_the_injected_delay() {
 #[tokio::test]
 async fn values_arrive_intact_over_faulty_links() {
     let pki = TestPki::new();
-    let (host_quic, host_faults) = faulty(&pki, HOST);
-    let server = crate::support::serve_on(host_quic, HOST.0);
+    let (server_quic, server_faults) = faulty(&pki, SERVER);
+    let server = crate::support::serve_on(server_quic, SERVER.0);
     let (quic, faults) = faulty(&pki, ME);
-    host_faults.set_members(&[(ME, quic.address().unwrap())]);
+    server_faults.set_members(&[(ME, quic.address().unwrap())]);
     let link = link_to(&server, &quic, &faults).await;
     let probability = |millionths| Probability::from_millionths(millionths);
     let bad = |peer| LinkFault {
@@ -129,11 +129,11 @@ async fn values_arrive_intact_over_faulty_links() {
         ..fault(peer)
     };
     let narrow = |peer| LinkFault { bandwidth_bits: Some(200_000_000), ..fault(peer) };
-    host_faults.set_faults(1, &[bad(ME)]);
-    faults.set_faults(1, &[bad(HOST)]);
+    server_faults.set_faults(1, &[bad(ME)]);
+    faults.set_faults(1, &[bad(SERVER)]);
     for (length, kind) in [(100, "bad"), (300_000, "bad"), (1_000_000, "narrow")] {
         if kind == "narrow" {
-            host_faults.set_faults(1, &[narrow(ME)]);
+            server_faults.set_faults(1, &[narrow(ME)]);
         }
         let (envelope, request) = (envelope(Role::Node), fetch(length.to_string()));
         let (_, reply) = with_timeout(link.call(Channel::Bulk, &envelope, &request)).await.unwrap();

@@ -141,11 +141,10 @@ async fn try_send(
     timeout(60 * SECOND, send(network, request)).await.ok()
 }
 
-/// Replies carry the responder's epoch, and the network adds no delay by default.
 #[tokio::test(start_paused = true)]
-async fn calls_are_answered() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+async fn reply_carries_responder_epoch_without_added_delay() {
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     let start = Instant::now();
     let (epoch, reply) = send(&network, ping()).await.unwrap();
     assert_eq!(
@@ -170,14 +169,14 @@ async fn calls_are_answered() {
 
 #[tokio::test(start_paused = true)]
 async fn frame_size_limits_apply_in_memory() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     let write = WriteRequest::put("key".into(), QuorumRequest::default(), Bytes::new());
     let operation = vec![0; OPERATION_TAIL_BYTES_MAX + 1].into();
     let put = Request::Write(WriteRequest { operation, ..write });
     let refused = send(&network, put).await;
     assert!(matches!(refused, Err(CallError::Unsendable(FrameError::TooLong { .. }))));
-    assert_eq!(host.started(), 0);
+    assert_eq!(server.started(), 0);
 }
 
 /// Cuts are directional. A forward cut drops the request. A reverse cut drops the reply after the
@@ -185,11 +184,11 @@ async fn frame_size_limits_apply_in_memory() {
 #[tokio::test(start_paused = true)]
 async fn cut_link_drops_messages_silently() {
     for (from, to, arrives) in [(ONE, TWO, 0), (TWO, ONE, 1)] {
-        let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-        network.plug(host.clone());
+        let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+        network.plug(server.clone());
         network.cut(from, to);
         assert_eq!(try_send(&network, ping()).await, None);
-        assert_eq!(host.done(), arrives);
+        assert_eq!(server.done(), arrives);
 
         let lost = tokio::spawn({
             let network = network.clone();
@@ -199,15 +198,15 @@ async fn cut_link_drops_messages_silently() {
         network.heal(from, to);
         assert_eq!(lost.await.unwrap(), None);
         assert!(matches!(try_send(&network, ping()).await, Some(Ok(_))));
-        assert_eq!(host.done(), 2 * arrives + 1);
+        assert_eq!(server.done(), 2 * arrives + 1);
     }
 }
 
 /// A cut also drops messages in transit.
 #[tokio::test(start_paused = true)]
 async fn delays_of_both_directions_add_up() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     network.set_delay(ONE, TWO, Duration::from_millis(30));
     network.set_delay(TWO, ONE, Duration::from_millis(12));
     let start = Instant::now();
@@ -221,22 +220,22 @@ async fn delays_of_both_directions_add_up() {
     sleep(Duration::from_millis(20)).await;
     network.cut(ONE, TWO);
     assert_eq!(call.await.unwrap(), None);
-    assert_eq!(host.started(), 1);
+    assert_eq!(server.started(), 1);
 }
 
 /// A call to an absent node fails as not sent. A call to a node that is unplugged meanwhile fails
 /// as lost and may have executed. A node that is plugged in again is reachable.
 #[tokio::test(start_paused = true)]
 async fn an_unplugged_node_is_down() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
     let down = send(&network, ping()).await.unwrap_err();
     assert!(down.not_sent(), "{down}");
-    network.plug(host.clone());
+    network.plug(server.clone());
 
     // Whether the request was in transit or in progress, the caller cannot know if it executed.
     for (delay, started) in [(SECOND, 0), (Duration::ZERO, 1)] {
         network.set_delay(ONE, TWO, delay);
-        let before = host.started();
+        let before = server.started();
         let call = tokio::spawn({
             let network = network.clone();
             async move { send(&network, slow_work()).await }
@@ -245,8 +244,8 @@ async fn an_unplugged_node_is_down() {
         network.unplug(TWO);
         let lost = call.await.unwrap().unwrap_err();
         assert!(matches!(lost, CallError::Lost(_)) && !lost.not_sent(), "{lost}");
-        assert_eq!(host.started() - before, started);
-        network.plug(host.clone());
+        assert_eq!(server.started() - before, started);
+        network.plug(server.clone());
     }
     assert!(send(&network, ping()).await.is_ok());
 
@@ -266,36 +265,36 @@ async fn an_unplugged_node_is_down() {
 /// more forgiving than a real cluster.
 #[tokio::test(start_paused = true)]
 async fn cancelled_call_is_still_executed() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     network.set_delay(ONE, TWO, SECOND);
     let timed_out = timeout(SECOND / 2, send(&network, slow_work())).await;
     assert!(timed_out.is_err());
-    assert_eq!(host.started(), 0);
+    assert_eq!(server.started(), 0);
     sleep(SECOND).await;
-    assert_eq!((host.started(), host.done()), (1, 0));
+    assert_eq!((server.started(), server.done()), (1, 0));
     sleep(SECOND).await;
-    assert_eq!((host.started(), host.done()), (1, 1));
+    assert_eq!((server.started(), server.done()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_dropped_at_configured_rate() {
-    let (network, host) = (Network::with_seed(1), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::with_seed(1), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     network.set_conditions(ONE, TWO, LinkConditions { lost: 300, ..LinkConditions::default() });
     let mut replies = 0;
     for _ in 0..1000 {
         replies += usize::from(try_send(&network, ping()).await.is_some());
     }
     assert!((620..=780).contains(&replies), "{replies}");
-    assert_eq!(host.done(), replies);
+    assert_eq!(server.done(), replies);
     assert_eq!(network.traffic().lost, 1000 - replies as u64);
 }
 
 #[tokio::test(start_paused = true)]
 async fn random_delays_reorder_messages() {
-    let (network, host) = (Network::with_seed(2), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::with_seed(2), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     let longest = Duration::from_millis(50);
     network.set_conditions(
         ONE,
@@ -324,8 +323,8 @@ async fn random_delays_reorder_messages() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicated_request_executes_twice_and_replies_once() {
-    let (network, host) = (Network::with_seed(3), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::with_seed(3), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     network.set_conditions(
         ONE,
         TWO,
@@ -333,14 +332,14 @@ async fn duplicated_request_executes_twice_and_replies_once() {
     );
     send(&network, ping()).await.unwrap();
     tokio::task::yield_now().await;
-    assert_eq!((host.done(), network.traffic().duplicated), (2, 1));
+    assert_eq!((server.done(), network.traffic().duplicated), (2, 1));
 }
 
 /// A paused node does not receive, send or process anything until it resumes.
 #[tokio::test(start_paused = true)]
 async fn paused_node_continues_after_resume() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     let call = |request| {
         let network = network.clone();
         tokio::spawn(async move { send(&network, request).await })
@@ -350,24 +349,24 @@ async fn paused_node_continues_after_resume() {
     network.pause(TWO);
     let in_transit = call(ping());
     sleep(10 * SECOND).await;
-    assert_eq!((host.started(), host.done()), (1, 0));
+    assert_eq!((server.started(), server.done()), (1, 0));
     network.resume(TWO);
     in_progress.await.unwrap().unwrap();
     in_transit.await.unwrap().unwrap();
-    assert_eq!((host.started(), host.done()), (2, 2));
+    assert_eq!((server.started(), server.done()), (2, 2));
 
     network.pause(ONE);
     let from_paused_node = call(ping());
     sleep(SECOND).await;
-    assert_eq!(host.started(), 2);
+    assert_eq!(server.started(), 2);
     network.resume(ONE);
     from_paused_node.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn unplugged_node_aborts_requests_in_progress() {
-    let (network, host) = (Network::new(), CountingNode::new(TWO, 5));
-    network.plug(host.clone());
+    let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
+    network.plug(server.clone());
     let call = tokio::spawn({
         let network = network.clone();
         async move { send(&network, slow_work()).await }
@@ -376,5 +375,5 @@ async fn unplugged_node_aborts_requests_in_progress() {
     network.unplug(TWO);
     assert!(matches!(call.await.unwrap(), Err(CallError::Lost(_))));
     sleep(10 * SECOND).await;
-    assert_eq!((host.started(), host.done()), (1, 0));
+    assert_eq!((server.started(), server.done()), (1, 0));
 }

@@ -96,7 +96,7 @@ async fn restarted_peer_is_reconnected_automatically() {
         process = KillableNode::start(pki.node(1), address);
         assert_eq!(with_timeout(link.closed()).await, CloseReason::Reset);
         wait_until("the dead link is gone", || match peers.link(NodeId(1)) {
-            Ok(now) => !Arc::ptr_eq(&now, &link),
+            Ok(current) => !Arc::ptr_eq(&current, &link),
             Err(_) => true,
         })
         .await;
@@ -147,13 +147,13 @@ async fn changing_peer_set_affects_only_changed_peers() {
 #[tokio::test]
 async fn provisional_peers_can_be_called_up_to_a_limit() {
     let pki = TestPki::new();
-    let hosts: Vec<_> = (1..=5).map(|node| serve(&pki, node)).collect();
+    let servers: Vec<_> = (1..=5).map(|node| serve(&pki, node)).collect();
     let quic = Quic::bind(loopback(), &pki.node(ME.0)).unwrap();
     let local_address = quic.address().unwrap();
     let peers = Peers::new(quic, Role::Node, Some(ME));
     peers.set(&[]);
-    for (node, host) in (1..).map(NodeId).zip(&hosts) {
-        peers.add_provisional_peer(node, host.address);
+    for (node, server) in (1..).map(NodeId).zip(&servers) {
+        peers.add_provisional_peer(node, server.address);
     }
     assert_eq!(
         down_reason(&peers, NodeId(5)).await,
@@ -162,14 +162,14 @@ async fn provisional_peers_can_be_called_up_to_a_limit() {
     );
     assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, [NodeId(1)]);
     assert!(responds(&peers, NodeId(1)).await);
-    let (_, _, caller) = hosts[0].stub.requests()[0].clone();
+    let (_, _, caller) = servers[0].stub.requests()[0].clone();
     assert_eq!(caller.address, Some(local_address), "a node sends from its listening address");
 
     let link = peers.link(NodeId(1)).unwrap();
-    peers.set(&[(NodeId(1), hosts[0].address)]);
+    peers.set(&[(NodeId(1), servers[0].address)]);
     assert!(Arc::ptr_eq(&link, &peers.link(NodeId(1)).unwrap()));
     assert_eq!(down_reason(&peers, NodeId(2)).await, "not a member");
-    peers.add_provisional_peer(NodeId(5), hosts[4].address);
+    peers.add_provisional_peer(NodeId(5), servers[4].address);
     assert_eq!(with_timeout(peers.first_up(&[NodeId(5)])).await, [NodeId(5)]);
 }
 
@@ -181,9 +181,9 @@ async fn first_up_returns_when_peer_is_removed_or_peers_are_closed() {
     for end in ends {
         let peers = peers(&pki);
         peers.set(&[(NodeId(1), silent)]);
-        let (found, ()) =
+        let (connected, ()) =
             tokio::join!(with_timeout(peers.first_up(&[NodeId(1)])), async { end(&peers) });
-        assert_eq!(found, []);
+        assert_eq!(connected, []);
         assert_eq!(down_reason(&peers, NodeId(1)).await, "not a member");
     }
 }

@@ -27,7 +27,7 @@ async fn renewed_certificate_is_used_from_next_handshake() {
     for new_key in [false, true] {
         let pki = TestPki::new();
         let server = serve(&pki, 1);
-        let mut renewal = renewal_of(&pki, &server);
+        let mut renewal = new_renewal(&pki, &server);
         let state = renewal.state();
         let old = link(&pki, &server).await;
         assert!(matches!(renewal.reload(), ReloadOutcome::Unchanged));
@@ -39,7 +39,7 @@ async fn renewed_certificate_is_used_from_next_handshake() {
         assert_eq!(state.expires_ms() / 1000, seconds(expires));
         assert!(matches!(renewal.reload(), ReloadOutcome::Unchanged));
 
-        let new = link_of(&pki, &server, 3 * DAY).await;
+        let new = link_with_validity(&pki, &server, 3 * DAY).await;
         assert_eq!(seconds(new.expires()), seconds(expires));
         assert!(old.expires() < new.expires());
         assert_responsive(&old).await;
@@ -70,7 +70,7 @@ async fn a_renewed_node_dials_with_the_new_certificate() {
 async fn unusable_certificate_is_rejected_with_specific_reason() {
     let pki = TestPki::new();
     let server = serve(&pki, 1);
-    let mut renewal = renewal_of(&pki, &server);
+    let mut renewal = new_renewal(&pki, &server);
     let state = renewal.state();
     let expires_ms = state.expires_ms();
     let good = ["n1.pem", "n1.key"].map(|name| std::fs::read(pki.path(name)).unwrap());
@@ -79,7 +79,7 @@ async fn unusable_certificate_is_rejected_with_specific_reason() {
     pki.node(2);
     pki.issue_node(3, Duration::ZERO);
     next_second().await;
-    let put = |name: &str, from: std::path::PathBuf| {
+    let copy_file = |name: &str, from: std::path::PathBuf| {
         std::fs::copy(from, pki.path(name)).unwrap();
     };
     let write = |name: &str, bytes: &[u8]| std::fs::write(pki.path(name), bytes).unwrap();
@@ -89,27 +89,27 @@ async fn unusable_certificate_is_rejected_with_specific_reason() {
         ("no usable certificate", Box::new(|| write("n1.pem", b"garbage"))),
         ("no usable certificate", Box::new(|| write("n1.pem", &good[0][..good[0].len() / 2]))),
         ("no usable private key", Box::new(|| write("n1.key", b"garbage"))),
-        ("is not the key of", Box::new(|| put("n1.key", pki.path("n2.key")))),
+        ("is not the key of", Box::new(|| copy_file("n1.key", pki.path("n2.key")))),
         (
             "not valid for n1",
             Box::new(|| {
-                put("n1.pem", pki.path("n2.pem"));
-                put("n1.key", pki.path("n2.key"));
+                copy_file("n1.pem", pki.path("n2.pem"));
+                copy_file("n1.key", pki.path("n2.key"));
             }),
         ),
         (
             "was not signed by",
             Box::new(|| {
-                put("n1.pem", foreign.path("n1.pem"));
-                put("n1.key", foreign.path("n1.key"));
+                copy_file("n1.pem", foreign.path("n1.pem"));
+                copy_file("n1.key", foreign.path("n1.key"));
             }),
         ),
         ("cannot read", Box::new(|| std::fs::remove_file(pki.path("n1.pem")).unwrap())),
         (
             "chmod 600",
             Box::new(|| {
-                let open = std::fs::Permissions::from_mode(0o644);
-                std::fs::set_permissions(pki.path("n1.key"), open).unwrap();
+                let world_readable = std::fs::Permissions::from_mode(0o644);
+                std::fs::set_permissions(pki.path("n1.key"), world_readable).unwrap();
             }),
         ),
     ];
@@ -132,16 +132,16 @@ async fn unusable_certificate_is_rejected_with_specific_reason() {
 
         write("n1.pem", &good[0]);
         write("n1.key", &good[1]);
-        let closed = std::fs::Permissions::from_mode(0o600);
-        std::fs::set_permissions(pki.path("n1.key"), closed).unwrap();
+        let private = std::fs::Permissions::from_mode(0o600);
+        std::fs::set_permissions(pki.path("n1.key"), private).unwrap();
         assert!(matches!(renewal.reload(), ReloadOutcome::Unchanged), "{expected}: fixed");
         assert_eq!(state.problem(), "");
     }
 
-    put("n1.pem", pki.path("n3.pem"));
-    put("n1.key", pki.path("n3.key"));
-    let ReloadOutcome::Rejected(refusal) = renewal.reload() else { panic!("n3 is not n1") };
-    assert!(matches!(refusal, ReloadError::OtherNode(NodeId(1))));
+    copy_file("n1.pem", pki.path("n3.pem"));
+    copy_file("n1.key", pki.path("n3.key"));
+    let ReloadOutcome::Rejected(error) = renewal.reload() else { panic!("n3 is not n1") };
+    assert!(matches!(error, ReloadError::OtherNode(NodeId(1))));
 }
 
 /// Renewing an already expired certificate does not require a restart either.
@@ -151,7 +151,7 @@ async fn a_node_is_renewed_after_its_certificate_has_expired() {
     pki.issue_node(1, Duration::ZERO);
     next_second().await;
     let server = serve(&pki, 1);
-    let mut renewal = renewal_of(&pki, &server);
+    let mut renewal = new_renewal(&pki, &server);
     assert!(renewal.state().problem().contains("expired"), "{:?}", renewal.state().problem());
     let client = pki.user(&[Role::Client]);
     let quic = Quic::bind(loopback(), &client).unwrap();
@@ -236,7 +236,7 @@ async fn renewal_between_startup_and_first_reload_is_detected() {
 async fn slow_a_link_is_replaced_before_its_certificate_expires() {
     let pki = TestPki::new();
     let server = serve_with_validity(&pki, 1, Duration::from_secs(16));
-    let mut renewal = renewal_of(&pki, &server);
+    let mut renewal = new_renewal(&pki, &server);
     let quic = Quic::bind(loopback(), &pki.node(2)).unwrap();
     let peers = Peers::new(quic, Role::Node, Some(NodeId(2)));
     peers.set(&[(NodeId(1), server.address)]);
@@ -265,17 +265,17 @@ async fn slow_a_link_is_replaced_before_its_certificate_expires() {
 /// A validity that is long enough to connect and short enough to wait for.
 const SHORT_VALIDITY: Duration = Duration::from_secs(4);
 
-fn renewal_of(pki: &TestPki, server: &TestServer) -> Renewal {
+fn new_renewal(pki: &TestPki, server: &TestServer) -> Renewal {
     Renewal::new(server.quic.clone(), &pki.load("n1"), NodeId(1))
 }
 
-fn serve_with_validity(pki: &TestPki, id: u32, valid: Duration) -> TestServer {
-    pki.issue_node(id, valid);
+fn serve_with_validity(pki: &TestPki, id: u32, validity: Duration) -> TestServer {
+    pki.issue_node(id, validity);
     serve(pki, id)
 }
 
-async fn link_of(pki: &TestPki, server: &TestServer, valid: Duration) -> Link {
-    let identity: Identity = pki.user_for(&[Role::Node], 2 * valid);
+async fn link_with_validity(pki: &TestPki, server: &TestServer, validity: Duration) -> Link {
+    let identity: Identity = pki.user_for(&[Role::Node], 2 * validity);
     let quic = Quic::bind(loopback(), &identity).unwrap();
     with_timeout(quic.dial(server.address, ExpectedPeer::AnyNode, Role::Node, None)).await.unwrap()
 }

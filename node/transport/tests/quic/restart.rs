@@ -16,7 +16,7 @@ use crate::support::{
 /// connections.
 pub struct KillableNode {
     pub address: SocketAddr,
-    host: std::sync::Arc<StubNode>,
+    stub: std::sync::Arc<StubNode>,
     kill: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -28,20 +28,20 @@ impl KillableNode {
         let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let host = StubNode::new(1);
+            let stub = StubNode::new(1);
             let quic = runtime.block_on(async {
                 let quic = Quic::bind(address, &identity).unwrap();
-                let (accepting, handler) = (quic.clone(), host.clone());
+                let (accepting, handler) = (quic.clone(), stub.clone());
                 tokio::spawn(async move { accepting.serve(handler).await });
-                ready.send((quic.address().unwrap(), host)).unwrap();
+                ready.send((quic.address().unwrap(), stub)).unwrap();
                 killed.await.unwrap();
                 quic
             });
             drop(runtime); // Drop all tasks first, and only then close the socket.
             drop(quic);
         });
-        let (address, host) = started.recv().unwrap();
-        KillableNode { address, host, kill, thread }
+        let (address, stub) = started.recv().unwrap();
+        KillableNode { address, stub, kill, thread }
     }
 
     pub fn kill(self) {
@@ -66,13 +66,13 @@ async fn restarted_peer_is_detected_by_stateless_reset() {
     let process = KillableNode::start(pki.node(1), own_address(2));
     let address = process.address;
     let link = std::sync::Arc::new(dial(&pki, address).await);
-    let host = process.host.clone();
+    let stub = process.stub.clone();
     let shared_link = link.clone();
     let waiting =
         tokio::spawn(
             async move { send(&shared_link, Channel::Request, &fetch(BLOCKING_KEY)).await },
         );
-    wait_until("the request is in flight", || host.in_flight() == 1).await;
+    wait_until("the request is in flight", || stub.in_flight() == 1).await;
 
     process.kill();
     let process = KillableNode::start(pki.node(1), address);

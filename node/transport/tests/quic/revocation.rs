@@ -22,7 +22,7 @@ fn revoking(certificates: &str) -> Arc<AccessControl> {
     let (certificates, id) = (certificates.parse().unwrap(), RevocationId(7));
     let revocation = AccessChange::Revoke(Revocation { certificates, id, only_if_known: false });
     let mut access = AccessControl::default();
-    assert_eq!(access.change(&revocation, 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&revocation, 1, 0), Ok(true));
     Arc::new(access)
 }
 
@@ -53,14 +53,14 @@ async fn revoked_user_is_rejected_until_reissued() {
     assert!(refused.contains("revoked"), "{refused}");
     let rejections = server.stub.rejections.lock().unwrap().clone();
     assert_eq!(rejections, vec![("user".into(), "certificate revoked".into()); 2]);
-    record(&pki, &server);
+    record_revocations(&pki, &server);
     pki.user(&[Role::Client]);
     link_as_user(&pki, &server).await.unwrap();
     assert_responsive(&node).await;
 }
 
 /// Writes the server's revocations to the authority's removal record.
-fn record(pki: &TestPki, server: &TestServer) {
+fn record_revocations(pki: &TestPki, server: &TestServer) {
     let path = removal_record::path(&pki.path(""), CLUSTER);
     removal_record::update(&path, &server.stub.access.borrow()).unwrap();
 }
@@ -71,7 +71,7 @@ async fn renewal_ends_a_revocation_only_with_a_new_key() {
     let server = serve(&pki, 1);
     pki.user(&[Role::Client]);
     revoke(&server, "user");
-    record(&pki, &server);
+    record_revocations(&pki, &server);
     pki.renew("user", DAY, false);
     assert!(link_as_user(&pki, &server).await.is_err());
     pki.renew("user", DAY, true);
@@ -81,7 +81,7 @@ async fn renewal_ends_a_revocation_only_with_a_new_key() {
 }
 
 /// Replaces the user's certificate with one that another tool has signed with the cluster's key.
-fn sign_elsewhere(pki: &TestPki, dns_names: &[&str], adjust: impl Fn(&mut CertificateParams)) {
+fn sign_externally(pki: &TestPki, dns_names: &[&str], adjust: impl Fn(&mut CertificateParams)) {
     let read = |name| fs::read_to_string(pki.path(name)).unwrap();
     let key = |name| KeyPair::from_pem(&read(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), key("ca.key")).unwrap();
@@ -110,11 +110,11 @@ async fn revoking_a_name_rejects_certificates_of_any_issuer() {
     let random = 0x5c1f_9a7e_30b2_4d68_a1c3_e5f7_092b_4d6f_u128.to_be_bytes();
     let year_2100 = (4_102_444_800_000_u128 << 80).to_be_bytes();
     for serial in [&random[..], &year_2100, &[1], &[0x7f; 20]] {
-        sign_elsewhere(&pki, &[], |params| params.serial_number = Some(serial.to_vec().into()));
+        sign_externally(&pki, &[], |params| params.serial_number = Some(serial.to_vec().into()));
         check(&format!("serial {serial:x?}"), "user").await;
     }
     let second_common_name = DnType::CustomDnType(vec![2, 5, 4, 3]);
-    sign_elsewhere(&pki, &[], |params| {
+    sign_externally(&pki, &[], |params| {
         let subject = &mut params.distinguished_name;
         subject.push(DnType::OrganizationName, "Example");
         subject.push(DnType::CommonName, DnValue::PrintableString("staff".try_into().unwrap()));
@@ -122,20 +122,21 @@ async fn revoking_a_name_rejects_certificates_of_any_issuer() {
     });
     check("two common names", "user").await;
     for (common_name, typed) in [("atoll user ", "user"), ("Ann M. Müller", "Ann M. Müller")] {
-        sign_elsewhere(&pki, &[], |params| {
+        sign_externally(&pki, &[], |params| {
             params.distinguished_name.push(DnType::CommonName, common_name);
         });
         check(common_name, typed).await;
     }
-    sign_elsewhere(&pki, &["node.atoll", "N7.node.atoll"], |_| {});
+    sign_externally(&pki, &["node.atoll", "N7.node.atoll"], |_| {});
     check("a node under another common name", "n7").await;
 
-    // Signed after the revocation, which its dates would suggest for a post-dated one too.
+    // A certificate dated after the revocation is still rejected, because dates can be forged. It
+    // must list the revocation.
     revoke(&server, "user");
     let recently = OffsetDateTime::now_utc() - Duration::seconds(1);
-    sign_elsewhere(&pki, &[], |params| params.not_before = recently);
+    sign_externally(&pki, &[], |params| params.not_before = recently);
     assert!(link_as_user(&pki, &server).await.is_err());
-    sign_elsewhere(&pki, &[&RevocationId(7).to_string()], |_| {});
+    sign_externally(&pki, &[&RevocationId(7).to_string()], |_| {});
     link_as_user(&pki, &server).await.unwrap();
 }
 
@@ -146,12 +147,12 @@ async fn certificate_that_could_not_be_revoked_by_name_is_rejected() {
     pki.user(&[Role::Client]);
     let bmp = DnValue::BmpString("atoll user".try_into().unwrap());
     for name in [" ".into(), "@everybody".into(), bmp] {
-        sign_elsewhere(&pki, &[], |params| {
+        sign_externally(&pki, &[], |params| {
             params.distinguished_name.push(DnType::CommonName, name.clone());
         });
         assert!(link_as_user(&pki, &server).await.is_err(), "{name:?}");
     }
-    sign_elsewhere(&pki, &["*.node.atoll"], |_| {});
+    sign_externally(&pki, &["*.node.atoll"], |_| {});
     assert!(link_as_user(&pki, &server).await.is_err());
 }
 
@@ -200,7 +201,7 @@ async fn revoked_node_is_not_dialed_until_renewed() {
     let issued = IssuedCertificate::all(&pki.path(REGISTER))
         .unwrap()
         .into_iter()
-        .find(|one| one.name == "n1");
+        .find(|entry| entry.name == "n1");
     access.send_replace(revoking(&issued.unwrap().serial.to_string()));
     wait_until("the link is down because of the revocation", || {
         peers.link(NodeId(1)).err().is_some_and(|error| error.to_string().contains("revoked"))

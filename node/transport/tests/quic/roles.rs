@@ -37,7 +37,7 @@ async fn permissions_hold_for_every_kind_role_and_certificate() {
 
 /// The same checks apply to requests on dedicated streams.
 #[tokio::test]
-async fn long_requests_are_checked_too() {
+async fn permissions_apply_to_large_requests() {
     let pki = TestPki::new();
     let server = serve(&pki, 1);
     let long = pattern(CHANNEL_FRAME_BYTES_MAX);
@@ -77,7 +77,10 @@ async fn dial_with_role_not_in_certificate_is_rejected() {
         let identity = pki.user(&[certified]);
         for claimed in Role::ALL.into_iter().filter(|claimed| *claimed != certified) {
             let refused = dial(&server, &identity, claimed, None).await;
-            refused_with(refused, &format!("the certificate does not have the role {claimed}"));
+            assert_rejected_with(
+                refused,
+                &format!("the certificate does not have the role {claimed}"),
+            );
         }
     }
 }
@@ -90,7 +93,7 @@ async fn claiming_another_node_id_is_rejected() {
     let server = serve(&pki, 1);
     for (identity, claims) in [(pki.node(2), 3), (pki.user(&[Role::Node]), 2)] {
         let refused = dial(&server, &identity, Role::Node, Some(NodeId(claims))).await;
-        refused_with(refused, &format!("the certificate is not valid for n{claims}"));
+        assert_rejected_with(refused, &format!("the certificate is not valid for n{claims}"));
     }
 }
 
@@ -128,7 +131,7 @@ async fn check(link: &Link, role: Role, request: &Request, allowed: bool) {
     assert_eq!(!refused, allowed, "{:?} as {role}: {reply:?}", request.kind());
 }
 
-fn refused_with(dialled: Result<Link, DialError>, detail: &str) {
+fn assert_rejected_with(dialled: Result<Link, DialError>, detail: &str) {
     match dialled.err() {
         Some(DialError::Refused(reason)) => assert!(reason.contains(detail), "{reason}"),
         other => panic!("expected a rejection containing {detail:?}, got {other:?}"),

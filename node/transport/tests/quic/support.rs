@@ -163,13 +163,13 @@ impl StubNode {
             }),
             Request::View(_) => Reply::View(ViewReply { view: Bytes::from_static(b"a view") }),
             Request::Status(_) => Reply::Status(Box::default()),
-            Request::Write(write) => Reply::Written(stored(&write.operation)),
+            Request::Write(write) => Reply::Written(write_response(&write.operation)),
             Request::Get(get) => Reply::Found(ReadResponse {
                 context: Bytes::new(),
                 receipt: receipt(),
                 reading: pattern(length_in(&get.key)),
             }),
-            Request::StrongWrite(body) => Reply::Written(stored(&body.write.operation)),
+            Request::StrongWrite(body) => Reply::Written(write_response(&body.write.operation)),
             Request::Many(_) | Request::Transact(_) => Reply::Many(ManyReply::new()),
             Request::List(_) => Reply::Listed(ListReply {
                 page: Bytes::new(),
@@ -317,7 +317,7 @@ fn length_in(key: &[u8]) -> usize {
 }
 
 /// Returns a write reply that contains the hash of the received value.
-fn stored(value: &[u8]) -> WriteResponse {
+fn write_response(value: &[u8]) -> WriteResponse {
     let context = Bytes::copy_from_slice(blake3::hash(value).as_bytes());
     WriteResponse {
         context,

@@ -164,13 +164,13 @@ impl Principal {
     /// names such as `Ann Smith`, so a character that a user name cannot have becomes `_`. Returns
     /// `None` for a blank name.
     pub fn from_common_name(text: &str) -> Option<Principal> {
-        let sanitize = |(index, letter): (usize, char)| match letter {
-            '-' if index > 0 => letter,
-            _ if letter.is_ascii_alphanumeric() => letter,
+        let sanitize = |(index, character): (usize, char)| match character {
+            '-' if index > 0 => character,
+            _ if character.is_ascii_alphanumeric() => character,
             _ => '_',
         };
-        let letters = text.trim().chars().take(PRINCIPAL_BYTES_MAX).enumerate();
-        letters.map(sanitize).collect::<String>().parse().ok()
+        let characters = text.trim().chars().take(PRINCIPAL_BYTES_MAX).enumerate();
+        characters.map(sanitize).collect::<String>().parse().ok()
     }
 
     /// Returns true if this is the name of a node, such as `n3`.

@@ -20,14 +20,14 @@ fn grant(text: &str) -> Grant {
 fn grant_all(access: &mut AccessControl, grants: &[&str]) {
     for text in grants {
         let change = AccessChange::Grant(grant(text));
-        access.change(&change, 1, 0).expect(text);
+        access.apply_change(&change, 1, 0).expect(text);
     }
 }
 
 fn without_default_grant() -> AccessControl {
     let mut access = AccessControl::default();
     let all = AccessChange::Ungrant(grant("@everybody write *"));
-    assert_eq!(access.change(&all, 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&all, 1, 0), Ok(true));
     access
 }
 
@@ -56,8 +56,8 @@ fn rights_follow_user_and_role_grants() {
         assert_eq!(access.right(user, bucket), right, "{user} in {bucket}");
     }
     let change = AccessChange::Ungrant(grant("bob @shop"));
-    assert_eq!(access.change(&change, 1, 0), Ok(true));
-    assert_eq!(access.change(&change, 1, 0), Ok(false));
+    assert_eq!(access.apply_change(&change, 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&change, 1, 0), Ok(false));
     assert_eq!(access.right("bob", "shop-1"), None);
 }
 
@@ -87,23 +87,23 @@ fn revocation(text: &str, id: u64) -> AccessChange {
 #[test]
 fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
     let mut access = AccessControl::default();
-    let (one, ids) = (Serial(1), [RevocationId(7), RevocationId(8)]);
-    assert!(!access.is_revoked("ann", one, &[]));
-    assert_eq!(access.change(&revocation("ann", 7), 1, 10), Ok(true));
-    assert_eq!(access.change(&revocation("ann", 7), 1, 11), Ok(false));
-    assert!(access.is_revoked("ann", one, &[]) && access.is_revoked("ann", one, &ids[1..]));
-    assert!(!access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("bob", one, &[]));
+    let (serial, ids) = (Serial(1), [RevocationId(7), RevocationId(8)]);
+    assert!(!access.is_revoked("ann", serial, &[]));
+    assert_eq!(access.apply_change(&revocation("ann", 7), 1, 10), Ok(true));
+    assert_eq!(access.apply_change(&revocation("ann", 7), 1, 11), Ok(false));
+    assert!(access.is_revoked("ann", serial, &[]) && access.is_revoked("ann", serial, &ids[1..]));
+    assert!(!access.is_revoked("ann", serial, &ids[..1]) && !access.is_revoked("bob", serial, &[]));
 
     // A node that missed the first revocation, and whose clock is behind, revokes the name again.
     let mut other = AccessControl::default();
-    assert_eq!(other.change(&revocation("ann", 8), 2, 0), Ok(true));
+    assert_eq!(other.apply_change(&revocation("ann", 8), 2, 0), Ok(true));
     access.join(&other);
-    assert!(access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("ann", one, &ids));
+    assert!(access.is_revoked("ann", serial, &ids[..1]) && !access.is_revoked("ann", serial, &ids));
 
-    assert_eq!(access.change(&revocation("0x1", 9), 1, 20), Ok(true));
-    assert_eq!(access.change(&revocation("0x1", 10), 1, 30), Ok(false));
-    assert!(access.is_revoked("ann", one, &ids) && !access.is_revoked("bob", Serial(2), &[]));
-    let of_role = access.change(&revocation("@shop", 1), 1, 0);
+    assert_eq!(access.apply_change(&revocation("0x1", 9), 1, 20), Ok(true));
+    assert_eq!(access.apply_change(&revocation("0x1", 10), 1, 30), Ok(false));
+    assert!(access.is_revoked("ann", serial, &ids) && !access.is_revoked("bob", Serial(2), &[]));
+    let of_role = access.apply_change(&revocation("@shop", 1), 1, 0);
     assert!(matches!(of_role, Err(GrantError::RoleHasNoCertificate(_))));
 }
 
@@ -111,7 +111,7 @@ fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
 fn users_learn_of_revoked_nodes_but_not_of_revoked_users() {
     let mut access = AccessControl::default();
     for name in ["n3", "nina"] {
-        access.change(&revocation(name, 1), 1, 0).expect(name);
+        access.apply_change(&revocation(name, 1), 1, 0).expect(name);
     }
     let visible = access.visible_to("ann");
     assert!(
@@ -132,7 +132,7 @@ fn confirmation_ends_a_suspension_but_not_that_of_the_next_restore() {
     let mut suspended = AccessControl::default();
     suspended.suspend(5);
     let mut confirmed = suspended.clone();
-    assert_eq!(confirmed.change(&AccessChange::ConfirmRestore, 1, 0), Ok(true));
+    assert_eq!(confirmed.apply_change(&AccessChange::ConfirmRestore, 1, 0), Ok(true));
     assert!(suspended.is_suspended() && !joined(&suspended, &confirmed).is_suspended());
     confirmed.forget_confirmations();
     assert!(joined(&suspended, &confirmed).is_suspended());
@@ -151,10 +151,10 @@ fn forged_grant_with_maximum_counter_can_be_removed() {
     let mut access = without_default_grant();
     access.join(&forged(CHANGES_MAX));
     assert_eq!(access.right("eve", "a"), Some(Right::Manage));
-    assert_eq!(access.change(&AccessChange::Ungrant(all.clone()), 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&AccessChange::Ungrant(all.clone()), 1, 0), Ok(true));
     access.join(&forged(CHANGES_MAX));
     assert_eq!(access.right("eve", "a"), None);
-    let again = access.change(&AccessChange::Grant(all), 1, 0);
+    let again = access.apply_change(&AccessChange::Grant(all), 1, 0);
     assert!(matches!(again, Err(GrantError::ChangeLimitReached(_))), "{again:?}");
 }
 
@@ -184,7 +184,7 @@ fn invalid_changes_and_names_are_rejected() {
     let mut access = without_default_grant();
     grant_all(&mut access, &["ann read carts", "@shop read a"]);
     let mut error_message =
-        |change: AccessChange| access.change(&change, 1, 0).unwrap_err().to_string();
+        |change: AccessChange| access.apply_change(&change, 1, 0).unwrap_err().to_string();
     let unknown = error_message(AccessChange::Grant(grant("ann @shp")));
     assert!(unknown.contains("existing roles: @shop."), "{unknown}");
     let unknown = error_message(AccessChange::Ungrant(grant("anne read carts")));
@@ -210,9 +210,9 @@ fn grants_are_bounded() {
         grant_all(&mut access, &[&format!("u{number} read a")]);
     }
     let one_more = AccessChange::Grant(grant("ann read a"));
-    assert_eq!(access.change(&one_more, 1, 0), Err(GrantError::TooMany));
-    assert_eq!(access.change(&AccessChange::Ungrant(grant("u7 read a")), 1, 0), Ok(true));
-    assert_eq!(access.change(&AccessChange::Grant(grant("u7 read a")), 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&one_more, 1, 0), Err(GrantError::TooMany));
+    assert_eq!(access.apply_change(&AccessChange::Ungrant(grant("u7 read a")), 1, 0), Ok(true));
+    assert_eq!(access.apply_change(&AccessChange::Grant(grant("u7 read a")), 1, 0), Ok(true));
     assert_eq!(AccessControl::decode(&access.encode()), Ok(access));
 }
 
@@ -233,15 +233,15 @@ fn reachable() -> impl Strategy<Value = [AccessControl; 3]> {
                     continue;
                 }
             };
-            let _ = nodes[index].change(&change, u32::try_from(index).expect("small"), now);
+            let _ = nodes[index].apply_change(&change, u32::try_from(index).expect("small"), now);
         }
         nodes
     })
 }
 
-fn joined(one: &AccessControl, other: &AccessControl) -> AccessControl {
-    let mut joined = one.clone();
-    joined.join(other);
+fn joined(left: &AccessControl, right: &AccessControl) -> AccessControl {
+    let mut joined = left.clone();
+    joined.join(right);
     joined
 }
 
@@ -260,12 +260,12 @@ proptest! {
     fn removal_wins_over_concurrent_grant(first in 0u32..2) {
         let mut before = AccessControl::default();
         let target = grant("ann read a");
-        before.change(&AccessChange::Grant(target.clone()), 9, 0).expect("new");
-        before.change(&AccessChange::Ungrant(target.clone()), 9, 0).expect("the grant exists");
+        before.apply_change(&AccessChange::Grant(target.clone()), 9, 0).expect("new");
+        before.apply_change(&AccessChange::Ungrant(target.clone()), 9, 0).expect("the grant exists");
         let (mut granting, mut removing) = (before.clone(), before);
-        granting.change(&AccessChange::Grant(target.clone()), first, 0).expect("the grant was removed");
-        removing.change(&AccessChange::Grant(target.clone()), 1 - first, 0).expect("the grant was removed");
-        removing.change(&AccessChange::Ungrant(target.clone()), 1 - first, 0).expect("the grant exists");
+        granting.apply_change(&AccessChange::Grant(target.clone()), first, 0).expect("the grant was removed");
+        removing.apply_change(&AccessChange::Grant(target.clone()), 1 - first, 0).expect("the grant was removed");
+        removing.apply_change(&AccessChange::Ungrant(target.clone()), 1 - first, 0).expect("the grant exists");
         prop_assert!(!joined(&granting, &removing).grants().any(|grant| *grant == target));
     }
 }

@@ -144,8 +144,8 @@ impl Properties {
 
     /// Returns these properties with the update applied, without validating the result.
     #[must_use]
-    pub fn altered(&self, alteration: &PropertyUpdate) -> Properties {
-        let set = &alteration.set;
+    pub fn with_update(&self, update: &PropertyUpdate) -> Properties {
+        let set = &update.set;
         let mut after = Properties {
             r: set.r.or(self.r),
             w: set.w.or(self.w),
@@ -159,7 +159,7 @@ impl Properties {
             value_bytes_max: set.value_bytes_max.or(self.value_bytes_max),
             elements_max: set.elements_max.or(self.elements_max),
         };
-        for property in &alteration.unset {
+        for property in &update.unset {
             match property {
                 BucketProperty::R => after.r = None,
                 BucketProperty::W => after.w = None,

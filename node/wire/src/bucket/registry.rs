@@ -3,8 +3,8 @@
 //! ```text
 //!   id ──▶ entry { definition, version, dropped }
 //!                  │           │        └─ never reset once it is true
-//!                  │           └─ (number, node) of the last change of the properties: the greater one wins
-//!                  └─ name, kind, N, generation never change: they are what the id is the hash of
+//!                  │           └─ (number, node) of the last property change; the greater wins
+//!                  └─ name, kind, N and generation are immutable; the ID is their hash
 //! ```
 //!
 //! The version number is a change counter, not a timestamp. Concurrent changes with the same number
@@ -242,7 +242,7 @@ impl Registry {
         let live = self.live_entries(name);
         let mut matching = live.iter().filter(|(id, _)| id.to_string().starts_with(&digits));
         match (matching.next(), matching.next()) {
-            (Some(one), None) => Ok(*one),
+            (Some(only), None) => Ok(*only),
             (Some(_), Some(_)) => Err(ResolveBucketError::Ambiguous { text: text.to_owned() }),
             (None, _) => Err(ResolveBucketError::Unknown { name: text.to_owned() }),
         }
@@ -311,12 +311,12 @@ impl Registry {
     pub fn alter(
         &mut self,
         id: BucketId,
-        alteration: &PropertyUpdate,
+        update: &PropertyUpdate,
         node: u32,
     ) -> Result<bool, BucketChangeError> {
         let mut entry = RegistryEntry::clone(self.live_entry(id)?);
         let before = entry.definition.properties;
-        entry.definition.properties = before.altered(alteration);
+        entry.definition.properties = before.with_update(update);
         entry.definition.check()?;
         if entry.definition.properties == before {
             return Ok(false);

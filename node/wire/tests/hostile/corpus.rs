@@ -56,8 +56,8 @@ pub fn valid_inputs() -> Vec<(String, Bytes)> {
         small("page", DumpReply::new(&[row(b"a state"), row(b"")], true).rows.to_vec()),
         small("backup", backup_page()),
         small("report", RepairReport::new(&[partition(3), partition(1023)]).partitions.to_vec()),
-        small("moves", moves(&[moving(3), moving(1023)])),
-        small("covered", covered()),
+        small("moves", moves(&[move_report(3), move_report(1023)])),
+        small("covered", coverage_rows()),
         small("batch", batch(2)),
         small("watermarks", watermarks(&[3, 1023])),
         small("view", postcard::to_stdvec(&view(4)).expect("in memory")),
@@ -341,7 +341,7 @@ fn views() -> CorpusEntries {
     all
 }
 
-fn moving(partition: u16) -> MoveReport {
+fn move_report(partition: u16) -> MoveReport {
     let keys = (1, 2);
     let (is_joining, done, waits_for) = (true, false, Some(7));
     MoveReport { partition, session: 5, is_joining, keys, bytes: 3, done, waits_for }
@@ -351,7 +351,7 @@ fn moves(list: &[MoveReport]) -> Vec<u8> {
     MovesReport::default().with_moves(list).moves.to_vec()
 }
 
-fn covered() -> Vec<u8> {
+fn coverage_rows() -> Vec<u8> {
     CoverageRequest::new(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
 }
 
@@ -366,7 +366,7 @@ fn watermarks(partitions: &[u16]) -> Vec<u8> {
 }
 
 fn backup_page() -> Vec<u8> {
-    let row = |row: &'static str| BackupRow { space: 2, row: row.into(), value: "value".into() };
+    let row = |row: &'static str| BackupRow { keyspace: 2, key: row.into(), value: "value".into() };
     BackupPage::default().with_rows(&[row("a"), row("another")]).rows.to_vec()
 }
 
@@ -386,10 +386,10 @@ fn lists() -> CorpusEntries {
         named("report-not-in-order", [report(&[partition(2)]), report(&[partition(1)])].concat()),
         named("report-one-partition-twice", report(&[partition(2)]).repeat(2)),
         named("report-cut", report(&[partition(2), partition(3)])[..20].to_vec()),
-        named("moves-not-in-order", moves(&[moving(2), moving(1)])),
-        named("moves-one-partition-twice", moves(&[moving(2)]).repeat(2)),
-        named("moves-cut", moves(&[moving(2), moving(3)])[..20].to_vec()),
-        named("covered-cut", covered()[..22].to_vec()),
+        named("moves-not-in-order", moves(&[move_report(2), move_report(1)])),
+        named("moves-one-partition-twice", moves(&[move_report(2)]).repeat(2)),
+        named("moves-cut", moves(&[move_report(2), move_report(3)])[..20].to_vec()),
+        named("covered-cut", coverage_rows()[..22].to_vec()),
         named("covered-row-past-the-end", [&[0xff, 0xff][..], &[0; 40]].concat()),
         named("covered-of-zeros", vec![0; 180]),
         named("batch-cut", batch(2)[..batch(2).len() - 1].to_vec()),
@@ -422,8 +422,8 @@ fn lists() -> CorpusEntries {
 /// accept each.
 pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
     let zeros = |rows: usize| Bytes::from(vec![0; 4 * rows]); // Empty parts.
-    let every = (0..=u16::MAX).map(partition).collect::<Vec<_>>();
-    let again = [&RepairReport::new(&every).partitions[..], &[0; 4]].concat();
+    let all_partitions = (0..=u16::MAX).map(partition).collect::<Vec<_>>();
+    let again = [&RepairReport::new(&all_partitions).partitions[..], &[0; 4]].concat();
     [
         ("too many rows", zeros(DUMP_TAIL_BYTES_MAX / 4), "-"),
         ("a full page", zeros(DUMP_ROWS_MAX), "page"),
@@ -433,11 +433,11 @@ pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
             "backup",
         ),
         // Each row is length-prefixed, so it may decode as a type with fewer or more fields.
-        ("every partition", RepairReport::new(&every).partitions, "report moves"),
+        ("every partition", RepairReport::new(&all_partitions).partitions, "report moves"),
         ("every partition and one more", again.into(), "-"),
         (
             "every partition moves",
-            moves(&(0..=u16::MAX).map(moving).collect::<Vec<_>>()).into(),
+            moves(&(0..=u16::MAX).map(move_report).collect::<Vec<_>>()).into(),
             "report moves",
         ),
         ("a full batch", batch(BATCH_MAX).into(), "batch"),
@@ -474,8 +474,9 @@ pub fn largest() -> Vec<(&'static str, Bytes)> {
         ("json of empty owner lists", json("owners", "[]")),
         ("json of epochs", json("last_changed", "1")),
         ("json of members", {
-            let one = serde_json::to_value(view(4)).expect("in memory")["members"][0].to_string();
-            json("members", &one)
+            let member =
+                serde_json::to_value(view(4)).expect("in memory")["members"][0].to_string();
+            json("members", &member)
         }),
         ("json a million deep", Bytes::from(b"[".repeat(1 << 20))),
     ]
@@ -725,7 +726,7 @@ fn view(partitions: u32) -> View {
 }
 
 /// Returns an upper bound on the size of a view: every list and number is as long as possible.
-pub fn size_limit_of_views() -> usize {
+pub fn max_view_bytes() -> usize {
     let id = |index: usize| u32::MAX - 100_000 + u32::try_from(index).expect("a small index");
     let view_of = |partitions: usize| {
         let owners = |first: usize| (first..first + 16).map(id).collect::<Vec<_>>();

@@ -204,8 +204,8 @@ const DECODERS: &[Decoder] = &[
         read: |bytes| drop(ReadValue::decode(bytes)),
         memory_max: nested_memory_max,
         round_trip: |bytes| match ReadValue::decode(bytes) {
-            Ok(reading) => {
-                assert_eq!(reading.encode()[..], bytes[..], "{reading:?}");
+            Ok(value) => {
+                assert_eq!(value.encode()[..], bytes[..], "{value:?}");
                 true
             }
             Err(_) => false,

@@ -2,7 +2,7 @@
 //! malicious and random bytes.
 //!
 //! A decoder must never panic. It either rejects the input or returns a value that survives a round
-//! trip (byte for byte, in the case of states). It must also stay within [`decoders::memory_max`],
+//! trip (byte for byte, in the case of states). It must also stay within its memory limit,
 //! which a counting allocator checks for each call. The allocator is process-wide, so the tests run
 //! one at a time.
 //!
@@ -162,7 +162,7 @@ fn largest_views_decode_within_memory_limit() {
 #[test]
 fn largest_valid_view_fits_in_a_frame() {
     let _guard = serialize_tests();
-    let bytes = corpus::size_limit_of_views();
+    let bytes = corpus::max_view_bytes();
     assert!(
         bytes + (1 << 20) <= VIEW_TAIL_BYTES_MAX,
         "{bytes} bytes leave no space for a snapshot"

@@ -7,7 +7,7 @@ use atoll_wire::{ExplainReply, LatencySummary, ReplicaHealth, ReplicaInfo};
 #[test]
 fn recovering_replica_reduces_only_read_tolerance() {
     let check = |health: ReplicaHealth, read, write| {
-        let mut plan = explained(&QuorumRequest::default(), &[None; 3], &[]);
+        let mut plan = explain_reply(&QuorumRequest::default(), &[None; 3], &[]);
         plan.quorum =
             Quorum::new(&QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() }, 3)
                 .expect("a quorum");
@@ -21,7 +21,7 @@ fn recovering_replica_reduces_only_read_tolerance() {
     check(ReplicaHealth::Down("gone".into()), Some(0), Some(0));
 }
 
-fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> ExplainReply {
+fn explain_reply(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> ExplainReply {
     let replicas = (1..).zip(times).map(|(node, time)| {
         let hop = |scale: u32| {
             let measured = |time| LatencySummary {
@@ -64,7 +64,7 @@ fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> Ex
 #[test]
 fn estimate_is_latency_of_slowest_required_response() {
     let check = |settings: QuorumRequest, times: &[Option<u32>], down: &[u32], read, write| {
-        let plan = explained(&settings, times, down);
+        let plan = explain_reply(&settings, times, down);
         assert_eq!(
             plan.expected_read().map(|estimate| (estimate.p50_micros, estimate.p99_micros)),
             read

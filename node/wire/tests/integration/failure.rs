@@ -5,9 +5,9 @@ use atoll_wire::ErrorCode;
 /// Numbers are distinct, round-trip and never change. A new code adds a line here.
 #[test]
 fn error_code_numbers_are_stable() {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut numbers = std::collections::BTreeSet::new();
     for code in ErrorCode::ALL {
-        assert!(seen.insert(code.number()), "{code:?} has a duplicate number");
+        assert!(numbers.insert(code.number()), "{code:?} has a duplicate number");
         assert_eq!(ErrorCode::from(code.number()), *code);
     }
     let all: Vec<(u16, &str)> =

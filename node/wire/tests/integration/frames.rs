@@ -90,7 +90,7 @@ proptest! {
         header in vec(any::<u8>(), 0..600),
         tail in vec(any::<u8>(), 0..64),
     ) {
-        decode_all(raw(kind, flags, &header, &tail));
+        decode_all(raw_frame(kind, flags, &header, &tail));
     }
 
     #[test]
@@ -123,7 +123,7 @@ proptest! {
         kind in select(&MessageKind::ALL[..]),
         flags in 0u16..4,
     ) {
-        let mut head = raw(kind, flags, &[], &[]);
+        let mut head = raw_frame(kind, flags, &[], &[]);
         head[..4].copy_from_slice(&length.to_le_bytes());
         let cap = FIXED_BYTES - 4 + HEADER_BYTES_MAX + tail_cap(kind, flags);
         let length = length as usize;
@@ -148,7 +148,7 @@ proptest! {
         let (envelope, body) = parts.split_at(u32::from_le_bytes(*length) as usize);
         let flags = u16::from_le_bytes([bytes[FLAGS_OFFSET], bytes[FLAGS_OFFSET + 1]]);
         let longer = [&part(&[envelope, &first].concat())[..], body, &last].concat();
-        let later = Frame::parse(&raw(frame.kind, flags, &longer, tail).into()).expect("a frame");
+        let later = Frame::parse(&raw_frame(frame.kind, flags, &longer, tail).into()).expect("a frame");
         prop_assert_eq!(later.request(), frame.request());
         prop_assert_eq!(later.reply(), frame.reply());
     }
@@ -191,7 +191,7 @@ proptest! {
 /// These checks precede any use of the length field.
 #[test]
 fn unknown_version_kind_or_flags_are_rejected() {
-    let good = raw(MessageKind::Ping, 0, &[], &[]);
+    let good = raw_frame(MessageKind::Ping, 0, &[], &[]);
     for version in (0..=u8::MAX).filter(|version| *version != good[VERSION_OFFSET]) {
         let mut frame = good.clone();
         frame[VERSION_OFFSET] = version;
@@ -206,7 +206,7 @@ fn unknown_version_kind_or_flags_are_rejected() {
         assert_eq!(Frame::parse(&frame.into()), Err(FrameError::Kind(kind)));
     }
     for flags in (2..16).map(|bit| 1u16 << bit) {
-        let frame = raw(MessageKind::Ping, flags | FLAG_REPLY, &[], &[]);
+        let frame = raw_frame(MessageKind::Ping, flags | FLAG_REPLY, &[], &[]);
         assert_eq!(peek_length(&frame), Err(FrameError::Flags(flags | FLAG_REPLY)));
     }
 }
@@ -215,7 +215,7 @@ fn unknown_version_kind_or_flags_are_rejected() {
 #[test]
 fn failed_flag_without_reply_flag_is_rejected() {
     for kind in MessageKind::ALL {
-        let frame = Frame::parse(&raw(kind, FLAG_FAILED, &[], &[]).into()).expect("a frame");
+        let frame = Frame::parse(&raw_frame(kind, FLAG_FAILED, &[], &[]).into()).expect("a frame");
         assert_eq!(frame.request(), Err(FrameError::Direction));
         assert_eq!(frame.reply(), Err(FrameError::Direction));
     }
@@ -230,9 +230,9 @@ fn oversized_tail_is_rejected_by_encoder_and_decoder() {
         let cap = tail_cap(kind, flags);
         let tail = Bytes::from(vec![0; cap + 1]);
         let over = FrameError::TooLong { length: cap + 1, cap };
-        assert!(Frame::parse(&raw(kind, flags, &[], &tail[1..]).into()).is_ok(), "{kind:?}");
+        assert!(Frame::parse(&raw_frame(kind, flags, &[], &tail[1..]).into()).is_ok(), "{kind:?}");
         // The length field alone cannot reveal this, because it allows for a full header.
-        assert_eq!(Frame::parse(&raw(kind, flags, &[], &tail).into()), Err(over), "{kind:?}");
+        assert_eq!(Frame::parse(&raw_frame(kind, flags, &[], &tail).into()), Err(over), "{kind:?}");
         for (tail, expected) in [(tail.slice(1..), None), (tail, Some(over))] {
             if let Some(written) = write_with_tail(kind, flags, tail) {
                 assert_eq!(written.err(), expected, "{kind:?}");
@@ -247,22 +247,22 @@ fn oversized_header_is_rejected_by_encoder_and_decoder() {
         let body = WriteRequest { context: vec![0; length].into(), ..plain_write() };
         encode_request(1, &plain_envelope(), &Request::Write(body))
     };
-    let spent = write(HEADER_BYTES_MAX - 100).expect("fits")[0].len() - FIXED_BYTES;
-    let capacity = HEADER_BYTES_MAX - spent + HEADER_BYTES_MAX - 100;
+    let header_len = write(HEADER_BYTES_MAX - 100).expect("fits")[0].len() - FIXED_BYTES;
+    let capacity = HEADER_BYTES_MAX - header_len + HEADER_BYTES_MAX - 100;
     assert!(write(capacity).is_ok());
     let over = FrameError::TooLong { length: HEADER_BYTES_MAX + 1, cap: HEADER_BYTES_MAX };
     assert_eq!(write(capacity + 1), Err(over));
 
     // Only a kind with a tail allows a frame large enough for an oversized header.
-    let frame = raw(MessageKind::Write, 0, &vec![0; HEADER_BYTES_MAX + 1], &[]);
+    let frame = raw_frame(MessageKind::Write, 0, &vec![0; HEADER_BYTES_MAX + 1], &[]);
     assert_eq!(Frame::parse(&frame.into()), Err(over));
-    let frame = raw(MessageKind::Write, 0, &vec![0; HEADER_BYTES_MAX], &[]);
+    let frame = raw_frame(MessageKind::Write, 0, &vec![0; HEADER_BYTES_MAX], &[]);
     assert!(Frame::parse(&frame.into()).is_ok());
 }
 
 #[test]
 fn header_length_past_end_of_frame_is_rejected() {
-    let mut frame = raw(MessageKind::Write, 0, &[0; 10], &[]);
+    let mut frame = raw_frame(MessageKind::Write, 0, &[0; 10], &[]);
     frame[HEADER_LENGTH_OFFSET] = 11;
     assert_eq!(Frame::parse(&frame.into()), Err(FrameError::Short));
 }
@@ -281,8 +281,8 @@ fn malicious_header_uses_bounded_memory() {
     let head = &head[..head.len() - 8]; // Omit the peer count and the fields after it.
     let peers = (HEADER_BYTES_MAX - head.len() - 3) / 5;
     let header = [head, &varint(peers as u64), &vec![0; peers * 5]].concat();
-    let frame =
-        Frame::parse(&raw(MessageKind::Status, FLAG_REPLY, &header, &[]).into()).expect("a frame");
+    let frame = Frame::parse(&raw_frame(MessageKind::Status, FLAG_REPLY, &header, &[]).into())
+        .expect("a frame");
     let Ok((_, Reply::Status(status))) = frame.reply() else {
         panic!("all-zero peers must decode")
     };
@@ -297,7 +297,7 @@ fn false_lengths_do_not_panic() {
     for claim in [HEADER_BYTES_MAX as u64 / 2, u64::from(u32::MAX), u64::MAX] {
         let false_lengths = varint(claim).repeat(HEADER_BYTES_MAX / varint(claim).len() - 10);
         let (unpacked, header) = (
-            raw(MessageKind::Get, 0, &false_lengths, &[]),
+            raw_frame(MessageKind::Get, 0, &false_lengths, &[]),
             [part(&varint(claim)), false_lengths].concat(),
         );
         let frame = Frame::parse(&unpacked.into()).expect("a frame");
@@ -305,11 +305,12 @@ fn false_lengths_do_not_panic() {
         for (kind, flags) in
             MessageKind::ALL.into_iter().flat_map(|kind| [0, 1, 3].map(|f| (kind, f)))
         {
-            decode_all(raw(kind, flags, &header, &[]));
+            decode_all(raw_frame(kind, flags, &header, &[]));
         }
-        let text =
-            Frame::parse(&raw(MessageKind::Get, FLAG_REPLY, &header, &[]).into()).expect("a frame");
-        assert_eq!(text.reply(), Err(FrameError::Header));
+        let reply_frame =
+            Frame::parse(&raw_frame(MessageKind::Get, FLAG_REPLY, &header, &[]).into())
+                .expect("a frame");
+        assert_eq!(reply_frame.reply(), Err(FrameError::Header));
     }
 }
 
@@ -348,7 +349,7 @@ fn decode_all(bytes: Vec<u8>) {
 }
 
 /// Builds a frame without any validation.
-fn raw(kind: MessageKind, flags: u16, header: &[u8], tail: &[u8]) -> Vec<u8> {
+fn raw_frame(kind: MessageKind, flags: u16, header: &[u8], tail: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(FIXED_BYTES + header.len() + tail.len());
     let length = FIXED_BYTES - 4 + header.len() + tail.len();
     frame.extend((length as u32).to_le_bytes());
@@ -904,7 +905,7 @@ fn receipt() -> BoxedStrategy<Receipt> {
         ReplicaOutcome::Silent,
         ReplicaOutcome::Unverified,
     ];
-    let line = (any::<(u32, Option<u32>, u32)>(), select(outcomes.to_vec())).prop_map(
+    let report = (any::<(u32, Option<u32>, u32)>(), select(outcomes.to_vec())).prop_map(
         |((node, fallback_for, micros), outcome)| ReplicaReport {
             node,
             fallback_for,
@@ -914,7 +915,7 @@ fn receipt() -> BoxedStrategy<Receipt> {
     );
     let nodes = || vec(any::<u32>(), 0..4);
     let head = any::<(u64, u32, u8, u8, u8, u8)>();
-    (head, vec(line, 0..6), (nodes(), nodes(), nodes()), option::of(trace()))
+    (head, vec(report, 0..6), (nodes(), nodes(), nodes()), option::of(trace()))
         .prop_map(
             |(
                 (epoch, coordinator, n, needed, owners_needed, durable_needed),
@@ -959,7 +960,7 @@ fn trace() -> impl Strategy<Value = Box<Trace>> {
 }
 
 /// Generates explain replies. The quorum is valid, because an invalid one fails to decode.
-fn explained() -> BoxedStrategy<ExplainReply> {
+fn explain_reply() -> BoxedStrategy<ExplainReply> {
     let measured = || {
         option::of(any::<(u32, u32, u32)>().prop_map(|(p50_micros, p99_micros, samples)| {
             LatencySummary { p50_micros, p99_micros, samples }
@@ -996,7 +997,7 @@ fn explained() -> BoxedStrategy<ExplainReply> {
         .boxed()
 }
 
-fn stored() -> impl Strategy<Value = WriteResponse> {
+fn write_response() -> impl Strategy<Value = WriteResponse> {
     (bytes(), bytes(), any::<(u32, u32, u64)>(), receipt(), any::<(u32, u32)>()).prop_map(
         |(context, session, dot, receipt, (added, removed))| {
             let returned = ReturnedValue { added, removed, reading: Bytes::new() };
@@ -1005,7 +1006,7 @@ fn stored() -> impl Strategy<Value = WriteResponse> {
     )
 }
 
-fn found() -> impl Strategy<Value = ReadResponse> {
+fn read_response() -> impl Strategy<Value = ReadResponse> {
     (bytes(), receipt(), bytes()).prop_map(|(context, receipt, reading)| ReadResponse {
         context,
         receipt,
@@ -1014,7 +1015,7 @@ fn found() -> impl Strategy<Value = ReadResponse> {
 }
 
 /// Derives a histogram with some nonempty buckets from a seed.
-fn times(seed: u64) -> SparseHistogram {
+fn histogram(seed: u64) -> SparseHistogram {
     SparseHistogram::from_counts(std::array::from_fn(|index| {
         seed.rotate_left(index as u32) & (seed >> 32)
     }))
@@ -1063,8 +1064,8 @@ fn status() -> BoxedStrategy<NodeStatus> {
             writes: counts[9],
             reads: counts[10],
             hedges: counts[16],
-            write_times: times(counts[24]),
-            read_times: times(counts[25]),
+            write_times: histogram(counts[24]),
+            read_times: histogram(counts[25]),
             unmet: counts[26],
             reads_behind: counts[27],
             peers,
@@ -1164,14 +1165,15 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
         ),
         bytes().prop_map(|replies| (MessageKind::Many, Reply::Many(ManyReply { replies }))),
         bytes().prop_map(|replies| (MessageKind::Transact, Reply::Many(ManyReply { replies }))),
-        stored().prop_map(|stored| (MessageKind::StrongWrite, Reply::Written(stored))),
+        write_response().prop_map(|stored| (MessageKind::StrongWrite, Reply::Written(stored))),
         bytes().prop_map(|replies| (MessageKind::Batch, Reply::Batched(BatchReply { replies }))),
-        stored().prop_map(|stored| (MessageKind::Write, Reply::Written(stored))),
-        found().prop_map(|found| (MessageKind::Get, Reply::Found(found))),
-        explained().prop_map(|all| (MessageKind::Explain, Reply::Explained(Box::new(all)))),
+        write_response().prop_map(|stored| (MessageKind::Write, Reply::Written(stored))),
+        read_response().prop_map(|found| (MessageKind::Get, Reply::Found(found))),
+        explain_reply().prop_map(|all| (MessageKind::Explain, Reply::Explained(Box::new(all)))),
         vec(any::<(u32, [u64; 3])>(), 0..4).prop_map(|nodes| {
             let latencies = |(node, [fetch, written, durable]): (u32, [u64; 3])| {
-                let (fetch, written, durable) = (times(fetch), times(written), times(durable));
+                let (fetch, written, durable) =
+                    (histogram(fetch), histogram(written), histogram(durable));
                 NodeHopLatencies { node, fetch, written, durable }
             };
             let nodes = nodes.into_iter().map(latencies).collect();
@@ -1287,9 +1289,9 @@ fn dumped_row() -> impl Strategy<Value = DumpedRow> {
 }
 
 fn backup_row() -> impl Strategy<Value = BackupRow> {
-    (any::<u8>(), vec(any::<u8>(), 1..40), bytes()).prop_map(|(space, row, value)| BackupRow {
-        space,
-        row: row.into(),
+    (any::<u8>(), vec(any::<u8>(), 1..40), bytes()).prop_map(|(keyspace, key, value)| BackupRow {
+        keyspace,
+        key: key.into(),
         value,
     })
 }

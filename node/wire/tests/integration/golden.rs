@@ -329,7 +329,7 @@ fn requests() -> Vec<Request> {
             [(&b"a row"[..], [0x61; 16]), (b"another", [0x62; 16])],
         )),
         Request::BucketChange(BucketChange {
-            change: RegistryChange::Create(creation()),
+            change: RegistryChange::Create(bucket_spec()),
             requested_ms: 1_766_529_901_123,
             registry: Bytes::from_static(b"a registry, as it is"),
         }),
@@ -369,7 +369,7 @@ fn requests() -> Vec<Request> {
 }
 
 fn replies() -> Vec<(MessageKind, Reply)> {
-    let stored = |context: &'static [u8]| WriteResponse {
+    let write_response = |context: &'static [u8]| WriteResponse {
         context: Bytes::from_static(context),
         session: Bytes::from_static(b"all that the session has seen"),
         dot: (3, 1, 70_000),
@@ -407,7 +407,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::View(ViewReply { view: Bytes::from_static(b"a view, as it is") }),
         ),
         (MessageKind::Status, Reply::Status(Box::new(status()))),
-        (MessageKind::Write, Reply::Written(stored(b"context after a write"))),
+        (MessageKind::Write, Reply::Written(write_response(b"context after a write"))),
         (
             MessageKind::Get,
             Reply::Found(ReadResponse {
@@ -446,7 +446,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
         (
             MessageKind::Many,
             Reply::Many(ManyReply::from_replies(&[
-                Reply::Written(stored(b"context after one of many")),
+                Reply::Written(write_response(b"context after one of many")),
                 Reply::Found(ReadResponse {
                     context: Bytes::from_static(b"context of one of many"),
                     receipt: receipt(),
@@ -530,7 +530,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 registry: Bytes::from_static(b"a registry, as it is"),
             }),
         ),
-        (MessageKind::Explain, Reply::Explained(Box::new(explained()))),
+        (MessageKind::Explain, Reply::Explained(Box::new(explain_reply()))),
         (
             MessageKind::Faults,
             Reply::Faults(Box::new(FaultsReport { list: faults(), wall_ms: 1_790_000_000_123 })),
@@ -540,7 +540,10 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::HopLatencies(HopLatencyReport { nodes: hop_latencies() }),
         ),
         (MessageKind::Backup, Reply::BackedUp(backup_page())),
-        (MessageKind::StrongWrite, Reply::Written(stored(b"context after a change under a lock"))),
+        (
+            MessageKind::StrongWrite,
+            Reply::Written(write_response(b"context after a change under a lock")),
+        ),
         (MessageKind::Transact, Reply::Many(ManyReply::new())),
         (
             MessageKind::Collect,
@@ -605,7 +608,7 @@ fn partitions() -> [PartitionRepair; 2] {
 }
 
 /// Returns a bucket spec in which every property has a distinct value.
-fn creation() -> BucketSpec {
+fn bucket_spec() -> BucketSpec {
     BucketSpec {
         name: "carts".into(),
         kind: atoll_antientropy::Kind::Lww,
@@ -628,7 +631,7 @@ fn creation() -> BucketSpec {
 
 /// Returns the report of a node that is joining one partition and leaving another.
 fn moves() -> MovesReport {
-    let joins = MoveReport {
+    let joining = MoveReport {
         partition: 1017,
         session: 308,
         is_joining: true,
@@ -637,7 +640,7 @@ fn moves() -> MovesReport {
         done: false,
         waits_for: Some(312),
     };
-    let leaves = MoveReport {
+    let leaving = MoveReport {
         partition: 1016,
         session: 313,
         is_joining: false,
@@ -655,14 +658,14 @@ fn moves() -> MovesReport {
         hints: 317,
         moves: Bytes::new(),
     };
-    report.with_moves(&[joins, leaves])
+    report.with_moves(&[joining, leaving])
 }
 
 /// Returns a page of two rows, one with an empty value.
 fn backup_page() -> BackupPage {
     let row = |space, row: &'static str, value: &'static str| BackupRow {
-        space,
-        row: row.into(),
+        keyspace: space,
+        key: row.into(),
         value: value.into(),
     };
     let status = BackupStatus { epoch: 321, buckets: vec![(3, true)], incomplete: vec![5] };
@@ -672,7 +675,7 @@ fn backup_page() -> BackupPage {
 
 /// Returns a local record and a corrupt hint.
 fn rows() -> [DumpedRow; 2] {
-    let own = DumpedRow {
+    let record = DumpedRow {
         row: Bytes::from_static(b"one row"),
         key: Bytes::from_static(b"one key"),
         hint_for: None,
@@ -686,7 +689,7 @@ fn rows() -> [DumpedRow; 2] {
         unverified: true,
         state: None,
     };
-    [own, hint]
+    [record, hint]
 }
 
 const OUTCOMES: [ReplicaOutcome; 13] = [
@@ -707,7 +710,7 @@ const OUTCOMES: [ReplicaOutcome; 13] = [
 
 /// Returns a receipt with one replica report for each outcome.
 fn receipt() -> Receipt {
-    let line = |(node, outcome)| {
+    let report = |(node, outcome)| {
         let fallback_for = (node > 10).then_some(10);
         ReplicaReport { node, fallback_for, outcome, micros: 1000 + node }
     };
@@ -718,7 +721,7 @@ fn receipt() -> Receipt {
         needed: 3,
         owners_needed: 1,
         durable_needed: 2,
-        replicas: (1..).zip(OUTCOMES).map(line).collect(),
+        replicas: (1..).zip(OUTCOMES).map(report).collect(),
         hinted: vec![4, 400],
         unhinted: vec![6],
         repaired: vec![5],
@@ -751,7 +754,7 @@ fn trace() -> Trace {
     Trace { steps: steps.map(step).collect(), untraced: vec![302], omitted: 303 }
 }
 
-fn explained() -> ExplainReply {
+fn explain_reply() -> ExplainReply {
     let measured = |scale: u32| {
         Some(LatencySummary { p50_micros: 10 * scale, p99_micros: 20 * scale, samples: 30 * scale })
     };
@@ -789,14 +792,17 @@ fn explained() -> ExplainReply {
 fn hop_latencies() -> Vec<NodeHopLatencies> {
     let far = NodeHopLatencies {
         node: 3,
-        fetch: times(&[(40, 900), (41, 100)]),
+        fetch: histogram(&[(40, 900), (41, 100)]),
         written: SparseHistogram::default(),
-        durable: times(&[(50, 1), (HISTOGRAM_BUCKETS - 1, 1)]),
+        durable: histogram(&[(50, 1), (HISTOGRAM_BUCKETS - 1, 1)]),
     };
-    vec![NodeHopLatencies { node: 1, fetch: times(&[(0, 7)]), ..NodeHopLatencies::default() }, far]
+    vec![
+        NodeHopLatencies { node: 1, fetch: histogram(&[(0, 7)]), ..NodeHopLatencies::default() },
+        far,
+    ]
 }
 
-fn times(counts: &[(usize, u64)]) -> SparseHistogram {
+fn histogram(counts: &[(usize, u64)]) -> SparseHistogram {
     let mut all = [0; HISTOGRAM_BUCKETS];
     counts.iter().for_each(|(bucket, count)| all[*bucket] = *count);
     SparseHistogram::from_counts(all)
@@ -847,8 +853,8 @@ fn status() -> NodeStatus {
         writes: 13,
         reads: 14,
         hedges: 54_000_000,
-        write_times: times(&[(4, 300), (107, 1)]),
-        read_times: times(&[(0, 70_000)]),
+        write_times: histogram(&[(4, 300), (107, 1)]),
+        read_times: histogram(&[(0, 70_000)]),
         unmet: 55,
         reads_behind: 56_000,
         peers: vec![

@@ -9,8 +9,8 @@ fn write_violation_names_the_unmet_requirement() {
     use ReplicaOutcome::{Durable, Silent, Written};
     let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
     let quorum = Quorum::new(&strict, 3).expect("a valid quorum");
-    let check = |lines: &[(u32, Option<u32>, ReplicaOutcome)], expected: Option<&str>| {
-        let line = |(node, fallback_for, outcome): &(u32, Option<u32>, ReplicaOutcome)| {
+    let check = |reports: &[(u32, Option<u32>, ReplicaOutcome)], expected: Option<&str>| {
+        let to_report = |(node, fallback_for, outcome): &(u32, Option<u32>, ReplicaOutcome)| {
             ReplicaReport { node: *node, outcome: *outcome, micros: 1, fallback_for: *fallback_for }
         };
         let receipt = Receipt {
@@ -20,14 +20,14 @@ fn write_violation_names_the_unmet_requirement() {
             needed: 2,
             owners_needed: 2,
             durable_needed: 2,
-            replicas: lines.iter().map(line).collect(),
+            replicas: reports.iter().map(to_report).collect(),
             hinted: vec![],
             unhinted: vec![],
             repaired: vec![],
             trace: None,
             consensus: None,
         };
-        assert_eq!(receipt.write_violation(&quorum), expected, "{lines:?}");
+        assert_eq!(receipt.write_violation(&quorum), expected, "{reports:?}");
     };
     check(&[(1, None, Durable), (2, None, Durable), (3, None, Silent)], None);
     check(&[(1, None, Durable), (2, None, Silent)], Some("shows too few replica slots"));

@@ -53,7 +53,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
 #[test]
 fn bucket_changes_are_permitted_by_role() {
     let bucket = atoll_wire::BucketId([0; 16]);
-    let creation = atoll_wire::bucket::BucketSpec {
+    let spec = atoll_wire::bucket::BucketSpec {
         name: "a".into(),
         kind: atoll_antientropy::Kind::Register,
         n: None,
@@ -65,7 +65,7 @@ fn bucket_changes_are_permitted_by_role() {
         only_if_known: false,
     });
     let expected = [
-        (RegistryChange::Create(creation), [false, true, true]),
+        (RegistryChange::Create(spec), [false, true, true]),
         (
             RegistryChange::Alter(bucket, atoll_wire::bucket::PropertyUpdate::default()),
             [false, true, true],
@@ -88,13 +88,13 @@ fn bucket_changes_are_permitted_by_role() {
 #[test]
 fn only_nodes_may_send_transaction_steps() {
     let write = atoll_wire::WriteRequest::put("a".into(), Default::default(), "b".into());
-    let alone = atoll_wire::StrongWrite { token: 7, ..write.into() };
+    let standalone = atoll_wire::StrongWrite { token: 7, ..write.into() };
     let step = atoll_wire::StrongWrite {
         phase: TransactionPhase::Finish { commit: true },
-        ..alone.clone()
+        ..standalone.clone()
     };
     for role in Role::ALL {
-        assert!(role.may_send_request(&Request::StrongWrite(alone.clone())));
+        assert!(role.may_send_request(&Request::StrongWrite(standalone.clone())));
         assert_eq!(role.may_send_request(&Request::StrongWrite(step.clone())), role == Role::Node);
     }
 }

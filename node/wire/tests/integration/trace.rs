@@ -22,7 +22,7 @@ fn steps_beyond_limit_are_counted_as_omitted() {
     let step = TraceStep { node: 1, micros: 1, event: TraceEvent::Sent, peer: Some(2) };
     let mut trace = Trace::default();
     (0..STEPS_MAX - 1).for_each(|_| trace.push(step));
-    trace.absorb(Trace { steps: vec![step; 3], untraced: vec![4], omitted: 5 });
+    trace.merge(Trace { steps: vec![step; 3], untraced: vec![4], omitted: 5 });
     assert_eq!((trace.steps.len(), trace.omitted), (STEPS_MAX, 7));
     assert_eq!(trace.untraced, [4]);
 }

@@ -17,10 +17,10 @@ pub type NodeMask = u8;
 #[derive(Clone)]
 pub struct ViewHistory {
     /// The node ID for each model index. The initial owners come first.
-    names: Vec<NodeId>,
+    node_ids: Vec<NodeId>,
     pub views: Vec<View>,
     /// The transition that produced each view after the first.
-    pub causes: Vec<ViewTransition>,
+    pub transitions: Vec<ViewTransition>,
 }
 
 /// A transition from one view to the next.
@@ -52,17 +52,17 @@ impl ViewHistory {
         let members: Vec<Member> = (1..=2 * replicas as u32).map(member).collect();
         let one = Partitions::new(1).unwrap();
         let (view, _) = View::create(ClusterId([7; 16]), one, from as u8, members).unwrap();
-        let mut names = view.target_owners(P).to_vec();
+        let mut node_ids = view.target_owners(P).to_vec();
         let others = view.members().iter().map(|member| member.id);
-        let others: Vec<NodeId> = others.filter(|id| !names.contains(id)).collect();
-        names.extend(others);
-        let path = ViewHistory { names, views: vec![view], causes: Vec::new() };
+        let others: Vec<NodeId> = others.filter(|id| !node_ids.contains(id)).collect();
+        node_ids.extend(others);
+        let history = ViewHistory { node_ids, views: vec![view], transitions: Vec::new() };
         if from == replicas {
-            return path;
+            return history;
         }
         let row: Vec<usize> = (0..replicas).collect();
-        let grown = path.begin(&row).finish();
-        ViewHistory { views: vec![grown.last().clone()], causes: Vec::new(), ..grown }
+        let grown = history.begin(&row).finish();
+        ViewHistory { views: vec![grown.last().clone()], transitions: Vec::new(), ..grown }
     }
 
     fn last(&self) -> &View {
@@ -75,30 +75,30 @@ impl ViewHistory {
     }
 
     /// Returns the final owner list.
-    pub fn row(&self) -> Vec<usize> {
-        self.settled(self.views.len() - 1)
+    pub fn final_owners(&self) -> Vec<usize> {
+        self.target_owners(self.views.len() - 1)
     }
 
     /// Returns the owners after the move that is active in this view.
-    pub fn settled(&self, view: usize) -> Vec<usize> {
+    pub fn target_owners(&self, view: usize) -> Vec<usize> {
         self.views[view].target_owners(P).iter().map(|node| self.index(*node)).collect()
     }
 
     fn index(&self, node: NodeId) -> usize {
-        self.names.iter().position(|name| *name == node).expect("the node is part of the model")
+        self.node_ids.iter().position(|name| *name == node).expect("the node is part of the model")
     }
 
-    fn named(&self, row: &[usize]) -> Vec<NodeId> {
-        row.iter().map(|index| self.names[*index]).collect()
+    fn to_node_ids(&self, row: &[usize]) -> Vec<NodeId> {
+        row.iter().map(|index| self.node_ids[*index]).collect()
     }
 
     fn moves(&self, row: Option<&[usize]>) -> BTreeMap<Partition, Vec<NodeId>> {
-        row.map(|row| (P, self.named(row))).into_iter().collect()
+        row.map(|row| (P, self.to_node_ids(row))).into_iter().collect()
     }
 
-    fn then(mut self, cause: ViewTransition, view: View) -> ViewHistory {
+    fn then(mut self, transition: ViewTransition, view: View) -> ViewHistory {
         self.views.push(view);
-        self.causes.push(cause);
+        self.transitions.push(transition);
         self
     }
 
@@ -115,20 +115,20 @@ impl ViewHistory {
             change: topology_change,
             moves: self.moves(Some(row)),
         };
-        let wanted = self.apply(self.last(), change);
-        self.begin_scheduled(&wanted)
+        let scheduled = self.apply(self.last(), change);
+        self.begin_scheduled(&scheduled)
     }
 
     /// Starts the move scheduled in the given view.
-    fn begin_scheduled(self, wanted: &View) -> ViewHistory {
-        let view = self.apply(wanted, MembershipCommand::Begin { partitions: vec![P] });
+    fn begin_scheduled(self, scheduled: &View) -> ViewHistory {
+        let view = self.apply(scheduled, MembershipCommand::Begin { partitions: vec![P] });
         self.then(ViewTransition::Begin, view)
     }
 
     /// Like [`ViewHistory::begin`], for a move scheduled by a node's death.
-    pub fn begin_waiting(self) -> ViewHistory {
-        let wanted = self.last().clone();
-        self.begin_scheduled(&wanted)
+    pub fn begin_replacement(self) -> ViewHistory {
+        let scheduled = self.last().clone();
+        self.begin_scheduled(&scheduled)
     }
 
     pub fn finish(self) -> ViewHistory {
@@ -144,9 +144,9 @@ impl ViewHistory {
     }
 
     /// Declares the node dead and optionally schedules a move to this owner list.
-    pub fn death(self, node: usize, row: Option<&[usize]>) -> ViewHistory {
+    pub fn declare_dead(self, node: usize, row: Option<&[usize]>) -> ViewHistory {
         let (base, topology_change) =
-            (self.last().epoch(), TopologyChange::RemoveDead { node: self.names[node] });
+            (self.last().epoch(), TopologyChange::RemoveDead { node: self.node_ids[node] });
         let change =
             MembershipCommand::Change { base, change: topology_change, moves: self.moves(row) };
         let view = self.apply(self.last(), change);
@@ -154,7 +154,7 @@ impl ViewHistory {
     }
 
     pub fn nodes(&self) -> usize {
-        self.names.len()
+        self.node_ids.len()
     }
 
     /// Returns the source and destination of each copy required in this view, including slots
@@ -177,7 +177,7 @@ impl ViewHistory {
     }
 
     /// Returns the owners before the move that is active in this view.
-    pub fn old(&self, view: usize) -> Vec<usize> {
+    pub fn old_owners(&self, view: usize) -> Vec<usize> {
         match self.views[view].owners(P) {
             PartitionOwners::One(old) | PartitionOwners::Joint { old, .. } => {
                 old.iter().map(|node| self.index(*node)).collect()
@@ -197,7 +197,7 @@ impl ViewHistory {
 
     /// Returns the targets of a request to the first n owners in this view, and for each node set
     /// whether its responses form a quorum.
-    pub fn wins(
+    pub fn quorum_table(
         &self,
         view: usize,
         n: u8,
@@ -217,16 +217,16 @@ impl ViewHistory {
         };
         let needs = QuorumRequirements { acks: needed, owners: needed, durable: 0 };
         let targets = all.iter().fold(0, |bits, node| bits | 1 << self.index(*node));
-        let wins = |answers: usize| {
+        let is_quorum = |responses: usize| {
             let mut tally = QuorumTally::new(counted, needs, false);
-            for (index, name) in self.names.iter().enumerate() {
-                if answers >> index & 1 == 1 {
+            for (index, name) in self.node_ids.iter().enumerate() {
+                if responses >> index & 1 == 1 {
                     tally.add(*name, ReplicaVote::Durable);
                 }
             }
             tally.outcome() == QuorumOutcome::Reached
         };
-        (targets, (0..1 << self.names.len()).map(wins).collect())
+        (targets, (0..1 << self.node_ids.len()).map(is_quorum).collect())
     }
 }
 
@@ -246,12 +246,12 @@ impl std::fmt::Display for ViewHistory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for view in 0..self.views.len() {
             if let Some(before) = view.checked_sub(1) {
-                write!(f, " -{:?}-> ", self.causes[before])?;
+                write!(f, " -{:?}-> ", self.transitions[before])?;
             }
             if self.is_joint(view) {
-                write!(f, "{:?}+", self.old(view))?;
+                write!(f, "{:?}+", self.old_owners(view))?;
             }
-            write!(f, "{:?}", self.settled(view))?;
+            write!(f, "{:?}", self.target_owners(view))?;
         }
         Ok(())
     }

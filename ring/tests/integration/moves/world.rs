@@ -21,7 +21,7 @@ pub struct MoveRules {
     /// The counting rule for writes to a joint partition.
     pub writes: JointCounting,
     /// A copy counts only in the move that it was made for.
-    pub sessions: bool,
+    pub copies_per_move: bool,
     /// The sources that substitute for a dead owner.
     pub after_death: AfterDeath,
     /// The holder of a new slot copies from all old owners.
@@ -55,7 +55,7 @@ pub const CORRECT_RULES: MoveRules = MoveRules {
     barrier: Barrier::Leaver,
     reads: JointCounting::Both,
     writes: JointCounting::Both,
-    sessions: true,
+    copies_per_move: true,
     after_death: AfterDeath::AllOthers,
     copy_to_new_slots: true,
     copy_removed_slots: true,
@@ -122,7 +122,7 @@ struct MoveModelState {
     view: u8,
     phase: RequestPhase,
     /// The nodes that have the write on disk.
-    holds: NodeMask,
+    holders: NodeMask,
     dead: NodeMask,
     /// The newest view that each node is certain to know.
     known_view: [u8; 8],
@@ -134,57 +134,63 @@ struct MoveModelState {
 pub type MissedWriteTrace = Vec<MoveModelStep>;
 
 pub struct MoveModel<'a> {
-    path: &'a ViewHistory,
+    history: &'a ViewHistory,
     rules: MoveRules,
     /// For each view, the targets of a write and the ack sets that form a quorum.
     writes: Vec<(NodeMask, Vec<bool>)>,
     reads: Vec<(NodeMask, Vec<bool>)>,
     last_changed: Vec<u8>,
     /// For each view, the source and destination of each required copy.
-    needed: Vec<Vec<(Option<usize>, usize)>>,
+    required_copies: Vec<Vec<(Option<usize>, usize)>>,
     /// For each view, the owners of the key.
-    keeps: Vec<NodeMask>,
-    old: Vec<Vec<usize>>,
-    seen: BTreeSet<MoveModelState>,
+    key_owners: Vec<NodeMask>,
+    old_owners: Vec<Vec<usize>>,
+    visited: BTreeSet<MoveModelState>,
     steps: Vec<MoveModelStep>,
 }
 
 impl<'a> MoveModel<'a> {
     /// Explores all states. Returns their number, or a trace in which a read misses the write.
     pub fn explore(
-        path: &'a ViewHistory,
+        history: &'a ViewHistory,
         rules: MoveRules,
         quorums: Quorums,
     ) -> Result<usize, MissedWriteTrace> {
         let Quorums { n, r, w } = quorums;
-        let views = || 0..path.views.len();
-        let mut world = MoveModel {
-            path,
+        let views = || 0..history.views.len();
+        let mut model = MoveModel {
+            history,
             rules,
-            writes: views().map(|view| path.wins(view, n, w, rules.writes)).collect(),
-            reads: views().map(|view| path.wins(view, n, r, rules.reads)).collect(),
-            last_changed: views().map(|view| path.last_changed(view) as u8).collect(),
-            needed: views().map(|view| MoveModel::needed(path, view, rules)).collect(),
-            keeps: views().map(|view| path.bucket_owners(view, n)).collect(),
-            old: views().map(|view| path.old(view)).collect(),
-            seen: BTreeSet::new(),
+            writes: views().map(|view| history.quorum_table(view, n, w, rules.writes)).collect(),
+            reads: views().map(|view| history.quorum_table(view, n, r, rules.reads)).collect(),
+            last_changed: views().map(|view| history.last_changed(view) as u8).collect(),
+            required_copies: views()
+                .map(|view| MoveModel::required_copies(history, view, rules))
+                .collect(),
+            key_owners: views().map(|view| history.bucket_owners(view, n)).collect(),
+            old_owners: views().map(|view| history.old_owners(view)).collect(),
+            visited: BTreeSet::new(),
             steps: Vec::new(),
         };
         let state = MoveModelState {
             view: 0,
             phase: RequestPhase::Before,
-            holds: 0,
+            holders: 0,
             dead: 0,
             known_view: [0; 8],
             copied: [0; 4],
         };
-        if world.visit(state) { Ok(world.seen.len()) } else { Err(world.steps) }
+        if model.visit(state) { Ok(model.visited.len()) } else { Err(model.steps) }
     }
 
-    fn needed(path: &ViewHistory, view: usize, rules: MoveRules) -> Vec<(Option<usize>, usize)> {
-        let (old, left) = (path.old(view), path.settled(view).len());
-        let is_slot_removed = |from: usize| old.iter().skip(left).any(|holder| *holder == from);
-        let mut needed = path.copies(view);
+    fn required_copies(
+        history: &ViewHistory,
+        view: usize,
+        rules: MoveRules,
+    ) -> Vec<(Option<usize>, usize)> {
+        let (old, new_len) = (history.old_owners(view), history.target_owners(view).len());
+        let is_slot_removed = |from: usize| old.iter().skip(new_len).any(|holder| *holder == from);
+        let mut needed = history.copies(view);
         needed.retain(|(from, _)| match from {
             None => rules.copy_to_new_slots,
             Some(from) => rules.copy_removed_slots || !is_slot_removed(*from),
@@ -194,14 +200,14 @@ impl<'a> MoveModel<'a> {
 
     /// Returns true if no violation is reachable from `state`. Otherwise `steps` holds the trace.
     fn visit(&mut self, state: MoveModelState) -> bool {
-        if !self.seen.insert(state) {
+        if !self.visited.insert(state) {
             return true;
         }
         let mut next = Vec::new();
-        self.membership(state, &mut next);
-        self.copies(state, &mut next);
-        self.hand_off(state, &mut next);
-        let result = self.requests(state, &mut next);
+        self.add_view_steps(state, &mut next);
+        self.add_copy_steps(state, &mut next);
+        self.add_handoff_steps(state, &mut next);
+        let result = self.add_request_steps(state, &mut next);
         if let Err(step) = result {
             self.steps.push(step);
             return false;
@@ -217,15 +223,19 @@ impl<'a> MoveModel<'a> {
     }
 
     /// Adds the transition to the next view if its preconditions hold.
-    fn membership(&self, state: MoveModelState, next: &mut Vec<(MoveModelStep, MoveModelState)>) {
+    fn add_view_steps(
+        &self,
+        state: MoveModelState,
+        next: &mut Vec<(MoveModelStep, MoveModelState)>,
+    ) {
         let view = usize::from(state.view);
-        let Some(cause) = self.path.causes.get(view).copied() else { return };
+        let Some(transition) = self.history.transitions.get(view).copied() else { return };
         let mut after = MoveModelState { view: state.view + 1, ..state };
-        match cause {
-            ViewTransition::Begin if self.rules.sessions => after.copied = [0; 4],
+        match transition {
+            ViewTransition::Begin if self.rules.copies_per_move => after.copied = [0; 4],
             ViewTransition::Begin | ViewTransition::Cancel => {}
             ViewTransition::Finish => {
-                if !(0..self.needed[view].len()).all(|slot| self.is_done(state, slot)) {
+                if !(0..self.required_copies[view].len()).all(|slot| self.is_done(state, slot)) {
                     return;
                 }
                 after.copied = [0; 4];
@@ -233,7 +243,7 @@ impl<'a> MoveModel<'a> {
             ViewTransition::Death(node) => {
                 after.dead |= 1 << node;
                 if self.rules.dead_nodes_stay_down {
-                    after.holds &= !(1 << node);
+                    after.holders &= !(1 << node);
                 }
                 let is_acked =
                     matches!(state.phase, RequestPhase::Acked | RequestPhase::Reading(..));
@@ -242,7 +252,7 @@ impl<'a> MoveModel<'a> {
                 }
             }
         }
-        next.push((MoveModelStep::Next(cause), after));
+        next.push((MoveModelStep::Next(transition), after));
     }
 
     /// Returns true if a remaining owner has the write or will receive it by a copy. Otherwise the
@@ -253,25 +263,26 @@ impl<'a> MoveModel<'a> {
         let will_copy = |slot: usize| {
             let is_missing = |node: &usize| state.copied[slot] >> node & 1 == 0;
             let mut sources = self.sources(state, slot).into_iter().filter(is_missing);
-            !self.is_done(state, slot) && sources.any(|node| state.holds >> node & 1 == 1)
+            !self.is_done(state, slot) && sources.any(|node| state.holders >> node & 1 == 1)
         };
-        let stay = self.path.settled(view).into_iter().any(|node| state.holds >> node & 1 == 1);
-        stay || (0..self.needed[view].len()).any(will_copy)
+        let is_on_target_owner =
+            self.history.target_owners(view).into_iter().any(|node| state.holders >> node & 1 == 1);
+        is_on_target_owner || (0..self.required_copies[view].len()).any(will_copy)
     }
 
     /// Returns the sources that the slot must copy from.
     fn sources(&self, state: MoveModelState, slot: usize) -> Vec<usize> {
         let view = usize::from(state.view);
-        let (from, _) = self.needed[view][slot];
+        let (from, _) = self.required_copies[view][slot];
         let is_dead = |node: &usize| state.dead >> node & 1 == 1;
         match from.filter(|node| !is_dead(node)) {
             Some(from) => vec![from],
-            None => self.old[view].iter().copied().filter(|node| !is_dead(node)).collect(),
+            None => self.old_owners[view].iter().copied().filter(|node| !is_dead(node)).collect(),
         }
     }
 
     fn is_done(&self, state: MoveModelState, slot: usize) -> bool {
-        let (from, _) = self.needed[usize::from(state.view)][slot];
+        let (from, _) = self.required_copies[usize::from(state.view)][slot];
         let copied = state.copied[slot];
         let sources = self.sources(state, slot);
         let has = |node: &usize| copied >> node & 1 == 1;
@@ -284,14 +295,18 @@ impl<'a> MoveModel<'a> {
     }
 
     /// Adds the copies that can complete, each after its source has acknowledged the view.
-    fn copies(&self, state: MoveModelState, next: &mut Vec<(MoveModelStep, MoveModelState)>) {
+    fn add_copy_steps(
+        &self,
+        state: MoveModelState,
+        next: &mut Vec<(MoveModelStep, MoveModelState)>,
+    ) {
         let view = usize::from(state.view);
-        if !self.path.is_joint(view) {
+        if !self.history.is_joint(view) {
             return;
         }
         let knows = |node: usize| state.known_view[node] >= self.last_changed[view];
         if self.rules.barrier == Barrier::Majority {
-            for &node in &self.old[view] {
+            for &node in &self.old_owners[view] {
                 if !knows(node) {
                     let mut after = state;
                     after.known_view[node] = state.view;
@@ -299,8 +314,8 @@ impl<'a> MoveModel<'a> {
                 }
             }
         }
-        let majority = self.old[view].iter().filter(|node| knows(**node)).count() * 2;
-        for (slot, &(_, joins)) in self.needed[view].iter().enumerate() {
+        let majority = self.old_owners[view].iter().filter(|node| knows(**node)).count() * 2;
+        for (slot, &(_, destination)) in self.required_copies[view].iter().enumerate() {
             for source in self.sources(state, slot) {
                 if state.copied[slot] >> source & 1 == 1 {
                     continue;
@@ -308,28 +323,33 @@ impl<'a> MoveModel<'a> {
                 let mut after = state;
                 match self.rules.barrier {
                     Barrier::Leaver => after.known_view[source] = state.view,
-                    Barrier::Majority if majority <= self.old[view].len() => continue,
+                    Barrier::Majority if majority <= self.old_owners[view].len() => continue,
                     Barrier::Majority | Barrier::Disabled => {}
                 }
                 after.copied[slot] |= 1 << source;
-                after.holds |= (state.holds >> source & 1) << joins;
-                next.push((MoveModelStep::Copy(source, joins), after));
+                after.holders |= (state.holders >> source & 1) << destination;
+                next.push((MoveModelStep::Copy(source, destination), after));
             }
         }
     }
 
     /// Adds handoffs: a non-owner that has the key may send it to any owner and delete it.
-    fn hand_off(&self, state: MoveModelState, next: &mut Vec<(MoveModelStep, MoveModelState)>) {
+    fn add_handoff_steps(
+        &self,
+        state: MoveModelState,
+        next: &mut Vec<(MoveModelStep, MoveModelState)>,
+    ) {
         // With a constant owner count, a returning node copies its slot regardless of its old data.
-        if self.old.iter().all(|row| row.len() == self.old[0].len()) {
+        if self.old_owners.iter().all(|row| row.len() == self.old_owners[0].len()) {
             return;
         }
-        let keeps = self.keeps[usize::from(state.view)];
-        let each = |nodes: NodeMask| (0..self.path.nodes()).filter(move |at| nodes >> at & 1 == 1);
-        for from in each(state.holds & !keeps & !state.dead) {
-            for to in each(keeps & !state.dead) {
+        let key_owners = self.key_owners[usize::from(state.view)];
+        let each =
+            |nodes: NodeMask| (0..self.history.nodes()).filter(move |at| nodes >> at & 1 == 1);
+        for from in each(state.holders & !key_owners & !state.dead) {
+            for to in each(key_owners & !state.dead) {
                 let mut after =
-                    MoveModelState { holds: state.holds & !(1 << from) | 1 << to, ..state };
+                    MoveModelState { holders: state.holders & !(1 << from) | 1 << to, ..state };
                 after.known_view[from] = state.view;
                 next.push((MoveModelStep::HandOff(from, to), after));
             }
@@ -338,7 +358,7 @@ impl<'a> MoveModel<'a> {
 
     /// Adds the steps of the write and the read. An error is the last step of a read that missed
     /// the write.
-    fn requests(
+    fn add_request_steps(
         &self,
         state: MoveModelState,
         next: &mut Vec<(MoveModelStep, MoveModelState)>,
@@ -354,17 +374,18 @@ impl<'a> MoveModel<'a> {
                 }
             }
             RequestPhase::Writing(view, acks) => {
-                let (targets, wins) = &self.writes[usize::from(view)];
+                let (targets, is_quorum) = &self.writes[usize::from(view)];
                 for node in self.accepting(state, view, targets & !acks) {
                     let acks = acks | 1 << node;
-                    let is_won = wins[usize::from(acks)];
-                    let phase = if is_won {
+                    let is_acked = is_quorum[usize::from(acks)];
+                    let phase = if is_acked {
                         RequestPhase::Acked
                     } else {
                         RequestPhase::Writing(view, acks)
                     };
-                    let after = MoveModelState { phase, holds: state.holds | 1 << node, ..state };
-                    if !is_won || state.dead == 0 || self.is_write_recoverable(after) {
+                    let after =
+                        MoveModelState { phase, holders: state.holders | 1 << node, ..state };
+                    if !is_acked || state.dead == 0 || self.is_write_recoverable(after) {
                         next.push((MoveModelStep::Store(node), after));
                     }
                 }
@@ -378,14 +399,14 @@ impl<'a> MoveModel<'a> {
                     ));
                 }
             }
-            RequestPhase::Reading(view, answers) => {
-                let (targets, wins) = &self.reads[usize::from(view)];
-                for node in self.accepting(state, view, targets & !answers & !state.holds) {
-                    let answers = answers | 1 << node;
-                    if wins[usize::from(answers)] {
+            RequestPhase::Reading(view, responses) => {
+                let (targets, is_quorum) = &self.reads[usize::from(view)];
+                for node in self.accepting(state, view, targets & !responses & !state.holders) {
+                    let responses = responses | 1 << node;
+                    if is_quorum[usize::from(responses)] {
                         return Err(MoveModelStep::EmptyResponse(node));
                     }
-                    let phase = RequestPhase::Reading(view, answers);
+                    let phase = RequestPhase::Reading(view, responses);
                     next.push((
                         MoveModelStep::EmptyResponse(node),
                         MoveModelState { phase, ..state },
@@ -403,10 +424,10 @@ impl<'a> MoveModel<'a> {
         view: u8,
         nodes: NodeMask,
     ) -> impl Iterator<Item = usize> + '_ {
-        (0..self.path.nodes()).filter(move |node| {
+        (0..self.history.nodes()).filter(move |node| {
             let fence = self.last_changed[usize::from(state.known_view[*node])];
-            let lives = !self.rules.dead_nodes_stay_down || state.dead >> node & 1 == 0;
-            nodes >> node & 1 == 1 && lives && (!self.rules.fence || view >= fence)
+            let is_up = !self.rules.dead_nodes_stay_down || state.dead >> node & 1 == 0;
+            nodes >> node & 1 == 1 && is_up && (!self.rules.fence || view >= fence)
         })
     }
 }

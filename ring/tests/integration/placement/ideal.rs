@@ -29,7 +29,7 @@ pub fn plan(
     Placement::plan(members, partitions, replicas, previous.map(Vec::as_slice)).unwrap()
 }
 
-pub fn held(table: &OwnerTable, members: &[Member]) -> Vec<usize> {
+pub fn replica_counts(table: &OwnerTable, members: &[Member]) -> Vec<usize> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for owner in table.iter().flatten() {
         *counts.entry(*owner).or_default() += 1;
@@ -42,7 +42,7 @@ pub fn count(members: &[Member], count_for: impl Fn(NodeId) -> usize) -> Vec<usi
 }
 
 /// Counts the replicas that are on a node that did not own the partition before.
-pub fn moved(before: &OwnerTable, after: &OwnerTable) -> usize {
+pub fn count_moved(before: &OwnerTable, after: &OwnerTable) -> usize {
     let pairs = before.iter().zip(after);
     pairs.map(|(old, new)| new.iter().filter(|node| !old.contains(node)).count()).sum()
 }
@@ -93,11 +93,11 @@ impl ReferencePlacement {
         counts
     }
 
-    pub fn least(&self, zone: usize) -> usize {
+    pub fn min_owners(&self, zone: usize) -> usize {
         self.spreads.iter().map(|spread| spread[zone]).min().unwrap()
     }
 
-    pub fn most(&self, zone: usize) -> usize {
+    pub fn max_owners(&self, zone: usize) -> usize {
         self.spreads.iter().map(|spread| spread[zone]).max().unwrap()
     }
 
@@ -113,7 +113,8 @@ impl ReferencePlacement {
             weights[zone].iter().map(|weight| node(*weight, level)).sum::<f64>()
         };
         let in_zone = |zone: usize, level: f64| {
-            let (least, most) = (self.least(zone) * partitions, self.most(zone) * partitions);
+            let (least, most) =
+                (self.min_owners(zone) * partitions, self.max_owners(zone) * partitions);
             unlimited(zone, level).clamp(least as f64, most as f64)
         };
         let zones = 0..self.zones.len();
@@ -122,7 +123,7 @@ impl ReferencePlacement {
             zones.map(|zone| level(in_zone(zone, all), |level| unlimited(zone, level))).collect();
         let share = |member: &Member| {
             let zone = self.zone(member.id);
-            let rounding = if self.least(zone) == self.most(zone) {
+            let rounding = if self.min_owners(zone) == self.max_owners(zone) {
                 Rounding::WithinZone(zone)
             } else if levels[zone] < all * (1.0 - 1e-9) {
                 Rounding::FullZone(zone)
@@ -138,11 +139,11 @@ impl ReferencePlacement {
     pub fn check_shares(&self, table: &OwnerTable) {
         let total = table.iter().map(Vec::len).sum();
         let shares = self.shares(table.len(), total);
-        for ((member, share), held) in
-            self.members.iter().zip(shares).zip(held(table, &self.members))
+        for ((member, share), count) in
+            self.members.iter().zip(shares).zip(replica_counts(table, &self.members))
         {
-            let difference = (held as f64 - share.replicas).abs();
-            assert!(difference < 1.0, "{} holds {held}, its share is {share:?}", member.id);
+            let difference = (count as f64 - share.replicas).abs();
+            assert!(difference < 1.0, "{} holds {count}, its share is {share:?}", member.id);
         }
     }
 
@@ -150,10 +151,10 @@ impl ReferencePlacement {
     pub fn lowest_maximum(&self, partitions: usize, total: usize) -> usize {
         let zones = || 0..self.zones.len();
         let possible = |cap: usize| {
-            let capacity =
-                zones().map(|zone| (cap * self.sizes[zone]).min(partitions * self.most(zone)));
+            let capacity = zones()
+                .map(|zone| (cap * self.sizes[zone]).min(partitions * self.max_owners(zone)));
             capacity.sum::<usize>() >= total
-                && zones().all(|zone| cap * self.sizes[zone] >= partitions * self.least(zone))
+                && zones().all(|zone| cap * self.sizes[zone] >= partitions * self.min_owners(zone))
         };
         (0..).find(|cap| possible(*cap)).unwrap()
     }
@@ -162,10 +163,11 @@ impl ReferencePlacement {
     pub fn highest_minimum(&self, partitions: usize, total: usize) -> usize {
         let zones = || 0..self.zones.len();
         let possible = |minimum: &usize| {
-            let need =
-                zones().map(|zone| (minimum * self.sizes[zone]).max(partitions * self.least(zone)));
+            let need = zones()
+                .map(|zone| (minimum * self.sizes[zone]).max(partitions * self.min_owners(zone)));
             need.sum::<usize>() <= total
-                && zones().all(|zone| minimum * self.sizes[zone] <= partitions * self.most(zone))
+                && zones()
+                    .all(|zone| minimum * self.sizes[zone] <= partitions * self.max_owners(zone))
         };
         (0..=partitions).take_while(possible).last().unwrap()
     }
@@ -182,10 +184,10 @@ impl ReferencePlacement {
         for (partition, owners) in after.iter().enumerate() {
             for (zone, count) in self.counts(owners).into_iter().enumerate() {
                 let at_zone = hub(partition) + 1 + zone;
-                if count < self.most(zone) {
+                if count < self.max_owners(zone) {
                     edges.push((hub(partition), at_zone, 0));
                 }
-                if count > self.least(zone) {
+                if count > self.min_owners(zone) {
                     edges.push((at_zone, hub(partition), 0));
                 }
             }

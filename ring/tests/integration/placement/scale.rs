@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use atoll_ring::{Member, Partitions, Placement};
 
 use crate::placement::ideal::{
-    OwnerTable, ReferencePlacement, Rounding, check_slots_retained, check_valid, held, member,
-    moved, plan,
+    OwnerTable, ReferencePlacement, Rounding, check_slots_retained, check_valid, count_moved,
+    member, plan, replica_counts,
 };
 
 /// The parameters of a test cluster with zones of about equal size.
@@ -93,22 +93,22 @@ impl ClusterShape {
     ) -> (ReferencePlacement, usize) {
         let ideal = check_valid(members, self.partitions(), self.replicas, after);
         ideal.check_shares(after);
-        let bound = self.bound(&ideal, &held(before, members));
+        let bound = self.lower_bound(&ideal, &replica_counts(before, members));
         (ideal, bound)
     }
 
     /// Returns the lower bound `sum(max(0, quota - held))`. A quota is the share rounded down or
     /// up, and nodes that already hold the higher count are rounded up first.
-    fn bound(self, ideal: &ReferencePlacement, held: &[usize]) -> usize {
+    fn lower_bound(self, ideal: &ReferencePlacement, current: &[usize]) -> usize {
         let shares = ideal.shares(self.partitions(), self.partitions() * self.replicas);
         let mut pools: BTreeMap<Rounding, RoundingPool> = BTreeMap::new();
-        for (share, held) in shares.iter().zip(held) {
+        for (share, current) in shares.iter().zip(current) {
             let pool = pools.entry(share.rounding).or_default();
             let rounded_down = (share.replicas + 1e-6).floor();
             let fraction = (share.replicas - rounded_down).max(0.0);
-            pool.gains += (rounded_down as usize).saturating_sub(*held);
+            pool.gains += (rounded_down as usize).saturating_sub(*current);
             pool.fractions += fraction;
-            pool.hold_more += usize::from(fraction > 1e-6 && *held > rounded_down as usize);
+            pool.hold_more += usize::from(fraction > 1e-6 && *current > rounded_down as usize);
         }
         let (mut gains, mut to_round_up, mut hold_more) = (0, 0.0, 0);
         for (rounding, pool) in pools {
@@ -140,7 +140,7 @@ impl ClusterShape {
             let after = self.plan(&members, Some(&before));
             let (ideal, bound) = self.check_even(&members, &before, &after);
             check_slots_retained(&before, &after);
-            let moved = moved(&before, &after);
+            let moved = count_moved(&before, &after);
             let percent = percent_above(moved, bound);
             let ClusterShape { nodes, replicas, zones, weights } = self;
             println!(
@@ -212,8 +212,8 @@ fn at_scale_1000_nodes_move_near_the_lower_bound() {
 #[test]
 fn at_scale_tight_zones_still_use_the_fewest_moves() {
     for (replicas, zones) in [(3, 2), (3, 4), (5, 3), (5, 4), (5, 6)] {
-        let scale = ClusterShape { nodes: 100, replicas, zones, weights: Weights::Equal };
-        for (ideal, before, after) in scale.check_changes(60.0) {
+        let shape = ClusterShape { nodes: 100, replicas, zones, weights: Weights::Equal };
+        for (ideal, before, after) in shape.check_changes(60.0) {
             assert!(!ideal.has_cheaper_solution(&before, &after));
         }
     }
@@ -230,16 +230,16 @@ fn at_scale_random_changes_do_not_degrade_placement() {
         (3, 3, Weights::Varied),
         (4, 5, Weights::Varied),
     ] {
-        let scale = ClusterShape { nodes: 100, replicas: 3, zones, weights };
+        let shape = ClusterShape { nodes: 100, replicas: 3, zones, weights };
         let mut rng = PlacementRng(seed);
-        let mut members = scale.members();
-        let mut before = scale.plan(&members, None);
-        let (mut moved_in_all, mut bound_in_all) = (0, 0);
+        let mut members = shape.members();
+        let mut before = shape.plan(&members, None);
+        let (mut total_moved, mut total_bound) = (0, 0);
         for number in 1..=30 {
             match rng.below(3) {
                 0 => {
                     for extra in 0..=rng.below(4) {
-                        members.push(scale.member(1000 + 10 * number + extra));
+                        members.push(shape.member(1000 + 10 * number + extra));
                     }
                 }
                 1 => {
@@ -252,24 +252,24 @@ fn at_scale_random_changes_do_not_degrade_placement() {
                     members[index].weight = 1 + rng.below(8) as u32;
                 }
             }
-            let after = scale.plan(&members, Some(&before));
-            let (ideal, bound) = scale.check_even(&members, &before, &after);
+            let after = shape.plan(&members, Some(&before));
+            let (ideal, bound) = shape.check_even(&members, &before, &after);
             check_slots_retained(&before, &after);
-            let moved = moved(&before, &after);
+            let moved = count_moved(&before, &after);
             assert!(
                 percent_above(moved, bound) <= 5.0 || !ideal.has_cheaper_solution(&before, &after),
                 "{number}: moved {moved}, bound {bound}"
             );
-            moved_in_all += moved;
-            bound_in_all += bound;
+            total_moved += moved;
+            total_bound += bound;
             before = after;
         }
         println!(
             "30 changes from 100 to {} nodes, {zones} zones, {weights:?} weights: moved \
-             {moved_in_all}, bound {bound_in_all}",
+             {total_moved}, bound {total_bound}",
             members.len()
         );
-        assert!(percent_above(moved_in_all, bound_in_all) <= 5.0);
+        assert!(percent_above(total_moved, total_bound) <= 5.0);
     }
 }
 
@@ -277,11 +277,11 @@ fn at_scale_random_changes_do_not_degrade_placement() {
 #[test]
 fn at_scale_the_order_of_members_does_not_matter() {
     for nodes in [100, 1000] {
-        let scale = ClusterShape { nodes, replicas: 3, zones: 3, weights: Weights::Varied };
-        let members = scale.members();
-        let fresh = scale.plan(&members, None);
-        let (_, fewer) = scale.changes().swap_remove(5);
-        let after = scale.plan(&fewer, Some(&fresh));
+        let shape = ClusterShape { nodes, replicas: 3, zones: 3, weights: Weights::Varied };
+        let members = shape.members();
+        let fresh = shape.plan(&members, None);
+        let (_, fewer) = shape.changes().swap_remove(5);
+        let after = shape.plan(&fewer, Some(&fresh));
         let mut rng = PlacementRng(7);
         let mut shuffled = |mut members: Vec<Member>| {
             for index in (1..members.len()).rev() {
@@ -289,9 +289,9 @@ fn at_scale_the_order_of_members_does_not_matter() {
             }
             members
         };
-        assert_eq!(scale.plan(&shuffled(members), None), fresh);
+        assert_eq!(shape.plan(&shuffled(members), None), fresh);
         let Placement { table, .. } =
-            plan(&shuffled(fewer), scale.partitions() as u32, scale.replicas as u8, Some(&fresh));
+            plan(&shuffled(fewer), shape.partitions() as u32, shape.replicas as u8, Some(&fresh));
         assert_eq!(table, after);
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
         let is_stored = history
             .replicas
             .get(&write.key)
-            .is_some_and(|replicas| replicas.iter().any(|h| h.owner));
+            .is_some_and(|replicas| replicas.iter().any(|replica| replica.owner));
         if !is_stored && missing.insert(write.key) {
             findings.add(Property::Convergence, history.key_of(write), &[write.op], || {
                 "the write took effect, but no owner has a record of the key".to_owned()
@@ -67,8 +67,8 @@ fn check_key(name: Option<&str>, replicas: &[RegisterReplica], findings: &mut Fi
             }
             Some(_) => {}
         }
-        let known = merged_context(std::iter::once(record), findings);
-        for (value, _) in record.values.iter().filter(|(_, dot)| !known.contains(*dot)) {
+        let context = merged_context(std::iter::once(record), findings);
+        for (value, _) in record.values.iter().filter(|(_, dot)| !context.contains(*dot)) {
             findings.add(Property::Convergence, name, &[*value], || {
                 format!("node {node} holds the value, but its context lacks the value's dot")
             });

@@ -58,7 +58,7 @@ impl DotTracker {
         let entry = &history.entries[write];
         let (node, incarnation, counter) = dot;
         let first = *self.first.entry(write).or_insert(dot);
-        if first != dot && !may_be_repeated(&entry.reply) && self.reported.insert((write, dot)) {
+        if first != dot && !may_be_duplicated(&entry.reply) && self.reported.insert((write, dot)) {
             findings.add(Property::DotsUnique, history.key_of(entry), &[entry.op], || {
                 format!(
                     "the write has two dots, {first:?} and {dot:?}, although its outcome is known"
@@ -75,7 +75,7 @@ impl DotTracker {
     }
 }
 
-fn may_be_repeated(reply: &RegisterReply) -> bool {
+fn may_be_duplicated(reply: &RegisterReply) -> bool {
     match reply {
         RegisterReply::NoResponse
         | RegisterReply::Failed {

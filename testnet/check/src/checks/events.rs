@@ -11,15 +11,15 @@ use crate::{
 };
 
 pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
-    let mut known = BTreeMap::new();
+    let mut contexts = BTreeMap::new();
     for (key, replicas) in &history.replicas {
         let owners = replicas.iter().filter(|record| record.owner && record.readable);
-        known.insert(*key, merged_context(owners, findings));
+        contexts.insert(*key, merged_context(owners, findings));
     }
     for write in &history.entries {
         findings.step();
         let Some(dot) = write.dot().filter(|_| write.is_certain()) else { continue };
-        if !known.get(&write.key).is_some_and(|known| known.contains(dot)) {
+        if !contexts.get(&write.key).is_some_and(|context| context.contains(dot)) {
             let description = || format!("no owner's context contains its dot {dot:?}");
             findings.add(Property::DotsRetained, history.key_of(write), &[write.op], description);
         }

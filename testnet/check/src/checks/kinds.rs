@@ -105,21 +105,21 @@ fn check_final_state(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findin
                 != (first.digest, &first.fields, &first.context)
         };
         if let Some(other) = owners.find(differs) {
-            let (one, two) = (first.node, other.node);
+            let (first_node, other_node) = (first.node, other.node);
             findings.add(Property::Convergence, Some(name), &[], || {
                 let (first_fields, other_fields) = (&first.fields, &other.fields);
                 format!(
-                    "the states or contexts differ: node {one} holds {first_fields:?} and node \
-                     {two} holds {other_fields:?}"
+                    "the states or contexts differ: node {first_node} holds {first_fields:?} and node \
+                     {other_node} holds {other_fields:?}"
                 )
             });
         }
     }
     let owners = key.replicas.iter().filter(|replica| replica.owner && replica.readable);
-    let known = DotRanges::from_ranges(owners.flat_map(|replica| &replica.context));
+    let context = DotRanges::from_ranges(owners.flat_map(|replica| &replica.context));
     for request in key.requests.iter().filter(|request| request.is_certain()) {
         findings.step();
-        if request.dot().is_some_and(|dot| !known.contains(dot)) {
+        if request.dot().is_some_and(|dot| !context.contains(dot)) {
             let description = || "no owner's context contains its dot".to_owned();
             findings.add(Property::DotsRetained, Some(name), &[request.op], description);
         }
@@ -167,8 +167,8 @@ struct Removals<'a> {
     all: Vec<(&'a CrdtEntry, u64)>,
     /// The union of the contexts of removals that may have applied, and of those that certainly
     /// did.
-    seen: DotRanges,
-    certain: DotRanges,
+    possibly_observed: DotRanges,
+    certainly_observed: DotRanges,
     /// Removals without a context: the two that ended last, and the last certain one for each
     /// consistency level.
     last_without_context: Vec<(u64, u64)>,
@@ -177,18 +177,20 @@ struct Removals<'a> {
 
 impl<'a> Removals<'a> {
     fn new(requests: impl Iterator<Item = &'a CrdtEntry>) -> Self {
-        let maybe: Vec<&CrdtEntry> =
+        let possibly_applied: Vec<&CrdtEntry> =
             requests.filter(|request| request.may_have_applied()).collect();
         let union = |predicate: &dyn Fn(&CrdtEntry) -> bool| {
-            let requests = maybe.iter().filter(|request| predicate(request));
+            let requests = possibly_applied.iter().filter(|request| predicate(request));
             let parts: Vec<_> = requests
                 .filter_map(|request| request.context.as_ref())
                 .flat_map(DotRanges::parts)
                 .collect();
             DotRanges::from_ranges(&parts)
         };
-        let (seen, certain) = (union(&|_| true), union(&CrdtEntry::is_certain));
-        let without_context = || maybe.iter().copied().filter(|request| request.context.is_none());
+        let (possibly_observed, certainly_observed) =
+            (union(&|_| true), union(&CrdtEntry::is_certain));
+        let without_context =
+            || possibly_applied.iter().copied().filter(|request| request.context.is_none());
         let mut last_without_context: Vec<(u64, u64)> =
             without_context().map(|request| (request.ended, request.op)).collect();
         last_without_context.sort_unstable();
@@ -198,40 +200,40 @@ impl<'a> Removals<'a> {
             .map(|request| ((request.levels.n, request.levels.need), request))
             .collect();
         let mut latest = 0;
-        let all = maybe.iter().map(|request| {
+        let all = possibly_applied.iter().map(|request| {
             latest = latest.max(request.ended);
             (*request, latest)
         });
         Removals {
             all: all.collect(),
-            seen,
-            certain,
+            possibly_observed,
+            certainly_observed,
             last_without_context,
             certain_without_context,
         }
     }
 
     /// Returns true if a removal other than `change` itself may have observed `change`.
-    fn may_have_seen(&self, change: &CrdtEntry) -> bool {
+    fn may_have_observed(&self, change: &CrdtEntry) -> bool {
         let without_context =
             |(ended, op): &(u64, u64)| *op != change.op && *ended > change.started;
         self.last_without_context.iter().any(without_context)
             || match change.dot() {
-                Some(dot) => self.seen.contains(dot),
+                Some(dot) => self.possibly_observed.contains(dot),
                 None => self.all.last().is_some_and(|(_, ended)| *ended > change.started),
             }
     }
 
     /// Returns true if a certain removal certainly observed `change`.
-    fn have_seen(&self, change: &CrdtEntry) -> bool {
+    fn have_observed(&self, change: &CrdtEntry) -> bool {
         self.context_covers(change)
-            || self.certain_without_context.values().any(|removal| removal.has_seen(change))
+            || self.certain_without_context.values().any(|removal| removal.has_observed(change))
     }
 
     /// Returns true if the explicit context of a certain removal covers `change`. Ignores removals
     /// that read first.
     fn context_covers(&self, change: &CrdtEntry) -> bool {
-        change.dot().is_some_and(|dot| self.certain.contains(dot))
+        change.dot().is_some_and(|dot| self.certainly_observed.contains(dot))
     }
 
     /// Returns true if a removal started before `until` and ended after `since`.

@@ -16,11 +16,11 @@ use crate::{
 };
 
 pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
-    let alive = alive(history, findings);
-    let covered = SupersededValues::new(history, findings, |index| {
+    let surviving = surviving_puts(history, findings);
+    let superseded = SupersededValues::new(history, findings, |index| {
         let entry = &history.entries[index];
         let has_effect = match entry.operation {
-            RegisterOperation::Put => entry.is_certain() || alive.contains(&index),
+            RegisterOperation::Put => entry.is_certain() || surviving.contains(&index),
             RegisterOperation::Delete => true,
             RegisterOperation::Get => false,
         };
@@ -33,7 +33,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
     for (index, entry) in history.entries.iter().enumerate() {
         findings.step();
         let must_survive = entry.operation == RegisterOperation::Put && entry.is_certain();
-        if must_survive && !alive.contains(&index) && covered.value(index).is_none() {
+        if must_survive && !surviving.contains(&index) && superseded.value(index).is_none() {
             findings.add(Property::NoLostWrites, history.key_of(entry), &[entry.op], || {
                 "no replica has the value, and no write that superseded it took effect".to_owned()
             });
@@ -42,15 +42,15 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 }
 
 /// Returns the puts whose values an owner holds in the final state.
-fn alive(history: &HistoryIndex, findings: &mut Findings) -> BTreeSet<EntryIndex> {
-    let mut alive = BTreeSet::new();
+fn surviving_puts(history: &HistoryIndex, findings: &mut Findings) -> BTreeSet<EntryIndex> {
+    let mut surviving = BTreeSet::new();
     for (key, replicas) in &history.replicas {
         for record in replicas.iter().filter(|record| record.owner && record.readable) {
             for (value, _) in &record.values {
                 findings.step();
-                alive.extend(history.writer(*key, *value));
+                surviving.extend(history.writer(*key, *value));
             }
         }
     }
-    alive
+    surviving
 }

@@ -58,8 +58,8 @@ fn visibility_times(
     visible_since
 }
 
-fn quorums_overlap(owners: u8, entry: &RegisterEntry, (n, answers): (u8, u8)) -> bool {
-    owners > 0 && u16::from(owners) + u16::from(answers) > u16::from(entry.levels.n.max(n))
+fn quorums_overlap(owners: u8, entry: &RegisterEntry, (n, read_owners): (u8, u8)) -> bool {
+    owners > 0 && u16::from(owners) + u16::from(read_owners) > u16::from(entry.levels.n.max(n))
 }
 
 /// Returns the minimum number of owners that have an acknowledged write on stable storage. In the
@@ -77,7 +77,7 @@ struct ReadClass<'a> {
 
 impl ReadClass<'_> {
     fn check(&self, replaceable: &ReplacementTimes, findings: &mut Findings) {
-        let covered =
+        let superseded =
             SupersededValues::new(self.history, findings, |index| self.visible_since[index]);
         let mut required: BTreeMap<usize, BTreeSet<(EventTime, EntryIndex)>> = BTreeMap::new();
         for (now, (index, is_end)) in self.history.timeline.iter().copied().enumerate() {
@@ -100,8 +100,8 @@ impl ReadClass<'_> {
                     if (entry.levels.n, entry.levels.owners) == self.class
                         && entry.is_successful_read()
                     {
-                        self.must_see(entry, required, findings);
-                        self.must_not_see(entry, &covered, findings);
+                        self.check_required_values(entry, required, findings);
+                        self.check_superseded_values(entry, &superseded, findings);
                     }
                     let is_durable = entry.levels.blocking && !entry.is_exempt;
                     for (value, _) in entry.read_values().iter().filter(|_| is_durable) {
@@ -119,7 +119,7 @@ impl ReadClass<'_> {
         }
     }
 
-    fn must_see(
+    fn check_required_values(
         &self,
         read: &RegisterEntry,
         required: &BTreeSet<(EventTime, EntryIndex)>,
@@ -148,16 +148,16 @@ impl ReadClass<'_> {
         }
     }
 
-    fn must_not_see(
+    fn check_superseded_values(
         &self,
         read: &RegisterEntry,
-        covered: &SupersededValues,
+        superseded: &SupersededValues,
         findings: &mut Findings,
     ) {
         for pair in read.read_values() {
             findings.step();
             let Some((since, by)) =
-                covered.value_with_dot(*pair).filter(|(since, _)| *since < read.started)
+                superseded.value_with_dot(*pair).filter(|(since, _)| *since < read.started)
             else {
                 continue;
             };

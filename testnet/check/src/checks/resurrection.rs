@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
-    let covered = SupersededValues::new(history, findings, |index| {
+    let superseded = SupersededValues::new(history, findings, |index| {
         if history.entries[index].is_certain() { (0, index) } else { UNKNOWN }
     });
     for replicas in history.replicas.values() {
@@ -21,7 +21,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
             for pair in &record.values {
                 findings.step();
                 let Some((_, by)) =
-                    covered.value_with_dot(*pair).filter(|_| reported.insert(*pair))
+                    superseded.value_with_dot(*pair).filter(|_| reported.insert(*pair))
                 else {
                     continue;
                 };
@@ -77,8 +77,9 @@ fn superseded_siblings(
     let present: BTreeSet<(ValueId, HistoryDot)> = state.iter().copied().collect();
     let mut sources: BTreeSet<EntryIndex> = BTreeSet::new();
     for (by, _) in state {
-        let writer = history.writer(key, *by).and_then(|put| history.entries[put].context_from);
-        let Some(source) = writer.filter(|source| sources.insert(*source)) else { continue };
+        let context_from =
+            history.writer(key, *by).and_then(|put| history.entries[put].context_from);
+        let Some(source) = context_from.filter(|source| sources.insert(*source)) else { continue };
         for pair in directly_observed(history, source) {
             findings.step();
             if present.contains(&pair) {

@@ -25,13 +25,13 @@ pub(crate) fn check_read_your_writes(
         let entry = &history.entries[index];
         match (entry.operation, is_end) {
             (RegisterOperation::Put | RegisterOperation::Delete, false) => {
-                tracker.replace(entry, findings)
+                tracker.release_superseded(entry, findings)
             }
             _ if !is_guaranteed(entry.session) => {}
             (RegisterOperation::Put | RegisterOperation::Delete, true)
                 if entry.dot().is_some() && !entry.is_exempt =>
             {
-                tracker.learn(entry, index, now, findings);
+                tracker.record_observed(entry, index, now, findings);
             }
             (RegisterOperation::Get, true) => tracker.check(entry, findings),
             (RegisterOperation::Get, false)
@@ -51,12 +51,12 @@ pub(crate) fn check_monotonic_reads(
         let entry = &history.entries[index];
         match (entry.operation, is_end) {
             (RegisterOperation::Put | RegisterOperation::Delete, false) => {
-                tracker.replace(entry, findings)
+                tracker.release_superseded(entry, findings)
             }
             (RegisterOperation::Get, true) if is_guaranteed(entry.session) => {
                 tracker.check(entry, findings);
                 for put in returned_puts(history, entry) {
-                    tracker.learn(entry, put, now, findings);
+                    tracker.record_observed(entry, put, now, findings);
                 }
             }
             (RegisterOperation::Get, true | false)
@@ -85,7 +85,7 @@ struct SessionObligationTracker<'a> {
 
 #[derive(Default)]
 struct SessionObligations {
-    learned: BTreeSet<EntryIndex>,
+    observed: BTreeSet<EntryIndex>,
     required: BTreeSet<(EventTime, EntryIndex)>,
     forbidden: BTreeMap<(ValueId, HistoryDot), (EventTime, EntryIndex)>,
 }
@@ -103,7 +103,7 @@ impl<'a> SessionObligationTracker<'a> {
     }
 
     /// Records that the session of `entry` has observed this write.
-    fn learn(
+    fn record_observed(
         &mut self,
         entry: &RegisterEntry,
         write: EntryIndex,
@@ -111,15 +111,15 @@ impl<'a> SessionObligationTracker<'a> {
         findings: &mut Findings,
     ) {
         let obligations = self.by_session.entry((entry.session, entry.key)).or_default();
-        if !obligations.learned.insert(write) {
+        if !obligations.observed.insert(write) {
             return;
         }
-        let known = &self.history.entries[write];
-        if known.operation == RegisterOperation::Put && self.replaceable.since(write) > now {
+        let write_entry = &self.history.entries[write];
+        if write_entry.operation == RegisterOperation::Put && self.replaceable.since(write) > now {
             obligations.required.insert((now, write));
             self.sessions_by_put.entry(write).or_default().push((entry.session, now));
         }
-        for pair in known
+        for pair in write_entry
             .context_from
             .map(|source| directly_observed(self.history, source))
             .unwrap_or_default()
@@ -129,7 +129,7 @@ impl<'a> SessionObligationTracker<'a> {
         }
     }
 
-    fn replace(&mut self, write: &RegisterEntry, findings: &mut Findings) {
+    fn release_superseded(&mut self, write: &RegisterEntry, findings: &mut Findings) {
         for put in self.replaceable.first_replaced_by(self.history, write) {
             for (session, since) in self.sessions_by_put.remove(&put).unwrap_or_default() {
                 findings.step();
@@ -218,15 +218,16 @@ pub(crate) fn check_monotonic_writes(
                         findings,
                     );
                     if let Some(first) = survivor.filter(|first| !returned.contains(first)) {
-                        let (one, two) = (history.entries[first].op, history.entries[*put].op);
-                        let operations = [entry.op, one, two];
+                        let (earlier_op, later_op) =
+                            (history.entries[first].op, history.entries[*put].op);
+                        let operations = [entry.op, earlier_op, later_op];
                         findings.add(
                             Property::MonotonicWrites,
                             history.key_of(entry),
                             &operations,
                             || {
                                 format!(
-                                    "the read returned {two} but not {one}, which the same session \
+                                    "the read returned {later_op} but not {earlier_op}, which the same session \
                                      wrote earlier"
                                 )
                             },
@@ -236,15 +237,15 @@ pub(crate) fn check_monotonic_writes(
                     for pair in source.map(|s| directly_observed(history, s)).unwrap_or_default() {
                         findings.step();
                         if pairs.contains(&pair) {
-                            let two = history.entries[*put].op;
-                            let operations = [entry.op, pair.0, two];
+                            let later_op = history.entries[*put].op;
+                            let operations = [entry.op, pair.0, later_op];
                             findings.add(
                                 Property::MonotonicWrites,
                                 history.key_of(entry),
                                 &operations,
                                 || {
                                     format!(
-                                        "the read returned {two} and also {}, which the same \
+                                        "the read returned {later_op} and also {}, which the same \
                                          session had already superseded",
                                         pair.0
                                     )
@@ -319,15 +320,15 @@ pub(crate) fn check_writes_follow_reads(
                             !returned.contains(put) && replaceable.since(*put) > now
                         };
                         if earlier.as_ref().is_some_and(is_missing) {
-                            let two = history.entries[*put].op;
-                            let operations = [entry.op, *value, two];
+                            let later_op = history.entries[*put].op;
+                            let operations = [entry.op, *value, later_op];
                             findings.add(
                                 Property::WritesFollowReads,
                                 history.key_of(entry),
                                 &operations,
                                 || {
                                     format!(
-                                        "the read returned {two} but not {value}, which that \
+                                        "the read returned {later_op} but not {value}, which that \
                                          write's session had read earlier"
                                     )
                                 },

@@ -43,14 +43,14 @@ impl ObservedState {
 
 /// Generates an operation on a key. `below(n)` must return a random number in `0..n`.
 pub fn random_operation(
-    is_counted: bool,
+    is_counter: bool,
     observed: Option<ObservedState>,
     mut below: impl FnMut(u64) -> u64,
 ) -> StrongOperation {
     if below(1000) < 350 {
         return StrongOperation::Get;
     }
-    if is_counted {
+    if is_counter {
         return StrongOperation::Add([1, 1, 2][below(3) as usize]);
     }
     let only_if = match (below(10), observed) {
@@ -64,11 +64,11 @@ pub fn random_operation(
 
 /// Generates one operation of a transaction.
 pub fn random_transaction_part(
-    is_counted: bool,
+    is_counter: bool,
     observed: Option<ObservedState>,
     below: impl FnMut(u64) -> u64,
 ) -> StrongOperation {
-    match (random_operation(is_counted, observed, below), observed) {
+    match (random_operation(is_counter, observed, below), observed) {
         (StrongOperation::Get, Some(observed)) => {
             StrongOperation::Check(StrongPrecondition::Revision(observed.revision))
         }
@@ -78,17 +78,17 @@ pub fn random_transaction_part(
 }
 
 /// Converts an operation to the change that is sent, or `None` if it changes nothing.
-pub fn change(op: i64, operation: StrongOperation) -> Option<Operation> {
+pub fn to_operation(op: i64, operation: StrongOperation) -> Option<Operation> {
     Some(match operation {
         StrongOperation::Get | StrongOperation::Check(_) => return None,
-        StrongOperation::Put(_) => Operation::Put { value: bytes(op), expires_ms: None },
+        StrongOperation::Put(_) => Operation::Put { value: encode_number(op), expires_ms: None },
         StrongOperation::Delete(_) => Operation::Clear,
         StrongOperation::Add(by) => Operation::Increment(Increment::Once(by)),
     })
 }
 
 /// Returns the operation's precondition.
-pub fn condition(operation: StrongOperation) -> ChangeCondition {
+pub fn to_condition(operation: StrongOperation) -> ChangeCondition {
     let only_if = match operation {
         StrongOperation::Put(only_if)
         | StrongOperation::Delete(only_if)
@@ -99,12 +99,12 @@ pub fn condition(operation: StrongOperation) -> ChangeCondition {
         StrongPrecondition::Always => ChangeCondition::None,
         StrongPrecondition::Revision(revision) => ChangeCondition::Revision(revision),
         StrongPrecondition::Absent => ChangeCondition::Absent,
-        StrongPrecondition::Value(value) => ChangeCondition::value(&bytes(value)),
+        StrongPrecondition::Value(value) => ChangeCondition::value(&encode_number(value)),
     }
 }
 
 /// Encodes a number as a value. Some values are padded with zeros to make them large.
-fn bytes(number: i64) -> Bytes {
+fn encode_number(number: i64) -> Bytes {
     let width = [0, 0, 40, 1000, 8000][number.rem_euclid(5) as usize];
     format!("{number:0width$}").into()
 }
@@ -113,7 +113,7 @@ fn bytes(number: i64) -> Bytes {
 ///
 /// # Panics
 /// If the value is not a number. Only the workload writes these keys.
-pub fn number(value: &[u8]) -> i64 {
+pub fn decode_number(value: &[u8]) -> i64 {
     let text = std::str::from_utf8(value).ok();
     text.and_then(|text| text.parse().ok()).expect("clients write numbers")
 }

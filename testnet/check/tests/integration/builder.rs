@@ -94,10 +94,10 @@ impl HistoryBuilder {
 
     /// Ends the history. Owners 1 to 3 hold these values, with dots 1 to `up_to` of node 1 as their
     /// context.
-    pub fn all_hold(&mut self, values: &[(ValueId, HistoryDot)], up_to: u64) -> &mut Self {
+    pub fn converge_on(&mut self, values: &[(ValueId, HistoryDot)], up_to: u64) -> &mut Self {
         self.converged();
         for node in 1..=3 {
-            self.holds(node, values, up_to);
+            self.add_replica(node, values, up_to);
         }
         self
     }
@@ -106,7 +106,7 @@ impl HistoryBuilder {
         self.events.push(HistoryEvent::Converged { at_us: self.events.len() as u64 });
     }
 
-    pub fn holds(&mut self, node: u32, values: &[(ValueId, HistoryDot)], up_to: u64) {
+    pub fn add_replica(&mut self, node: u32, values: &[(ValueId, HistoryDot)], up_to: u64) {
         self.events.push(HistoryEvent::Replica(replica(node, values, up_to)));
     }
 }

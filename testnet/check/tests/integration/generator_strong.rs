@@ -2,7 +2,7 @@
 
 use atoll_antientropy::Operation;
 use atoll_check::{
-    generator::strong::{change, number},
+    generator::strong::{decode_number, to_operation},
     history::strong::{StrongOperation, StrongPrecondition},
 };
 
@@ -10,10 +10,10 @@ use atoll_check::{
 fn put_value_decodes_to_its_operation_id() {
     for op in (1..50).chain([i64::MAX]) {
         let Some(Operation::Put { value, .. }) =
-            change(op, StrongOperation::Put(StrongPrecondition::Always))
+            to_operation(op, StrongOperation::Put(StrongPrecondition::Always))
         else {
             panic!("expected a put")
         };
-        assert_eq!(number(&value), op);
+        assert_eq!(decode_number(&value), op);
     }
 }

@@ -69,7 +69,7 @@ impl CrdtHistoryBuilder {
         op
     }
 
-    fn answer(&mut self, op: Op, reply: CrdtReply) {
+    fn respond(&mut self, op: Op, reply: CrdtReply) {
         let at_us = self.events.len() as u64;
         self.events.push(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us, reply }));
     }
@@ -92,26 +92,26 @@ impl CrdtHistoryBuilder {
         counter: u64,
     ) -> Op {
         let op = self.request(session, Self::at(path, action), context);
-        self.answer(op, CrdtReply::Stored { dot: dot(counter) });
+        self.respond(op, CrdtReply::Stored { dot: dot(counter) });
         op
     }
 
     /// Records a failed update.
-    fn fails(
+    fn failed_change(
         &mut self,
         action: CrdtAction,
         context: Option<ContextRanges>,
         effect: FailureEffect,
     ) -> Op {
         let op = self.request(1, Self::at("", action), context);
-        self.answer(op, CrdtReply::Failed { effect, code: "quorum lost".into() });
+        self.respond(op, CrdtReply::Failed { effect, code: "quorum lost".into() });
         op
     }
 
     fn read(&mut self, session: u32, value: Option<CrdtValue>, counters: &[u64]) -> Op {
         let op = self.request(session, Vec::new(), None);
         let value = value.into_iter().map(|value| (String::new(), value)).collect();
-        self.answer(op, CrdtReply::Found { fields: value, context: context_of(counters) });
+        self.respond(op, CrdtReply::Found { fields: value, context: context_of(counters) });
         op
     }
 
@@ -132,10 +132,10 @@ impl CrdtHistoryBuilder {
     }
 
     fn verdict(&self) -> CheckResult {
-        let settled = HistoryEvent::Converged { at_us: self.events.len() as u64 };
+        let converged = HistoryEvent::Converged { at_us: self.events.len() as u64 };
         let mut events = vec![HistoryEvent::Format(6), HistoryEvent::InSession { session: 9 }];
         events.extend(self.events.iter().cloned());
-        events.push(settled);
+        events.push(converged);
         events.extend(self.final_state.iter().cloned());
         verdict(&events)
     }
@@ -145,21 +145,21 @@ impl CrdtHistoryBuilder {
 /// properties.
 fn violations(
     build: impl FnOnce(&mut CrdtHistoryBuilder),
-    end: Option<CrdtValue>,
+    final_value: Option<CrdtValue>,
     counters: &[u64],
 ) -> Vec<Property> {
-    violations_at("", build, end, counters)
+    violations_at("", build, final_value, counters)
 }
 
 fn violations_at(
     path: &str,
     build: impl FnOnce(&mut CrdtHistoryBuilder),
-    end: Option<CrdtValue>,
+    final_value: Option<CrdtValue>,
     counters: &[u64],
 ) -> Vec<Property> {
     let mut builder = CrdtHistoryBuilder::default();
     build(&mut builder);
-    (1..=3).for_each(|node| builder.add_replica(node, path, end.clone(), counters));
+    (1..=3).for_each(|node| builder.add_replica(node, path, final_value.clone(), counters));
     violated(&builder.verdict())
 }
 
@@ -168,9 +168,9 @@ fn counter_must_include_each_increment_exactly_once() {
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(count(1, 5), None, 1);
         builder.change(CrdtAction::Once(2), None, 2);
-        builder.fails(count(2, 8), None, FailureEffect::Unknown);
-        builder.fails(CrdtAction::Once(10), None, FailureEffect::Unknown);
-        builder.fails(CrdtAction::Once(100), None, FailureEffect::NotApplied);
+        builder.failed_change(count(2, 8), None, FailureEffect::Unknown);
+        builder.failed_change(CrdtAction::Once(10), None, FailureEffect::Unknown);
+        builder.failed_change(CrdtAction::Once(100), None, FailureEffect::NotApplied);
     };
     // Increments with an unknown outcome may or may not be included.
     for value in [7, 10, 17, 20] {
@@ -182,7 +182,7 @@ fn counter_must_include_each_increment_exactly_once() {
     }
     // The session's next increment makes the unknown one certain.
     let build = |builder: &mut CrdtHistoryBuilder| {
-        builder.fails(count(1, 5), None, FailureEffect::Unknown);
+        builder.failed_change(count(1, 5), None, FailureEffect::Unknown);
         builder.change(count(2, 6), None, 2);
         builder.change(count(2, 6), None, 3); // retried on another node
     };
@@ -262,10 +262,10 @@ fn additions_win_over_removals_that_have_not_seen_them() {
     // The removal did not observe the second addition, which may have superseded the first.
     assert_eq!(violations(build, Some(elements(&["x"])), &[1, 2, 3]), []);
     assert_eq!(violations(build, Some(elements(&[])), &[1, 2, 3]), [Property::NoLostWrites]);
-    let back = violations(build, Some(elements(&["x", "y"])), &[1, 2, 3]);
-    assert_eq!(back, [Property::NoResurrection]);
-    let known = violations(build, Some(elements(&["x"])), &[1, 2]);
-    assert_eq!(known, [Property::DotsRetained]);
+    let resurrected = violations(build, Some(elements(&["x", "y"])), &[1, 2, 3]);
+    assert_eq!(resurrected, [Property::NoResurrection]);
+    let missing_dot = violations(build, Some(elements(&["x"])), &[1, 2]);
+    assert_eq!(missing_dot, [Property::DotsRetained]);
 }
 
 /// A removal without a context reads first. It removes additions acknowledged before it started,
@@ -274,9 +274,9 @@ fn additions_win_over_removals_that_have_not_seen_them() {
 fn removal_without_context_may_remove_concurrent_additions() {
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(add(&["old"]), None, 1);
-        let beside = builder.request(2, CrdtHistoryBuilder::at("", add(&["beside"])), None);
+        let concurrent = builder.request(2, CrdtHistoryBuilder::at("", add(&["beside"])), None);
         builder.change(remove(&["old", "beside", "new"]), None, 2);
-        builder.answer(beside, CrdtReply::Stored { dot: dot(3) });
+        builder.respond(concurrent, CrdtReply::Stored { dot: dot(3) });
         builder.change(add(&["new"]), None, 4);
     };
     for end in [&["beside", "new"][..], &["new"]] {
@@ -284,21 +284,21 @@ fn removal_without_context_may_remove_concurrent_additions() {
     }
     let lost = violations(build, Some(elements(&["beside"])), &[1, 2, 3, 4]);
     assert_eq!(lost, [Property::NoLostWrites]);
-    let back = violations(build, Some(elements(&["new", "old"])), &[1, 2, 3, 4]);
-    assert_eq!(back, [Property::NoResurrection]);
+    let resurrected = violations(build, Some(elements(&["new", "old"])), &[1, 2, 3, 4]);
+    assert_eq!(resurrected, [Property::NoResurrection]);
 }
 
 #[test]
 fn elements_never_added_or_not_applied_are_violations() {
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(add(&["x"]), None, 1);
-        builder.fails(add(&["never"]), None, FailureEffect::NotApplied);
+        builder.failed_change(add(&["never"]), None, FailureEffect::NotApplied);
         builder.read(1, Some(elements(&["ghost", "x"])), &[1]);
     };
     assert_eq!(violations(build, Some(elements(&["x"])), &[1]), [Property::NoPhantom]);
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(add(&["x"]), None, 1);
-        builder.fails(add(&["never"]), None, FailureEffect::NotApplied);
+        builder.failed_change(add(&["never"]), None, FailureEffect::NotApplied);
     };
     let never = violations(build, Some(elements(&["never", "x"])), &[1]);
     assert_eq!(never, [Property::ErrorsAccurate]);
@@ -324,7 +324,7 @@ fn flag_is_checked_like_a_one_element_set() {
 fn maximum_must_be_written_and_cover_acknowledged_values() {
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(CrdtAction::Raise(5), None, 1);
-        builder.fails(CrdtAction::Raise(8), None, FailureEffect::Unknown);
+        builder.failed_change(CrdtAction::Raise(8), None, FailureEffect::Unknown);
         builder.change(CrdtAction::Raise(-2), None, 2);
     };
     for value in [5, 8] {
@@ -349,9 +349,9 @@ fn maximum_must_be_written_and_cover_acknowledged_values() {
 fn lww_value_must_be_written_and_not_superseded() {
     let build = |builder: &mut CrdtHistoryBuilder| {
         builder.change(CrdtAction::PutLww, None, 1);
-        builder.change(CrdtAction::PutLww, None, 2); // concurrent with the first, according to the contexts
+        builder.change(CrdtAction::PutLww, None, 2); // concurrent with the first
         builder.change(CrdtAction::PutLww, Some(context_of(&[1])), 3);
-        builder.fails(CrdtAction::PutLww, None, FailureEffect::NotApplied);
+        builder.failed_change(CrdtAction::PutLww, None, FailureEffect::NotApplied);
     };
     for value in [2, 3] {
         assert_eq!(violations(build, Some(CrdtValue::Latest(value)), &[1, 2, 3]), []);
@@ -429,9 +429,9 @@ fn diverged_crdt_replicas_violate_convergence() {
         |replica| replica.owner = false,
         |replica| replica.readable = false,
     ];
-    for wrong in corruptions {
+    for corrupt in corruptions {
         let mut corrupted = replica.clone();
-        wrong(&mut corrupted);
+        corrupt(&mut corrupted);
         builder.final_state.push(HistoryEvent::CrdtReplica(corrupted));
         assert_eq!(violated(&builder.verdict()), [Property::Convergence]);
         builder.final_state.pop();

@@ -40,7 +40,7 @@ fn chain_of_writes_is_checked_in_linear_time() {
             last = Some(put);
         }
         let end = [(last.expect("some"), dot(n))];
-        history.all_hold(&end, n);
+        history.converge_on(&end, n);
         history.events
     });
 }
@@ -59,7 +59,7 @@ fn fan_out_from_one_read_is_checked_in_linear_time() {
         history.put(1, Some(read), 2);
         let last = history.put(1, None, 3);
         let first = last - 1;
-        history.all_hold(&[(first, dot(2)), (last, dot(3))], 3);
+        history.converge_on(&[(first, dot(2)), (last, dot(3))], 3);
         history.events
     });
 }
@@ -76,7 +76,7 @@ fn many_sessions_are_checked_in_linear_time() {
             history.delete(session, Some(read), 2 * counter);
             history.get(60, &[]);
         }
-        history.all_hold(&[], 2 * n);
+        history.converge_on(&[], 2 * n);
         history.events
     });
 }

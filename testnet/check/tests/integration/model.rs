@@ -15,25 +15,25 @@ use atoll_check::{
 #[derive(Clone, Default)]
 struct ModelReplica {
     values: BTreeMap<HistoryDot, Op>,
-    known: BTreeSet<HistoryDot>,
+    context: BTreeSet<HistoryDot>,
 }
 
 impl ModelReplica {
     fn join(&mut self, other: &ModelReplica) {
-        self.values.retain(|dot, _| other.values.contains_key(dot) || !other.known.contains(dot));
+        self.values.retain(|dot, _| other.values.contains_key(dot) || !other.context.contains(dot));
         for (dot, value) in &other.values {
-            if !self.known.contains(dot) {
+            if !self.context.contains(dot) {
                 self.values.insert(*dot, *value);
             }
         }
-        self.known.extend(&other.known);
+        self.context.extend(&other.context);
     }
 }
 
 /// A client's context, and the operation that returned it.
 #[derive(Clone)]
 struct ModelContext {
-    known: BTreeSet<HistoryDot>,
+    dots: BTreeSet<HistoryDot>,
     from: Op,
 }
 
@@ -63,7 +63,7 @@ struct ModelCluster {
     events: Vec<HistoryEvent>,
     owners: Vec<[ModelReplica; 3]>,
     /// Replication messages in flight, which may be delivered at any time.
-    late: Vec<(usize, usize, ModelReplica)>,
+    delayed: Vec<(usize, usize, ModelReplica)>,
     tokens: BTreeMap<(u32, usize), ModelContext>,
     counters: [u64; 3],
     in_flight: Vec<ModelRequest>,
@@ -77,7 +77,7 @@ pub fn history(config: ModelConfig) -> Vec<HistoryEvent> {
         config,
         events: Vec::new(),
         owners: vec![Default::default(); config.keys],
-        late: Vec::new(),
+        delayed: Vec::new(),
         tokens: BTreeMap::new(),
         counters: [0; 3],
         in_flight: Vec::new(),
@@ -86,7 +86,7 @@ pub fn history(config: ModelConfig) -> Vec<HistoryEvent> {
     while model.last < config.operations {
         let max_in_flight = if config.is_sequential { 1 } else { config.clients as usize };
         match model.rng.below(3) {
-            0 if !model.late.is_empty() => model.deliver(),
+            0 if !model.delayed.is_empty() => model.deliver(),
             1 | 0 if !model.in_flight.is_empty() => model.finish(),
             _ if model.in_flight.len() < max_in_flight => model.begin(),
             _ => model.finish(),
@@ -154,17 +154,17 @@ impl ModelCluster {
                 code: "unreachable".into(),
             };
         }
-        let answers = self.some_owners(request.levels.n, request.levels.need);
+        let responders = self.pick_owners(request.levels.n, request.levels.need);
         let mut joined = ModelReplica::default();
-        for owner in &answers {
+        for owner in &responders {
             joined.join(&self.owners[request.key][*owner]);
         }
         if request.levels.blocking {
-            for owner in answers {
+            for owner in responders {
                 self.owners[request.key][owner].join(&joined);
             }
         }
-        let token = ModelContext { known: joined.known, from: request.op };
+        let token = ModelContext { dots: joined.context, from: request.op };
         self.tokens.insert((request.client, request.key), token);
         let values = joined.values.into_iter().map(|(dot, value)| (value, dot)).collect();
         RegisterReply::Found { values, context: true }
@@ -191,12 +191,10 @@ impl ModelCluster {
             }
             _ => {
                 let dot = self.execute(request, request.levels.need);
-                let mut known = request.token.clone().map(|token| token.known).unwrap_or_default();
-                known.insert(dot);
-                self.tokens.insert(
-                    (request.client, request.key),
-                    ModelContext { known, from: request.op },
-                );
+                let mut dots = request.token.clone().map(|token| token.dots).unwrap_or_default();
+                dots.insert(dot);
+                self.tokens
+                    .insert((request.client, request.key), ModelContext { dots, from: request.op });
                 RegisterReply::Stored { dot, context: true, receipt_error: None }
             }
         }
@@ -204,36 +202,38 @@ impl ModelCluster {
 
     /// Applies a write on `acks` owners now and on the others later.
     fn execute(&mut self, request: &ModelRequest, acks: u8) -> HistoryDot {
-        let now = self.some_owners(request.levels.n, acks);
-        let coordinator = now[0];
+        let acking_owners = self.pick_owners(request.levels.n, acks);
+        let coordinator = acking_owners[0];
         self.counters[coordinator] += 1;
         let dot = (coordinator as u32 + 1, 1, self.counters[coordinator]);
         let mut delta = ModelReplica::default();
         if let Some(token) = &request.token {
-            delta.known.clone_from(&token.known);
+            delta.context.clone_from(&token.dots);
         }
-        delta.known.insert(dot);
+        delta.context.insert(dot);
         if request.operation == RegisterOperation::Put {
             delta.values.insert(dot, request.op);
         }
         for owner in 0..3 {
-            if now.contains(&owner) {
+            if acking_owners.contains(&owner) {
                 self.owners[request.key][owner].join(&delta);
             } else {
-                self.late.push((request.key, owner, delta.clone()));
+                self.delayed.push((request.key, owner, delta.clone()));
             }
         }
         dot
     }
 
-    fn some_owners(&mut self, n: u8, count: u8) -> Vec<usize> {
-        let mut among: Vec<usize> = (0..usize::from(n)).collect();
-        (0..count).map(|_| among.swap_remove(self.rng.below(among.len() as u64) as usize)).collect()
+    fn pick_owners(&mut self, n: u8, count: u8) -> Vec<usize> {
+        let mut candidates: Vec<usize> = (0..usize::from(n)).collect();
+        (0..count)
+            .map(|_| candidates.swap_remove(self.rng.below(candidates.len() as u64) as usize))
+            .collect()
     }
 
     fn deliver(&mut self) {
-        let index = self.rng.below(self.late.len() as u64) as usize;
-        let (key, owner, delta) = self.late.swap_remove(index);
+        let index = self.rng.below(self.delayed.len() as u64) as usize;
+        let (key, owner, delta) = self.delayed.swap_remove(index);
         self.owners[key][owner].join(&delta);
     }
 
@@ -241,7 +241,7 @@ impl ModelCluster {
         while !self.in_flight.is_empty() {
             self.finish();
         }
-        while !self.late.is_empty() {
+        while !self.delayed.is_empty() {
             self.deliver();
         }
         self.record(|at_us| HistoryEvent::Converged { at_us });
@@ -250,7 +250,7 @@ impl ModelCluster {
                 let state = &self.owners[key][owner];
                 let values = state.values.iter().map(|(dot, value)| (*value, *dot)).collect();
                 let context =
-                    state.known.iter().map(|(node, inc, n)| (*node, *inc, n - 1, *n)).collect();
+                    state.context.iter().map(|(node, inc, n)| (*node, *inc, n - 1, *n)).collect();
                 self.events.push(HistoryEvent::Replica(RegisterReplica {
                     node: owner as u32 + 1,
                     key: name(key),

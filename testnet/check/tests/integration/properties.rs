@@ -22,24 +22,24 @@ fn check(history: &HistoryBuilder, expected: &[Property]) {
 fn acknowledged_put_must_survive_or_be_superseded() {
     let mut intact = HistoryBuilder::default();
     intact.put(1, None, 1);
-    check(intact.all_hold(&[(1, dot(1))], 1), &[]);
+    check(intact.converge_on(&[(1, dot(1))], 1), &[]);
 
     let mut lost = HistoryBuilder::default();
     lost.put(1, None, 1);
-    check(lost.all_hold(&[], 1), &[Property::NoLostWrites]);
+    check(lost.converge_on(&[], 1), &[Property::NoLostWrites]);
 
     let mut replaced = HistoryBuilder::default();
     replaced.put(1, None, 1);
     replaced.get(1, &[(1, dot(1))]);
     let second = replaced.put(1, Some(2), 2);
     replaced.put(1, Some(second), 3);
-    check(replaced.all_hold(&[(4, dot(3))], 3), &[]);
+    check(replaced.converge_on(&[(4, dot(3))], 3), &[]);
 
     // In a lost chain only the last write is reported, because it superseded the others.
     let mut chain = HistoryBuilder::default();
     let first = chain.put(1, None, 1);
     chain.put(1, Some(first), 2);
-    let verdict = verdict(&chain.all_hold(&[], 2).events);
+    let verdict = verdict(&chain.converge_on(&[], 2).events);
     assert_eq!(verdict.violations.len(), 1);
     assert_eq!(verdict.violations[0].operations, [2]);
 
@@ -48,22 +48,22 @@ fn acknowledged_put_must_survive_or_be_superseded() {
         let first = uncertain.put(1, None, 1);
         uncertain.put_fails(1, Some(first), FailureEffect::Unknown);
         let values = if is_present { vec![(2, dot(2))] } else { vec![] };
-        check(uncertain.all_hold(&values, 2), expected);
+        check(uncertain.converge_on(&values, 2), expected);
     }
 
-    let mut by_a_delete = HistoryBuilder::default();
-    let first = by_a_delete.put(1, None, 1);
-    by_a_delete.begin(1, RegisterOperation::Delete, Some(first)); // never answered
-    check(by_a_delete.all_hold(&[], 2), &[]);
+    let mut superseded_by_delete = HistoryBuilder::default();
+    let first = superseded_by_delete.put(1, None, 1);
+    superseded_by_delete.begin(1, RegisterOperation::Delete, Some(first)); // never answered
+    check(superseded_by_delete.converge_on(&[], 2), &[]);
 
-    let mut by_nothing = HistoryBuilder::default();
-    let first = by_nothing.put(1, None, 1);
-    by_nothing.put_fails(1, Some(first), FailureEffect::NotApplied);
-    check(by_nothing.all_hold(&[], 1), &[Property::NoLostWrites]);
+    let mut not_superseded = HistoryBuilder::default();
+    let first = not_superseded.put(1, None, 1);
+    not_superseded.put_fails(1, Some(first), FailureEffect::NotApplied);
+    check(not_superseded.converge_on(&[], 1), &[Property::NoLostWrites]);
 
     let mut fsynced_somewhere = HistoryBuilder::default();
     fsynced_somewhere.put_fails(1, None, FailureEffect::Applied(1));
-    check(fsynced_somewhere.all_hold(&[], 0), &[Property::NoLostWrites]);
+    check(fsynced_somewhere.converge_on(&[], 0), &[Property::NoLostWrites]);
 }
 
 /// An exempt write also does not certainly supersede anything.
@@ -72,18 +72,18 @@ fn exempt_write_may_be_lost() {
     let mut exempt = HistoryBuilder::default();
     exempt.put(1, None, 1);
     exempt.events.push(HistoryEvent::Exempt { op: 1, reason: "all three lost power".into() });
-    check(exempt.all_hold(&[], 0), &[]);
+    check(exempt.converge_on(&[], 0), &[]);
 
     let mut on_one_disk = HistoryBuilder::default();
     on_one_disk.put_fails(1, None, FailureEffect::Applied(1));
     on_one_disk.events.push(HistoryEvent::Exempt { op: 1, reason: "that disk is gone".into() });
-    check(on_one_disk.all_hold(&[], 0), &[]);
+    check(on_one_disk.converge_on(&[], 0), &[]);
 
     let mut replaced = HistoryBuilder::default();
     let first = replaced.put(1, None, 1);
     replaced.put(1, Some(first), 2);
     replaced.events.push(HistoryEvent::Exempt { op: 2, reason: "all three lost power".into() });
-    check(replaced.all_hold(&[(1, dot(1))], 1), &[]);
+    check(replaced.converge_on(&[(1, dot(1))], 1), &[]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn dot_of_a_delete_must_be_retained() {
         let mut history = HistoryBuilder::default();
         let read = history.get(1, &[]);
         history.delete(1, Some(read), 1);
-        history.all_hold(&[], up_to);
+        history.converge_on(&[], up_to);
         history
     };
     check(&history(1), &[]);
@@ -116,7 +116,7 @@ fn unwritten_values_are_reported_as_phantoms() {
     check(&too_early, &[Property::NoPhantom]);
 
     let mut on_disk = HistoryBuilder::default();
-    check(on_disk.all_hold(&[(7, dot(1))], 1), &[Property::NoPhantom]);
+    check(on_disk.converge_on(&[(7, dot(1))], 1), &[Property::NoPhantom]);
 }
 
 /// Supersession is transitive.
@@ -130,7 +130,7 @@ fn superseded_value_must_not_be_in_final_state() {
         let third = history.put_fails(2, Some(3), FailureEffect::Unknown);
         history.get(2, &[(third, dot(3))]);
         history.delete(3, Some(5), 4);
-        history.all_hold(alive, 4);
+        history.converge_on(alive, 4);
         history
     };
     check(&history(&[]), &[]);
@@ -175,12 +175,12 @@ fn dots_must_be_unique_per_write() {
     two_events.get(1, &[(1, dot(2))]);
     check(&two_events, &[Property::DotsUnique]);
 
-    let mut of_a_delete = HistoryBuilder::default();
-    let read = of_a_delete.get(1, &[]);
-    of_a_delete.delete(1, Some(read), 1);
-    of_a_delete.put_fails(1, None, FailureEffect::Unknown);
-    of_a_delete.get(1, &[(3, dot(1))]);
-    check(&of_a_delete, &[Property::DotsUnique]);
+    let mut reused_delete_dot = HistoryBuilder::default();
+    let read = reused_delete_dot.get(1, &[]);
+    reused_delete_dot.delete(1, Some(read), 1);
+    reused_delete_dot.put_fails(1, None, FailureEffect::Unknown);
+    reused_delete_dot.get(1, &[(3, dot(1))]);
+    check(&reused_delete_dot, &[Property::DotsUnique]);
 }
 
 /// It does not matter whether the value is read before or after the error.
@@ -206,7 +206,7 @@ fn write_reported_as_not_applied_must_not_be_observed() {
 
     let mut on_disk = HistoryBuilder::default();
     on_disk.put_fails(1, None, FailureEffect::NotApplied);
-    check(on_disk.all_hold(&[(1, dot(1))], 1), &[Property::ErrorsAccurate]);
+    check(on_disk.converge_on(&[(1, dot(1))], 1), &[Property::ErrorsAccurate]);
 }
 
 /// This applies only if neither quorum counted fallbacks or unsynced replicas.
@@ -223,15 +223,15 @@ fn quorum_read_must_see_earlier_quorum_write() {
     check(&history(QUORUM, SLOPPY), &[]);
     check(&history(SLOPPY, QUORUM), &[]);
     check(&history(Levels { durable: 1, ..QUORUM }, QUORUM), &[]);
-    let of_one = Levels { n: 1, ..ONE };
-    check(&history(of_one, of_one), &[Property::ReadsSeeWrites]);
-    check(&history(of_one, QUORUM), &[]); // the read's two owners may be others
+    let single_owner = Levels { n: 1, ..ONE };
+    check(&history(single_owner, single_owner), &[Property::ReadsSeeWrites]);
+    check(&history(single_owner, QUORUM), &[]); // the read's two owners may be others
 
-    let mut begun_before = HistoryBuilder::default();
-    let read = begun_before.begin(2, RegisterOperation::Get, None);
-    begun_before.put(1, None, 1);
-    begun_before.end(read, RegisterReply::Found { values: vec![], context: true });
-    check(&begun_before, &[]);
+    let mut read_started_first = HistoryBuilder::default();
+    let read = read_started_first.begin(2, RegisterOperation::Get, None);
+    read_started_first.put(1, None, 1);
+    read_started_first.end(read, RegisterReply::Found { values: vec![], context: true });
+    check(&read_started_first, &[]);
 }
 
 /// A concurrent write may have superseded the required value, unless it was not applied.
@@ -283,7 +283,7 @@ fn diverged_replicas_orphans_and_hints_violate_convergence() {
         let first = history.put(1, None, 1);
         history.put(1, Some(first), 2);
         history.put(1, None, 3);
-        history.all_hold(&[(2, dot(2)), (3, dot(3))], 3);
+        history.converge_on(&[(2, dot(2)), (3, dot(3))], 3);
         history.events.push(HistoryEvent::Hints { node: 1, count: 0 });
         change(&mut history.events);
         history
@@ -350,7 +350,7 @@ fn violations_beyond_the_limit_are_counted_but_not_stored() {
     for counter in 1..=250 {
         history.put(1, None, counter);
     }
-    let verdict = verdict(&history.all_hold(&[], 250).events);
+    let verdict = verdict(&history.converge_on(&[], 250).events);
     assert_eq!((verdict.violations.len(), verdict.omitted_violations()), (100, 150));
 }
 
@@ -375,21 +375,24 @@ fn inconsistent_events_are_rejected_with_a_reason() {
         history.end(read, stored.clone());
     };
     assert_eq!(refused(&read_is_stored), InvalidHistory::MismatchedResponse(2));
-    let of_a_failure = |history: &mut HistoryBuilder| {
+    let context_from_failure = |history: &mut HistoryBuilder| {
         let failed = history.put_fails(1, None, FailureEffect::Unknown);
         history.put(1, Some(failed), 2);
     };
     let reason = "was a failure";
     assert_eq!(
-        refused(&of_a_failure),
+        refused(&context_from_failure),
         InvalidHistory::NoContext { op: 3, context_from: 2, reason }
     );
-    assert_eq!(refused(&|h| h.holds(1, &[], 0)), InvalidHistory::TooEarly("a replica state"));
-    let after_the_end = |history: &mut HistoryBuilder| {
+    assert_eq!(refused(&|h| h.add_replica(1, &[], 0)), InvalidHistory::TooEarly("a replica state"));
+    let begin_after_converged = |history: &mut HistoryBuilder| {
         history.converged();
         history.begin(1, RegisterOperation::Get, None);
     };
-    assert_eq!(refused(&after_the_end), InvalidHistory::TooLate("the beginning of an operation"));
+    assert_eq!(
+        refused(&begin_after_converged),
+        InvalidHistory::TooLate("the beginning of an operation")
+    );
 }
 
 #[test]
@@ -399,7 +402,7 @@ fn inconsistent_event_in_file_is_reported_with_its_line() {
     history.put(1, None, 1);
     history.end(7, RegisterReply::NoResponse);
     for event in &history.events {
-        atoll_check::write_event(&mut file, event).expect("memory");
+        atoll_check::write_event(&mut file, event).expect("writing to a Vec cannot fail");
     }
     let mut checker = Checker::new();
     let error = checker.observe_file(&file[..]).unwrap_err();
@@ -411,14 +414,14 @@ fn inconsistent_event_in_file_is_reported_with_its_line() {
 fn history_file_round_trips_and_parse_error_has_its_line() {
     let mut history = HistoryBuilder::default();
     history.put(1, None, 1);
-    history.all_hold(&[(1, dot(1))], 1);
+    history.converge_on(&[(1, dot(1))], 1);
     let mut file = Vec::new();
     for event in &history.events {
-        atoll_check::write_event(&mut file, event).expect("memory");
+        atoll_check::write_event(&mut file, event).expect("writing to a Vec cannot fail");
     }
     let read: Result<Vec<HistoryEvent>, HistoryLineError> =
         atoll_check::read_history(&file[..]).collect();
-    assert_eq!(read.expect("our own lines"), history.events);
+    assert_eq!(read.expect("the written events can be parsed"), history.events);
 
     file.extend(b"\n{\"begin\":7}\n");
     let error = atoll_check::read_history(&file[..]).find_map(Result::err).expect("a bad line");

@@ -16,14 +16,14 @@ fn check(history: &HistoryBuilder, expected: &[Property]) {
     assert_eq!(violated(&verdict(&history.events)), [], "not guaranteed without a session");
 }
 
-fn loose() -> HistoryBuilder {
+fn builder_at_level_one() -> HistoryBuilder {
     HistoryBuilder { levels: Some(ONE), ..HistoryBuilder::default() }
 }
 
 #[test]
 fn session_must_read_its_own_writes() {
     let history = |session, values: &[_]| {
-        let mut history = loose();
+        let mut history = builder_at_level_one();
         let first = history.put(1, None, 1);
         history.put(1, Some(first), 2);
         history.get(session, values);
@@ -34,7 +34,7 @@ fn session_must_read_its_own_writes() {
     check(&history(1, &[]), &[Property::ReadYourWrites]);
     check(&history(1, &[(1, dot(1))]), &[Property::ReadYourWrites]);
 
-    let mut replaced = loose();
+    let mut replaced = builder_at_level_one();
     let put = replaced.put(1, None, 1);
     replaced.put_fails(2, Some(put), FailureEffect::Unknown);
     replaced.get(1, &[]);
@@ -44,7 +44,7 @@ fn session_must_read_its_own_writes() {
 #[test]
 fn session_reads_must_be_monotonic() {
     let history = |session, values: &[_]| {
-        let mut history = loose();
+        let mut history = builder_at_level_one();
         let first = history.put(1, None, 1);
         history.put(1, Some(first), 2);
         history.get(2, &[(2, dot(2))]);
@@ -60,7 +60,7 @@ fn session_reads_must_be_monotonic() {
 #[test]
 fn session_writes_must_be_observed_in_order() {
     let history = |values: &[_]| {
-        let mut history = loose();
+        let mut history = builder_at_level_one();
         history.put(1, None, 1);
         history.put(1, None, 2);
         history.put(1, None, 3);
@@ -72,7 +72,7 @@ fn session_writes_must_be_observed_in_order() {
     check(&history(&[(1, dot(1)), (3, dot(3))]), &[Property::MonotonicWrites]);
 
     let after_a_delete = |values: &[_]| {
-        let mut history = loose();
+        let mut history = builder_at_level_one();
         let first = history.put(1, None, 1);
         history.delete(2, Some(first), 2);
         history.put(2, None, 3);
@@ -86,7 +86,7 @@ fn session_writes_must_be_observed_in_order() {
 #[test]
 fn write_must_be_observed_with_what_its_session_read() {
     let history = |values: &[_]| {
-        let mut history = loose();
+        let mut history = builder_at_level_one();
         history.put(1, None, 1);
         history.get(2, &[(1, dot(1))]);
         history.put(2, None, 2);
@@ -101,7 +101,7 @@ fn write_must_be_observed_with_what_its_session_read() {
 proptest! {
     /// Sequential requests that use all owners satisfy every session guarantee.
     #[test]
-    fn orderly_histories_keep_sessions(seed: u64) {
+    fn sequential_histories_satisfy_session_guarantees(seed: u64) {
         let config = ModelConfig { seed, operations: 60, keys: 2, clients: 3, is_sequential: true };
         let verdict = verdict_with_sessions(&history(config));
         prop_assert!(verdict.is_clean(), "{:#?}", verdict.violations);

@@ -21,66 +21,66 @@ struct SingleCopyStore {
     revision: u64,
     step: u64,
     /// Operations in progress, each with its result once it has been applied.
-    open: Vec<(Op, StrongOperation, Option<StrongResult>)>,
+    in_progress: Vec<(Op, StrongOperation, Option<StrongResult>)>,
     /// Operations that timed out but may still be applied.
-    late: Vec<(Op, StrongOperation)>,
-    counts: bool,
+    timed_out: Vec<(Op, StrongOperation)>,
+    is_counter: bool,
 }
 
 fn history(seed: u64) -> Vec<HistoryEvent> {
-    let mut copy = SingleCopyStore {
+    let mut store = SingleCopyStore {
         rng: SplitMix64(seed),
         events: Vec::new(),
         at_us: 0,
         value: None,
         revision: 0,
         step: 0,
-        open: Vec::new(),
-        late: Vec::new(),
-        counts: seed.is_multiple_of(3),
+        in_progress: Vec::new(),
+        timed_out: Vec::new(),
+        is_counter: seed.is_multiple_of(3),
     };
     let mut last = 0;
     for _ in 0..200 {
-        copy.at_us += 1;
-        let open = copy.open.len() as u64;
-        if copy.rng.below(20) == 0
-            && let Some((op, operation)) = copy.late.pop()
+        store.at_us += 1;
+        let in_progress = store.in_progress.len() as u64;
+        if store.rng.below(20) == 0
+            && let Some((op, operation)) = store.timed_out.pop()
         {
-            copy.open.push((op, operation, None));
-            copy.apply(copy.open.len() - 1);
-            copy.open.pop();
+            store.in_progress.push((op, operation, None));
+            store.apply(store.in_progress.len() - 1);
+            store.in_progress.pop();
         }
-        match copy.rng.below(3) {
-            0 if open < 6 => {
+        match store.rng.below(3) {
+            0 if in_progress < 6 => {
                 last += 1;
-                copy.invoke(last);
+                store.invoke(last);
             }
-            1 if open > 0 => {
-                let index = copy.rng.below(open) as usize;
-                copy.apply(index);
+            1 if in_progress > 0 => {
+                let index = store.rng.below(in_progress) as usize;
+                store.apply(index);
             }
-            _ if open > 0 => {
-                let index = copy.rng.below(open) as usize;
-                copy.respond(index);
+            _ if in_progress > 0 => {
+                let index = store.rng.below(in_progress) as usize;
+                store.respond(index);
             }
             _ => {}
         }
     }
-    copy.events
+    store.events
 }
 
 impl SingleCopyStore {
     fn invoke(&mut self, op: Op) {
-        let known = i64::try_from(self.rng.below(op + 1)).expect("small");
+        let guess = i64::try_from(self.rng.below(op + 1)).expect("small");
         let only_if = match self.rng.below(6) {
             0 => StrongPrecondition::Absent,
             1 => StrongPrecondition::Revision(self.revision),
-            2 => StrongPrecondition::Value(known),
+            2 => StrongPrecondition::Value(guess),
             _ => StrongPrecondition::Always,
         };
         let operation = match self.rng.below(7) {
             0..=2 => StrongOperation::Get,
-            _ if self.counts => StrongOperation::Add(1 + known % 3),
+            _ if self.is_counter => StrongOperation::Add(1 + guess % 3),
             3 => StrongOperation::Delete(only_if),
             _ => StrongOperation::Put(only_if),
         };
@@ -94,11 +94,11 @@ impl SingleCopyStore {
             transaction: None,
             token: None,
         }));
-        self.open.push((op, operation, None));
+        self.in_progress.push((op, operation, None));
     }
 
     fn apply(&mut self, index: usize) {
-        let (op, operation, None) = self.open[index].clone() else { return };
+        let (op, operation, None) = self.in_progress[index].clone() else { return };
         self.step += 1 + self.rng.below(3);
         let (before, revision) = (self.revision, self.step);
         let is_met = |only_if: StrongPrecondition| match only_if {
@@ -111,13 +111,13 @@ impl SingleCopyStore {
             StrongOperation::Check(_) => unreachable!("only transactions check"),
             StrongOperation::Get => {
                 let found = StrongResult::Found { revision: before, value: self.value };
-                self.open[index].2 = Some(found);
+                self.in_progress[index].2 = Some(found);
                 return;
             }
             StrongOperation::Put(only_if) | StrongOperation::Delete(only_if)
                 if !is_met(only_if) =>
             {
-                self.open[index].2 = Some(StrongResult::NotMet { revision: before });
+                self.in_progress[index].2 = Some(StrongResult::NotMet { revision: before });
                 return;
             }
             StrongOperation::Put(_) => (i64::try_from(op).ok(), None),
@@ -128,19 +128,19 @@ impl SingleCopyStore {
             }
         };
         (self.value, self.revision) = (value, revision);
-        self.open[index].2 = Some(StrongResult::Done { revision, before, sum });
+        self.in_progress[index].2 = Some(StrongResult::Done { revision, before, sum });
     }
 
     /// Ends an operation with its result or with an unknown outcome.
     fn respond(&mut self, index: usize) {
-        let (op, operation, outcome) = self.open.swap_remove(index);
+        let (op, operation, outcome) = self.in_progress.swap_remove(index);
         let reply = match (outcome, self.rng.below(10)) {
             (None, 0..=4) => StrongResult::Failed {
                 effect: FailureEffect::NotApplied,
                 code: "no majority".into(),
             },
             (None, _) => {
-                self.late.push((op, operation));
+                self.timed_out.push((op, operation));
                 StrongResult::NoResponse
             }
             (Some(_), 0) => {
@@ -201,10 +201,10 @@ fn most_altered_results_are_detected() {
 }
 
 fn violations_of(lines: &[(Op, StrongOperation, u64, u64, StrongResult)]) -> Vec<Property> {
-    let mut moments: Vec<(u64, HistoryEvent)> = Vec::new();
+    let mut events: Vec<(u64, HistoryEvent)> = Vec::new();
     for (op, operation, from, to, result) in lines.iter().cloned() {
         let key = KEY.into();
-        moments.push((
+        events.push((
             from,
             HistoryEvent::StrongBegin(StrongInvocation {
                 op,
@@ -216,11 +216,11 @@ fn violations_of(lines: &[(Op, StrongOperation, u64, u64, StrongResult)]) -> Vec
                 token: None,
             }),
         ));
-        moments
+        events
             .push((to, HistoryEvent::StrongEnd(StrongCompletion { op, at_us: to, reply: result })));
     }
-    moments.sort_by_key(|(at, _)| *at);
-    violated(&verdict(&moments.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
+    events.sort_by_key(|(at, _)| *at);
+    violated(&verdict(&events.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
 }
 
 #[test]
@@ -232,10 +232,10 @@ fn common_linearizability_bugs_are_detected() {
         StrongOperation::Get,
         StrongOperation::Put(StrongPrecondition::Absent),
     );
-    let linear: [Property; 0] = [];
+    let no_violations: [Property; 0] = [];
     assert_eq!(
         violations_of(&[(1, put, 1, 3, done(1, 0)), (2, get, 2, 4, found(0, None))]),
-        linear
+        no_violations
     );
     let broken = [Property::Linearizable];
     let stale = [(1, put, 1, 2, done(1, 0)), (2, get, 3, 4, found(0, None))];
@@ -248,9 +248,12 @@ fn common_linearizability_bugs_are_detected() {
         (3, get, 4, 5, found(0, None)),
     ];
     assert_eq!(violations_of(&backwards), broken);
-    let undone =
+    let not_applied =
         StrongResult::Failed { effect: FailureEffect::NotApplied, code: "no majority".into() };
-    assert_eq!(violations_of(&[(1, put, 1, 2, undone), (2, get, 3, 4, found(1, Some(1)))]), broken);
+    assert_eq!(
+        violations_of(&[(1, put, 1, 2, not_applied), (2, get, 3, 4, found(1, Some(1)))]),
+        broken
+    );
 }
 
 /// An old token remains valid until a write with a higher token succeeds.

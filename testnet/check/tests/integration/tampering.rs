@@ -78,14 +78,18 @@ const ANOMALIES: &[Anomaly] = &[
     Anomaly {
         name: "a replaced value is revived",
         violates: Property::NoResurrection,
-        inject: revive,
+        inject: resurrect_value,
     },
     Anomaly {
         name: "the dot of a delete is dropped",
         violates: Property::DotsRetained,
         inject: drop_delete_dot,
     },
-    Anomaly { name: "two writes share a dot", violates: Property::DotsUnique, inject: same_dot },
+    Anomaly {
+        name: "two writes share a dot",
+        violates: Property::DotsUnique,
+        inject: duplicate_dot,
+    },
     Anomaly {
         name: "a value is read with another dot",
         violates: Property::DotsUnique,
@@ -94,9 +98,13 @@ const ANOMALIES: &[Anomaly] = &[
     Anomaly {
         name: "an observed write is reported as not applied",
         violates: Property::ErrorsAccurate,
-        inject: deny,
+        inject: report_as_not_applied,
     },
-    Anomaly { name: "an unwritten value is read", violates: Property::NoPhantom, inject: invent },
+    Anomaly {
+        name: "an unwritten value is read",
+        violates: Property::NoPhantom,
+        inject: add_phantom_value,
+    },
     Anomaly {
         name: "a quorum read returns nothing",
         violates: Property::ReadsSeeWrites,
@@ -110,7 +118,7 @@ const ANOMALIES: &[Anomaly] = &[
     Anomaly {
         name: "one owner misses a value",
         violates: Property::Convergence,
-        inject: one_misses,
+        inject: drop_value_on_one_owner,
     },
     Anomaly {
         name: "one owner has an extra dot",
@@ -120,7 +128,7 @@ const ANOMALIES: &[Anomaly] = &[
     Anomaly {
         name: "one owner has nothing",
         violates: Property::Convergence,
-        inject: one_has_nothing,
+        inject: clear_one_record,
     },
     Anomaly {
         name: "one record is corrupt",
@@ -128,7 +136,7 @@ const ANOMALIES: &[Anomaly] = &[
         inject: corrupt_one_record,
     },
     Anomaly { name: "a non-owner has a copy", violates: Property::Convergence, inject: add_orphan },
-    Anomaly { name: "a hint is left", violates: Property::Convergence, inject: left_hint },
+    Anomaly { name: "a hint is left", violates: Property::Convergence, inject: add_hint },
 ];
 
 fn drop_value(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
@@ -142,7 +150,7 @@ fn drop_value(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()
 }
 
 /// Restores a value that an acknowledged write superseded.
-fn revive(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+fn resurrect_value(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     let acked = acknowledged(events);
     let used: BTreeSet<Op> = events
         .iter()
@@ -189,15 +197,15 @@ fn drop_delete_dot(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Opti
     Some(())
 }
 
-fn same_dot(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+fn duplicate_dot(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     let acked: Vec<Op> = acknowledged(events).into_iter().collect();
-    let one = pick(acked.iter().copied(), rng)?;
-    let key = key_of(events, one);
+    let first = pick(acked.iter().copied(), rng)?;
+    let key = key_of(events, first);
     let others: Vec<Op> =
-        acked.into_iter().filter(|op| *op != one && key_of(events, *op) == key).collect();
+        acked.into_iter().filter(|op| *op != first && key_of(events, *op) == key).collect();
     let other = pick(others.into_iter(), rng)?;
-    let given = events.iter().find_map(|event| match event {
-        HistoryEvent::End { op, reply: RegisterReply::Stored { dot, .. }, .. } if *op == one => {
+    let first_dot = events.iter().find_map(|event| match event {
+        HistoryEvent::End { op, reply: RegisterReply::Stored { dot, .. }, .. } if *op == first => {
             Some(*dot)
         }
         _ => None,
@@ -206,7 +214,7 @@ fn same_dot(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> 
         if let HistoryEvent::End { op, reply: RegisterReply::Stored { dot, .. }, .. } = event
             && *op == other
         {
-            *dot = given;
+            *dot = first_dot;
         }
     }
     Some(())
@@ -224,11 +232,11 @@ fn swap_dot(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> 
     Some(())
 }
 
-fn deny(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
-    let seen: BTreeSet<Op> = alive(events);
+fn report_as_not_applied(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+    let surviving: BTreeSet<Op> = alive(events);
     let ends = events.iter_mut().filter_map(|event| match event {
         HistoryEvent::End { op, reply: reply @ RegisterReply::Failed { .. }, .. }
-            if seen.contains(op) =>
+            if surviving.contains(op) =>
         {
             Some(reply)
         }
@@ -239,7 +247,7 @@ fn deny(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     Some(())
 }
 
-fn invent(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+fn add_phantom_value(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     let reads = events.iter_mut().filter_map(|event| match event {
         HistoryEvent::End { reply: RegisterReply::Found { values, .. }, .. } => Some(values),
         _ => None,
@@ -260,17 +268,17 @@ fn empty_quorum_read(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Op
         })
         .collect();
     let (alive, observed) = (alive(events), observed_by_writers(events));
-    let mut sure: BTreeSet<String> = BTreeSet::new();
+    let mut written_keys: BTreeSet<String> = BTreeSet::new();
     let mut candidates = BTreeSet::new();
     for event in events.iter() {
         match event {
             HistoryEvent::End { op, reply: RegisterReply::Stored { .. }, .. }
                 if strict.contains(op) && alive.contains(op) && !observed.contains(op) =>
             {
-                sure.insert(key_of(events, *op));
+                written_keys.insert(key_of(events, *op));
             }
             HistoryEvent::Begin { op, key, operation: RegisterOperation::Get, .. }
-                if strict.contains(op) && sure.contains(key) =>
+                if strict.contains(op) && written_keys.contains(key) =>
             {
                 candidates.insert(*op);
             }
@@ -300,7 +308,7 @@ fn falsify_receipt(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Opti
     Some(())
 }
 
-fn one_misses(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+fn drop_value_on_one_owner(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     pick(replicas(events).filter(|record| !record.values.is_empty()), rng)?.values.pop();
     Some(())
 }
@@ -310,7 +318,7 @@ fn extend_one_context(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> O
     Some(())
 }
 
-fn one_has_nothing(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
+fn clear_one_record(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()> {
     let record = pick(replicas(events).filter(|record| !record.context.is_empty()), rng)?;
     (record.values, record.context) = (Vec::new(), Vec::new());
     Some(())
@@ -328,14 +336,15 @@ fn add_orphan(events: &mut Vec<HistoryEvent>, rng: &mut SplitMix64) -> Option<()
     Some(())
 }
 
-fn left_hint(events: &mut Vec<HistoryEvent>, _rng: &mut SplitMix64) -> Option<()> {
+fn add_hint(events: &mut Vec<HistoryEvent>, _rng: &mut SplitMix64) -> Option<()> {
     events.push(HistoryEvent::Hints { node: 2, count: 1 });
     Some(())
 }
 
-fn pick<T>(among: impl Iterator<Item = T>, rng: &mut SplitMix64) -> Option<T> {
-    let mut among: Vec<T> = among.collect();
-    (!among.is_empty()).then(|| among.swap_remove(rng.below(among.len() as u64) as usize))
+fn pick<T>(candidates: impl Iterator<Item = T>, rng: &mut SplitMix64) -> Option<T> {
+    let mut candidates: Vec<T> = candidates.collect();
+    (!candidates.is_empty())
+        .then(|| candidates.swap_remove(rng.below(candidates.len() as u64) as usize))
 }
 
 fn acknowledged(events: &[HistoryEvent]) -> BTreeSet<Op> {
@@ -349,11 +358,11 @@ fn acknowledged(events: &[HistoryEvent]) -> BTreeSet<Op> {
 /// Returns the values that writers had observed. A write without a response may have superseded
 /// them.
 fn observed_by_writers(events: &[HistoryEvent]) -> BTreeSet<Op> {
-    let begun = events.iter().filter_map(|event| match event {
+    let context_sources = events.iter().filter_map(|event| match event {
         HistoryEvent::Begin { context_from, .. } => *context_from,
         _ => None,
     });
-    let used: BTreeSet<Op> = begun.collect();
+    let used: BTreeSet<Op> = context_sources.collect();
     let mut observed = BTreeSet::new();
     for event in events {
         match event {

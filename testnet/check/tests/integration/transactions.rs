@@ -13,7 +13,7 @@ use crate::{verdict, violated};
 type OperationRow = (Op, Op, &'static str, StrongOperation, u64, u64, StrongResult);
 
 fn violations_of(lines: &[OperationRow]) -> Vec<Property> {
-    let mut moments: Vec<(u64, HistoryEvent)> = Vec::new();
+    let mut events: Vec<(u64, HistoryEvent)> = Vec::new();
     for (op, transaction, key, operation, from, to, result) in lines.iter().cloned() {
         let (key, transaction) = (key.to_owned(), Some(transaction));
         let invocation = StrongInvocation {
@@ -25,12 +25,12 @@ fn violations_of(lines: &[OperationRow]) -> Vec<Property> {
             transaction,
             token: None,
         };
-        moments.push((from, HistoryEvent::StrongBegin(invocation)));
-        moments
+        events.push((from, HistoryEvent::StrongBegin(invocation)));
+        events
             .push((to, HistoryEvent::StrongEnd(StrongCompletion { op, at_us: to, reply: result })));
     }
-    moments.sort_by_key(|(at, _)| *at);
-    violated(&verdict(&moments.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
+    events.sort_by_key(|(at, _)| *at);
+    violated(&verdict(&events.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
 }
 
 const PUT: StrongOperation = StrongOperation::Put(StrongPrecondition::Always);
@@ -53,10 +53,10 @@ fn partially_visible_transaction_is_detected() {
     assert_eq!(after(&[read(3, "a", found(0, 0)), read(5, "b", found(2, 2))]), []);
     assert_eq!(after(&[read(3, "b", found(2, 2)), read(5, "a", found(0, 0))]), VIOLATED);
 
-    let snapshot = |of_a, of_b| {
+    let snapshot = |result_a, result_b| {
         after(&[
-            (3, 3, "a", StrongOperation::Get, 3, 5, of_a),
-            (4, 3, "b", StrongOperation::Get, 3, 5, of_b),
+            (3, 3, "a", StrongOperation::Get, 3, 5, result_a),
+            (4, 3, "b", StrongOperation::Get, 3, 5, result_b),
         ])
     };
     assert_eq!(snapshot(found(1, 1), found(2, 2)), []);
@@ -68,7 +68,7 @@ fn partially_visible_transaction_is_detected() {
 /// If two transactions each require that the other has not happened yet, one must fail.
 #[test]
 fn write_skew_is_detected() {
-    let both = |of_b| {
+    let both = |revision_of_b| {
         violations_of(&[
             (
                 1,
@@ -87,7 +87,7 @@ fn write_skew_is_detected() {
                 StrongOperation::Check(StrongPrecondition::Always),
                 2,
                 8,
-                StrongResult::Met { revision: of_b },
+                StrongResult::Met { revision: revision_of_b },
             ),
             (4, 3, "a", PUT, 2, 8, done(2, 0)),
         ])

@@ -32,7 +32,7 @@ fn lost_write_is_shown_with_neighbors_faults_and_final_state() {
         }
     }
     let values: Vec<_> = (1..=50).filter(|op| *op != lost).map(|op| (op, dot(op))).collect();
-    history.all_hold(&values, 50);
+    history.converge_on(&values, 50);
     let mut other = HistoryBuilder { last: 1000, ..HistoryBuilder::default() };
     other.put(9, None, 1000);
     let mut events = history.events.clone();
@@ -40,9 +40,9 @@ fn lost_write_is_shown_with_neighbors_faults_and_final_state() {
         if let HistoryEvent::Begin { key, .. } = &mut event {
             *key = "another".into();
         }
-        let settled =
+        let converged_at =
             events.iter().position(|event| matches!(event, HistoryEvent::Converged { .. }));
-        events.insert(settled.expect("the history has a final state"), event);
+        events.insert(converged_at.expect("the history has a final state"), event);
     }
 
     let ViolationContext { summary, lines } = window(&events);
@@ -55,8 +55,8 @@ fn lost_write_is_shown_with_neighbors_faults_and_final_state() {
     assert!(marked[0].contains("put 30 without context, n=3 w=2 pw=2 dw=2:"), "{}", marked[0]);
     assert!(marked[0].contains("stored as n1:1:30, after"), "{}", marked[0]);
     let at = |expected: &str| {
-        let found = lines.iter().position(|line| line.contains(expected));
-        found.unwrap_or_else(|| panic!("no {expected} in {lines:#?}"))
+        let position = lines.iter().position(|line| line.contains(expected));
+        position.unwrap_or_else(|| panic!("no {expected} in {lines:#?}"))
     };
     let order = ["... 23 more", "put 24 ", "put 30 ", "fault: kill n2", "put 36 ", "... 14 more"];
     assert!(order.map(at).is_sorted(), "{lines:#?}");

@@ -11,7 +11,7 @@ use atoll_ring::NodeId;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Nemesis, NemesisEffect, shapes::pairs};
+use super::{Nemesis, NemesisEffect, shapes::links_between};
 use crate::{
     cluster::SimCluster,
     durable_copies::{self, DurableState},
@@ -79,7 +79,7 @@ impl Nemesis {
             1 => others = vec![self.rng.choose(&others)],
             _ => {}
         }
-        self.activate_randomly(NemesisEffect::Cut(pairs(&[node], &others)));
+        self.activate_randomly(NemesisEffect::Cut(links_between(&[node], &others)));
         self.activate(RESTORE_DELAY_MS, NemesisEffect::Down(node));
         Some(format!("{node} is restored from a copy and starts partitioned from {others:?}"))
     }

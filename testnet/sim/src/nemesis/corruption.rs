@@ -33,17 +33,20 @@ impl Nemesis {
         let disk = machine.engine.as_mut().filter(|disk| disk.is_current())?;
         disk.quiesce();
         let fault = disk.draw_fault()?;
-        let found = disk.inspect(Some(&fault));
+        let inspection = disk.inspect(Some(&fault));
         let remaining = machine.store.copy();
         for space in [Keyspace::Data, Keyspace::Hints] {
-            for row in found.unreadable(&machine.store, space) {
+            for row in inspection.unreadable(&machine.store, space) {
                 remaining.damage(space, &row);
             }
         }
-        if found.has_unknown_loss || !found.unreadable(&machine.store, Keyspace::Meta).is_empty() {
+        if inspection.has_unknown_loss
+            || !inspection.unreadable(&machine.store, Keyspace::Meta).is_empty()
+        {
             remaining.wipe();
         }
-        if !found.is_clean() && !durable_copies::is_fault_safe(&world.cluster, &[(node, remaining)])
+        if !inspection.is_clean()
+            && !durable_copies::is_fault_safe(&world.cluster, &[(node, remaining)])
         {
             world.stats.skipped_faults += 1;
             return None;
@@ -51,7 +54,7 @@ impl Nemesis {
         let machine = world.cluster.machine_mut(node);
         machine.engine.as_ref()?.corrupt(&fault);
         machine.is_corrupt = true;
-        let latency = if found.is_clean() { 0 } else { self.rng.below(8000) };
+        let latency = if inspection.is_clean() { 0 } else { self.rng.below(8000) };
         let next_check = Instant::now() + Duration::from_millis(latency);
         self.corrupt_disk = Some(CorruptDisk { node, next_check, is_scrubbed: false });
         *world.stats.corrupt_files.entry(fault.file_type().to_owned()).or_default() += 1;
@@ -62,7 +65,7 @@ impl Nemesis {
         Some(format!("{:?} in {} of {node}", fault.corruption, fault.file))
     }
 
-    /// Scrubs a disk whose damage no read has found, and notices when the damage is repaired.
+    /// Scrubs a corrupt disk in case no read finds the damage, and detects when it is repaired.
     pub(super) fn check_corrupt_disk(&mut self, world: &mut SimWorld) {
         for violation in world.cluster.engine_violations() {
             world.report_violation(violation);

@@ -12,7 +12,7 @@ use atoll_ring::{Epoch, MembershipCommand, NodeId, Partition, PartitionOwners};
 use atoll_transport::memory::LinkConditions;
 use tokio::time::Instant;
 
-use super::{DirectedLink, Nemesis, NemesisEffect, shapes::pairs};
+use super::{DirectedLink, Nemesis, NemesisEffect, shapes::links_between};
 use crate::{durable_copies, world::SimWorld};
 
 /// The maximum duration of a leader election.
@@ -167,8 +167,8 @@ impl Nemesis {
             _ => return None,
         };
         let (old, new) = self.rng.choose(&choices);
-        let is_free = |node| !cluster.is_starting(node);
-        (is_free(old) && is_free(new)).then_some((old, new))
+        let is_available = |node| !cluster.is_starting(node);
+        (is_available(old) && is_available(new)).then_some((old, new))
     }
 
     fn disrupt_move(&mut self, world: &mut SimWorld, old: NodeId, new: NodeId) -> Option<String> {
@@ -200,7 +200,7 @@ impl Nemesis {
                 Some(format!("messages from {old} to {new} take up to {delay:?}"))
             }
             4 => {
-                let links = self.rng.choose(&[vec![(old, new)], pairs(&[old], &[new])]);
+                let links = self.rng.choose(&[vec![(old, new)], links_between(&[old], &[new])]);
                 self.activate_randomly(NemesisEffect::Cut(links));
                 Some(format!("the link from {old} to {new} is cut"))
             }
@@ -208,7 +208,7 @@ impl Nemesis {
             5 => {
                 let others: Vec<NodeId> =
                     world.cluster.nodes().into_iter().filter(|other| *other != victim).collect();
-                self.activate(millis, NemesisEffect::Cut(pairs(&[victim], &others)));
+                self.activate(millis, NemesisEffect::Cut(links_between(&[victim], &others)));
                 Some(format!("{victim}, involved in a move, is isolated"))
             }
             // The node stays connected but receives no new views.
@@ -218,14 +218,14 @@ impl Nemesis {
             }
             8 => {
                 let sync_ms = self.rng.choose(&[20, 60, 150]);
-                world.cluster.machine(victim).pace.set(Duration::from_millis(sync_ms));
+                world.cluster.machine(victim).sync_latency.set(Duration::from_millis(sync_ms));
                 self.activate(millis, NemesisEffect::SlowDisk(victim));
                 Some(format!("fsync on {victim}, involved in a move, takes {sync_ms} ms"))
             }
             // The node loses power before its newest view is synced, and is slow to receive it
             // again.
             9 | 10 => {
-                world.cluster.machine(old).pace.set(Duration::from_millis(600));
+                world.cluster.machine(old).sync_latency.set(Duration::from_millis(600));
                 self.activate(500, NemesisEffect::SlowDisk(old));
                 let delay_ms = self.rng.between(20, 450);
                 self.activate(delay_ms, NemesisEffect::PendingCrash(old));
@@ -243,7 +243,7 @@ impl Nemesis {
                     .into_iter()
                     .partition(|node| *node == old || self.rng.happens(350));
                 let leader = world.cluster.log.leader();
-                let cut_links = pairs(&near, &far);
+                let cut_links = links_between(&near, &far);
                 self.activate(millis, NemesisEffect::Cut(cut_links));
                 Some(format!(
                     "{near:?} are partitioned off at epoch {}, leader {leader:?}",

@@ -3,7 +3,7 @@
 use atoll_ring::NodeId;
 
 use super::{DirectedLink, Nemesis};
-use crate::{faults::SimFaultKind, session::CLIENTS_FROM, world::SimWorld};
+use crate::{faults::SimFaultKind, session::FIRST_CLIENT_ID, world::SimWorld};
 
 impl Nemesis {
     /// Returns the links that a network partition of this shape cuts, and a description.
@@ -20,27 +20,29 @@ impl Nemesis {
         let half = &nodes[..count / 2];
         let (mut cut_links, description): (Vec<DirectedLink>, String) = match kind {
             SimFaultKind::Isolated => {
-                (pairs(&nodes[..1], &nodes[1..]), format!("{} is isolated", nodes[0]))
+                (links_between(&nodes[..1], &nodes[1..]), format!("{} is isolated", nodes[0]))
             }
             SimFaultKind::OneWay => (
                 vec![(nodes[0], nodes[1])],
                 format!("{} receives nothing from {}", nodes[1], nodes[0]),
             ),
             SimFaultKind::Bridge => (
-                pairs(half, &nodes[count / 2 + 1..]),
+                links_between(half, &nodes[count / 2 + 1..]),
                 format!("{half:?} are partitioned off, {} reaches all nodes", nodes[count / 2]),
             ),
             SimFaultKind::Majorities => (
                 ring_of_majorities(&nodes),
                 format!("overlapping majorities in the order {nodes:?}"),
             ),
-            _ => (pairs(half, &nodes[count / 2..]), format!("{half:?} are partitioned off")),
+            _ => {
+                (links_between(half, &nodes[count / 2..]), format!("{half:?} are partitioned off"))
+            }
         };
         if kind == SimFaultKind::Halves && self.rng.happens(300) {
             // Each client is also placed on one side.
-            for client in (0..self.clients).map(|number| NodeId(CLIENTS_FROM + number)) {
+            for client in (0..self.clients).map(|number| NodeId(FIRST_CLIENT_ID + number)) {
                 let far = if client.0 % 2 == 0 { half } else { &nodes[count / 2..] };
-                cut_links.extend(pairs(&[client], far));
+                cut_links.extend(links_between(&[client], far));
             }
         }
         (cut_links, description)
@@ -48,7 +50,7 @@ impl Nemesis {
 }
 
 /// Returns all links between two groups, in both directions.
-pub(super) fn pairs(near: &[NodeId], far: &[NodeId]) -> Vec<DirectedLink> {
+pub(super) fn links_between(near: &[NodeId], far: &[NodeId]) -> Vec<DirectedLink> {
     let across = near.iter().flat_map(|near| far.iter().map(move |far| (*near, *far)));
     across.flat_map(|(near, far)| [(near, far), (far, near)]).collect()
 }

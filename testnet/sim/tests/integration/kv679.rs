@@ -6,9 +6,9 @@ use atoll_sim::kv679::run_all;
 /// No sequence loses a value, resurrects one, or issues a dot twice.
 #[test]
 fn model_loses_no_writes() {
-    let found = run_all(3000, None);
-    assert!(found.violations.is_empty(), "{:?}", found.violations.first());
-    assert!(found.steps > 20 * found.sequences);
+    let report = run_all(3000, None);
+    assert!(report.violations.is_empty(), "{:?}", report.violations.first());
+    assert!(report.steps > 20 * report.sequences);
 }
 
 /// The model detects mutations of the rules that apply only when roles change.

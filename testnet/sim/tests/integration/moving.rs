@@ -66,7 +66,7 @@ impl PartitionMoveFixture {
     }
 
     fn from_cluster(cluster: TestCluster) -> PartitionMoveFixture {
-        let (owners, joining) = (cluster.owners(KEY), cluster.not_owner(KEY));
+        let (owners, joining) = (cluster.owners(KEY), cluster.non_owner(KEY));
         let (first, second, leaving) = (owners[0], owners[1], owners[2]);
         let row = cluster.row(KEY);
         let partition = Partition(u16::from_be_bytes([row[0], row[1]]));
@@ -90,17 +90,19 @@ impl PartitionMoveFixture {
             self.cluster.client().call(self.joining, Request::Moves(MovesQuery {}), 1000).await;
         let Ok(Reply::Moves(report)) = reply else { panic!("{reply:?}") };
         let moves = report.decode_moves().expect("a report");
-        moves.iter().any(|one| one.partition == self.partition.0 && one.is_joining && one.done)
+        moves.iter().any(|progress| {
+            progress.partition == self.partition.0 && progress.is_joining && progress.done
+        })
     }
 
     /// Finishes the move on all nodes except `cut_off`, and returns true if a read through the
     /// joining owner finds the write.
-    async fn is_found(&self, cut_off: &[NodeId], with: &RequestOptions) -> bool {
+    async fn read_finds_write(&self, cut_off: &[NodeId], options: &RequestOptions) -> bool {
         cut_off.iter().for_each(|node| self.cluster.isolate(*node));
         let recipients = [self.first, self.second, self.joining];
         let recipients = recipients.into_iter().filter(|node| !cut_off.contains(node));
         self.install_view(&recipients.collect::<Vec<_>>(), &self.new).await;
-        let found = self.cluster.get(self.joining, KEY, with).await.expect("enough new owners");
+        let found = self.cluster.get(self.joining, KEY, options).await.expect("enough new owners");
         values(&found) == ["v"]
     }
 }
@@ -151,7 +153,9 @@ async fn write_through_stale_coordinator(loses_view: bool) -> WriteVisibility {
     }
     match fixture.cluster.put(first, KEY, "v", &blind(), &w(2)).await {
         Err(_) => WriteVisibility::Refused,
-        Ok(_) if fixture.is_found(&[first, leaving], &r(2)).await => WriteVisibility::Visible,
+        Ok(_) if fixture.read_finds_write(&[first, leaving], &r(2)).await => {
+            WriteVisibility::Visible
+        }
         Ok(_) => WriteVisibility::Lost,
     }
 }
@@ -172,15 +176,15 @@ async fn write_through_leaving_owner() -> WriteVisibility {
     // the disk syncs the view first, then the reservation
     tokio::time::sleep(Duration::from_millis(10)).await;
     let client = fixture.cluster.client();
-    let with = RequestOptions { timeout_ms: 4000, ..w(1) };
-    let put = tokio::spawn(async move { client.put(leaving, KEY, "v", &blind(), &with).await });
+    let options = RequestOptions { timeout_ms: 4000, ..w(1) };
+    let put = tokio::spawn(async move { client.put(leaving, KEY, "v", &blind(), &options).await });
     adopted.await.expect("the task completes").expect("the view is stored");
     tokio::time::sleep(SLOW / 2).await;
     assert!(fixture.is_copied().await, "the copy finishes before the reservation is synced");
     fixture.cluster.isolate(leaving); // no other node receives the write, not even as a hint
     match put.await.expect("the task completes") {
         Err(_) => WriteVisibility::Refused,
-        Ok(_) if fixture.is_found(&[leaving], &r(3)).await => WriteVisibility::Visible,
+        Ok(_) if fixture.read_finds_write(&[leaving], &r(3)).await => WriteVisibility::Visible,
         Ok(_) => WriteVisibility::Lost,
     }
 }
@@ -198,7 +202,7 @@ async fn write_through_wiped_leaving_owner() -> WriteVisibility {
     fixture.cluster.boot(leaving).await;
     match fixture.cluster.put(leaving, KEY, "v", &blind(), &w(1)).await {
         Err(_) => WriteVisibility::Refused,
-        Ok(_) if fixture.is_found(&[leaving], &r(3)).await => WriteVisibility::Visible,
+        Ok(_) if fixture.read_finds_write(&[leaving], &r(3)).await => WriteVisibility::Visible,
         Ok(_) => WriteVisibility::Lost,
     }
 }

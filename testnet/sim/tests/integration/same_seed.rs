@@ -49,9 +49,9 @@ fn same_seed_gives_the_same_trace_in_two_processes() {
 fn ten_seeds_pass_and_cover_most_faults() {
     let seeds: Vec<u64> = (1..=10).collect();
     let mut all = SimStats::default();
-    run_many(&seeds, &settings(), 2, |verdict| {
-        assert!(verdict.violations.is_empty(), "seed {}: {:?}", verdict.seed, verdict.violations);
-        all.add(&verdict.stats);
+    run_many(&seeds, &settings(), 2, |result| {
+        assert!(result.violations.is_empty(), "seed {}: {:?}", result.seed, result.violations);
+        all.add(&result.stats);
         RunControl::Continue
     });
     assert!(all.acknowledged > 100 * all.seeds, "{all}");
@@ -66,9 +66,9 @@ fn ten_seeds_pass_and_cover_most_faults() {
 fn topology_changes_cause_no_violations() {
     let settings = SimSettings { kinds: vec![SimFaultKind::Ring], ..settings() };
     let mut all = SimStats::default();
-    run_many(&[1, 2, 3, 4, 5], &settings, 2, |verdict| {
-        assert!(verdict.violations.is_empty(), "seed {}: {:?}", verdict.seed, verdict.violations);
-        all.add(&verdict.stats);
+    run_many(&[1, 2, 3, 4, 5], &settings, 2, |result| {
+        assert!(result.violations.is_empty(), "seed {}: {:?}", result.seed, result.violations);
+        all.add(&result.stats);
         RunControl::Continue
     });
     assert!(all.ring_changes > 10 * all.seeds && all.moved > 100 * all.seeds, "{all}");
@@ -79,8 +79,8 @@ fn topology_changes_cause_no_violations() {
 fn only_the_allowed_faults_are_injected() {
     let settings =
         SimSettings { kinds: vec![SimFaultKind::Crash, SimFaultKind::Pause], ..settings() };
-    run_many(&[1, 2, 3], &settings, 2, |verdict| {
-        let injected: Vec<SimFaultKind> = verdict.stats.faults.keys().copied().collect();
+    run_many(&[1, 2, 3], &settings, 2, |result| {
+        let injected: Vec<SimFaultKind> = result.stats.faults.keys().copied().collect();
         assert!(injected.iter().all(|kind| settings.kinds.contains(kind)), "{injected:?}");
         assert!(!injected.is_empty());
         RunControl::Continue

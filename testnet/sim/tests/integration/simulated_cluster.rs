@@ -13,7 +13,7 @@ fn stopped_leader_loses_leadership() {
     let mut cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
     let (leader, other) = (NodeId(1), NodeId(2));
     cluster.set_leader(leader);
-    cluster.end(other);
+    cluster.terminate(other);
     assert_eq!(cluster.log.leader(), Some(leader));
     cluster.crash(leader, 0);
     assert_eq!(cluster.log.leader(), None);

@@ -25,8 +25,8 @@ mod rollback;
 /// Long enough for an owner that lost its disk to synchronize with the others.
 const RECOVERY_TIME: Duration = Duration::from_secs(150);
 
-/// More operations than a record remembers.
-const MANY: usize = DedupLimits::IN_RECORD + 5;
+/// More operations than the deduplication history of a record holds.
+const OVER_DEDUP_LIMIT: usize = DedupLimits::IN_RECORD + 5;
 
 fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
     for bug in [None, Some(bug)] {
@@ -63,16 +63,16 @@ fn delayed_first_attempt_is_not_applied_twice() {
     check(Mutation::RaiseSince, async || {
         let (mut fixture, [a, b, _]) = StrongFixture::start().await;
         let client = fixture.bucket.client().clone();
-        let number = client.next_operation();
-        let add = |tried| Request::Write(WriteRequest { is_retry: tried, ..write(&once(1)) });
-        client.call_as(number, a, add(true), 2000).await.expect("up");
-        for _ in 0..MANY {
+        let operation_id = client.next_operation();
+        let add = |is_retry| Request::Write(WriteRequest { is_retry: is_retry, ..write(&once(1)) });
+        client.call_as(operation_id, a, add(true), 2000).await.expect("up");
+        for _ in 0..OVER_DEDUP_LIMIT {
             fixture.call(a, add(false)).await.expect("up");
         }
         fixture.cluster.crash(a);
         fixture.cluster.settle().await;
         let sum = fixture.get(b, KEY).await.expect("two are up");
-        drop(client.call_as(number, b, add(false), 2000).await);
+        drop(client.call_as(operation_id, b, add(false), 2000).await);
         fixture.get(b, KEY).await.expect("two are up") == sum
     });
 }
@@ -168,7 +168,7 @@ fn anchor_retains_a_commit_until_all_keys_have_applied_it() {
             matches!(request, Request::StrongWrite(it) if it.phase == TransactionPhase::Finish { commit: true })
         });
         fixture.call(a, transact(&parts)).await.expect("up");
-        for _ in 0..MANY {
+        for _ in 0..OVER_DEDUP_LIMIT {
             fixture.call(a, transact(&parts[..1])).await.expect("up");
         }
         fixture.get(b, &other).await.expect("up") == "ann"

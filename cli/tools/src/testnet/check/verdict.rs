@@ -13,7 +13,7 @@ pub struct CheckReport<'a> {
     /// The path of the history file.
     pub history: &'a Path,
     /// The final state, if this command collected it.
-    pub settled: Option<&'a FinalState>,
+    pub final_state: Option<&'a FinalState>,
     /// The checker's result.
     pub verdict: &'a CheckResult,
     /// The operations around the first violation.
@@ -28,16 +28,16 @@ pub fn window_document(window: &ViolationContext) -> impl Serialize {
 impl CheckReport<'_> {
     /// Prints the report to stdout.
     pub fn print(&self, format: OutputFormat) {
-        let CheckReport { history, settled, verdict, window } = self;
+        let CheckReport { history, final_state, verdict, window } = self;
         match format {
             OutputFormat::Json => output::json(&object! {
                 schema: "atoll.verdict/v1",
                 history,
                 clean: verdict.is_clean(),
                 // Time to converge; absent offline.
-                ?settled_after_ms: settled.map(|settled| settled.after.as_millis() as u64),
+                ?settled_after_ms: final_state.map(|final_state| final_state.elapsed.as_millis() as u64),
                 // The condition that was still pending at the timeout.
-                ?not_settled: settled.and_then(|settled| settled.pending_reason.as_deref()),
+                ?not_settled: final_state.and_then(|final_state| final_state.pending_reason.as_deref()),
                 ..verdict,
                 violations_not_shown: verdict.omitted_violations(),
                 ?window: window.map(window_document),
@@ -53,22 +53,22 @@ impl CheckReport<'_> {
 
     /// Prints the human-readable report.
     pub fn table(&self) {
-        let CheckReport { settled, verdict, window, .. } = self;
-        counts(verdict, *settled);
+        let CheckReport { final_state, verdict, window, .. } = self;
+        print_counts(verdict, *final_state);
         if verdict.is_clean() {
             row("verdict", "no violations".into());
             return;
         }
         let total: u64 = verdict.violation_counts.values().sum();
         row("verdict", format!("\x1b[1;31m{total} violations\x1b[0m"));
-        violations(verdict);
+        print_violations(verdict);
         if let Some(window) = window {
             println!("\nfirst violation: {window}");
         }
     }
 }
 
-fn counts(verdict: &CheckResult, settled: Option<&FinalState>) {
+fn print_counts(verdict: &CheckResult, final_state: Option<&FinalState>) {
     let stats = &verdict.stats;
     let mut counts = format!(
         "{} operations on {} keys: {} writes acknowledged, {} reads answered",
@@ -94,12 +94,12 @@ fn counts(verdict: &CheckResult, settled: Option<&FinalState>) {
         "guaranteed",
         format!("{} reads were required to see an earlier write", stats.guaranteed_reads),
     );
-    match settled {
+    match final_state {
         Some(FinalState { pending_reason: Some(reason), .. }) => {
             row("end", format!("not converged: {reason}"))
         }
-        Some(settled) => {
-            let after = settled.after.as_secs_f64();
+        Some(final_state) => {
+            let after = final_state.elapsed.as_secs_f64();
             row(
                 "end",
                 format!(
@@ -115,7 +115,7 @@ fn counts(verdict: &CheckResult, settled: Option<&FinalState>) {
     }
 }
 
-fn violations(verdict: &CheckResult) {
+fn print_violations(verdict: &CheckResult) {
     for (property, count) in &verdict.violation_counts {
         println!("\n{property}: violated {count} times");
         let matching =

@@ -34,8 +34,8 @@ pub struct FaultSpec {
     #[arg(value_name = "FAULT", required = true)]
     arguments: Vec<String>,
 
-    /// Apply the fault to only COUNT of NODES, chosen at random [default: 1]
-    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = selection::count)]
+    /// Apply the fault to only COUNT of the given nodes, chosen at random [default: 1]
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = selection::parse_random_count)]
     random: Option<usize>,
 
     /// Seed for --random, corrupt, lossy links, and the node order of half, minority, bridge and
@@ -155,7 +155,7 @@ impl Injection {
                 }
                 Outage::Stop.begin(nodes, &launcher, &mut report).await?;
                 match format {
-                    // A benchmark does not wait: it measures how the nodes come back.
+                    // A benchmark does not wait for the restart, because it measures the recovery.
                     None => start::spawn_missing(testnet, &launcher, nodes)?,
                     Some(_) => {
                         start::start(testnet, &launcher, nodes.clone(), pending(), &mut report)
@@ -194,13 +194,14 @@ impl Injection {
     async fn update_lists(&self, format: Option<OutputFormat>) -> CliResult<()> {
         let SelectedNodes { testnet, nodes, seed } = &self.target;
         let now_ms = now_ms();
-        let when = self.schedule.map(|schedule| schedule.starting_at(now_ms));
+        let fault_window = self.schedule.map(|schedule| schedule.starting_at(now_ms));
         let (name, plan, updated) = if let TestnetFaultEffect::Node(fault) = self.fault.effect {
-            let updated = faults::change(testnet, nodes, |_, list| fault.put(list, when)).await?;
+            let updated =
+                faults::change(testnet, nodes, |_, list| fault.add_to(list, fault_window)).await?;
             let (name, details) = fault.describe();
             (format!("{name}: {details}"), None, updated)
         } else {
-            let plan = self.link_plan(when)?;
+            let plan = self.link_plan(fault_window)?;
             let edit = |node, list: &mut FaultList| {
                 plan.apply(node, list, now_ms);
                 list.seed = seed.and_then(|seed| seed.try_into().ok()).unwrap_or(list.seed);
@@ -209,13 +210,13 @@ impl Injection {
             (self.fault.effect.name().to_owned(), Some(plan), updated)
         };
         if let Some(format) = format {
-            table::print_injected(testnet, name, plan.as_ref(), when, &updated, format);
+            table::print_injected(testnet, name, plan.as_ref(), fault_window, &updated, format);
         }
         Ok(())
     }
 
     /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
-    fn link_plan(&self, when: Option<FaultWindow>) -> CliResult<links::LinkPlan> {
+    fn link_plan(&self, fault_window: Option<FaultWindow>) -> CliResult<links::LinkPlan> {
         let nodes = self.target.testnet.nodes().into_iter();
         let mut nodes: Vec<links::ZonedNode> = nodes.map(|node| (node.id, node.zone)).collect();
         if let (TestnetFaultEffect::Link(LinkEffect::Shape(_)), Some(seed)) =
@@ -226,6 +227,6 @@ impl Injection {
                 nodes.swap(index, usize::try_from(rng.below(index as u64 + 1)).unwrap_or(0));
             }
         }
-        Ok(self.fault.plan(&nodes, when).map_err(FaultError::from)?)
+        Ok(self.fault.plan(&nodes, fault_window).map_err(FaultError::from)?)
     }
 }

@@ -7,7 +7,7 @@ use atoll_testnet::{
     NodeFault, Testnet,
     faults::{
         FaultDelivery, NodeFaultList,
-        links::{LinkPlan, is_over},
+        links::{LinkPlan, has_expired},
     },
 };
 use atoll_wire::faults::{FaultWindow, LinkFault};
@@ -49,9 +49,9 @@ pub fn ls(
     now_ms: u64,
     format: OutputFormat,
 ) {
-    let from_lists = node_faults.iter().flat_map(|entry| lines(entry, now_ms));
+    let from_lists = node_faults.iter().flat_map(|entry| fault_rows(entry, now_ms));
     let faults: Vec<FaultRow> =
-        from_lists.chain(expired.iter().copied().map(expired_line)).collect();
+        from_lists.chain(expired.iter().copied().map(expired_certificate_row)).collect();
     match format {
         OutputFormat::Json => output::json(&FaultListOutput {
             schema: "atoll.testnet-faults/v1",
@@ -68,7 +68,7 @@ pub fn ls(
 }
 
 /// Returns the row for an expired certificate, which affects all peers until it is renewed.
-fn expired_line(node: NodeId) -> FaultRow {
+fn expired_certificate_row(node: NodeId) -> FaultRow {
     FaultRow {
         from: node.to_string(),
         fault: "certificate".to_owned(),
@@ -79,39 +79,41 @@ fn expired_line(node: NodeId) -> FaultRow {
 }
 
 /// Returns a row for each fault of a node that has not ended.
-fn lines(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
+fn fault_rows(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
     let NodeFaultList { node, list, delivery } = node_faults;
-    let line =
-        |to: Option<NodeId>, fault: &str, details: String, when: Option<FaultWindow>| FaultRow {
-            from: node.to_string(),
-            to: to.map(|to| to.to_string()),
-            fault: fault.to_owned(),
-            details,
-            state: match delivery {
-                FaultDelivery::FileOfStopped | FaultDelivery::FileOfPaused => {
-                    takes_effect(*delivery).0
-                }
-                // A node with an expired certificate polls its fault file, so the fault is active.
-                FaultDelivery::Active | FaultDelivery::FileOfExpired
-                    if when.is_none_or(|when| when.is_active_at(now_ms)) =>
-                {
-                    "now"
-                }
-                FaultDelivery::Active | FaultDelivery::FileOfExpired => "later",
-            },
-            since_ms: when.map(|when| when.from_ms),
-            until_ms: when.and_then(|when| when.until_ms),
-            every_ms: when.and_then(|when| when.every_ms),
-        };
+    let line = |to: Option<NodeId>,
+                fault: &str,
+                details: String,
+                fault_window: Option<FaultWindow>| FaultRow {
+        from: node.to_string(),
+        to: to.map(|to| to.to_string()),
+        fault: fault.to_owned(),
+        details,
+        state: match delivery {
+            FaultDelivery::StoppedNodeFile | FaultDelivery::PausedNodeFile => {
+                takes_effect(*delivery).0
+            }
+            // A node with an expired certificate polls its fault file, so the fault is active.
+            FaultDelivery::Active | FaultDelivery::ExpiredNodeFile
+                if fault_window.is_none_or(|fault_window| fault_window.is_active_at(now_ms)) =>
+            {
+                "now"
+            }
+            FaultDelivery::Active | FaultDelivery::ExpiredNodeFile => "later",
+        },
+        since_ms: fault_window.map(|fault_window| fault_window.from_ms),
+        until_ms: fault_window.and_then(|fault_window| fault_window.until_ms),
+        every_ms: fault_window.and_then(|when| when.every_ms),
+    };
     let mut rules: Vec<&LinkFault> =
-        list.links.iter().filter(|rule| !is_over(rule, now_ms)).collect();
+        list.links.iter().filter(|rule| !has_expired(rule, now_ms)).collect();
     rules.sort_by_key(|rule| rule.peer);
     let links = rules.into_iter().map(|rule| {
         let name = if rule.name.is_empty() { "manual" } else { &rule.name };
         line(Some(rule.peer), name, describe_link(rule), rule.when)
     });
     let mut all: Vec<FaultRow> = links.collect();
-    all.extend(NodeFault::on(list).map(|(fault, when)| {
+    all.extend(NodeFault::from_list(list).map(|(fault, when)| {
         let (label, details) = fault.describe();
         line(None, label, details, when)
     }));
@@ -170,7 +172,7 @@ fn format_duration(ms: u64) -> String {
 fn clock_time(ms: u64) -> String {
     UNIX_EPOCH
         .checked_add(Duration::from_millis(ms))
-        .map_or_else(|| ms.to_string(), |at| humantime::format_rfc3339_seconds(at).to_string())
+        .map_or_else(|| ms.to_string(), |time| humantime::format_rfc3339_seconds(time).to_string())
 }
 
 #[derive(Default, Serialize)]
@@ -206,7 +208,7 @@ pub fn print_injected(
     testnet: &Testnet,
     fault: String,
     plan: Option<&LinkPlan>,
-    when: Option<FaultWindow>,
+    fault_window: Option<FaultWindow>,
     updated: &[NodeFaultList],
     format: OutputFormat,
 ) {
@@ -227,22 +229,22 @@ pub fn print_injected(
             name: testnet.name().to_owned(),
             fault,
             links,
-            until_ms: when.and_then(|when| when.until_ms),
-            every_ms: when.and_then(|when| when.every_ms),
+            until_ms: fault_window.and_then(|when| when.until_ms),
+            every_ms: fault_window.and_then(|when| when.every_ms),
             nodes: nodes(updated),
             next,
         }),
         OutputFormat::Table | OutputFormat::Plain => {
             let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
-            eprintln!("  {fault}{count}{}", describe_schedule(when));
+            eprintln!("  {fault}{count}{}", describe_schedule(fault_window));
             print_nodes(updated);
             eprintln!("next: atoll testnet fault ls; {next}");
         }
     }
 }
 
-fn describe_schedule(when: Option<FaultWindow>) -> String {
-    let Some(FaultWindow { from_ms, until_ms: Some(until), every_ms }) = when else {
+fn describe_schedule(fault_window: Option<FaultWindow>) -> String {
+    let Some(FaultWindow { from_ms, until_ms: Some(until), every_ms }) = fault_window else {
         return String::new();
     };
     let duration = format_duration(until - from_ms);
@@ -294,11 +296,13 @@ fn nodes(updated: &[NodeFaultList]) -> Vec<AffectedNode> {
 fn takes_effect(delivery: FaultDelivery) -> (&'static str, &'static str) {
     match delivery {
         FaultDelivery::Active => ("now", "active on"),
-        FaultDelivery::FileOfExpired => {
+        FaultDelivery::ExpiredNodeFile => {
             ("within a second", "certificate expired, takes effect within a second:")
         }
-        FaultDelivery::FileOfStopped => ("when started", "not running, takes effect when started:"),
-        FaultDelivery::FileOfPaused => ("when resumed", "paused, takes effect when resumed:"),
+        FaultDelivery::StoppedNodeFile => {
+            ("when started", "not running, takes effect when started:")
+        }
+        FaultDelivery::PausedNodeFile => ("when resumed", "paused, takes effect when resumed:"),
     }
 }
 
@@ -306,9 +310,9 @@ fn takes_effect(delivery: FaultDelivery) -> (&'static str, &'static str) {
 fn print_nodes(updated: &[NodeFaultList]) {
     for delivery in [
         FaultDelivery::Active,
-        FaultDelivery::FileOfExpired,
-        FaultDelivery::FileOfStopped,
-        FaultDelivery::FileOfPaused,
+        FaultDelivery::ExpiredNodeFile,
+        FaultDelivery::StoppedNodeFile,
+        FaultDelivery::PausedNodeFile,
     ] {
         let matching = updated.iter().filter(|node_faults| node_faults.delivery == delivery);
         let names: Vec<String> = matching.map(|node_faults| node_faults.node.to_string()).collect();
@@ -329,13 +333,13 @@ mod tests {
         let when = Some(FaultWindow { from_ms: 5, until_ms: Some(9), every_ms: None });
         let mut list = FaultList::default();
         list.links.push(LinkFault { cut: true, when, ..LinkFault::new(NodeId(2), "partition") });
-        NodeFault::SlowDisk(20).put(&mut list, None);
+        NodeFault::SlowDisk(20).add_to(&mut list, None);
         let node_faults = NodeFaultList { node: NodeId(1), list, delivery: FaultDelivery::Active };
         let listed = [
             r#"{"from":"n1","to":"n2","fault":"partition","details":"cut","state":"now","since_ms":5,"until_ms":9}"#,
             r#"{"from":"n1","fault":"disk","details":"slower by 20 ms","state":"now"}"#,
         ];
-        let lines = lines(&node_faults, 7);
+        let lines = fault_rows(&node_faults, 7);
         let lines: Vec<_> = lines.iter().map(|line| serde_json::to_string(line).unwrap()).collect();
         assert_eq!(lines, listed);
         let changed = FaultChangeOutput {

@@ -29,26 +29,33 @@ fn check_line(program: &Command, line: &CommandLine) -> Result<(), ScenarioError
         let parse_error =
             |message: String| Err(ScenarioError { location: argument.location, message });
         if let Some(option) = text.strip_prefix("--") {
-            let (name, joined) = option.split_once('=').map_or((option, false), |(n, _)| (n, true));
+            let (name, has_inline_value) =
+                option.split_once('=').map_or((option, false), |(n, _)| (n, true));
             match command.get_arguments().find(|argument| argument.get_long() == Some(name)) {
-                Some(argument) => takes_value = !joined && argument.get_action().takes_values(),
+                Some(argument) => {
+                    takes_value = !has_inline_value && argument.get_action().takes_values()
+                }
                 None => {
                     return parse_error(format!("`{}` has no option --{name}", full_name(command)));
                 }
             }
         } else if let Some(short) = text.strip_prefix('-').and_then(|rest| rest.chars().next()) {
-            let known = command.get_arguments().find(|known| known.get_short() == Some(short));
-            takes_value = text.len() == 2 && known.is_some_and(|k| k.get_action().takes_values());
+            let short_option = command
+                .get_arguments()
+                .find(|short_option| short_option.get_short() == Some(short));
+            takes_value =
+                text.len() == 2 && short_option.is_some_and(|k| k.get_action().takes_values());
         } else if command.has_subcommands() && command.get_positionals().next().is_none() {
             command = match command.find_subcommand(text) {
                 Some(subcommand) => subcommand,
                 None => {
-                    let known = command.get_subcommands().map(Command::get_name);
-                    let known: Vec<&str> = known.filter(|name| *name != "help").collect();
+                    let subcommands = command.get_subcommands().map(Command::get_name);
+                    let subcommands: Vec<&str> =
+                        subcommands.filter(|name| *name != "help").collect();
                     let parent = full_name(command);
                     let message = format!(
                         "`{parent}` has no subcommand {text}; available: {}",
-                        known.join(", ")
+                        subcommands.join(", ")
                     );
                     return parse_error(message);
                 }
@@ -144,13 +151,13 @@ mod tests {
     /// Other commands select the testnet through the environment.
     #[test]
     fn testnet_name_is_appended_only_to_testnet_commands() {
-        let addressed = |line: &str| {
+        let with_name = |line: &str| {
             let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
             super::with_testnet_name(&arguments, "s")[1..].join(" ")
         };
-        assert_eq!(addressed("atoll testnet kill n1"), "testnet kill n1 --name s");
-        assert_eq!(addressed("atoll testnet kill n1 --name t"), "testnet kill n1 --name t");
-        assert_eq!(addressed("atoll testnet check run.jsonl"), "testnet check run.jsonl");
-        assert_eq!(addressed("atoll put cart kill"), "put cart kill");
+        assert_eq!(with_name("atoll testnet kill n1"), "testnet kill n1 --name s");
+        assert_eq!(with_name("atoll testnet kill n1 --name t"), "testnet kill n1 --name t");
+        assert_eq!(with_name("atoll testnet check run.jsonl"), "testnet check run.jsonl");
+        assert_eq!(with_name("atoll put cart kill"), "put cart kill");
     }
 }

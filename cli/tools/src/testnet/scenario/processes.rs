@@ -30,8 +30,8 @@ pub struct ScenarioProcesses {
 
 struct ScenarioProcess {
     process: tokio::process::Child,
-    output: PathBuf,
-    error: PathBuf,
+    stdout_path: PathBuf,
+    stderr_path: PathBuf,
 }
 
 impl ScenarioProcesses {
@@ -62,7 +62,7 @@ impl ScenarioProcesses {
     }
 
     /// Starts a background command under the given name.
-    pub fn load(&mut self, name: &str, arguments: &[String]) -> io::Result<()> {
+    pub fn start_load(&mut self, name: &str, arguments: &[String]) -> io::Result<()> {
         let child = self.spawn(arguments)?;
         self.loads.push((name.to_owned(), child));
         Ok(())
@@ -75,14 +75,14 @@ impl ScenarioProcesses {
         interrupt: bool,
         limit: Duration,
     ) -> io::Result<StepOutput> {
-        let at = self.loads.iter().position(|(load, _)| load == name);
-        let at = at.expect("validation ensures that the load was started");
-        let child = &mut self.loads[at].1;
+        let index = self.loads.iter().position(|(load, _)| load == name);
+        let index = index.expect("validation ensures that the load was started");
+        let child = &mut self.loads[index].1;
         if interrupt {
             child.interrupt();
         }
         let output = child.wait_for_output(limit).await;
-        self.loads.remove(at);
+        self.loads.remove(index);
         output
     }
 
@@ -114,8 +114,8 @@ impl ScenarioProcesses {
 
     fn spawn(&mut self, arguments: &[String]) -> io::Result<ScenarioProcess> {
         self.count += 1;
-        let output = self.dir.join(format!("{}.out", self.count));
-        let error = self.dir.join(format!("{}.err", self.count));
+        let stdout_path = self.dir.join(format!("{}.out", self.count));
+        let stderr_path = self.dir.join(format!("{}.err", self.count));
         let program =
             if arguments[0] == "atoll" { &self.program } else { Path::new(&arguments[0]) };
         let not_started = |error: io::Error| {
@@ -126,13 +126,13 @@ impl ScenarioProcesses {
             .current_dir(&self.dir)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
-            .stdout(File::create(&output)?)
-            .stderr(File::create(&error)?)
+            .stdout(File::create(&stdout_path)?)
+            .stderr(File::create(&stderr_path)?)
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(not_started)?;
-        Ok(ScenarioProcess { process, output, error })
+        Ok(ScenarioProcess { process, stdout_path, stderr_path })
     }
 }
 
@@ -155,7 +155,11 @@ impl ScenarioProcess {
     }
 
     fn read_output(&self) -> io::Result<StepOutput> {
-        Ok(StepOutput { code: None, stdout: text(&self.output)?, stderr: text(&self.error)? })
+        Ok(StepOutput {
+            code: None,
+            stdout: read_output_file(&self.stdout_path)?,
+            stderr: read_output_file(&self.stderr_path)?,
+        })
     }
 
     fn interrupt(&mut self) {
@@ -167,7 +171,7 @@ impl ScenarioProcess {
     }
 }
 
-fn text(file: &Path) -> io::Result<String> {
+fn read_output_file(file: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     fs::File::open(file)?.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -126,11 +126,15 @@ impl ScenarioReporter {
 
     /// Reports a command that is about to run, in the background if `load` is given.
     pub fn command(&mut self, arguments: &[String], load: Option<&str>) {
-        let typed = CommandLine::to_shell(arguments);
+        let command_line = CommandLine::to_shell(arguments);
         let after = load.map(|name| format!(" &   \x1b[2m# background load: {name}\x1b[0m"));
-        self.line(&format!("\x1b[1;36m$\x1b[0m {typed}{}", after.unwrap_or_default()));
+        self.line(&format!("\x1b[1;36m$\x1b[0m {command_line}{}", after.unwrap_or_default()));
         let load = load.map(str::to_owned);
-        self.update_step(|step_report| StepReport { command: Some(typed), load, ..step_report });
+        self.update_step(|step_report| StepReport {
+            command: Some(command_line),
+            load,
+            ..step_report
+        });
     }
 
     /// Reports that the scenario is stopping or awaiting a background load.
@@ -141,22 +145,22 @@ impl ScenarioReporter {
     }
 
     /// Reports how many attempts a command took to succeed or time out.
-    pub fn repeated(&mut self, attempts: u32, took: Duration) {
+    pub fn repeated(&mut self, attempts: u32, elapsed: Duration) {
         if attempts > 1 {
-            self.line(&format!("\x1b[2m{attempts} attempts in {}\x1b[0m", ms(took)));
+            self.line(&format!("\x1b[2m{attempts} attempts in {}\x1b[0m", ms(elapsed)));
         }
-        self.last(|step_report| step_report.attempts = Some(attempts));
+        self.update_last_step(|step_report| step_report.attempts = Some(attempts));
     }
 
     /// Prints a command's output: all lines, or those that contain one of the strings in `show`.
     pub fn output(&mut self, command_output: &StepOutput, show: Option<&[String]>) {
-        self.last(|step_report| step_report.exit = command_output.code);
+        self.update_last_step(|step_report| step_report.exit = command_output.code);
         if !self.is_table_format() {
             return;
         }
         let is_visible = |line: &&str| match show {
             None => !line.trim().is_empty(),
-            Some(arguments) => arguments.iter().any(|argument| line.contains(argument.as_str())),
+            Some(patterns) => patterns.iter().any(|pattern| line.contains(pattern.as_str())),
         };
         let stdout = command_output.stdout.lines().filter(is_visible).map(|line| (line, false));
         let stderr = command_output.stderr.lines().filter(is_visible).map(|line| (line, true));
@@ -178,9 +182,9 @@ impl ScenarioReporter {
         if captured.is_empty() {
             return;
         }
-        let each = captured.iter().map(|(name, value)| format!("{name} \x1b[1m{value}\x1b[0m"));
-        self.line(&format!("  {}", each.collect::<Vec<_>>().join(", ")));
-        self.last(|step_report| {
+        let entries = captured.iter().map(|(name, value)| format!("{name} \x1b[1m{value}\x1b[0m"));
+        self.line(&format!("  {}", entries.collect::<Vec<_>>().join(", ")));
+        self.update_last_step(|step_report| {
             step_report.captured =
                 captured.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         });
@@ -194,7 +198,7 @@ impl ScenarioReporter {
             OutputFormat::Plain => println!("passed\t{claim}"),
             OutputFormat::Json => {}
         }
-        self.last(|step_report| {
+        self.update_last_step(|step_report| {
             (step_report.claim, step_report.passed) = (Some(claim), Some(true))
         });
     }
@@ -218,7 +222,7 @@ impl ScenarioReporter {
             OutputFormat::Plain => println!("failed\t{message}\t{reason}"),
             OutputFormat::Json => {}
         }
-        self.last(|step_report| {
+        self.update_last_step(|step_report| {
             (step_report.claim, step_report.passed) = (claim, Some(false));
             step_report.output =
                 Some(format!("{}{}", command_output.stdout, command_output.stderr));
@@ -253,7 +257,7 @@ impl ScenarioReporter {
         testbed: &ScenarioTestbed,
         retention: TestbedRetention,
     ) -> ScenarioReport {
-        let (name, took) = (&self.document.scenario, self.started.elapsed());
+        let (name, elapsed) = (&self.document.scenario, self.started.elapsed());
         let passed = self
             .document
             .steps
@@ -263,13 +267,10 @@ impl ScenarioReporter {
         match (self.format, outcome) {
             (OutputFormat::Table, ScenarioOutcome::Passed) => println!(
                 "\n\x1b[1;32m{name} passed\x1b[0m: {passed} of {passed} checks, {:.1} s",
-                took.as_secs_f64()
+                elapsed.as_secs_f64()
             ),
-            (
-                OutputFormat::Table,
-                ScenarioOutcome::Failed { step, guarantee_violated: promise_broken, .. },
-            ) => {
-                let suffix = if *promise_broken { ": a guarantee was violated" } else { "" };
+            (OutputFormat::Table, ScenarioOutcome::Failed { step, guarantee_violated, .. }) => {
+                let suffix = if *guarantee_violated { ": a guarantee was violated" } else { "" };
                 println!("\n\x1b[1;31m{name} failed\x1b[0m{suffix} (step {step})");
             }
             (OutputFormat::Table, ScenarioOutcome::Interrupted) => {
@@ -305,7 +306,7 @@ impl ScenarioReporter {
             ScenarioOutcome::Failed { reason, .. } => Some(reason.clone()),
             ScenarioOutcome::Passed | ScenarioOutcome::Interrupted => None,
         };
-        self.document.took_ms = took.as_millis() as u64;
+        self.document.took_ms = elapsed.as_millis() as u64;
         self.document
     }
 
@@ -330,16 +331,16 @@ impl ScenarioReporter {
     /// Records an action in the current step if that has only narration so far, otherwise in a new
     /// step.
     fn update_step(&mut self, change: impl FnOnce(StepReport) -> StepReport) {
-        let fresh =
+        let has_only_narration =
             |step_report: &StepReport| step_report.command.is_none() && step_report.load.is_none();
         let step_report = match self.document.steps.last() {
-            Some(last) if fresh(last) => self.document.steps.pop().unwrap_or_default(),
+            Some(last) if has_only_narration(last) => self.document.steps.pop().unwrap_or_default(),
             Some(_) | None => StepReport::default(),
         };
         self.document.steps.push(change(step_report));
     }
 
-    fn last(&mut self, change: impl FnOnce(&mut StepReport)) {
+    fn update_last_step(&mut self, change: impl FnOnce(&mut StepReport)) {
         if let Some(step_report) = self.document.steps.last_mut() {
             change(step_report);
         }
@@ -347,7 +348,7 @@ impl ScenarioReporter {
 }
 
 fn substitute(text: Option<&str>, values: &Variables) -> Option<String> {
-    text.map(|text| values.fill(text).unwrap_or_else(|_| text.to_owned()))
+    text.map(|text| values.substitute(text).unwrap_or_else(|_| text.to_owned()))
 }
 
 /// Wraps text at `width` characters and preserves paragraph breaks.
@@ -358,14 +359,14 @@ pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
             lines.push(String::new());
         }
         let mut line = String::new();
-        for argument in paragraph.split_whitespace() {
-            if !line.is_empty() && line.chars().count() + 1 + argument.chars().count() > width {
+        for token in paragraph.split_whitespace() {
+            if !line.is_empty() && line.chars().count() + 1 + token.chars().count() > width {
                 lines.push(std::mem::take(&mut line));
             }
             if !line.is_empty() {
                 line.push(' ');
             }
-            line.push_str(argument);
+            line.push_str(token);
         }
         lines.push(line);
     }

@@ -96,7 +96,7 @@ impl<'a> ScenarioRunner<'a> {
             StepAction::Load { name, line } => {
                 let arguments = self.expand_arguments(line);
                 self.reporter.command(&arguments, Some(name));
-                self.processes.load(name, &with_testnet_name(&arguments, &self.testnet))?;
+                self.processes.start_load(name, &with_testnet_name(&arguments, &self.testnet))?;
                 StepOutput::default()
             }
             StepAction::End(name) | StepAction::Await(name) => {
@@ -139,12 +139,12 @@ impl<'a> ScenarioRunner<'a> {
     ) -> io::Result<Result<StepOutput, StepOutcome>> {
         let arguments = self.expand_arguments(line);
         self.reporter.command(&arguments, None);
-        let run = with_testnet_name(&arguments, &self.testnet);
+        let full_arguments = with_testnet_name(&arguments, &self.testnet);
         let started = Instant::now();
         let within = step.within.unwrap_or_default();
         let mut attempts = 1;
         loop {
-            let output = self.processes.run(&run, COMMAND_TIMEOUT).await?;
+            let output = self.processes.run(&full_arguments, COMMAND_TIMEOUT).await?;
             let checked = step.expect.check(&output, &self.values);
             if checked.is_ok() || started.elapsed() >= within {
                 self.reporter.repeated(attempts, started.elapsed());
@@ -185,11 +185,11 @@ impl<'a> ScenarioRunner<'a> {
     }
 
     fn expand_arguments(&self, line: &CommandLine) -> Vec<String> {
-        line.fill(&self.values).expect("validation ensures that all variables are defined")
+        line.substitute(&self.values).expect("validation ensures that all variables are defined")
     }
 
     fn substitute(&self, text: &str) -> String {
-        self.values.fill(text).expect("validation ensures that all variables are defined")
+        self.values.substitute(text).expect("validation ensures that all variables are defined")
     }
 
     async fn wait_for_enter(&mut self) {

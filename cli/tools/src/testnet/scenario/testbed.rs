@@ -129,8 +129,8 @@ impl ScenarioTestbed {
             match retention {
                 TestbedRetention::Everything => return Ok(()),
                 TestbedRetention::Files => {
-                    let _lock = testnet.lock(self.launcher.lock_limit()).await?;
-                    stop::stop(testnet.nodes(), self.launcher.stop_limit, &mut |_| {}).await?;
+                    let _lock = testnet.lock(self.launcher.lock_timeout()).await?;
+                    stop::stop(testnet.nodes(), self.launcher.stop_timeout, &mut |_| {}).await?;
                 }
                 TestbedRetention::Nothing => {
                     atoll_testnet::down(
@@ -155,7 +155,7 @@ impl ScenarioTestbed {
 
     /// Heals all faults and starts all nodes.
     async fn restore(&self, testnet: &Testnet) -> Result<(), CliError> {
-        let _lock = testnet.lock(self.launcher.lock_limit()).await?;
+        let _lock = testnet.lock(self.launcher.lock_timeout()).await?;
         if testnet.spec().allow_faults {
             heal_all(testnet).await?;
         }
@@ -173,8 +173,8 @@ fn clear(dir: &Path) -> io::Result<()> {
 
 /// Fails if the scenario's testnet is already running.
 fn check_free(state_dir: &StateDir, name: &str) -> Result<(), CliError> {
-    let known = state_dir.names()?.iter().any(|known| known == name);
-    if !known || !Testnet::open(state_dir, Some(name))?.is_running()? {
+    let exists = state_dir.names()?.iter().any(|exists| exists == name);
+    if !exists || !Testnet::open(state_dir, Some(name))?.is_running()? {
         return Ok(());
     }
     let message = format!(
@@ -257,7 +257,7 @@ async fn open_existing(
     }
     if spec.allow_faults {
         let node_faults = faults::read(&testnet, &testnet.nodes()).await?;
-        if let Some(faulty) = node_faults.iter().find(|one| one.list != FaultList::default()) {
+        if let Some(faulty) = node_faults.iter().find(|entry| entry.list != FaultList::default()) {
             let message = format!("{} of {name} already has injected faults", faulty.node);
             let hint = format!("atoll testnet heal --all --name {name}");
             return Err(CliError::new(Exit::Refused, message).hint(hint));

@@ -18,7 +18,7 @@ use crate::{
 pub struct TortureSummary<'a> {
     pub environment: &'a TortureEnvironment,
     pub run_result: &'a TortureRun,
-    pub settled: &'a FinalState,
+    pub final_state: &'a FinalState,
     pub verdict: &'a CheckResult,
     pub window: Option<&'a ViolationContext>,
     /// Nodes that reported data loss although no fault deleted data.
@@ -30,7 +30,8 @@ impl TortureSummary<'_> {
     pub fn exit(&self) -> Option<Exit> {
         if !self.verdict.is_clean() {
             Some(Exit::Violated)
-        } else if !self.run_result.ended.is_empty() || !self.unexpected_losses.is_empty() {
+        } else if !self.run_result.unexpected_exits.is_empty() || !self.unexpected_losses.is_empty()
+        {
             Some(Exit::Other)
         } else {
             None
@@ -51,12 +52,18 @@ impl TortureSummary<'_> {
     }
 
     fn document(&self) -> impl Serialize {
-        let TortureSummary { environment, run_result, settled, verdict, window, unexpected_losses } =
-            self;
-        let ended = run_result.ended.iter().map(|ended| {
+        let TortureSummary {
+            environment,
+            run_result,
+            final_state,
+            verdict,
+            window,
+            unexpected_losses,
+        } = self;
+        let exits = run_result.unexpected_exits.iter().map(|exits| {
             object! {
-                node: ended.node.to_string(),
-                last_lines: &ended.last_lines,
+                node: exits.node.to_string(),
+                last_lines: &exits.last_lines,
             }
         });
         let faults = run_result.faults.iter().map(|(kind, count)| (kind.as_str(), *count));
@@ -76,18 +83,24 @@ impl TortureSummary<'_> {
             stale: run_result.load.stale,
             // Failed operations by error code.
             errors: &run_result.load.errors,
-            unexpected_exits: ended.collect::<Vec<_>>(),
+            unexpected_exits: exits.collect::<Vec<_>>(),
             unexpected_losses: unexpected_losses.iter().map(NodeId::to_string).collect::<Vec<_>>(),
-            settled_after_ms: u64::try_from(settled.after.as_millis()).unwrap_or(u64::MAX),
-            ?not_settled: settled.pending_reason.as_deref(),
+            settled_after_ms: u64::try_from(final_state.elapsed.as_millis()).unwrap_or(u64::MAX),
+            ?not_settled: final_state.pending_reason.as_deref(),
             verdict,
             ?window: window.map(window_document),
         }
     }
 
     fn table(&self) {
-        let TortureSummary { environment, run_result, settled, verdict, window, unexpected_losses } =
-            self;
+        let TortureSummary {
+            environment,
+            run_result,
+            final_state,
+            verdict,
+            window,
+            unexpected_losses,
+        } = self;
         println!();
         row("seed", format!("{}, for {:.1} s", environment.seed, run_result.length.as_secs_f64()));
         let errors = run_result.load.errors.iter().map(|(label, count)| format!("{count} {label}"));
@@ -95,19 +108,19 @@ impl TortureSummary<'_> {
         let (fresh, stale) = (run_result.load.fresh, run_result.load.stale);
         row("staleness", format!("{stale} of {} reads of registers were stale", fresh + stale));
         row("lost", self.lost().to_string());
-        for ended in &run_result.ended {
+        for exit in &run_result.unexpected_exits {
             row(
                 "crashed",
-                format!("\x1b[1;31m{} exited unexpectedly\x1b[0m; its last log lines:", ended.node),
+                format!("\x1b[1;31m{} exited unexpectedly\x1b[0m; its last log lines:", exit.node),
             );
-            ended.last_lines.iter().for_each(|line| println!("  | {line}"));
+            exit.last_lines.iter().for_each(|line| println!("  | {line}"));
         }
         for node in *unexpected_losses {
             let message = "reported data loss although its disk was not wiped";
             row("data loss", format!("\x1b[1;31m{node} {message}\x1b[0m"));
         }
-        let (history, settled) = (&environment.history, Some(*settled));
-        CheckReport { history, settled, verdict, window: *window }.table();
+        let (history, final_state) = (&environment.history, Some(*final_state));
+        CheckReport { history, final_state, verdict, window: *window }.table();
         println!("\nthe history is in {}", history.display());
         if self.exit().is_some() {
             println!("the seed was {}", environment.seed);

@@ -42,7 +42,7 @@ impl RunningActions {
         let verb = match action {
             NodeAction::Kill => "killing",
             NodeAction::Pause => "pausing",
-            NodeAction::Cut => "cutting off",
+            NodeAction::Isolate => "cutting off",
             NodeAction::Heal => "healing",
         };
         (format!("{verb} {node} …"), StatusColor::Inactive)
@@ -69,7 +69,7 @@ async fn perform(action: NodeAction, testnet: &Testnet, node: NodeId) -> CliResu
             stop::resume(&nodes, &mut on_event)?;
         }
         (NodeAction::Pause, _) => Outage::Pause.begin(&nodes, &launcher()?, &mut on_event).await?,
-        (NodeAction::Cut, _) => return cut(testnet, node).await,
+        (NodeAction::Isolate, _) => return isolate(testnet, node).await,
         (NodeAction::Heal, ProcessCondition::Stopped | ProcessCondition::Dead) => {
             let _lock = lock(testnet).await?;
             // If the user quits now, the node continues to start.
@@ -88,27 +88,27 @@ async fn perform(action: NodeAction, testnet: &Testnet, node: NodeId) -> CliResu
 
 /// Isolates a node like `fault add isolate`, but keeps earlier cuts so that several nodes can be
 /// isolated one after another.
-async fn cut(testnet: &Testnet, node: &TestnetNode) -> CliResult<String> {
-    let known = testnet.nodes().into_iter().map(|node| (node.id, node.zone));
+async fn isolate(testnet: &Testnet, node: &TestnetNode) -> CliResult<String> {
+    let zoned_nodes = testnet.nodes().into_iter().map(|node| (node.id, node.zone));
     let plan = TestnetFault::new(TestnetFaultEffect::Link(LinkEffect::Isolate), vec![node.id])
-        .plan(&known.collect::<Vec<links::ZonedNode>>(), None)
+        .plan(&zoned_nodes.collect::<Vec<links::ZonedNode>>(), None)
         .map_err(FaultError::from)?;
     let _lock = lock(testnet).await?;
-    let put = |at: NodeId, list: &mut FaultList| {
-        for rule in plan.rules.get(&at).into_iter().flatten() {
+    let add_rules = |source: NodeId, list: &mut FaultList| {
+        for rule in plan.rules.get(&source).into_iter().flatten() {
             list.links.retain(|old| (old.peer, &old.name) != (rule.peer, &rule.name));
             list.links.push(rule.clone());
         }
     };
-    faults::change(testnet, &testnet.nodes(), put).await?;
+    faults::change(testnet, &testnet.nodes(), add_rules).await?;
     Ok(format!("{} is cut off from all other nodes; clients can still reach it", node.id))
 }
 
 /// Removes all faults from the links to and from a node. Returns true if there were any.
 async fn heal_links(testnet: &Testnet, node: NodeId) -> CliResult<bool> {
     let _lock = lock(testnet).await?;
-    let clear = |at: NodeId, list: &mut FaultList| {
-        list.links.retain(|rule| at != node && rule.peer != node);
+    let clear = |source: NodeId, list: &mut FaultList| {
+        list.links.retain(|rule| source != node && rule.peer != node);
     };
     match faults::change(testnet, &testnet.nodes(), clear).await {
         Ok(changed) => Ok(!changed.is_empty()),

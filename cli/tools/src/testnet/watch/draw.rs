@@ -30,7 +30,7 @@ mod table;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenderMode {
     /// Colors, with half blocks as pixels.
-    Colours,
+    Colors,
     /// `NO_COLOR`: characters with bold and dim attributes only.
     Monochrome,
 }
@@ -46,14 +46,14 @@ pub fn draw(buffer: &mut Buffer, scene: &DashboardScene, mode: RenderMode) {
     }
     let lines = |from: u16, count: u16| Rect { y: all.y + from, height: count, ..all };
     let nodes = u16::try_from(scene.nodes.len()).unwrap_or(u16::MAX - 1);
-    let spare = all.height - TITLE - LOAD - BOTTOM;
-    let table = (nodes + 1).min(spare - TOP_MIN);
-    let top = (spare - table).min((all.width - PANEL_MIN) / 2);
-    canvas.title(lines(0, TITLE), scene);
-    canvas.top(lines(TITLE, top), scene);
-    canvas.nodes(lines(TITLE + top, table), scene);
-    canvas.load(lines(TITLE + top + table, LOAD), &scene.load);
-    canvas.bottom(lines(all.height - BOTTOM, BOTTOM), scene);
+    let spare = all.height - TITLE_HEIGHT - LOAD_HEIGHT - BOTTOM_HEIGHT;
+    let table = (nodes + 1).min(spare - TOP_HEIGHT_MIN);
+    let top = (spare - table).min((all.width - PANEL_WIDTH_MIN) / 2);
+    canvas.title(lines(0, TITLE_HEIGHT), scene);
+    canvas.top(lines(TITLE_HEIGHT, top), scene);
+    canvas.nodes(lines(TITLE_HEIGHT + top, table), scene);
+    canvas.load(lines(TITLE_HEIGHT + top + table, LOAD_HEIGHT), &scene.load);
+    canvas.bottom(lines(all.height - BOTTOM_HEIGHT, BOTTOM_HEIGHT), scene);
 }
 
 /// The minimum readable screen size.
@@ -61,13 +61,13 @@ const WIDTH_MIN: u16 = 72;
 const HEIGHT_MIN: u16 = 20;
 
 /// Heights of the fixed sections, and the minimum height of the top section, in lines.
-const TITLE: u16 = 1;
-const LOAD: u16 = 4;
-const BOTTOM: u16 = 2;
-const TOP_MIN: u16 = 9;
+const TITLE_HEIGHT: u16 = 1;
+const LOAD_HEIGHT: u16 = 4;
+const BOTTOM_HEIGHT: u16 = 2;
+const TOP_HEIGHT_MIN: u16 = 9;
 
 /// Minimum width of the panel beside the ring.
-const PANEL_MIN: u16 = 54;
+const PANEL_WIDTH_MIN: u16 = 54;
 
 /// The buffer to draw into and the rendering mode.
 struct Canvas<'a> {
@@ -94,18 +94,18 @@ impl Canvas<'_> {
     }
 
     fn status_style(&self, color: StatusColor) -> Style {
-        let colour = match color {
+        let terminal_color = match color {
             StatusColor::Good => Color::Green,
             StatusColor::Warning => Color::Yellow,
             StatusColor::Bad => Color::Red,
             StatusColor::Inactive => return Style::new().add_modifier(Modifier::DIM),
         };
-        self.color_style(colour)
+        self.color_style(terminal_color)
     }
 
-    fn color_style(&self, colour: Color) -> Style {
+    fn color_style(&self, color: Color) -> Style {
         match self.mode {
-            RenderMode::Colours => Style::new().fg(colour),
+            RenderMode::Colors => Style::new().fg(color),
             RenderMode::Monochrome => Style::new(),
         }
     }
@@ -148,8 +148,8 @@ impl Canvas<'_> {
                     continue;
                 };
                 match self.mode {
-                    RenderMode::Colours => {
-                        let half = |y: u16| ring.pixel(x, middle(y), size).map(pixel_colour);
+                    RenderMode::Colors => {
+                        let half = |y: u16| ring.pixel(x, middle(y), size).map(pixel_color);
                         let (upper, lower) = (half(row * 2), half(row * 2 + 1));
                         match (upper, lower) {
                             (Some(upper), Some(lower)) => {
@@ -164,7 +164,7 @@ impl Canvas<'_> {
                         let y = (f64::from(row) + 0.5) * size * 2.0 - 1.0;
                         // a cell is two pixels high
                         if let Some(pixel) = ring.pixel(x, y, size * 2.0) {
-                            cell.set_char(pixel_letter(pixel));
+                            cell.set_char(pixel_symbol(pixel));
                         }
                     }
                 }
@@ -189,12 +189,12 @@ impl Canvas<'_> {
         for health in PartitionHealth::ALL {
             let count = ring.count(health);
             let sign = match self.mode {
-                RenderMode::Colours => '■',
-                RenderMode::Monochrome => health_letter(health),
+                RenderMode::Colors => '■',
+                RenderMode::Monochrome => health_symbol(health),
             };
             let style = match count {
                 0 => self.status_style(StatusColor::Inactive),
-                _ => self.color_style(health_colour(health)),
+                _ => self.color_style(health_color(health)),
             };
             let label = format!("{sign} {} {count}  ", health.as_str());
             column = self.text(second, column, &label, style);
@@ -205,38 +205,46 @@ impl Canvas<'_> {
     fn links(&mut self, area: Rect, scene: &DashboardScene) {
         let nodes = scene.nodes.len();
         let bold = Style::new().add_modifier(Modifier::BOLD);
-        let fits = usize::from(area.width.saturating_sub(NAME) / (CELL + 1)) >= nodes;
-        let cell = if fits { CELL + 1 } else { CELL };
-        let columns =
-            window(nodes, usize::from(area.width.saturating_sub(NAME) / cell), scene.selected);
+        let fits = usize::from(area.width.saturating_sub(NAME_WIDTH) / (CELL_WIDTH + 1)) >= nodes;
+        let cell = if fits { CELL_WIDTH + 1 } else { CELL_WIDTH };
+        let columns = window(
+            nodes,
+            usize::from(area.width.saturating_sub(NAME_WIDTH) / cell),
+            scene.selected,
+        );
         let rows = window(nodes, usize::from(area.height.saturating_sub(2)), scene.selected);
-        let some = match rows.len() < nodes || columns.len() < nodes {
+        let subset_note = match rows.len() < nodes || columns.len() < nodes {
             true => format!("; {} of {nodes} nodes", rows.len().min(columns.len())),
             false => String::new(),
         };
         self.texts(
             area,
-            [("links", bold), (", round trip in ms", Style::new()), (some.as_str(), Style::new())],
+            [
+                ("links", bold),
+                (", round trip in ms", Style::new()),
+                (subset_note.as_str(), Style::new()),
+            ],
         );
         let line = |number: usize| {
             let number = u16::try_from(number).unwrap_or(u16::MAX);
             Rect { y: area.y.saturating_add(number), height: 1, ..area }
         };
-        let column_x =
-            |number: usize| NAME + u16::try_from(number).unwrap_or(u16::MAX).saturating_mul(cell);
+        let column_x = |number: usize| {
+            NAME_WIDTH + u16::try_from(number).unwrap_or(u16::MAX).saturating_mul(cell)
+        };
         for (number, index) in columns.clone().enumerate() {
             let node = scene.nodes[index].id;
-            let style = self.color_style(node_colour(node));
-            let name = format!("{:>width$}", node.to_string(), width = usize::from(CELL - 1));
+            let style = self.color_style(node_color(node));
+            let name = format!("{:>width$}", node.to_string(), width = usize::from(CELL_WIDTH - 1));
             self.text(line(1), column_x(number), &name, style);
         }
         for (number, index) in rows.enumerate() {
             let node = scene.nodes[index].id;
-            let style = self.color_style(node_colour(node));
+            let style = self.color_style(node_color(node));
             self.text(line(number + 2), 0, &node.to_string(), style);
             for (column, other) in columns.clone().enumerate() {
                 let (label, style) = self.link(scene.links[index][other]);
-                let label = format!("{label:>width$}", width = usize::from(CELL - 1));
+                let label = format!("{label:>width$}", width = usize::from(CELL_WIDTH - 1));
                 self.text(line(number + 2), column_x(column), &label, style);
             }
         }
@@ -249,8 +257,8 @@ impl Canvas<'_> {
             LinkDisplay::Cut => {
                 ("cut".into(), self.status_style(StatusColor::Bad).add_modifier(Modifier::BOLD))
             }
-            LinkDisplay::Connected { micros, is_slow: slowly } => {
-                let color = if slowly { StatusColor::Warning } else { StatusColor::Good };
+            LinkDisplay::Connected { micros, is_slow } => {
+                let color = if is_slow { StatusColor::Warning } else { StatusColor::Good };
                 (short_ms(micros), self.status_style(color))
             }
         }
@@ -258,23 +266,26 @@ impl Canvas<'_> {
 
     fn load(&mut self, area: Rect, load: &ClusterLoad) {
         let line = |number: u16| Rect { y: area.y + 1 + number, height: 1, ..area };
-        self.kind(line(0), "gets", &load.rates.reads, &load.reads);
-        self.kind(line(1), "puts", &load.rates.writes, &load.writes);
+        self.operation_rate(line(0), "gets", &load.rates.reads, &load.reads);
+        self.operation_rate(line(1), "puts", &load.rates.writes, &load.writes);
         let quiet_if =
             |none: bool, color: StatusColor| if none { StatusColor::Inactive } else { color };
         let share = load
             .rates
-            .behind_share()
+            .stale_read_share()
             .map_or(String::new(), |share| format!(" ({:.1} %)", share * 100.0));
         let parts = [
             (format!(" hints {:<6} ", load.hints), quiet_if(load.hints == 0, StatusColor::Warning)),
             (
-                format!("unmet {}/s   ", rate(load.rates.unmet)),
+                format!("unmet {}/s   ", format_rate(load.rates.unmet)),
                 quiet_if(load.rates.unmet == 0.0, StatusColor::Bad),
             ),
             (
-                format!("gets with a stale replica {}/s{share}", rate(load.rates.behind)),
-                quiet_if(load.rates.behind == 0.0, StatusColor::Warning),
+                format!(
+                    "gets with a stale replica {}/s{share}",
+                    format_rate(load.rates.stale_reads)
+                ),
+                quiet_if(load.rates.stale_reads == 0.0, StatusColor::Warning),
             ),
         ];
         let mut column = 0;
@@ -283,17 +294,24 @@ impl Canvas<'_> {
         }
     }
 
-    fn kind(&mut self, area: Rect, name: &str, kind: &OperationRate, series: &[f64]) {
-        let quantile = |one_in| kind.times.tail_quantile(one_in).map_or("-".into(), time);
+    fn operation_rate(
+        &mut self,
+        area: Rect,
+        name: &str,
+        operation: &OperationRate,
+        series: &[f64],
+    ) {
+        let quantile =
+            |one_in| operation.times.tail_quantile(one_in).map_or("-".into(), format_time);
         let label = format!(
             " {name} {:>7}/s   p50 {:<8} p99 {:<8} ",
-            rate(kind.rate),
+            format_rate(operation.rate),
             quantile(2),
             quantile(100)
         );
         let column = self.text(area, 0, &label, Style::new());
         let available = usize::from(area.width.saturating_sub(column + 1));
-        self.text(area, column, &spark(series, available), self.color_style(Color::Cyan));
+        self.text(area, column, &sparkline(series, available), self.color_style(Color::Cyan));
     }
 
     fn bottom(&mut self, area: Rect, scene: &DashboardScene) {
@@ -306,10 +324,10 @@ impl Canvas<'_> {
 }
 
 /// Width of the node name before each row of the link matrix.
-const NAME: u16 = 5;
+const NAME_WIDTH: u16 = 5;
 
 /// Minimum width of a link matrix cell, including one space.
-const CELL: u16 = 4;
+const CELL_WIDTH: u16 = 4;
 
 /// Returns the range of at most `available` of `count` items that contains `selected`.
 fn window(count: usize, available: usize, selected: usize) -> std::ops::Range<usize> {
@@ -319,7 +337,7 @@ fn window(count: usize, available: usize, selected: usize) -> std::ops::Range<us
 }
 
 /// Formats a duration in milliseconds or seconds.
-fn time(time: Duration) -> String {
+fn format_time(time: Duration) -> String {
     let millis = time.as_secs_f64() * 1000.0;
     match millis {
         ..10.0 => format!("{millis:.1} ms"),
@@ -338,7 +356,7 @@ fn short_ms(micros: u32) -> String {
     }
 }
 
-fn rate(per_second: f64) -> String {
+fn format_rate(per_second: f64) -> String {
     if per_second > 0.0 && per_second < 9.95 {
         format!("{per_second:.1}")
     } else {
@@ -347,7 +365,7 @@ fn rate(per_second: f64) -> String {
 }
 
 /// Renders the most recent values as a sparkline that is scaled to their maximum.
-fn spark(series: &[f64], available: usize) -> String {
+fn sparkline(series: &[f64], available: usize) -> String {
     const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let series = &series[series.len().saturating_sub(available)..];
     let highest = series.iter().copied().fold(0.0, f64::max);
@@ -358,25 +376,25 @@ fn spark(series: &[f64], available: usize) -> String {
     series.iter().map(block).collect()
 }
 
-fn pixel_colour(pixel: Pixel) -> Color {
+fn pixel_color(pixel: Pixel) -> Color {
     match pixel {
-        Pixel::PartitionHealth(health) => health_colour(health),
-        Pixel::SliceOwner(owner) if owner.reachable => node_colour(owner.node),
-        Pixel::SliceOwner(_) => Color::Indexed(237), // nearly black
+        Pixel::Health(health) => health_color(health),
+        Pixel::Owner(owner) if owner.reachable => node_color(owner.node),
+        Pixel::Owner(_) => Color::Indexed(237), // nearly black
     }
 }
 
-fn pixel_letter(pixel: Pixel) -> char {
+fn pixel_symbol(pixel: Pixel) -> char {
     match pixel {
-        Pixel::PartitionHealth(health) => health_letter(health),
-        Pixel::SliceOwner(owner) if owner.reachable => {
+        Pixel::Health(health) => health_symbol(health),
+        Pixel::Owner(owner) if owner.reachable => {
             char::from_digit(owner.node.0 % 36, 36).unwrap_or('?')
         }
-        Pixel::SliceOwner(_) => ' ',
+        Pixel::Owner(_) => ' ',
     }
 }
 
-fn health_colour(health: PartitionHealth) -> Color {
+fn health_color(health: PartitionHealth) -> Color {
     match health {
         PartitionHealth::Full => Color::Green,
         PartitionHealth::Partial => Color::Yellow,
@@ -385,7 +403,7 @@ fn health_colour(health: PartitionHealth) -> Color {
     }
 }
 
-fn health_letter(health: PartitionHealth) -> char {
+fn health_symbol(health: PartitionHealth) -> char {
     match health {
         PartitionHealth::Full => '·',
         PartitionHealth::Partial => '-',
@@ -395,9 +413,9 @@ fn health_letter(health: PartitionHealth) -> char {
 }
 
 /// Returns a node's color. The twelve colors repeat and are distinct from the status colors.
-fn node_colour(node: NodeId) -> Color {
-    const COLOURS: [u8; 12] = [33, 80, 141, 173, 109, 218, 66, 153, 137, 183, 37, 250];
-    Color::Indexed(COLOURS[node.0.wrapping_sub(1) as usize % COLOURS.len()])
+fn node_color(node: NodeId) -> Color {
+    const COLORS: [u8; 12] = [33, 80, 141, 173, 109, 218, 66, 153, 137, 183, 37, 250];
+    Color::Indexed(COLORS[node.0.wrapping_sub(1) as usize % COLORS.len()])
 }
 
 #[cfg(test)]

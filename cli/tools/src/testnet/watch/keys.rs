@@ -8,7 +8,7 @@ pub enum KeyAction {
     /// Move the selection.
     Select(SelectionMove),
     /// Run an action on the selected node.
-    Do(NodeAction),
+    Run(NodeAction),
     /// Exit successfully.
     Quit,
     /// Exit as interrupted (Ctrl-C).
@@ -36,7 +36,7 @@ pub enum NodeAction {
     /// Pause the node, or resume it if it is paused.
     Pause,
     /// Isolate the node from all other nodes.
-    Cut,
+    Isolate,
     /// Start or resume the node and restore its links.
     Heal,
 }
@@ -73,10 +73,10 @@ fn from_key(key: KeyEvent) -> Option<KeyAction> {
         KeyCode::Char(digit @ '1'..='9') => KeyAction::Select(SelectionMove::Number(
             digit.to_digit(10).map_or(1, |digit| digit as usize),
         )),
-        KeyCode::Char('k') => KeyAction::Do(NodeAction::Kill),
-        KeyCode::Char('p') => KeyAction::Do(NodeAction::Pause),
-        KeyCode::Char('c') => KeyAction::Do(NodeAction::Cut),
-        KeyCode::Char('h') => KeyAction::Do(NodeAction::Heal),
+        KeyCode::Char('k') => KeyAction::Run(NodeAction::Kill),
+        KeyCode::Char('p') => KeyAction::Run(NodeAction::Pause),
+        KeyCode::Char('c') => KeyAction::Run(NodeAction::Isolate),
+        KeyCode::Char('h') => KeyAction::Run(NodeAction::Heal),
         KeyCode::Char('q') | KeyCode::Esc => KeyAction::Quit,
         _ => return None,
     };
@@ -111,10 +111,10 @@ mod tests {
     fn modified_and_released_keys_trigger_no_node_action() {
         let c = KeyCode::Char('c');
         assert_eq!(press(c, KeyModifiers::CONTROL), Some(KeyAction::Interrupt));
-        assert_eq!(press(c, KeyModifiers::NONE), Some(KeyAction::Do(NodeAction::Cut)));
+        assert_eq!(press(c, KeyModifiers::NONE), Some(KeyAction::Run(NodeAction::Isolate)));
         assert_eq!(
             press(KeyCode::Char('k'), KeyModifiers::NONE),
-            Some(KeyAction::Do(NodeAction::Kill))
+            Some(KeyAction::Run(NodeAction::Kill))
         );
         for modifiers in [KeyModifiers::CONTROL, KeyModifiers::ALT] {
             assert_eq!(press(KeyCode::Char('k'), modifiers), None);

@@ -17,7 +17,7 @@ pub struct RequestRates {
     /// Requests per second that missed their quorum or timed out.
     pub unmet: f64,
     /// Gets per second in which a replica returned stale data.
-    pub behind: f64,
+    pub stale_reads: f64,
 }
 
 /// The rate and latencies of one kind of request.
@@ -32,9 +32,9 @@ pub struct OperationRate {
 impl RequestRates {
     /// Computes a node's rates between two statuses. Returns `None` if no time has passed.
     fn between(before: &NodeStatus, after: &NodeStatus) -> Option<RequestRates> {
-        let nothing = NodeStatus::default();
+        let zeroed = NodeStatus::default();
         let restarted = after.uptime_ms < before.uptime_ms;
-        let before = if restarted { &nothing } else { before };
+        let before = if restarted { &zeroed } else { before };
         let seconds = Duration::from_millis(after.uptime_ms - before.uptime_ms).as_secs_f64();
         if seconds == 0.0 {
             return None;
@@ -42,29 +42,29 @@ impl RequestRates {
         let rate = |count: fn(&NodeStatus) -> u64| {
             per_second(count(after).saturating_sub(count(before)), seconds)
         };
-        let kind = |times: fn(&NodeStatus) -> &SparseHistogram| {
+        let operation_rate = |times: fn(&NodeStatus) -> &SparseHistogram| {
             let times = times(after).since(times(before));
             OperationRate { rate: per_second(times.total(), seconds), times }
         };
         Some(RequestRates {
-            writes: kind(|status| &status.write_times),
-            reads: kind(|status| &status.read_times),
+            writes: operation_rate(|status| &status.write_times),
+            reads: operation_rate(|status| &status.read_times),
             unmet: rate(|status| status.unmet),
-            behind: rate(|status| status.reads_behind),
+            stale_reads: rate(|status| status.reads_behind),
         })
     }
 
     /// Returns the sum of both rates.
     fn combined(&self, other: &RequestRates) -> RequestRates {
-        let kind = |one: &OperationRate, another: &OperationRate| OperationRate {
-            rate: one.rate + another.rate,
-            times: one.times.merged(&another.times),
+        let sum = |left: &OperationRate, right: &OperationRate| OperationRate {
+            rate: left.rate + right.rate,
+            times: left.times.merged(&right.times),
         };
         RequestRates {
-            writes: kind(&self.writes, &other.writes),
-            reads: kind(&self.reads, &other.reads),
+            writes: sum(&self.writes, &other.writes),
+            reads: sum(&self.reads, &other.reads),
             unmet: self.unmet + other.unmet,
-            behind: self.behind + other.behind,
+            stale_reads: self.stale_reads + other.stale_reads,
         }
     }
 
@@ -79,8 +79,8 @@ impl RequestRates {
     }
 
     /// Returns the fraction of gets that found a stale replica, or `None` if there were no gets.
-    pub fn behind_share(&self) -> Option<f64> {
-        (self.reads.rate > 0.0).then(|| (self.behind / self.reads.rate).min(1.0))
+    pub fn stale_read_share(&self) -> Option<f64> {
+        (self.reads.rate > 0.0).then(|| (self.stale_reads / self.reads.rate).min(1.0))
     }
 }
 
@@ -132,13 +132,13 @@ impl SnapshotHistory {
     /// Returns the recent rates summed over all nodes.
     pub fn total(&self) -> RequestRates {
         let nodes = self.latest().map_or(&[][..], |snapshot| &snapshot.reports);
-        let paces = nodes.iter().filter_map(|report| self.rates(report.node.id));
-        paces.fold(RequestRates::default(), |total, rates| total.combined(&rates))
+        let node_rates = nodes.iter().filter_map(|report| self.rates(report.node.id));
+        node_rates.fold(RequestRates::default(), |total, rates| total.combined(&rates))
     }
 
     /// Returns the time series of one cluster-wide value, oldest first.
-    pub fn series(&self, number: fn(&RequestRates) -> f64) -> Vec<f64> {
-        self.totals.iter().map(number).collect()
+    pub fn series(&self, select: fn(&RequestRates) -> f64) -> Vec<f64> {
+        self.totals.iter().map(select).collect()
     }
 }
 
@@ -157,19 +157,19 @@ mod tests {
     use super::*;
 
     fn times(count: u64, millis: u64) -> SparseHistogram {
-        let at = bucket(Duration::from_millis(millis));
+        let bucket_index = bucket(Duration::from_millis(millis));
         SparseHistogram::from_counts(array::from_fn::<u64, HISTOGRAM_BUCKETS, _>(|index| {
-            if index == at { count } else { 0 }
+            if index == bucket_index { count } else { 0 }
         }))
     }
 
-    fn status(uptime_ms: u64, reads: u64, behind: u64) -> NodeStatus {
+    fn status(uptime_ms: u64, reads: u64, stale_reads: u64) -> NodeStatus {
         NodeStatus {
             uptime_ms,
             read_times: times(reads, 3),
             write_times: times(reads / 10, 20),
             unmet: reads / 100,
-            reads_behind: behind,
+            reads_behind: stale_reads,
             ..NodeStatus::default()
         }
     }
@@ -179,19 +179,19 @@ mod tests {
     fn rates_are_computed_from_counter_and_uptime_deltas() {
         let rates = RequestRates::between(&status(1000, 500, 7), &status(3000, 2500, 107)).unwrap();
         assert_eq!((rates.reads.rate, rates.writes.rate), (1000.0, 100.0));
-        assert_eq!((rates.unmet, rates.behind), (10.0, 50.0));
-        assert_eq!(rates.behind_share(), Some(0.05));
+        assert_eq!((rates.unmet, rates.stale_reads), (10.0, 50.0));
+        assert_eq!(rates.stale_read_share(), Some(0.05));
         assert_eq!(rates.rate(), 1100.0);
         let p99 = rates.p99().unwrap();
         assert!(p99 >= Duration::from_millis(20) && p99 <= Duration::from_millis(25), "{p99:?}");
         assert_eq!(RequestRates::between(&status(1000, 5, 0), &status(1000, 5, 0)), None);
-        assert_eq!(RequestRates::default().behind_share(), None);
+        assert_eq!(RequestRates::default().stale_read_share(), None);
     }
 
     #[test]
     fn restarted_node_is_counted_from_zero() {
         let rates = RequestRates::between(&status(60_000, 5000, 9), &status(500, 100, 1)).unwrap();
-        assert_eq!((rates.reads.rate, rates.behind), (200.0, 2.0));
+        assert_eq!((rates.reads.rate, rates.stale_reads), (200.0, 2.0));
     }
 
     #[test]

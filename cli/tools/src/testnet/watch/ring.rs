@@ -43,11 +43,11 @@ impl PartitionHealth {
         }
     }
 
-    fn from_reachable(reached: usize, owners: usize) -> PartitionHealth {
-        match reached {
+    fn from_reachable(reachable_count: usize, owners: usize) -> PartitionHealth {
+        match reachable_count {
             0 => PartitionHealth::Lost,
-            reached if reached == owners => PartitionHealth::Full,
-            reached if reached * 2 > owners => PartitionHealth::Partial,
+            reachable_count if reachable_count == owners => PartitionHealth::Full,
+            reachable_count if reachable_count * 2 > owners => PartitionHealth::Partial,
             _ => PartitionHealth::Minority,
         }
     }
@@ -78,8 +78,8 @@ pub struct RingDiagram {
 /// The content of one pixel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pixel {
-    PartitionHealth(PartitionHealth),
-    SliceOwner(SliceOwner),
+    Health(PartitionHealth),
+    Owner(SliceOwner),
 }
 
 impl RingDiagram {
@@ -98,9 +98,9 @@ impl RingDiagram {
             let owner =
                 |node: &NodeId| SliceOwner { node: *node, reachable: reachable.contains(node) };
             let owners: Vec<SliceOwner> = owners.iter().map(owner).collect();
-            let reached = owners.iter().filter(|owner| owner.reachable).count();
+            let reachable_count = owners.iter().filter(|owner| owner.reachable).count();
             PartitionSlice {
-                health: PartitionHealth::from_reachable(reached, owners.len()),
+                health: PartitionHealth::from_reachable(reachable_count, owners.len()),
                 owners,
             }
         };
@@ -117,23 +117,19 @@ impl RingDiagram {
     /// `size` wide. Partitions run clockwise from the top.
     pub fn pixel(&self, x: f64, y: f64, size: f64) -> Option<Pixel> {
         let radius = x.hypot(y);
-        if !(HOLE..=1.0).contains(&radius) || self.slices.is_empty() {
+        if !(HOLE_RADIUS..=1.0).contains(&radius) || self.slices.is_empty() {
             return None;
         }
         let angle = x.atan2(-y).rem_euclid(TAU) / TAU;
-        let rim = RIM.max(size);
+        let rim = RIM_THICKNESS.max(size);
         if radius > 1.0 - rim {
             let half = size / radius / TAU / 2.0;
-            return Some(Pixel::PartitionHealth(self.worst(angle - half, angle + half)));
+            return Some(Pixel::Health(self.worst(angle - half, angle + half)));
         }
-        let depth = (1.0 - rim - radius) / (1.0 - rim - HOLE);
+        let depth = (1.0 - rim - radius) / (1.0 - rim - HOLE_RADIUS);
         let slice = &self.slices[self.index(angle)];
         let copy = (depth * slice.owners.len() as f64) as usize;
-        slice
-            .owners
-            .get(copy.min(slice.owners.len().checked_sub(1)?))
-            .copied()
-            .map(Pixel::SliceOwner)
+        slice.owners.get(copy.min(slice.owners.len().checked_sub(1)?)).copied().map(Pixel::Owner)
     }
 
     /// Returns the worst health in an arc.
@@ -152,10 +148,10 @@ impl RingDiagram {
 }
 
 /// The radius of the center hole, which holds a label, as a fraction of the ring's radius.
-const HOLE: f64 = 0.42;
+const HOLE_RADIUS: f64 = 0.42;
 
 /// The thickness of the health rim, as a fraction of the radius. At least one pixel is drawn.
-const RIM: f64 = 0.1;
+const RIM_THICKNESS: f64 = 0.1;
 
 #[cfg(test)]
 mod tests {
@@ -169,8 +165,8 @@ mod tests {
                 SliceOwner { node: NodeId(node), reachable: !unreachable.contains(&node) }
             };
             let owners: Vec<SliceOwner> = (0..3).map(owner).collect();
-            let reached = owners.iter().filter(|owner| owner.reachable).count();
-            PartitionSlice { health: PartitionHealth::from_reachable(reached, 3), owners }
+            let reachable_count = owners.iter().filter(|owner| owner.reachable).count();
+            PartitionSlice { health: PartitionHealth::from_reachable(reachable_count, 3), owners }
         };
         RingDiagram { slices: (0..partitions).map(slice).collect(), copies: 3 }
     }
@@ -184,10 +180,10 @@ mod tests {
             (3, vec![Lost, Minority, Partial, Full]),
             (4, vec![Lost, Minority, Minority, Partial, Full]),
         ] {
-            let found: Vec<PartitionHealth> = (0..=owners)
-                .map(|reached| PartitionHealth::from_reachable(reached, owners))
+            let actual: Vec<PartitionHealth> = (0..=owners)
+                .map(|reachable_count| PartitionHealth::from_reachable(reachable_count, owners))
                 .collect();
-            assert_eq!(found, expected, "of {owners}");
+            assert_eq!(actual, expected, "of {owners}");
         }
     }
 
@@ -198,13 +194,13 @@ mod tests {
         for (x, y, partition) in
             [(0.01, -1.0, 0), (1.0, 0.01, 2), (-0.01, 1.0, 4), (-0.01, -1.0, 7)]
         {
-            let at = |radius: f64| ring.pixel(x * radius, y * radius, 0.01);
-            assert_eq!(at(0.99), Some(Pixel::PartitionHealth(PartitionHealth::Full)));
+            let pixel_at = |radius: f64| ring.pixel(x * radius, y * radius, 0.01);
+            assert_eq!(pixel_at(0.99), Some(Pixel::Health(PartitionHealth::Full)));
             let owners = &ring.slices[partition].owners;
             for (radius, copy) in [(0.85, 0), (0.66, 1), (0.47, 2)] {
                 assert_eq!(
-                    at(radius),
-                    Some(Pixel::SliceOwner(owners[copy])),
+                    pixel_at(radius),
+                    Some(Pixel::Owner(owners[copy])),
                     "{partition} {radius}"
                 );
             }
@@ -223,9 +219,8 @@ mod tests {
                 let middle = |number: u32| (f64::from(number) + 0.5) * size - 1.0;
                 ring.pixel(middle(index % 22), middle(index / 22), size)
             });
-            let lost_pixels = pixels
-                .filter(|pixel| *pixel == Some(Pixel::PartitionHealth(PartitionHealth::Lost)))
-                .count();
+            let lost_pixels =
+                pixels.filter(|pixel| *pixel == Some(Pixel::Health(PartitionHealth::Lost))).count();
             assert!((1..=6).contains(&lost_pixels), "partition {lost}: {lost_pixels} pixels");
             assert_eq!(ring.count(PartitionHealth::Lost), 1);
         }
@@ -234,10 +229,7 @@ mod tests {
     #[test]
     fn rings_with_zero_or_one_partition_do_not_panic() {
         let one = ring(1, &[1]);
-        assert_eq!(
-            one.pixel(0.0, -0.99, 0.5),
-            Some(Pixel::PartitionHealth(PartitionHealth::Partial))
-        );
+        assert_eq!(one.pixel(0.0, -0.99, 0.5), Some(Pixel::Health(PartitionHealth::Partial)));
         let none = RingDiagram { slices: Vec::new(), copies: 3 };
         assert_eq!(none.pixel(0.0, -0.99, 0.5), None);
     }

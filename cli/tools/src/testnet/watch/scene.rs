@@ -83,8 +83,8 @@ impl DashboardScene {
         selected: Option<NodeId>,
         message: Option<(String, StatusColor)>,
     ) -> DashboardScene {
-        let nothing = TestnetSnapshot::default();
-        let snapshot = history.latest().unwrap_or(&nothing);
+        let empty_snapshot = TestnetSnapshot::default();
+        let snapshot = history.latest().unwrap_or(&empty_snapshot);
         let nodes: Vec<NodeRow> =
             snapshot.reports.iter().map(|report| NodeRow::new(snapshot, report, history)).collect();
         let hints =
@@ -117,12 +117,12 @@ impl NodeRow {
             address: node.address.to_string(),
             zone: node.zone.clone(),
             share: snapshot.share(node.id),
-            net: snapshot.net(node.id).map(|net| status::connections(&net)),
+            net: snapshot.connectivity(node.id).map(|net| status::describe_connectivity(&net)),
             rates: history.rates(node.id),
             stats: report.status.as_ref().map(|status| ReportedStats {
                 keys: status.keys,
                 hints: status.hints,
-                lag: status::lag(status.compared_ms_ago),
+                lag: status::format_lag(status.compared_ms_ago),
                 epoch: status.epoch,
                 uptime: Duration::from_secs(status.uptime_ms / 1000),
                 resident_bytes: status.resident_bytes,

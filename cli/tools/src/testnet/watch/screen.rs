@@ -49,8 +49,8 @@ impl RawScreen {
     ///
     /// # Errors
     /// Writing to the terminal failed.
-    pub fn draw(&mut self, picture: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
-        self.terminal.draw(picture).map(|_| ())
+    pub fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
+        self.terminal.draw(render).map(|_| ())
     }
 }
 
@@ -75,10 +75,10 @@ fn restore_terminal() {
 fn restore_on_panic() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             restore_terminal();
-            before(panic);
+            previous_hook(panic);
         }));
     });
 }

@@ -5,7 +5,7 @@ use std::{ops::Bound, sync::Arc};
 use atoll_engine::{Corruption, Engine, EngineSettings, MemoryFs, RowChange, newest_log};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-use crate::crashes::{all, open};
+use crate::crashes::{collect_rows, open};
 
 fn run_maintenance(engine: &Engine) {
     let steps = (0..10_000).take_while(|_| engine.maintain().expect("no I/O error")).count();
@@ -30,17 +30,17 @@ fn overwriting_a_few_rows_uses_bounded_space() {
 /// relocated endlessly.
 #[test]
 fn maintenance_ends_with_long_keys_and_short_values() {
-    for (name, value) in [(100, 70), (40, 200), (1, 65)] {
+    for (key_len, value_len) in [(100, 70), (40, 200), (1, 65)] {
         let disk = MemoryFs::default();
         let engine = open(&disk);
         for number in 0..1000 {
-            let row = RowChange::put(format!("{number:0name$}"), vec![7; value]);
+            let row = RowChange::put(format!("{number:0key_len$}"), vec![7; value_len]);
             engine.apply(vec![row]).expect("no I/O error");
         }
         run_maintenance(&engine);
         engine.reclaim();
         run_maintenance(&engine);
-        assert_eq!(all(engine.rows(b"", Bound::Unbounded)).len(), 1000);
+        assert_eq!(collect_rows(engine.rows(b"", Bound::Unbounded)).len(), 1000);
     }
 }
 
@@ -61,11 +61,11 @@ fn lost_wal_tail_does_not_lose_relocated_rows() {
     let engine = open(&disk);
     let mut rng = SmallRng::seed_from_u64(1);
     for number in 0..600 {
-        let name = match number % 5 {
+        let key = match number % 5 {
             0 => format!("keep {number}"),
             _ => format!("waste {}", number % 40),
         };
-        engine.apply(vec![RowChange::put(name, vec![number as u8; 300])]).expect("no I/O error");
+        engine.apply(vec![RowChange::put(key, vec![number as u8; 300])]).expect("no I/O error");
         engine.sync().expect("no I/O error");
         run_maintenance(&engine);
         engine.sync().expect("no I/O error");
@@ -73,8 +73,8 @@ fn lost_wal_tail_does_not_lose_relocated_rows() {
         let Some(log) = newest_log(&copy).expect("the files are readable") else { continue };
         copy.corrupt(&log.name, &Corruption::Truncate(log.bytes.start as usize));
         copy.corrupt(&log.keys_name, &Corruption::Truncate(0));
-        let found = all(open(&copy).rows(b"", Bound::Unbounded));
-        let surviving = found.keys().filter(|name| name.starts_with(b"keep")).count();
+        let rows = collect_rows(open(&copy).rows(b"", Bound::Unbounded));
+        let surviving = rows.keys().filter(|key| key.starts_with(b"keep")).count();
         assert!(surviving + 30 > number / 5, "{surviving} of {}", number / 5);
     }
 }
@@ -87,7 +87,7 @@ fn oversized_key_is_rejected() {
     assert!(engine.apply(vec![RowChange::put(vec![7; 65_536], "x")]).is_err());
     engine.apply(vec![RowChange::put(vec![7; 65_535], "x")]).expect("the engine is still writable");
     drop(engine);
-    assert_eq!(all(open(&disk).rows(b"", Bound::Unbounded)).len(), 1);
+    assert_eq!(collect_rows(open(&disk).rows(b"", Bound::Unbounded)).len(), 1);
 }
 
 /// Compaction needs space for a second copy of the tables. On a full disk, the engine once failed
@@ -102,9 +102,9 @@ fn removed_rows_are_reclaimed_on_a_nearly_full_disk() {
     };
     let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("the engine opens");
-    let name = |row: usize| format!("{row:060}");
+    let key = |row: usize| format!("{row:060}");
     for row in 0..3000 {
-        engine.apply(vec![RowChange::put(name(row), vec![7; 1000])]).expect("no I/O error");
+        engine.apply(vec![RowChange::put(key(row), vec![7; 1000])]).expect("no I/O error");
         if row % 50 == 0 {
             run_maintenance(&engine);
         }
@@ -112,9 +112,9 @@ fn removed_rows_are_reclaimed_on_a_nearly_full_disk() {
     engine.reclaim();
     run_maintenance(&engine);
     let full = disk.bytes();
-    disk.limit(full * 100 / 95 + engine.table_bytes()); // the caller keeps this much space free
+    disk.set_capacity(full * 100 / 95 + engine.table_bytes()); // the caller keeps this much space free
     for round in 0..20 {
-        let removed = (round * 100..round * 100 + 100).map(|row| RowChange::remove(name(row)));
+        let removed = (round * 100..round * 100 + 100).map(|row| RowChange::remove(key(row)));
         engine.apply(removed.collect()).expect("there is free space");
         engine.reclaim();
         run_maintenance(&engine);
@@ -152,10 +152,10 @@ fn values_resembling_batches_do_not_slow_down_replay() {
         .windows(forged.len())
         .position(|window| window == forged)
         .expect("the value is in the WAL");
-    disk.flip(&log, begin + 1, 0);
-    let before = disk.read_bytes();
+    disk.flip_bit(&log, begin + 1, 0);
+    let before = disk.bytes_read();
     drop(Engine::open(Arc::new(disk.clone()), large).expect("it opens"));
-    let read = disk.read_bytes() - before;
+    let read = disk.bytes_read() - before;
     assert!(read < 6 * disk.bytes(), "{read} bytes were read of {}", disk.bytes());
 }
 
@@ -181,7 +181,7 @@ fn emptied_store_releases_almost_all_space() {
     // Mostly the two copies of a filter that was sized for the removed rows.
     assert!(disk.bytes() < 30_000, "{} bytes for one row", disk.bytes());
     let engine = open(&disk.after_crash(1));
-    assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));
+    assert_eq!((engine.lost(), collect_rows(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));
 }
 
 /// Small batches use preallocated space, and the trailing zeros are not reported as data loss after
@@ -200,7 +200,10 @@ fn small_batches_use_preallocated_wal_space() {
     assert_eq!(sizes.len(), 2);
     engine.sync().expect("no I/O error");
     let engine = open(&disk.after_crash(1));
-    assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 100));
+    assert_eq!(
+        (engine.lost(), collect_rows(engine.rows(b"", Bound::Unbounded)).len()),
+        (None, 100)
+    );
 }
 
 /// Without the block cache, every lookup would read and hash a 4 KiB block.
@@ -211,10 +214,10 @@ fn second_lookup_in_a_block_hits_the_cache() {
     engine.apply(vec![RowChange::put("ka", "1"), RowChange::put("kb", "2")]).expect("no I/O error");
     engine.reclaim();
     run_maintenance(&engine);
-    let read = [b"ka", b"kb"].map(|name| {
-        let before = disk.read_bytes();
-        assert!(engine.get(name).expect("no I/O error").is_some());
-        disk.read_bytes() > before
+    let read = [b"ka", b"kb"].map(|key| {
+        let before = disk.bytes_read();
+        assert!(engine.get(key).expect("no I/O error").is_some());
+        disk.bytes_read() > before
     });
     assert_eq!(read, [true, false]);
 }

@@ -43,7 +43,7 @@ pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResu
         options = match (keyword(option).as_str(), values) {
             ("AUTH", [_, _, rest @ ..]) => auth(session, &values[..2]).map(|_| rest)?,
             ("SETNAME", [name, rest @ ..]) => {
-                label(&mut session.labels.name, name).map(|_| rest)?
+                set_label(&mut session.labels.name, name).map(|_| rest)?
             }
             _ => return Err(RedisError::SYNTAX),
         };
@@ -67,9 +67,13 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
     match (keyword(&args[0]).as_str(), &args[1..]) {
         ("ID", []) => Ok(RespReply::from(*id)),
         ("GETNAME", []) => Ok((!name.is_empty()).then(|| RespReply::text(name)).into()),
-        ("SETNAME", [text]) => label(name, text),
-        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-NAME" => label(library, text),
-        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-VER" => label(version, text),
+        ("SETNAME", [text]) => set_label(name, text),
+        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-NAME" => {
+            set_label(library, text)
+        }
+        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-VER" => {
+            set_label(version, text)
+        }
         ("INFO", []) => {
             let user = login.as_ref().map_or("", |(_, grant)| &grant.name).replace(' ', "_");
             let resp = *protocol as u8;
@@ -82,7 +86,7 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
     }
 }
 
-fn label(label: &mut String, text: &[u8]) -> RedisResult<RespReply> {
+fn set_label(label: &mut String, text: &[u8]) -> RedisResult<RespReply> {
     if text.len() > LABEL_BYTES_MAX || !text.iter().all(u8::is_ascii_graphic) {
         return Err(format!(
             "ERR a name must be at most {LABEL_BYTES_MAX} ASCII characters, without spaces"

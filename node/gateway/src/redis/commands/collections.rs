@@ -18,7 +18,7 @@ use crate::redis::{
 
 /// The maximum number of elements sampled with replacement, which the collection's size does not
 /// limit.
-const DRAWS_MAX: i64 = 10_000;
+const SAMPLES_MAX: i64 = 10_000;
 
 pub(super) fn len(
     keys: &KeySet<'_>,
@@ -64,13 +64,13 @@ pub(super) fn scan(
     let KeyScan { pattern, type_name: None, .. } = KeyScan::parse(&args[1..])? else {
         return Err(RedisError::SYNTAX);
     };
-    let found = keys
+    let matching = keys
         .at(&args[0])
         .elements(collection_type)?
         .iter()
         .filter(|(name, _)| pattern.matches(name));
     let width = if collection_type == Set { 1 } else { 2 };
-    let page = found.flat_map(|(name, value)| [name, value].into_iter().take(width));
+    let page = matching.flat_map(|(name, value)| [name, value].into_iter().take(width));
     Ok(RespReply::array([RespReply::text(0), RespReply::array(page)]))
 }
 
@@ -85,26 +85,26 @@ pub(super) fn random(
     let Some(count) = args.get(1) else {
         return Ok(elements.choose(rng).map(|(name, _)| *name).into());
     };
-    let drawn: Vec<_> = match integer::<i64>(count)? {
+    let sampled: Vec<_> = match integer::<i64>(count)? {
         count @ 0.. => elements.choose_multiple(rng, count as usize).copied().collect(),
-        count if count >= -DRAWS_MAX => {
+        count if count >= -SAMPLES_MAX => {
             (count..0).filter_map(|_| elements.choose(rng).copied()).collect()
         }
         _ => {
             return Err(RedisError::unsupported(format!(
-                "at most {DRAWS_MAX} random elements can be requested"
+                "at most {SAMPLES_MAX} random elements can be requested"
             )));
         }
     };
     match &args[2..] {
-        [] => Ok(RespReply::array(drawn.into_iter().map(|(name, _)| name))),
+        [] => Ok(RespReply::array(sampled.into_iter().map(|(name, _)| name))),
         [with]
             if matches!(
                 (collection_type, &*keyword(with)),
                 (Hash, "WITHVALUES") | (SortedSet, "WITHSCORES")
             ) =>
         {
-            Ok(RespReply::Pairs(with_values(collection_type, drawn)))
+            Ok(RespReply::Pairs(with_values(collection_type, sampled)))
         }
         _ => Err(RedisError::SYNTAX),
     }
@@ -163,12 +163,12 @@ pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
         _ => return Err(RedisError::SYNTAX),
     };
     let members = keys.at(&args[0]).elements(Set)?;
-    let wanted = count.unwrap_or(1).min(members.len());
-    let drawn = members.keys().cloned().choose_multiple(&mut rand::rng(), wanted);
-    keys.at_mut(&args[0]).remove(Set, &drawn)?;
+    let sample_size = count.unwrap_or(1).min(members.len());
+    let sampled = members.keys().cloned().choose_multiple(&mut rand::rng(), sample_size);
+    keys.at_mut(&args[0]).remove(Set, &sampled)?;
     Ok(match count {
-        None => drawn.first().into(),
-        Some(_) => RespReply::Set(drawn.into_iter().map(RespReply::Bulk).collect()),
+        None => sampled.first().into(),
+        Some(_) => RespReply::Set(sampled.into_iter().map(RespReply::Bulk).collect()),
     })
 }
 

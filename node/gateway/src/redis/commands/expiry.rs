@@ -9,7 +9,7 @@ use crate::redis::{
     reply::RespReply,
 };
 
-const INVALID: RedisError = RedisError::new("ERR invalid expire time");
+const INVALID_EXPIRE_TIME: RedisError = RedisError::new("ERR invalid expire time");
 
 /// One of the four expiry time formats, named after the options of SET.
 #[derive(Clone, Copy)]
@@ -37,12 +37,16 @@ impl ExpiryFormat {
     /// Converts the argument to a Unix timestamp in milliseconds.
     pub(super) fn to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
         let ms = self.unit_ms.checked_mul(integer(arg)?);
-        ms.and_then(|ms| ms.checked_add(self.origin_ms(now_ms))).ok_or(INVALID)
+        ms.and_then(|ms| ms.checked_add(self.origin_ms(now_ms))).ok_or(INVALID_EXPIRE_TIME)
     }
 
     /// Like [`Self::to_unix_ms`], but requires a positive argument.
     pub(super) fn positive_to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
-        if integer::<i64>(arg)? > 0 { self.to_unix_ms(arg, now_ms) } else { Err(INVALID) }
+        if integer::<i64>(arg)? > 0 {
+            self.to_unix_ms(arg, now_ms)
+        } else {
+            Err(INVALID_EXPIRE_TIME)
+        }
     }
 
     fn origin_ms(self, now_ms: i64) -> i64 {
@@ -53,9 +57,9 @@ impl ExpiryFormat {
     pub(super) fn expire(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
         let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
         let (old, new) = (slot.expires_ms(), self.to_unix_ms(&args[1], now_ms)?);
-        let mut is_met = slot.exists();
+        let mut condition_met = slot.exists();
         for option in args[2..].iter().map(|arg| keyword(arg)) {
-            is_met &= match option.as_str() {
+            condition_met &= match option.as_str() {
                 "NX" => old.is_none(),
                 "XX" => old.is_some(),
                 "GT" => old.is_some_and(|old| new > old),
@@ -64,10 +68,10 @@ impl ExpiryFormat {
             };
             keys.require_strong(&format!("EXPIRE {option}"))?;
         }
-        if is_met {
+        if condition_met {
             keys.at_mut(&args[0]).expire(Some(new), now_ms);
         }
-        Ok(is_met.into())
+        Ok(condition_met.into())
     }
 
     pub(super) fn ttl(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {

@@ -44,7 +44,7 @@ impl ListingCommand {
         store: &DatabaseHandle<'_>,
         args: &[Bytes],
     ) -> RedisResult<RespReply> {
-        let mut scan = KeyScan { count: LIST_KEYS_MAX, ..KeyScan::at(0) };
+        let mut scan = KeyScan { count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) };
         match self {
             ListingCommand::Scan => {
                 scan = KeyScan::parse(args)?;
@@ -82,7 +82,8 @@ impl ListingCommand {
 
 /// Returns one of the first keys after a random ring position, wrapping around if there is none.
 async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
-    for mut scan in [KeyScan::at(rand::random_range(0..1 << 52)), KeyScan::at(0)] {
+    for mut scan in [KeyScan::starting_at(rand::random_range(0..1 << 52)), KeyScan::starting_at(0)]
+    {
         while let Some(page) = scan.next_live(store).await? {
             if let Some(key) = page.choose(&mut rand::rng()) {
                 return Ok(key.into());
@@ -127,14 +128,15 @@ async fn purge(
 }
 
 impl<'a> KeyScan<'a> {
-    fn at(cursor: u64) -> Self {
+    fn starting_at(cursor: u64) -> Self {
         KeyScan { cursor: Some(cursor), count: 10, pattern: Glob::ALL, type_name: None }
     }
 
     /// `cursor [MATCH pattern] [COUNT count] [TYPE type]`
     pub(super) fn parse(args: &'a [Bytes]) -> RedisResult<Self> {
-        let mut scan =
-            KeyScan::at(integer(&args[0]).map_err(|_| RedisError::new("ERR invalid cursor"))?);
+        let mut scan = KeyScan::starting_at(
+            integer(&args[0]).map_err(|_| RedisError::new("ERR invalid cursor"))?,
+        );
         for option in args[1..].chunks(2) {
             match (keyword(&option[0]).as_str(), option.get(1)) {
                 ("MATCH", Some(pattern)) => scan.pattern = Glob::new(pattern)?,

@@ -45,10 +45,10 @@ pub(super) fn zadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
     let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
     for (new, name) in pairs(members, "zadd")? {
         let new = float(&new)?;
-        let old = written.get(&name).or(slot.elements(SortedSet)?.get(&name)).map(score);
+        let old = written.get(&name).or(slot.elements(SortedSet)?.get(&name)).map(parse_score);
         if old.map_or(!xx, |old| !nx && (!gt || new > old) && (!lt || new < old)) {
             changed += usize::from(old != Some(new));
-            written.insert(name, text(new));
+            written.insert(name, format_score(new));
         }
     }
     let added = slot.insert(SortedSet, written)?;
@@ -57,12 +57,12 @@ pub(super) fn zadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
 
 pub(super) fn zincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let slot = keys.at_mut(&args[0]);
-    let sum = float(&args[1])? + slot.elements(SortedSet)?.get(&args[2]).map_or(0.0, score);
+    let sum = float(&args[1])? + slot.elements(SortedSet)?.get(&args[2]).map_or(0.0, parse_score);
     if sum.is_nan() {
         return Err(RedisError::new("ERR resulting score is not a number (NaN)"));
     }
-    slot.insert(SortedSet, [(args[2].clone(), text(sum))].into())?;
-    Ok(RespReply::Double(text(sum)))
+    slot.insert(SortedSet, [(args[2].clone(), format_score(sum))].into())?;
+    Ok(RespReply::Double(format_score(sum)))
 }
 
 pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -139,14 +139,14 @@ impl RangeBy {
         if self == RangeBy::Rank {
             return Ok(members[index_range(&args[1], &args[2], members.len())?].to_vec());
         }
-        let onward = if reverse { Ordering::Less } else { Ordering::Greater };
-        for (bound, inward) in [(&args[1], onward), (&args[2], onward.reverse())] {
+        let direction = if reverse { Ordering::Less } else { Ordering::Greater };
+        for (bound, inward) in [(&args[1], direction), (&args[2], direction.reverse())] {
             let is_inside =
                 |side: Ordering| side == inward || (side.is_eq() && !bound.starts_with(b"("));
             match (self, &bound[..]) {
                 (RangeBy::Score, [b'(', number @ ..] | number) => {
                     let number = float(number)? + 0.0; // -0 becomes 0
-                    members.retain(|member| is_inside(score(member.1).total_cmp(&number)));
+                    members.retain(|member| is_inside(parse_score(member.1).total_cmp(&number)));
                 }
                 (_, b"-") => members.retain(|_| inward.is_gt()),
                 (_, b"+") => members.retain(|_| inward.is_lt()),
@@ -162,7 +162,8 @@ impl RangeBy {
 
 /// Sorts the members by score. The sort is stable, so equal scores remain ordered by name.
 fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
-    let mut scored: Vec<_> = elements.iter().map(|member| (score(member.1), member)).collect();
+    let mut scored: Vec<_> =
+        elements.iter().map(|member| (parse_score(member.1), member)).collect();
     scored.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     if reverse {
         scored.reverse();
@@ -172,10 +173,10 @@ fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
 
 /// Parses a score. A non-numeric value, which another client of the bucket may have stored, counts
 /// as 0.
-fn score(text: &Bytes) -> f64 {
+fn parse_score(text: &Bytes) -> f64 {
     float(text).unwrap_or(0.0)
 }
 
-fn text(score: f64) -> Bytes {
+fn format_score(score: f64) -> Bytes {
     (score + 0.0).to_string().into() // -0 becomes 0
 }

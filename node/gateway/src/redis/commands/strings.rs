@@ -50,9 +50,9 @@ pub(super) fn set(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRepl
 pub(super) fn setex(
     keys: &mut KeySet<'_>,
     args: &[Bytes],
-    time: ExpiryFormat,
+    expiry_format: ExpiryFormat,
 ) -> RedisResult<RespReply> {
-    let end = time.positive_to_unix_ms(&args[1], keys.now_ms)?;
+    let end = expiry_format.positive_to_unix_ms(&args[1], keys.now_ms)?;
     keys.at_mut(&args[0]).set(args[2].clone(), Some(end));
     Ok(RespReply::OK)
 }
@@ -86,7 +86,7 @@ pub(super) fn getdel(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
 }
 
 pub(super) fn getrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let string = bytes(keys, &args[0])?;
+    let string = string_or_empty(keys, &args[0])?;
     let mut range = index_range(&args[1], &args[2], string.len())?;
     // unlike in ZRANGE, an end index before the start of the string selects the first byte
     let (first, last): (i64, i64) = (integer(&args[1])?, integer(&args[2])?);
@@ -97,7 +97,7 @@ pub(super) fn getrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Res
 }
 
 pub(super) fn append(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let joined = [bytes(keys, &args[0])?, args[1].clone()].concat();
+    let joined = [string_or_empty(keys, &args[0])?, args[1].clone()].concat();
     let (length, slot) = (joined.len(), keys.at_mut(&args[0]));
     if length > VALUE_BYTES_MAX {
         return Err(RedisError::unsupported(format!(
@@ -117,7 +117,7 @@ pub(super) fn negated(arg: &[u8]) -> RedisResult<i64> {
 }
 
 /// Returns the string value of a key, or an empty string if the key does not exist.
-pub(super) fn bytes(keys: &KeySet<'_>, key: &[u8]) -> RedisResult<Bytes> {
+pub(super) fn string_or_empty(keys: &KeySet<'_>, key: &[u8]) -> RedisResult<Bytes> {
     Ok(keys.at(key).string()?.cloned().unwrap_or_default())
 }
 
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn getrange_ending_before_the_string_returns_the_first_byte() {
         let slots = [("k".into(), Default::default())].into();
-        let mut keys = KeySet { slots, now_ms: 0, unordered: None };
+        let mut keys = KeySet { slots, now_ms: 0, non_strong_gateway: None };
         keys.at_mut(b"k").set("abc".into(), None);
         for (first, expected) in [("0", "a"), ("-9", "a"), ("-8", ""), ("1", "")] {
             let args = ["k", first, "-9"].map(Bytes::from);

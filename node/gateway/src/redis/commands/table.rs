@@ -30,7 +30,7 @@ use crate::redis::{
 pub(super) static COMMANDS: &[CommandSpec] = &[
     data("GET", 2, Read, First, |k, a| Ok(k.at(&a[0]).string()?.into())),
     data("MGET", -2, Read, All, strings::mget),
-    data("STRLEN", 2, Read, First, |k, a| Ok(strings::bytes(k, &a[0])?.len().into())),
+    data("STRLEN", 2, Read, First, |k, a| Ok(strings::string_or_empty(k, &a[0])?.len().into())),
     data("GETRANGE", 4, Read, First, strings::getrange),
     data("SUBSTR", 4, Read, First, strings::getrange),
     data("SET", -3, Write, First, strings::set),
@@ -177,13 +177,16 @@ pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
         LazyLock::new(|| COMMANDS.iter().map(|command| (command.name, command)).collect());
     let name = keyword(name);
     BY_NAME.get(name.as_str()).copied().ok_or_else(|| {
-        match UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|refused| refused == name))
+        match UNSUPPORTED
+            .iter()
+            .find(|(_, names)| names.split(' ').any(|candidate| candidate == name))
         {
             Some((reason, _)) => {
                 RedisError::unsupported(format!("{name} is not supported: {reason}"))
             }
             None => format!(
-                "ERR unknown command '{name}'; see docs/develop/redis.md for the supported commands"
+                "ERR unknown command '{name}'; see docs/develop/redis.md for the supported \
+                     commands"
             )
             .into(),
         }
@@ -216,10 +219,10 @@ mod tests {
     #[test]
     fn manual_lists_every_command() {
         let manual = include_str!("../../../../../docs/develop/redis.md");
-        let argv: Vec<&str> = manual.split([' ', '`', ',']).collect();
-        let refused = UNSUPPORTED.iter().flat_map(|(_, names)| names.split(' '));
-        for name in COMMANDS.iter().map(|command| command.name).chain(refused) {
-            assert!(argv.contains(&name), "{name}");
+        let manual_tokens: Vec<&str> = manual.split([' ', '`', ',']).collect();
+        let unsupported = UNSUPPORTED.iter().flat_map(|(_, names)| names.split(' '));
+        for name in COMMANDS.iter().map(|command| command.name).chain(unsupported) {
+            assert!(manual_tokens.contains(&name), "{name}");
         }
     }
 
@@ -227,22 +230,23 @@ mod tests {
     /// and edits none if it fails or is declared as a read.
     #[test]
     fn commands_access_only_their_declared_keys() {
-        let argv = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf \
+        let vocabulary = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf \
                     nan (1 [a - + * NX XX GT GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES \
                     WITHSCORES BYSCORE BYLEX REV INCR CH";
-        let argv: Vec<&str> = argv.split(' ').collect();
+        let vocabulary: Vec<&str> = vocabulary.split(' ').collect();
         let mut rng = SmallRng::seed_from_u64(1);
         let mut stored = HashMap::new();
         for _ in 0..300_000 {
             let mut line = vec![COMMANDS.choose(&mut rng).unwrap().name];
-            line.extend((0..rng.random_range(0..7)).map(|_| argv.choose(&mut rng).unwrap()));
+            line.extend((0..rng.random_range(0..7)).map(|_| vocabulary.choose(&mut rng).unwrap()));
             let call = CommandCall::new(
                 line.iter().copied().map(Bytes::from).collect(),
                 Options::default(),
                 0,
             );
             let Some(call) = call.ok().filter(CommandCall::is_data_command) else { continue };
-            let mut keys = KeySet { slots: Default::default(), now_ms: 1, unordered: None };
+            let mut keys =
+                KeySet { slots: Default::default(), now_ms: 1, non_strong_gateway: None };
             for key in call.keys() {
                 keys.slots.entry(key.clone()).or_default().entry =
                     stored.get(key).cloned().flatten();

@@ -19,8 +19,8 @@ pub(crate) struct ConnectionHistory {
     newer_bytes: usize,
     /// The sequence number, write flag and receipt of the last command that had a receipt.
     last: Option<(u64, bool, Receipt)>,
-    /// The minimum number of fsynced copies among the writes since the last WAIT, or before it if
-    /// there has been no write since.
+    /// The minimum number of fsynced copies among the writes since the last WAIT. It keeps its
+    /// value if there has been no write since then.
     copies: Option<usize>,
     has_waited: bool,
 }
@@ -39,7 +39,7 @@ impl ConnectionHistory {
         self.generations.iter().find_map(|generation| generation.get(&name)).cloned()
     }
 
-    pub(super) fn remember(&mut self, bucket: BucketId, key: &Bytes, written: LastWrite) {
+    pub(super) fn set_last_write(&mut self, bucket: BucketId, key: &Bytes, written: LastWrite) {
         let bytes = |written: &LastWrite| {
             key.len() + written.context.as_bytes().len() + size_of::<(BucketId, Bytes, LastWrite)>()
         };
@@ -106,7 +106,7 @@ mod tests {
         let key = |number: u32| Bytes::from(format!("{number:030}"));
         for number in 0..10_000 {
             let context = Bytes::from_static(&[0; 64]).into();
-            history.remember(bucket, &key(number), LastWrite { context, blind_until: None });
+            history.set_last_write(bucket, &key(number), LastWrite { context, blind_until: None });
         }
         assert!((9000..10_000).all(|number| history.last_write(bucket, &key(number)).is_some()));
         assert!((0..7000).all(|number| history.last_write(bucket, &key(number)).is_none()));

@@ -50,53 +50,57 @@ const COUNTER: FieldFamily = FieldFamily("n", Kind::Counter);
 const EXPIRY: FieldFamily = FieldFamily("x", Kind::Lww);
 
 /// Converts the result of a read into an entry, even if it has expired.
-pub(super) fn entry(read: &ReadReply) -> Option<RedisEntry> {
+pub(super) fn entry_from_read(read: &ReadReply) -> Option<RedisEntry> {
     read.context.as_ref()?; // a counter that was never written reads as 0
-    entry_from_value(&read.reading)
+    entry_from_value(&read.value)
 }
 
-pub(super) fn entry_from_value(reading: &ReadValue) -> Option<RedisEntry> {
+pub(super) fn entry_from_value(read_value: &ReadValue) -> Option<RedisEntry> {
     let without_expiry = |value| RedisEntry { value, expires_ms: None };
     let string = |sibling: &Sibling| RedisEntry {
         value: RedisValue::String(sibling.value.clone()),
         expires_ms: sibling.expires_ms.and_then(|end| end.try_into().ok()),
     };
-    match reading {
+    match read_value {
         ReadValue::Map(fields) => entry_from_map(fields),
         ReadValue::Strong { value, .. } => value.as_ref().map(strong::decode),
         ReadValue::Lww(latest) => latest.as_ref().map(string),
         ReadValue::Register(siblings) => {
             siblings.iter().max_by_key(|candidate| candidate.written_ms).map(string)
         }
-        ReadValue::Counter(_) => scalar([reading]).map(RedisValue::String).map(without_expiry),
-        ReadValue::Set(_) => collection(CollectionType::Set, [reading]).map(without_expiry),
+        ReadValue::Counter(_) => scalar([read_value]).map(RedisValue::String).map(without_expiry),
+        ReadValue::Set(_) => collection(CollectionType::Set, [read_value]).map(without_expiry),
         ReadValue::Flag(_) | ReadValue::Max(_) => None,
     }
 }
 
 fn entry_from_map(fields: &Fields) -> Option<RedisEntry> {
-    let readings = |family: FieldFamily| family.filter_fields(fields).map(|(_, reading)| reading);
-    let string = || scalar(readings(STRING).chain(readings(COUNTER))).map(RedisValue::String);
-    let value = if readings(STRING).next().is_some() {
+    let read_values =
+        |family: FieldFamily| family.filter_fields(fields).map(|(_, read_value)| read_value);
+    let string = || scalar(read_values(STRING).chain(read_values(COUNTER))).map(RedisValue::String);
+    let value = if read_values(STRING).next().is_some() {
         string()
     } else {
         let mut types =
             [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet].into_iter();
         types
             .find_map(|collection_type| {
-                collection(collection_type, readings(FieldFamily::for_collection(collection_type)))
+                collection(
+                    collection_type,
+                    read_values(FieldFamily::for_collection(collection_type)),
+                )
             })
             .or_else(string)
     };
-    let expires_ms = scalar(readings(EXPIRY)).and_then(|end| integer(&end).ok());
+    let expires_ms = scalar(read_values(EXPIRY)).and_then(|end| integer(&end).ok());
     Some(RedisEntry { value: value?, expires_ms })
 }
 
 /// Returns the latest string plus the sum of all counters. A non-numeric string hides the counters.
-fn scalar<'a>(readings: impl IntoIterator<Item = &'a ReadValue>) -> Option<Bytes> {
-    let (mut latest, mut counted) = (None, None);
-    for reading in readings {
-        match reading {
+fn scalar<'a>(read_values: impl IntoIterator<Item = &'a ReadValue>) -> Option<Bytes> {
+    let (mut latest, mut counter_sum) = (None, None);
+    for read_value in read_values {
+        match read_value {
             ReadValue::Lww(Some(sibling)) => {
                 latest = latest.max(Some((sibling.written_ms, &sibling.value)))
             }
@@ -104,13 +108,15 @@ fn scalar<'a>(readings: impl IntoIterator<Item = &'a ReadValue>) -> Option<Bytes
                 latest = latest
                     .max(all.iter().map(|sibling| (sibling.written_ms, &sibling.value)).max());
             }
-            ReadValue::Counter(count) => counted = Some(count.saturating_add(counted.unwrap_or(0))),
+            ReadValue::Counter(count) => {
+                counter_sum = Some(count.saturating_add(counter_sum.unwrap_or(0)))
+            }
             _ => {}
         }
     }
     let base = latest.map(|(_, value)| value);
-    let sum = counted.and_then(|counted| {
-        counted.checked_add(base.map_or(Ok(0), |base| integer::<i64>(base)).ok()?.into())
+    let sum = counter_sum.and_then(|counter_sum| {
+        counter_sum.checked_add(base.map_or(Ok(0), |base| integer::<i64>(base)).ok()?.into())
     });
     sum.map(|sum| sum.to_string().into()).or_else(|| base.cloned())
 }
@@ -124,8 +130,8 @@ fn collection<'a>(
         if let ReadValue::Set(members) = generation {
             parts.extend(members.iter().map(|member| (member, Vec::new())));
         }
-        for (field, reading) in fields_of(generation) {
-            parts.entry(&field.name).or_default().push(reading);
+        for (field, read_value) in fields_of(generation) {
+            parts.entry(&field.name).or_default().push(read_value);
         }
     }
     let element = |(name, parts): (&Bytes, _)| (name.clone(), scalar(parts).unwrap_or_default());
@@ -139,7 +145,7 @@ fn collection<'a>(
 pub(super) fn operation(edit: &KeyEdit, read: &ReadValue, clears: bool) -> RedisResult<Operation> {
     match (edit, read.kind()) {
         (KeyEdit::Delete, _) => Ok(Operation::Clear),
-        (_, Kind::Map) => Ok(update(edit, fields_of(read), clears, false)),
+        (_, Kind::Map) => Ok(map_update(edit, fields_of(read), clears, false)),
         (KeyEdit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
         (KeyEdit::Increment(by), Kind::Counter) => Ok(increment(*by)),
         (KeyEdit::Insert(CollectionType::Set, new), Kind::Set) => Ok(add(new)),
@@ -156,16 +162,16 @@ pub(super) fn operation(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Redis
 /// the edit has no overflow representation.
 pub(super) fn overflow(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Option<Operation> {
     matches!(edit, KeyEdit::Insert(CollectionType::Hash | CollectionType::SortedSet, _))
-        .then(|| update(edit, fields_of(read), clears, true))
+        .then(|| map_update(edit, fields_of(read), clears, true))
 }
 
 /// Returns the operation that removes the observed fields of a map. Returns `None` if the map
 /// contains a counter, because resetting it would discard unobserved increments and leave a
 /// permanent tombstone of the same size.
 pub(super) fn purge(read: &ReadValue) -> Option<Operation> {
-    let removal = |(field, reading): &(MapField, ReadValue)| match field.kind {
+    let removal = |(field, read_value): &(MapField, ReadValue)| match field.kind {
         Kind::Counter | Kind::Max => None,
-        Kind::Map => Some((field.clone(), FieldChange::Change(purge(reading)?))),
+        Kind::Map => Some((field.clone(), FieldChange::Change(purge(read_value)?))),
         _ => Some((field.clone(), FieldChange::Remove)),
     };
     fields_of(read).iter().map(removal).collect::<Option<_>>().map(Operation::Update)
@@ -173,10 +179,10 @@ pub(super) fn purge(read: &ReadValue) -> Option<Operation> {
 
 /// Returns true if the value is a number without expiry that is stored in the counter that
 /// [`blind_increment`] updates.
-pub(super) fn is_plain_number(reading: &ReadValue) -> bool {
-    let mut fields = fields_of(reading).iter();
-    (reading.kind() == Kind::Counter || fields.any(|(field, _)| *field == COUNTER.field(0)))
-        && entry_from_value(reading).is_some_and(|entry| match entry {
+pub(super) fn is_plain_number(read_value: &ReadValue) -> bool {
+    let mut fields = fields_of(read_value).iter();
+    (read_value.kind() == Kind::Counter || fields.any(|(field, _)| *field == COUNTER.field(0)))
+        && entry_from_value(read_value).is_some_and(|entry| match entry {
             RedisEntry { value: RedisValue::String(sum), expires_ms: None } => {
                 integer::<i64>(&sum).is_ok()
             }
@@ -188,11 +194,11 @@ pub(super) fn is_plain_number(reading: &ReadValue) -> bool {
 pub(super) fn blind_increment(kind: Kind, by: i64) -> Operation {
     match kind {
         Kind::Counter => increment(by),
-        _ => update(&KeyEdit::Increment(by), &[], false, false),
+        _ => map_update(&KeyEdit::Increment(by), &[], false, false),
     }
 }
 
-fn update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> Operation {
+fn map_update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> Operation {
     // removals first, so that a later change of the same field replaces them
     let mut changes = BTreeMap::new();
     if clears || matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete) {
@@ -268,9 +274,11 @@ fn removals(
     should_remove: impl Fn(&Bytes) -> bool,
 ) -> BTreeMap<MapField, FieldChanges> {
     let mut nested: BTreeMap<MapField, FieldChanges> = BTreeMap::new();
-    for (generation, reading) in FieldFamily::for_collection(collection_type).filter_fields(fields)
+    for (generation, read_value) in
+        FieldFamily::for_collection(collection_type).filter_fields(fields)
     {
-        for (field, _) in fields_of(reading).iter().filter(|(field, _)| should_remove(&field.name))
+        for (field, _) in
+            fields_of(read_value).iter().filter(|(field, _)| should_remove(&field.name))
         {
             nested
                 .entry(generation.clone())
@@ -325,8 +333,8 @@ impl FieldFamily {
     }
 }
 
-fn fields_of(reading: &ReadValue) -> &Fields {
-    if let ReadValue::Map(fields) = reading { fields } else { &[] }
+fn fields_of(read_value: &ReadValue) -> &Fields {
+    if let ReadValue::Map(fields) = read_value { fields } else { &[] }
 }
 
 fn put(value: Bytes) -> Operation {
@@ -337,8 +345,8 @@ fn add(members: &Elements) -> Operation {
     Operation::Add(members.keys().cloned().collect())
 }
 
-/// Returns a one-off increment, which the coordinator sums. A session per connection would remain
-/// in the counter permanently.
+/// Returns a sessionless increment, which the coordinator sums. A counter session per connection
+/// would remain in the counter permanently.
 fn increment(by: i64) -> Operation {
     Operation::Increment(Increment::Once(by))
 }

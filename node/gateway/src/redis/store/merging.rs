@@ -62,14 +62,14 @@ impl DatabaseHandle<'_> {
         }
         let [write] = &writes[..] else { return self.write_all(&writes).await.map(|()| reply) };
         let written = Box::pin(self.write(write)).await;
-        if written.as_ref().is_err_and(is_full)
+        if written.as_ref().is_err_and(is_too_many_elements)
             && let Some(operation) =
-                layout::overflow(write.edit, &loaded.reads[write.key].reading, !existed[0])
+                layout::overflow(write.edit, &loaded.reads[write.key].value, !existed[0])
         {
             return self.write_all(&[KeyWrite { operation, ..*write }]).await.map(|()| reply);
         }
         let after = written.map_err(RedisError::from_write)?;
-        Ok(match (reply, after.and_then(|after| write.outcome(&after))) {
+        Ok(match (reply, after.and_then(|after| write.integer_reply(&after))) {
             (RespReply::Integer(_), Some(outcome)) => RespReply::Integer(outcome),
             (reply, _) => reply,
         })
@@ -98,12 +98,12 @@ impl DatabaseHandle<'_> {
             returning: true,
         };
         let after = self.write(&write(by)).await.map_err(RedisError::from_write)?;
-        let reading = match after {
-            Some(after) => after.reading,
+        let read_value = match after {
+            Some(after) => after.value,
             // The coordinator did not return the value.
-            None => self.read(key).await.map_err(|error| RedisError::uncertain(error.0))?.reading,
+            None => self.read(key).await.map_err(|error| RedisError::uncertain(error.0))?.value,
         };
-        let slot = KeySlot::new(layout::entry_from_value(&reading), super::now_ms());
+        let slot = KeySlot::new(layout::entry_from_value(&read_value), super::now_ms());
         let Ok(Some(Ok(sum))) = slot.string().map(|string| string.map(|sum| integer::<i128>(sum)))
         else {
             return Ok(None);
@@ -117,14 +117,14 @@ impl DatabaseHandle<'_> {
 
     /// Writes the keys independently. After a failure, no further writes are started.
     async fn write_all(&self, writes: &[KeyWrite<'_>]) -> RedisResult<()> {
-        let mut is_untouched = true;
+        let mut nothing_applied = true;
         for writes in writes.chunks(FAN_OUT_MAX) {
             let outcomes = join_all(writes.iter().map(|write| self.write(write))).await;
             let is_not_applied = |error: &RequestError| error.effect() == WriteEffect::NotApplied;
-            is_untouched &=
+            nothing_applied &=
                 outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_not_applied));
             if let Some(error) = outcomes.into_iter().find_map(|outcome| outcome.err()) {
-                return Err(if is_untouched {
+                return Err(if nothing_applied {
                     RedisError::from_write(error)
                 } else {
                     RedisError::uncertain(error)
@@ -148,11 +148,11 @@ impl DatabaseHandle<'_> {
             .change_in_session(key, operation, context, &session, &options)
             .await?;
 
-        let is_plain = |after: &UpdatedValue| layout::is_plain_number(&after.reading);
+        let is_plain = |after: &UpdatedValue| layout::is_plain_number(&after.value);
         let blind_until =
             written.after.as_ref().is_some_and(is_plain).then(|| started + BLIND_WRITE_WINDOW);
         let mut history = self.history.lock();
-        history.remember(
+        history.set_last_write(
             self.bucket,
             key,
             LastWrite { context: written.session_context().clone(), blind_until },
@@ -174,13 +174,13 @@ impl<'a> KeyWrite<'a> {
         let Some(edit) = &slot.edit else { return Ok(None) };
         let context = read.context.as_ref();
         let ttl = match edit {
-            KeyEdit::Delete if context.is_none() || read.reading.is_absent() => return Ok(None),
-            KeyEdit::Set(_, Some(end)) if read.reading.kind() != Kind::Map => {
+            KeyEdit::Delete if context.is_none() || read.value.is_absent() => return Ok(None),
+            KeyEdit::Set(_, Some(end)) if read.value.kind() != Kind::Map => {
                 Ttl::For(Duration::from_millis(end.abs_diff(now_ms)))
             }
             _ => Ttl::BucketDefault,
         };
-        let operation = layout::operation(edit, &read.reading, !existed || !slot.exists())?;
+        let operation = layout::operation(edit, &read.value, !existed || !slot.exists())?;
         if matches!(edit, KeyEdit::Insert(..) | KeyEdit::Remove(..))
             && operation.encode().len() > OPERATION_TAIL_BYTES_MAX
         {
@@ -189,14 +189,14 @@ impl<'a> KeyWrite<'a> {
             ));
         }
         // a write to an expired key must use the same coordinator as a purge of that key
-        let has_expired = !existed && !read.reading.is_absent();
+        let has_expired = !existed && !read.value.is_absent();
         let returning =
             has_expired || !matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::Expire(_));
         Ok(Some(KeyWrite { key, edit, operation, context, ttl, returning }))
     }
 
     /// Returns the sum or count for the reply, as computed by the coordinator.
-    fn outcome(&self, after: &UpdatedValue) -> Option<i64> {
+    fn integer_reply(&self, after: &UpdatedValue) -> Option<i64> {
         match (self.edit, &self.operation) {
             (KeyEdit::Increment(_), _) => number(&slot_after(after)),
             (KeyEdit::IncrementField(name, _), _) => {
@@ -211,13 +211,13 @@ impl<'a> KeyWrite<'a> {
     }
 }
 
-fn is_full(error: &RequestError) -> bool {
+fn is_too_many_elements(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::TooManyElements)
         && error.effect() == WriteEffect::NotApplied
 }
 
 fn slot_after(after: &UpdatedValue) -> KeySlot {
-    KeySlot { entry: layout::entry_from_value(&after.reading), edit: None }
+    KeySlot { entry: layout::entry_from_value(&after.value), edit: None }
 }
 
 fn number(slot: &KeySlot) -> Option<i64> {

@@ -35,7 +35,7 @@ impl DatabaseHandle<'_> {
         };
         let loaded = store.load(keys.iter().collect()).await?;
         let expired = loaded.reads.iter().filter(|(_, read)| {
-            layout::entry(read)
+            layout::entry_from_read(read)
                 .and_then(|entry| entry.expires_ms)
                 .is_some_and(|end| end <= cutoff_ms)
         });
@@ -46,11 +46,11 @@ impl DatabaseHandle<'_> {
 
     async fn delete_if_unchanged(&self, key: &Bytes, read: &ReadReply) -> RedisResult<bool> {
         let mut options = self.options.clone();
-        let (operation, context) = if let ReadValue::Strong { revision, .. } = read.reading {
+        let (operation, context) = if let ReadValue::Strong { revision, .. } = read.value {
             options.only_if = ChangeCondition::Revision(revision);
             (Operation::Clear, None)
         } else {
-            let Some(removal) = layout::purge(&read.reading) else { return Ok(false) };
+            let Some(removal) = layout::purge(&read.value) else { return Ok(false) };
             options.returning = true; // routes the write to the first owner
             (removal, read.context.as_ref())
         };

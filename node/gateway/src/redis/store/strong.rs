@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{DatabaseHandle, LoadedKeys};
 use crate::redis::{
-    budget::HOLDER_BYTES_MAX,
+    budget::RESERVATION_BYTES_MAX,
     commands::CommandCall,
     error::{RedisError, RedisResult},
     keys::{RedisEntry, RedisValue},
@@ -77,7 +77,7 @@ impl DatabaseHandle<'_> {
             for call in calls {
                 let reply = call.run(&mut loaded.keys);
                 bytes += reply.as_ref().map_or(0, RespReply::bytes);
-                if bytes > HOLDER_BYTES_MAX / 2 {
+                if bytes > RESERVATION_BYTES_MAX / 2 {
                     // fail before the commit, and leave capacity for other replies
                     return Err(RedisError::too_large());
                 }
@@ -141,7 +141,7 @@ impl LoadedKeys<'_> {
     pub(crate) fn versions(&self) -> KeyVersions {
         let version = |(key, read): (&Bytes, &ReadReply)| {
             let revision =
-                read.receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
+                read.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             (key.clone(), (revision, self.keys.at(key).exists()))
         };
         self.reads.iter().map(version).collect()
@@ -151,7 +151,7 @@ impl LoadedKeys<'_> {
         let edited = self.keys.slots.iter().filter(|(_, slot)| slot.edit.is_some());
         let changes = edited.filter_map(|(key, slot)| match &slot.entry {
             Some(entry) => Some((key, Operation::Put { value: encode(entry), expires_ms: None })),
-            None if self.reads[key].reading.is_absent() => None,
+            None if self.reads[key].value.is_absent() => None,
             None => Some((key, Operation::Clear)),
         });
         changes.collect()

@@ -32,13 +32,13 @@ pub enum ObservedValue {
 pub fn check_history(responses: &[ClientResponse], not_applied: &[usize]) -> Result<(), String> {
     let mut values: BTreeMap<u64, ObservedValue> = BTreeMap::from([(0, ObservedValue::Absent)]);
     let mut revisions: BTreeMap<usize, u64> = BTreeMap::new();
-    for one in responses {
-        let Some(value) = one.value else { continue };
-        if *values.entry(one.revision).or_insert(value) != value {
-            return Err(format!("two values at revision {}", one.revision));
+    for response in responses {
+        let Some(value) = response.value else { continue };
+        if *values.entry(response.revision).or_insert(value) != value {
+            return Err(format!("two values at revision {}", response.revision));
         }
         if let ObservedValue::WrittenBy(request) = value {
-            if *revisions.entry(request).or_insert(one.revision) != one.revision {
+            if *revisions.entry(request).or_insert(response.revision) != response.revision {
                 return Err(format!("request {request} was applied twice"));
             }
             if not_applied.contains(&request) {
@@ -46,21 +46,21 @@ pub fn check_history(responses: &[ClientResponse], not_applied: &[usize]) -> Res
             }
         }
     }
-    for one in responses {
-        if let Some(before) = one.replaced {
+    for response in responses {
+        if let Some(before) = response.replaced {
             let between = responses
                 .iter()
-                .find(|other| before < other.revision && other.revision < one.revision);
+                .find(|other| before < other.revision && other.revision < response.revision);
             if let Some(other) = between {
                 return Err(format!(
-                    "{} is lost between {before} and {}",
-                    other.revision, one.revision
+                    "revision {} is lost between revisions {before} and {}",
+                    other.revision, response.revision
                 ));
             }
         }
-        let at = one.replaced.unwrap_or(one.revision);
-        let is_met = match (&one.condition, values.get(&at)) {
-            (ChangeCondition::Revision(wanted), _) => Some(*wanted == at),
+        let at = response.replaced.unwrap_or(response.revision);
+        let is_met = match (&response.condition, values.get(&at)) {
+            (ChangeCondition::Revision(expected), _) => Some(*expected == at),
             (ChangeCondition::Absent, Some(value)) => Some(*value == ObservedValue::Absent),
             (
                 ChangeCondition::Absent
@@ -72,15 +72,18 @@ pub fn check_history(responses: &[ClientResponse], not_applied: &[usize]) -> Res
                 _,
             ) => None,
         };
-        if is_met.is_some_and(|is_met| is_met != one.replaced.is_some()) {
-            return Err(format!("a condition was evaluated incorrectly: {one:?}"));
+        if is_met.is_some_and(|is_met| is_met != response.replaced.is_some()) {
+            return Err(format!("a condition was evaluated incorrectly: {response:?}"));
         }
-        let is_late = |later: &&ClientResponse| {
-            let least = one.revision + u64::from(later.replaced.is_some());
-            one.ended < later.started && later.revision < least
+        let is_stale = |later: &&ClientResponse| {
+            let min_revision = response.revision + u64::from(later.replaced.is_some());
+            response.ended < later.started && later.revision < min_revision
         };
-        if let Some(later) = responses.iter().find(is_late) {
-            return Err(format!("{} was answered after {}", later.revision, one.revision));
+        if let Some(later) = responses.iter().find(is_stale) {
+            return Err(format!(
+                "stale read: revision {} was returned after revision {}",
+                later.revision, response.revision
+            ));
         }
     }
     Ok(())

@@ -30,7 +30,9 @@ impl ModelView {
     pub fn owners(&self) -> PartitionOwners<'_> {
         match &self.new {
             None => PartitionOwners::One(&self.old),
-            Some(step) => PartitionOwners::Joint { old: &self.old, new: &step.owners },
+            Some(active_move) => {
+                PartitionOwners::Joint { old: &self.old, new: &active_move.owners }
+            }
         }
     }
 
@@ -38,14 +40,17 @@ impl ModelView {
         self.owners().contains(NODES[node])
     }
 
-    pub fn step(&self) -> Option<&ModelMove> {
+    pub fn active_move(&self) -> Option<&ModelMove> {
         self.new.as_ref()
     }
 
     /// Starts moving one owner's slot to another node.
     pub fn begin(&self, leaver: usize, joiner: usize, started: Epoch) -> ModelView {
         let mut owners = self.old.clone();
-        let slot = owners.iter_mut().find(|owner| **owner == NODES[leaver]).expect("it owns");
+        let slot = owners
+            .iter_mut()
+            .find(|owner| **owner == NODES[leaver])
+            .expect("the leaving node is an owner");
         *slot = NODES[joiner];
         ModelView {
             old: self.old.clone(),
@@ -54,7 +59,7 @@ impl ModelView {
     }
 
     pub fn finish(&self) -> ModelView {
-        let owners = self.new.as_ref().expect("it moves").owners.clone();
+        let owners = self.new.as_ref().expect("a move is active").owners.clone();
         ModelView { old: owners, new: None }
     }
 

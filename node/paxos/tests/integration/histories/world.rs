@@ -18,10 +18,10 @@ use crate::histories::{
 mod moves;
 
 /// The number of attempts that a node makes per request.
-const TRIES_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Tiny limits, so that ten requests are enough to cause evictions.
-const MEMORY: DedupLimits = DedupLimits { in_record: 2, in_proposer: 3 };
+const DEDUP_LIMITS: DedupLimits = DedupLimits { in_record: 2, in_proposer: 3 };
 
 pub struct RegisterModel {
     rng: SmallRng,
@@ -62,8 +62,8 @@ struct ClientOperation {
     started: Option<usize>,
     attempts: u32,
     /// An `accept` may have been sent for it.
-    is_tried: bool,
-    is_over: bool,
+    may_be_applied: bool,
+    is_finished: bool,
     is_not_applied: bool,
 }
 
@@ -75,7 +75,7 @@ struct NodeTask {
     /// The epoch in which the attempt was planned.
     partition_epoch: Epoch,
     /// True while the local vote waits for a sync.
-    waits: bool,
+    awaits_sync: bool,
     phase: NodeTaskPhase,
 }
 
@@ -122,7 +122,7 @@ impl RegisterNode {
             start: 0,
             max_step: 0,
             refused_by: Ballot::NONE,
-            proposer: Proposer::with_limits(MEMORY),
+            proposer: Proposer::with_limits(DEDUP_LIMITS),
             task: None,
             recovery: None,
             joined: None,
@@ -141,7 +141,8 @@ impl RegisterModel {
                 };
                 let condition = match rng.random_range(0..6) {
                     0 => ChangeCondition::Absent,
-                    1 => ChangeCondition::Revision(0), // replaced by the latest known revision when sent
+                    // replaced by the latest known revision when sent
+                    1 => ChangeCondition::Revision(0),
                     _ => ChangeCondition::None,
                 };
                 ChangeRequest::new(u128::from(number) << 32, 0, condition, change)
@@ -194,16 +195,16 @@ impl RegisterModel {
             ChangeRequest::new(u128::from(number) << 32, 0, ChangeCondition::None, change)
         });
         self.operations.push(ClientOperation::new(request));
-        let last = self.views.last().expect("one at least");
+        let last = self.views.last().expect("there is at least one view");
         let owner =
             (0..NODES.len()).find(|node| last.contains(*node)).expect("the key has an owner");
         self.send_request(op_index, owner);
         for _ in 0..1000 {
-            if !self.operations[op_index].is_over {
+            if !self.operations[op_index].is_finished {
                 self.step(false);
             }
         }
-        self.operations[op_index].is_over && !self.operations[op_index].is_not_applied
+        self.operations[op_index].is_finished && !self.operations[op_index].is_not_applied
     }
 
     fn has_bug(&self, bug: RegisterBug) -> bool {
@@ -216,10 +217,11 @@ impl RegisterModel {
 
     fn step(&mut self, has_faults: bool) {
         self.now += 1;
-        let waits = |node: &RegisterNode| node.task.as_ref().is_some_and(|task| task.waits);
-        let waiting = self.nodes.iter().position(waits);
+        let awaits_sync =
+            |node: &RegisterNode| node.task.as_ref().is_some_and(|task| task.awaits_sync);
+        let waiting = self.nodes.iter().position(awaits_sync);
         match self.rng.random_range(0..100) {
-            0..25 if waiting.is_some() => self.sync(waiting.expect("there is one")),
+            0..25 if waiting.is_some() => self.sync(waiting.expect("a node is waiting")),
             0..75 if !self.messages.is_empty() => {
                 let index = self.rng.random_range(0..self.messages.len());
                 // only clients duplicate their requests
@@ -258,7 +260,7 @@ impl RegisterModel {
                 let op_index = self.rng.random_range(0..self.operations.len());
                 let node = self.any_node();
                 let attempts_max = if self.operations[op_index].request.is_none() { 1 } else { 3 };
-                if !self.operations[op_index].is_over
+                if !self.operations[op_index].is_finished
                     && self.operations[op_index].attempts < attempts_max
                 {
                     self.send_request(op_index, node);
@@ -277,14 +279,14 @@ impl RegisterModel {
             request.since = max_step;
         }
         if operation.started.is_none()
-            && let Some(ChangeRequest { condition: ChangeCondition::Revision(wanted), .. }) =
+            && let Some(ChangeRequest { condition: ChangeCondition::Revision(expected), .. }) =
                 &mut operation.request
         {
-            *wanted = self.responses.iter().map(|responses| responses.revision).max().unwrap_or(0);
+            *expected = self.responses.iter().map(|response| response.revision).max().unwrap_or(0);
         }
         operation.started.get_or_insert(now);
         operation.attempts += 1;
-        operation.is_tried |= operation.attempts > 1; // after a retry, the outcome is uncertain
+        operation.may_be_applied |= operation.attempts > 1; // after a retry, the outcome is uncertain
         self.send(to, to, 0, MessageBody::ClientRequest(op_index));
     }
 
@@ -303,7 +305,7 @@ impl RegisterModel {
     /// Counts the local acceptor's response like that of any other owner.
     fn count_own_vote(&mut self, node: usize) {
         let Some(mut task) = self.nodes[node].task.take() else { return };
-        if std::mem::take(&mut task.waits) {
+        if std::mem::take(&mut task.awaits_sync) {
             let record = self.nodes[node].memory.record().clone();
             match &mut task.phase {
                 NodeTaskPhase::Preparing(_, promises) => {
@@ -312,8 +314,8 @@ impl RegisterModel {
                 NodeTaskPhase::Accepting(_, majority, _) => {
                     majority.agree(NODES[node]);
                 }
-                NodeTaskPhase::Reading(reading) => {
-                    let next = reading.on_record(NODES[node], &record);
+                NodeTaskPhase::Reading(read) => {
+                    let next = read.on_record(NODES[node], &record);
                     return self.continue_read(node, task, next);
                 }
             }
@@ -322,13 +324,13 @@ impl RegisterModel {
     }
 
     fn restart(&mut self, node: usize) {
-        let same = self.has_bug(RegisterBug::SameStart);
-        let own = &mut self.nodes[node];
-        let task = own.task.take();
-        own.memory = own.disk.clone();
-        own.start += u64::from(!same);
-        (own.max_step, own.refused_by, own.proposer) =
-            (0, Ballot::NONE, Proposer::with_limits(MEMORY));
+        let reuses_start = self.has_bug(RegisterBug::SameStart);
+        let state = &mut self.nodes[node];
+        let task = state.task.take();
+        state.memory = state.disk.clone();
+        state.start += u64::from(!reuses_start);
+        (state.max_step, state.refused_by, state.proposer) =
+            (0, Ballot::NONE, Proposer::with_limits(DEDUP_LIMITS));
         if let Some(task) = task {
             self.give_up(task.op_index);
         }
@@ -338,8 +340,8 @@ impl RegisterModel {
 
     /// Returns true if the node is an owner and not recovering.
     fn may_vote(&self, node: usize) -> bool {
-        let own = &self.nodes[node];
-        self.view(own.partition_epoch).contains(node) && own.recovery.is_none()
+        let state = &self.nodes[node];
+        self.view(state.partition_epoch).contains(node) && state.recovery.is_none()
     }
 
     fn begin(&mut self, node: usize, op_index: usize) {
@@ -350,26 +352,26 @@ impl RegisterModel {
         ));
         self.start_attempt(
             node,
-            NodeTask { id: 0, op_index, tries: 0, partition_epoch, waits: false, phase },
+            NodeTask { id: 0, op_index, tries: 0, partition_epoch, awaits_sync: false, phase },
         );
     }
 
     fn start_attempt(&mut self, node: usize, mut task: NodeTask) {
         task.tries += 1;
         let is_read = self.operations[task.op_index].request.is_none();
-        if task.tries > TRIES_MAX || (!is_read && !self.may_vote(node)) {
+        if task.tries > ATTEMPTS_MAX || (!is_read && !self.may_vote(node)) {
             return self.give_up(task.op_index);
         }
         self.next_task += 1;
         (task.id, task.partition_epoch) = (self.next_task, self.nodes[node].partition_epoch);
         // A write-back fails if a higher ballot was promised, so the last read attempt runs a full
         // round.
-        if is_read && (task.tries < TRIES_MAX || !self.may_vote(node)) {
+        if is_read && (task.tries < ATTEMPTS_MAX || !self.may_vote(node)) {
             task.phase = NodeTaskPhase::Reading(PaxosRead::new(
                 self.view(task.partition_epoch).owners(),
                 RegisterRecord::default(),
             ));
-            task.waits = self.may_vote(node);
+            task.awaits_sync = self.may_vote(node);
             self.send_to_others(node, task.id, &MessageBody::Fetch);
             self.nodes[node].task = Some(task);
             return;
@@ -382,14 +384,20 @@ impl RegisterModel {
             }
             ProposalPlan::Prepare(ballot) if self.has_bug(RegisterBug::NoPrepare) => {
                 let base = self.nodes[node].memory.record().clone();
-                self.nodes[node].memory.prepare(ballot).expect("it is higher");
+                self.nodes[node]
+                    .memory
+                    .prepare(ballot)
+                    .expect("a new ballot is above the promised one");
                 self.propose(node, task, ballot, &base);
             }
             ProposalPlan::Prepare(ballot) => {
-                self.nodes[node].memory.prepare(ballot).expect("it is higher");
+                self.nodes[node]
+                    .memory
+                    .prepare(ballot)
+                    .expect("a new ballot is above the promised one");
                 let promises =
                     Promises::new(self.majority(task.partition_epoch), RegisterRecord::default());
-                (task.phase, task.waits) = (NodeTaskPhase::Preparing(ballot, promises), true);
+                (task.phase, task.awaits_sync) = (NodeTaskPhase::Preparing(ballot, promises), true);
                 self.send_to_others(node, task.id, &MessageBody::Prepare(ballot));
                 self.nodes[node].task = Some(task);
             }
@@ -398,34 +406,34 @@ impl RegisterModel {
 
     /// Checks the local promise and creates the next record atomically.
     fn propose(&mut self, node: usize, mut task: NodeTask, ballot: Ballot, base: &RegisterRecord) {
-        let ignores = self.has_bug(RegisterBug::OwnPromiseIgnored);
+        let ignores_promise = self.has_bug(RegisterBug::OwnPromiseIgnored);
         let mut majority = self.majority(task.partition_epoch);
-        let own = &mut self.nodes[node];
-        if task.partition_epoch != own.partition_epoch
-            || (own.memory.promised() != ballot && !ignores)
+        let state = &mut self.nodes[node];
+        if task.partition_epoch != state.partition_epoch
+            || (state.memory.promised() != ballot && !ignores_promise)
         {
             return self.start_attempt(node, task);
         }
         let operation = &mut self.operations[task.op_index];
-        let max_step = own.max_step;
+        let max_step = state.max_step;
         let (record, outcomes) =
-            own.proposer.next(ballot, base, operation.request.as_slice(), max_step);
+            state.proposer.next(ballot, base, operation.request.as_slice(), max_step);
         let Ok(outcome) = outcomes.first().copied().transpose() else {
             self.max_step = self.max_step.max(record.stamp.step);
             return self.give_up(task.op_index);
         };
-        own.max_step = max_step.max(record.stamp.step);
-        let accepted = own.memory.accept(&record);
-        assert!(accepted.is_ok() || ignores, "it has promised nothing else");
-        operation.is_tried = true;
+        state.max_step = max_step.max(record.stamp.step);
+        let accepted = state.memory.accept(&record);
+        assert!(accepted.is_ok() || ignores_promise, "the proposer has promised no higher ballot");
+        operation.may_be_applied = true;
         if let (Some(ChangeOutcome::NotMet { .. }), true) =
             (outcome, self.has_bug(RegisterBug::EarlyNotMet))
         {
-            return self.answer(task.op_index, &record, outcome);
+            return self.respond_with_outcome(task.op_index, &record, outcome);
         }
         self.send_to_others(node, task.id, &MessageBody::Accept(record.clone()));
-        task.waits = !self.has_bug(RegisterBug::UnsyncedVote);
-        if !task.waits {
+        task.awaits_sync = !self.has_bug(RegisterBug::UnsyncedVote);
+        if !task.awaits_sync {
             majority.agree(NODES[node]);
         }
         task.phase = NodeTaskPhase::Accepting(record, majority, outcome);
@@ -443,11 +451,13 @@ impl RegisterModel {
                 MajorityVerdict::Pending => self.nodes[node].task = Some(task),
             },
             NodeTaskPhase::Accepting(record, majority, outcome) => match majority.verdict() {
-                MajorityVerdict::Reached => self.answer(task.op_index, record, *outcome),
+                MajorityVerdict::Reached => {
+                    self.respond_with_outcome(task.op_index, record, *outcome)
+                }
                 MajorityVerdict::Failed if self.has_bug(RegisterBug::RefusedIsNotApplied) => {
                     let operation = &mut self.operations[task.op_index];
                     if operation.attempts == 1 {
-                        (operation.is_over, operation.is_not_applied) = (true, true);
+                        (operation.is_finished, operation.is_not_applied) = (true, true);
                     }
                 }
                 MajorityVerdict::Failed => self.start_attempt(node, task),
@@ -460,17 +470,17 @@ impl RegisterModel {
     fn continue_read(&mut self, node: usize, task: NodeTask, next: ReadStep) {
         match next {
             ReadStep::Wait => self.nodes[node].task = Some(task),
-            ReadStep::Answer(record) => self.found(task.op_index, &record),
+            ReadStep::Return(record) => self.respond_with_record(task.op_index, &record),
             ReadStep::Retry => self.start_attempt(node, task),
-            ReadStep::Complete(record) if self.has_bug(RegisterBug::NotCompleted) => {
-                self.found(task.op_index, &record)
+            ReadStep::WriteBack(record) if self.has_bug(RegisterBug::NotCompleted) => {
+                self.respond_with_record(task.op_index, &record)
             }
-            ReadStep::Complete(record) => {
-                let NodeTaskPhase::Reading(reading) = &task.phase else {
-                    unreachable!("it is a read")
+            ReadStep::WriteBack(record) => {
+                let NodeTaskPhase::Reading(read) = &task.phase else {
+                    unreachable!("only a read writes back")
                 };
                 let view = self.view(task.partition_epoch);
-                let lacks = |to: &usize| view.contains(*to) && !reading.holds(NODES[*to]);
+                let lacks = |to: &usize| view.contains(*to) && !read.holds(NODES[*to]);
                 for to in (0..NODES.len()).filter(lacks).collect::<Vec<_>>() {
                     self.send(node, to, task.id, MessageBody::Accept(record.clone()));
                 }
@@ -492,7 +502,7 @@ impl RegisterModel {
         let RegisterMessage { from, to, partition_epoch, task, body } = message;
         if let MessageBody::ClientRequest(op_index) = body {
             // In this model a node handles one request at a time.
-            return match self.nodes[to].task.is_none() && !self.operations[op_index].is_over {
+            return match self.nodes[to].task.is_none() && !self.operations[op_index].is_finished {
                 true => self.begin(to, op_index),
                 false => self.give_up(op_index),
             };
@@ -501,7 +511,7 @@ impl RegisterModel {
             self.adopt(to, partition_epoch);
         }
         let is_refused = partition_epoch < self.nodes[to].partition_epoch || !self.may_vote(to);
-        let own = &mut self.nodes[to];
+        let state = &mut self.nodes[to];
         let reply = match body {
             MessageBody::Prepare(ballot)
             | MessageBody::Accept(RegisterRecord { stamp: Stamp { ballot, .. }, .. })
@@ -511,20 +521,22 @@ impl RegisterModel {
             }
             MessageBody::Fetch if is_refused => MessageBody::Refused(Ballot::NONE, Ballot::NONE),
             MessageBody::Copy if is_refused => return,
-            MessageBody::Prepare(ballot) => match own.memory.prepare(ballot) {
+            MessageBody::Prepare(ballot) => match state.memory.prepare(ballot) {
                 Ok(record) => MessageBody::Promised(ballot, record.clone()),
                 Err(refused) => MessageBody::Refused(ballot, refused.promised),
             },
             MessageBody::Accept(record) => {
-                own.max_step = own.max_step.max(record.stamp.step);
-                match own.memory.accept(&record) {
+                state.max_step = state.max_step.max(record.stamp.step);
+                match state.memory.accept(&record) {
                     Ok(stamp) => MessageBody::Accepted(stamp),
                     Err(refused) => MessageBody::Refused(record.stamp.ballot, refused.promised),
                 }
             }
-            MessageBody::Fetch => MessageBody::Fetched(own.memory.record().clone()),
-            MessageBody::Copy => MessageBody::Copied(own.memory.record().clone()),
-            MessageBody::Copied(record) => return self.copied(to, from, partition_epoch, &record),
+            MessageBody::Fetch => MessageBody::Fetched(state.memory.record().clone()),
+            MessageBody::Copy => MessageBody::Copied(state.memory.record().clone()),
+            MessageBody::Copied(record) => {
+                return self.on_copied(to, from, partition_epoch, &record);
+            }
             MessageBody::ClientRequest(_)
             | MessageBody::Promised(..)
             | MessageBody::Accepted(_)
@@ -545,11 +557,11 @@ impl RegisterModel {
     }
 
     fn on_response(&mut self, from: usize, node: usize, task: u64, body: MessageBody) {
-        let own = &mut self.nodes[node];
-        let Some(mut task) = own.task.take_if(|waiting| waiting.id == task) else { return };
+        let state = &mut self.nodes[node];
+        let Some(mut task) = state.task.take_if(|waiting| waiting.id == task) else { return };
         let owner = NODES[from];
         if let MessageBody::Refused(_, promised) = body {
-            own.refused_by = own.refused_by.max(promised);
+            state.refused_by = state.refused_by.max(promised);
         }
         match (&mut task.phase, body) {
             (
@@ -573,16 +585,16 @@ impl RegisterModel {
             {
                 majority.refuse(owner);
             }
-            (NodeTaskPhase::Reading(reading), MessageBody::Fetched(record)) => {
-                let next = reading.on_record(owner, &record);
+            (NodeTaskPhase::Reading(read), MessageBody::Fetched(record)) => {
+                let next = read.on_record(owner, &record);
                 return self.continue_read(node, task, next);
             }
-            (NodeTaskPhase::Reading(reading), MessageBody::Accepted(_)) => {
-                let next = reading.accepted(owner);
+            (NodeTaskPhase::Reading(read), MessageBody::Accepted(_)) => {
+                let next = read.accepted(owner);
                 return self.continue_read(node, task, next);
             }
-            (NodeTaskPhase::Reading(reading), MessageBody::Refused(..)) => {
-                let next = reading.refused(owner);
+            (NodeTaskPhase::Reading(read), MessageBody::Refused(..)) => {
+                let next = read.refused(owner);
                 return self.continue_read(node, task, next);
             }
             _ => {}
@@ -594,20 +606,25 @@ impl RegisterModel {
 
     fn give_up(&mut self, op_index: usize) {
         let operation = &mut self.operations[op_index];
-        if !operation.is_over && !operation.is_tried && operation.request.is_some() {
-            (operation.is_over, operation.is_not_applied) = (true, true);
+        if !operation.is_finished && !operation.may_be_applied && operation.request.is_some() {
+            (operation.is_finished, operation.is_not_applied) = (true, true);
         }
     }
 
-    fn found(&mut self, op_index: usize, record: &RegisterRecord) {
+    fn respond_with_record(&mut self, op_index: usize, record: &RegisterRecord) {
         let value = Some(observed_value(record.value.as_ref()));
         self.respond(op_index, record.revision, value, None);
     }
 
-    fn answer(&mut self, op_index: usize, record: &RegisterRecord, outcome: Option<ChangeOutcome>) {
+    fn respond_with_outcome(
+        &mut self,
+        op_index: usize,
+        record: &RegisterRecord,
+        outcome: Option<ChangeOutcome>,
+    ) {
         self.max_step = self.max_step.max(record.stamp.step);
         match outcome {
-            None => self.found(op_index, record),
+            None => self.respond_with_record(op_index, record),
             Some(ChangeOutcome::Done { revision, before, .. }) => {
                 let value =
                     match &self.operations[op_index].request.as_ref().expect("a change").change {
@@ -635,7 +652,7 @@ impl RegisterModel {
         replaced: Option<u64>,
     ) {
         let operation = &mut self.operations[op_index];
-        if std::mem::replace(&mut operation.is_over, true) {
+        if std::mem::replace(&mut operation.is_finished, true) {
             return; // another attempt has already responded
         }
         let condition = operation.request.as_ref().map_or(ChangeCondition::None, |r| r.condition);
@@ -653,8 +670,15 @@ impl RegisterModel {
 
 impl ClientOperation {
     fn new(request: Option<ChangeRequest>) -> ClientOperation {
-        let (is_tried, is_over, is_not_applied) = (false, false, false);
-        ClientOperation { request, started: None, attempts: 0, is_tried, is_over, is_not_applied }
+        let (may_be_applied, is_finished, is_not_applied) = (false, false, false);
+        ClientOperation {
+            request,
+            started: None,
+            attempts: 0,
+            may_be_applied,
+            is_finished,
+            is_not_applied,
+        }
     }
 }
 

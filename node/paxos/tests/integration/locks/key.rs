@@ -28,23 +28,23 @@ impl ModelKey {
         if rng.random_bool(0.1) {
             self.proposer = rng.random_range(0..3);
         }
-        let (own, node) = (&self.owners[self.proposer], NodeId(self.proposer as u32 + 1));
+        let (acceptor, node) = (&self.owners[self.proposer], NodeId(self.proposer as u32 + 1));
         let (ballot, base) =
-            match Proposer::plan(own, self.refused_by[self.proposer], Epoch(1), node, 0) {
+            match Proposer::plan(acceptor, self.refused_by[self.proposer], Epoch(1), node, 0) {
                 ProposalPlan::Prepare(ballot) if !self.skips_prepare => {
                     let records =
                         self.majority(rng, |owner| owner.prepare(ballot).ok().cloned())?;
                     (ballot, records.into_iter().max_by_key(|record| record.stamp)?)
                 }
                 ProposalPlan::Prepare(ballot) | ProposalPlan::SkipPrepare(ballot) => {
-                    (ballot, own.record().clone())
+                    (ballot, acceptor.record().clone())
                 }
             };
         let mut proposer =
             Proposer::with_limits(DedupLimits { in_record: usize::MAX, in_proposer: 0 });
         let (record, outcomes) = proposer.next(ballot, &base, request.cloned().as_slice(), 0);
         self.majority(rng, |owner| owner.accept(&record).ok())?;
-        Some((record, outcomes.first().map(|outcome| outcome.expect("nothing is forgotten"))))
+        Some((record, outcomes.first().map(|outcome| outcome.expect("no outcome is evicted"))))
     }
 
     /// Returns the responses of the reachable owners that agree, if they form a majority.
@@ -53,14 +53,14 @@ impl ModelKey {
         rng: &mut SmallRng,
         call: impl Fn(&mut Acceptor) -> Option<T>,
     ) -> Option<Vec<T>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (index, owner) in self.owners.iter_mut().enumerate() {
             if index == self.proposer || rng.random_bool(0.7) {
-                answers.extend(call(owner));
+                responses.extend(call(owner));
                 self.refused_by[self.proposer] =
                     self.refused_by[self.proposer].max(owner.promised());
             }
         }
-        (answers.len() >= 2).then_some(answers)
+        (responses.len() >= 2).then_some(responses)
     }
 }

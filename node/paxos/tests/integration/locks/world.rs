@@ -80,7 +80,7 @@ struct LockModelWorker {
     token: u64,
     /// This and the next two times use the worker's own clock.
     sent_at: u64,
-    waits_since: Option<u64>,
+    waiting_since: Option<u64>,
     holds_until: u64,
 }
 
@@ -102,7 +102,7 @@ enum WorkerCall {
     #[default]
     Idle,
     Sent(Option<ChangeRequest>),
-    Answered(Box<RegisterRecord>, Option<ChangeOutcome>),
+    Responded(Box<RegisterRecord>, Option<ChangeOutcome>),
 }
 
 impl LockModel {
@@ -123,12 +123,12 @@ impl LockModel {
     }
 
     pub fn run(mut self) -> BTreeSet<LockViolation> {
-        let mut workers = [self.worker(), self.worker(), self.worker()];
+        let mut workers = [self.new_worker(), self.new_worker(), self.new_worker()];
         for now in 0..END {
             self.now = now;
             for worker in workers.iter_mut().filter(|worker| worker.wakes_at <= now) {
                 match self.rng.random_range(0..200) {
-                    0 if now < FAULTS_END => *worker = self.worker(),
+                    0 if now < FAULTS_END => *worker = self.new_worker(),
                     1..5 if now < FAULTS_END => {
                         worker.wakes_at = now + self.rng.random_range(0..2 * TTL)
                     }
@@ -139,14 +139,14 @@ impl LockModel {
             self.check(holders.count() <= 1, LockViolation::TwoHolders);
         }
         self.check(
-            self.holders.iter().is_sorted_by(|one, next| one.1 < next.1),
+            self.holders.iter().is_sorted_by(|previous, next| previous.1 < next.1),
             LockViolation::TokenDecreased,
         );
         self.check(self.written_at > FAULTS_END, LockViolation::Stuck);
         self.violations
     }
 
-    fn worker(&mut self) -> LockModelWorker {
+    fn new_worker(&mut self) -> LockModelWorker {
         let rates = match self.clocks {
             Clocks::Similar => 85..=120,
             Clocks::Divergent => 35..=210,
@@ -165,11 +165,11 @@ impl LockModel {
                     matches!(worker.task, WorkerTask::Read | WorkerTask::Write { .. });
                 let key = if targets_page { &mut self.page } else { &mut self.lock };
                 match key.round(request.as_ref(), &mut self.rng) {
-                    Some((record, outcome)) => WorkerCall::Answered(Box::new(record), outcome),
+                    Some((record, outcome)) => WorkerCall::Responded(Box::new(record), outcome),
                     None => WorkerCall::Sent(request),
                 }
             }
-            WorkerCall::Answered(record, outcome) => {
+            WorkerCall::Responded(record, outcome) => {
                 worker.task = self.on_response(worker, &record, outcome);
                 WorkerCall::Idle
             }
@@ -177,11 +177,11 @@ impl LockModel {
     }
 
     fn request(&mut self, worker: &LockModelWorker) -> Option<ChangeRequest> {
-        let unchanged = |bug| match self.has(bug) {
+        let unchanged = |bug| match self.has_bug(bug) {
             true => ChangeCondition::None,
             false => ChangeCondition::Revision(worker.revision),
         };
-        let token = |bug| if self.has(bug) { 0 } else { worker.token };
+        let token = |bug| if self.has_bug(bug) { 0 } else { worker.token };
         let put = ValueChange::Put("a value".into());
         let (condition, token, change) = match worker.task {
             WorkerTask::Poll => return None,
@@ -210,8 +210,10 @@ impl LockModel {
             (WorkerTask::Poll, _) => self.poll(worker, record),
             (WorkerTask::Take, Some(ChangeOutcome::Done { revision, .. })) => {
                 let source =
-                    if self.has(LockBug::TokenFromClock) { worker.sent_at } else { revision };
-                worker.token = LockNumber::for_key("locks", b"page").token(source).expect("small");
+                    if self.has_bug(LockBug::TokenFromClock) { worker.sent_at } else { revision };
+                worker.token = LockNumber::for_key("the token fits in 64 bits", b"page")
+                    .token(source)
+                    .expect("small");
                 self.holders.insert((revision, worker.token));
                 self.hold(worker, revision)
             }
@@ -230,28 +232,31 @@ impl LockModel {
                 worker.holds_until = 0;
                 WorkerTask::Release
             }
-            // released, or refused
+            // The lock was released, or the request was rejected.
             _ => {
-                (worker.holds_until, worker.waits_since) = (0, None);
+                (worker.holds_until, worker.waiting_since) = (0, None);
                 WorkerTask::Poll
             }
         }
     }
 
     fn poll(&self, worker: &mut LockModelWorker, lock: &RegisterRecord) -> WorkerTask {
-        if lock.revision != worker.revision && !self.has(LockBug::IgnoreRenewal) {
-            worker.waits_since = None;
+        if lock.revision != worker.revision && !self.has_bug(LockBug::IgnoreRenewal) {
+            worker.waiting_since = None;
         }
         worker.revision = lock.revision;
         let now = self.clock(worker);
-        let waited = now - *worker.waits_since.get_or_insert(now);
-        let has_expired = waited >= TTL && !self.has(LockBug::WaitForRelease);
+        let waited = now - *worker.waiting_since.get_or_insert(now);
+        let has_expired = waited >= TTL && !self.has_bug(LockBug::WaitForRelease);
         if lock.value.is_none() || has_expired { WorkerTask::Take } else { WorkerTask::Poll }
     }
 
     fn hold(&self, worker: &mut LockModelWorker, revision: u64) -> WorkerTask {
-        let from =
-            if self.has(LockBug::CountFromAnswer) { self.clock(worker) } else { worker.sent_at };
+        let from = if self.has_bug(LockBug::CountFromAnswer) {
+            self.clock(worker)
+        } else {
+            worker.sent_at
+        };
         (worker.revision, worker.holds_until) = (revision, from + TTL * 2 / 3);
         WorkerTask::Read
     }
@@ -260,13 +265,13 @@ impl LockModel {
         self.now * worker.rate_percent / 100
     }
 
-    fn has(&self, bug: LockBug) -> bool {
+    fn has_bug(&self, bug: LockBug) -> bool {
         self.bug == Some(bug)
     }
 
-    fn check(&mut self, holds: bool, otherwise: LockViolation) {
-        if !holds {
-            self.violations.insert(otherwise);
+    fn check(&mut self, condition: bool, violation: LockViolation) {
+        if !condition {
+            self.violations.insert(violation);
         }
     }
 }

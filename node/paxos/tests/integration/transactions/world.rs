@@ -17,7 +17,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
 /// Each key retains only one ended transaction.
-const MEMORY: DedupLimits = DedupLimits { in_record: 1, in_proposer: 1 };
+const DEDUP_LIMITS: DedupLimits = DedupLimits { in_record: 1, in_proposer: 1 };
 
 /// A violation of one transaction rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ struct TransactionMessage {
     attempt: u32,
     key: usize,
     key_request: ModelKeyRequest,
-    answer: Option<KeyResponse>,
+    response: Option<KeyResponse>,
 }
 
 /// A transaction whose intent blocks another request.
@@ -88,14 +88,14 @@ struct BlockingTransaction {
     since: u64,
     anchor: usize,
     /// The key with the intent.
-    at: usize,
+    intent_key: usize,
 }
 
 impl BlockingTransaction {
-    fn from_intent(intent: &Intent, at: usize) -> BlockingTransaction {
+    fn from_intent(intent: &Intent, intent_key: usize) -> BlockingTransaction {
         let anchor = KEYS.iter().position(|key| key.as_bytes() == &intent.anchor[..]);
         let anchor = anchor.expect("there are no other keys");
-        BlockingTransaction { id: intent.id, since: intent.since, anchor, at }
+        BlockingTransaction { id: intent.id, since: intent.since, anchor, intent_key }
     }
 }
 
@@ -104,33 +104,33 @@ enum TransactionStage {
     New,
     Preparing,
     /// Another transaction has an intent on this key.
-    Held(usize),
-    Ending(BlockingTransaction),
-    Freeing,
+    Blocked(usize),
+    CancellingBlocker(BlockingTransaction),
+    ResolvingIntent,
     Deciding,
     /// A read is querying the anchor of an intent.
     QueryingAnchor(BlockingTransaction),
     /// The anchor does not know the transaction, so the read checks whether the intent still
     /// exists.
     Rereading(BlockingTransaction),
-    Over,
+    Finished,
 }
 
 /// A transaction coordinator or a single-key reader.
 struct TransactionTask {
     /// The ID of its first operation, which is also the transaction ID.
-    first: u64,
+    first_op: u64,
     /// Each key with its operation.
     parts: Vec<(usize, StrongOperation)>,
     /// The task that this one retries at another coordinator.
-    repeats: Option<usize>,
+    retry_of: Option<usize>,
     since: u64,
-    at: TransactionStage,
+    stage: TransactionStage,
     attempt: u32,
-    placed: Vec<Option<ChangeOutcome>>,
+    outcomes: Vec<Option<ChangeOutcome>>,
     /// True if one of its steps was delivered twice.
-    is_doubled: bool,
-    seen: Option<RegisterRecord>,
+    is_duplicated: bool,
+    first_read: Option<RegisterRecord>,
 }
 
 pub struct TransactionModel {
@@ -141,10 +141,10 @@ pub struct TransactionModel {
     messages: Vec<TransactionMessage>,
     events: Vec<HistoryEvent>,
     /// For each task, whether the client has received a response.
-    answered: Vec<bool>,
+    has_response: Vec<bool>,
     now: u64,
     max_step: u64,
-    last: u64,
+    last_op: u64,
 }
 
 impl TransactionModel {
@@ -152,14 +152,17 @@ impl TransactionModel {
         TransactionModel {
             rng: SmallRng::seed_from_u64(seed),
             bug,
-            keys: vec![(Proposer::with_limits(MEMORY), RegisterRecord::default()); KEYS.len()],
+            keys: vec![
+                (Proposer::with_limits(DEDUP_LIMITS), RegisterRecord::default());
+                KEYS.len()
+            ],
             tasks: Vec::new(),
             messages: Vec::new(),
             events: Vec::new(),
-            answered: Vec::new(),
+            has_response: Vec::new(),
             now: 0,
             max_step: 0,
-            last: 0,
+            last_op: 0,
         }
     }
 
@@ -173,17 +176,21 @@ impl TransactionModel {
             let reads = self.rng.random_bool(0.3);
             self.add(if reads { vec![keys[0]] } else { keys }, reads);
         }
-        let (losses, mut deaths) = (self.rng.random_range(0..12), self.rng.random_range(0..3));
+        let (losses, mut crashes) = (self.rng.random_range(0..12), self.rng.random_range(0..3));
         for _ in 0..300 {
             let task = self.rng.random_range(0..self.tasks.len());
             match self.rng.random_range(0..100) {
-                0..12 if matches!(self.tasks[task].at, TransactionStage::New) => self.begin(task),
-                12..22 => self.resolve_conflict(task),
-                22..24 if deaths > 0 && !matches!(self.tasks[task].at, TransactionStage::New) => {
-                    deaths -= 1;
-                    self.tasks[task].at = TransactionStage::Over;
+                0..12 if matches!(self.tasks[task].stage, TransactionStage::New) => {
+                    self.begin(task)
                 }
-                24..27 => self.repeat(task),
+                12..22 => self.resolve_conflict(task),
+                22..24
+                    if crashes > 0 && !matches!(self.tasks[task].stage, TransactionStage::New) =>
+                {
+                    crashes -= 1;
+                    self.tasks[task].stage = TransactionStage::Finished;
+                }
+                24..27 => self.retry(task),
                 _ if self.messages.is_empty() => {}
                 _ => {
                     let which = self.rng.random_range(0..self.messages.len());
@@ -192,7 +199,7 @@ impl TransactionModel {
                         roll if roll > 90 => {
                             let copy = self.messages[which].clone();
                             // A node that forwards a request twice reports this.
-                            self.tasks[copy.task].is_doubled |= copy.answer.is_none();
+                            self.tasks[copy.task].is_duplicated |= copy.response.is_none();
                             self.deliver(copy);
                         }
                         _ => {
@@ -208,7 +215,7 @@ impl TransactionModel {
 
     /// Crashes all coordinators, then checks that every key can still be read and written.
     fn end(mut self) -> Result<(), String> {
-        self.tasks.iter_mut().for_each(|task| task.at = TransactionStage::Over);
+        self.tasks.iter_mut().for_each(|task| task.stage = TransactionStage::Finished);
         for (key, reads) in (0..KEYS.len()).flat_map(|key| [(key, true), (key, false)]) {
             self.messages.clear();
             let task = self.tasks.len();
@@ -219,7 +226,7 @@ impl TransactionModel {
                 let Some(message) = self.messages.pop() else { break };
                 self.deliver(message);
             }
-            if !self.answered[task] {
+            if !self.has_response[task] {
                 return Err(format!("key {} is blocked", KEYS[key]));
             }
         }
@@ -237,7 +244,8 @@ impl TransactionModel {
         let parts = keys.into_iter().enumerate().map(|(index, key)| {
             let operation = match self.rng.random_range(0..8) {
                 _ if reads => StrongOperation::Get,
-                0..4 if index > 0 => StrongOperation::Check(StrongPrecondition::Always), // `begin` fills in the revision
+                // `begin` fills in the revision
+                0..4 if index > 0 => StrongOperation::Check(StrongPrecondition::Always),
                 0 | 1 => StrongOperation::Put(StrongPrecondition::Absent),
                 2 => StrongOperation::Delete(StrongPrecondition::Always),
                 _ => StrongOperation::Put(StrongPrecondition::Always),
@@ -245,39 +253,39 @@ impl TransactionModel {
             (key, operation)
         });
         let parts: Vec<(usize, StrongOperation)> = parts.collect();
-        let (placed, seen) = (vec![None; parts.len()], None);
+        let (outcomes, first_read) = (vec![None; parts.len()], None);
         self.tasks.push(TransactionTask {
-            first: 0,
+            first_op: 0,
             parts,
             since: 0,
-            repeats: None,
-            at: TransactionStage::New,
+            retry_of: None,
+            stage: TransactionStage::New,
             attempt: 0,
-            placed,
-            is_doubled: false,
-            seen,
+            outcomes,
+            is_duplicated: false,
+            first_read,
         });
-        self.answered.push(false);
+        self.has_response.push(false);
     }
 
     fn begin(&mut self, task: usize) {
         self.now += 1;
         let max_step = self.max_step;
         let revisions: Vec<u64> = self.keys.iter().map(|(_, record)| record.revision).collect();
-        let TransactionTask { first, parts, since, .. } = &mut self.tasks[task];
-        (*first, *since) = (self.last + 1, max_step);
-        self.last += parts.len() as u64;
-        for (op, (key, operation)) in (*first..).zip(parts) {
+        let TransactionTask { first_op, parts, since, .. } = &mut self.tasks[task];
+        (*first_op, *since) = (self.last_op + 1, max_step);
+        self.last_op += parts.len() as u64;
+        for (op, (key, operation)) in (*first_op..).zip(parts) {
             if let StrongOperation::Check(only_if) = operation {
                 *only_if = StrongPrecondition::Revision(revisions[*key]);
             }
             self.events.push(HistoryEvent::StrongBegin(StrongInvocation {
                 op,
                 at_us: self.now,
-                session: u32::try_from(op).expect("a few"),
+                session: u32::try_from(op).expect("operation IDs are small"),
                 key: KEYS[*key].into(),
                 operation: *operation,
-                transaction: Some(*first),
+                transaction: Some(*first_op),
                 token: None,
             }));
         }
@@ -285,32 +293,32 @@ impl TransactionModel {
     }
 
     /// Retries an unanswered transaction at another coordinator.
-    fn repeat(&mut self, task: usize) {
-        let TransactionTask { first, parts, repeats, since, at, .. } = &self.tasks[task];
+    fn retry(&mut self, task: usize) {
+        let TransactionTask { first_op, parts, retry_of, since, stage, .. } = &self.tasks[task];
         let is_read = parts[0].1 == StrongOperation::Get;
         if is_read
-            || repeats.is_some()
-            || matches!(at, TransactionStage::New)
-            || self.answered[task]
+            || retry_of.is_some()
+            || matches!(stage, TransactionStage::New)
+            || self.has_response[task]
         {
             return;
         }
-        let (first, parts, since) = (*first, parts.clone(), *since);
-        let (placed, at) = (vec![None; parts.len()], TransactionStage::New);
-        let repeats = Some(task);
-        let (attempt, is_doubled, seen) = (0, false, None);
+        let (first_op, parts, since) = (*first_op, parts.clone(), *since);
+        let (outcomes, stage) = (vec![None; parts.len()], TransactionStage::New);
+        let retry_of = Some(task);
+        let (attempt, is_duplicated, first_read) = (0, false, None);
         self.tasks.push(TransactionTask {
-            first,
+            first_op,
             parts,
-            repeats,
+            retry_of,
             since,
-            at,
+            stage,
             attempt,
-            placed,
-            is_doubled,
-            seen,
+            outcomes,
+            is_duplicated,
+            first_read,
         });
-        self.answered.push(false);
+        self.has_response.push(false);
         self.prepare(self.tasks.len() - 1);
     }
 
@@ -338,8 +346,8 @@ impl TransactionModel {
 
     /// Returns the request for one key of a transaction.
     fn change(&self, task: usize, part: usize, phase: TransactionPhase) -> ChangeRequest {
-        let TransactionTask { first, parts, .. } = &self.tasks[task];
-        let put = || ValueChange::Put((first + part as u64).to_string().into());
+        let TransactionTask { first_op, parts, .. } = &self.tasks[task];
+        let put = || ValueChange::Put((first_op + part as u64).to_string().into());
         let (condition, change) = match parts[part].1 {
             StrongOperation::Check(StrongPrecondition::Revision(revision)) => {
                 (ChangeCondition::Revision(revision), ValueChange::Keep)
@@ -353,64 +361,64 @@ impl TransactionModel {
 
     /// Returns a request without a change for the task's transaction.
     fn step(&self, task: usize, phase: TransactionPhase) -> ChangeRequest {
-        let TransactionTask { first, since, .. } = self.tasks[task];
+        let TransactionTask { first_op, since, .. } = self.tasks[task];
         ChangeRequest {
             phase,
-            ..ChangeRequest::new(first.into(), since, ChangeCondition::None, ValueChange::Keep)
+            ..ChangeRequest::new(first_op.into(), since, ChangeCondition::None, ValueChange::Keep)
         }
     }
 
     fn send_all(
         &mut self,
         task: usize,
-        at: TransactionStage,
+        stage: TransactionStage,
         key_requests: Vec<(usize, ModelKeyRequest)>,
     ) {
-        let one = &mut self.tasks[task];
-        (one.at, one.attempt) = (at, one.attempt + 1);
-        let attempt = one.attempt;
+        let state = &mut self.tasks[task];
+        (state.stage, state.attempt) = (stage, state.attempt + 1);
+        let attempt = state.attempt;
         let message = |(key, key_request)| TransactionMessage {
             task,
             attempt,
             key,
             key_request,
-            answer: None,
+            response: None,
         };
         self.messages.extend(key_requests.into_iter().map(message));
     }
 
     /// Lets a blocked task cancel the blocking transaction, or retry if the intent is gone.
     fn resolve_conflict(&mut self, task: usize) {
-        let TransactionStage::Held(key) = self.tasks[task].at else { return };
+        let TransactionStage::Blocked(key) = self.tasks[task].stage else { return };
         match self.keys[key].1.intent() {
             None => self.prepare(task),
             Some(intent) => {
                 let other = BlockingTransaction::from_intent(intent, key);
-                self.end_other(task, other);
+                self.cancel_blocker(task, other);
             }
         }
     }
 
-    fn end_other(&mut self, task: usize, other: BlockingTransaction) {
+    fn cancel_blocker(&mut self, task: usize, other: BlockingTransaction) {
         let BlockingTransaction { id, since, anchor, .. } = other;
         if self.bug == Some(TransactionBug::CancelHereOnly) {
             let commit =
                 self.keys[anchor].1.transaction_status(id, since) == TransactionStatus::Committed;
-            return self.free(task, other, commit);
+            return self.resolve_intent(task, other, commit);
         }
         let cancel = ChangeRequest::new(id, since, ChangeCondition::None, ValueChange::Keep);
         let cancel = ChangeRequest { phase: TransactionPhase::Cancel, ..cancel };
         self.send_all(
             task,
-            TransactionStage::Ending(other),
+            TransactionStage::CancellingBlocker(other),
             vec![(anchor, ModelKeyRequest::Step(cancel))],
         );
     }
 
-    fn free(
+    fn resolve_intent(
         &mut self,
         task: usize,
-        BlockingTransaction { id, since, at, .. }: BlockingTransaction,
+        BlockingTransaction { id, since, intent_key, .. }: BlockingTransaction,
         commit: bool,
     ) {
         let phase = TransactionPhase::Finish { commit };
@@ -418,17 +426,21 @@ impl TransactionModel {
             phase,
             ..ChangeRequest::new(id, since, ChangeCondition::None, ValueChange::Keep)
         };
-        self.send_all(task, TransactionStage::Freeing, vec![(at, ModelKeyRequest::Step(finish))]);
+        self.send_all(
+            task,
+            TransactionStage::ResolvingIntent,
+            vec![(intent_key, ModelKeyRequest::Step(finish))],
+        );
     }
 
     fn deliver(&mut self, message: TransactionMessage) {
-        match message.answer {
+        match message.response {
             None => {
-                let answer = Some(self.handle(message.key, &message.key_request));
-                self.messages.push(TransactionMessage { answer, ..message });
+                let response = Some(self.handle(message.key, &message.key_request));
+                self.messages.push(TransactionMessage { response, ..message });
             }
-            Some(answer) if self.tasks[message.task].attempt == message.attempt => {
-                self.on_response(message.task, message.key, answer);
+            Some(response) if self.tasks[message.task].attempt == message.attempt => {
+                self.on_response(message.task, message.key, response);
             }
             Some(_) => {}
         }
@@ -442,7 +454,7 @@ impl TransactionModel {
             ModelKeyRequest::Read => return KeyResponse::Record(Box::new(record.clone())),
             ModelKeyRequest::Step(request) => std::slice::from_ref(request),
             ModelKeyRequest::Forget(id) => {
-                proposer.finished(*id);
+                proposer.mark_finished(*id);
                 &[]
             }
         };
@@ -472,7 +484,7 @@ impl TransactionModel {
         if self.bug == Some(TransactionBug::ForgetEarly) {
             self.handle(anchor, &ModelKeyRequest::Forget(id));
         }
-        let Some(task) = self.tasks.iter().position(|task| u128::from(task.first) == id) else {
+        let Some(task) = self.tasks.iter().position(|task| u128::from(task.first_op) == id) else {
             return;
         };
         let finish = self.step(task, TransactionPhase::Finish { commit: true });
@@ -497,52 +509,60 @@ impl TransactionModel {
             attempt: u32::MAX,
             key,
             key_request,
-            answer: None,
+            response: None,
         });
     }
 
-    fn on_response(&mut self, task: usize, key: usize, answer: KeyResponse) {
-        match (self.tasks[task].at, answer) {
+    fn on_response(&mut self, task: usize, key: usize, response: KeyResponse) {
+        match (self.tasks[task].stage, response) {
             (TransactionStage::Preparing, KeyResponse::Applied(Ok(outcome)))
                 if outcome.is_done() =>
             {
-                self.placed(task, key, outcome)
+                self.on_prepared(task, key, outcome)
             }
-            (TransactionStage::Preparing, KeyResponse::Applied(Err(ProposalError::Held(_)))) => {
-                self.tasks[task].at = TransactionStage::Held(key);
+            (
+                TransactionStage::Preparing,
+                KeyResponse::Applied(Err(ProposalError::BlockedByIntent(_))),
+            ) => {
+                self.tasks[task].stage = TransactionStage::Blocked(key);
             }
             (TransactionStage::Preparing, KeyResponse::Applied(_)) => self.decide(task, false),
             (TransactionStage::Preparing, KeyResponse::Record(record)) => {
                 self.read(task, key, *record)
             }
-            (TransactionStage::Ending(other), KeyResponse::Applied(result)) => {
-                self.free(task, other, result.is_ok())
+            (TransactionStage::CancellingBlocker(other), KeyResponse::Applied(result)) => {
+                self.resolve_intent(task, other, result.is_ok())
             }
-            (TransactionStage::Freeing, _) => self.prepare(task),
-            (TransactionStage::Deciding, KeyResponse::Applied(Err(ProposalError::Held(_)))) => {
-                self.tasks[task].at = TransactionStage::Held(key);
+            (TransactionStage::ResolvingIntent, _) => self.prepare(task),
+            (
+                TransactionStage::Deciding,
+                KeyResponse::Applied(Err(ProposalError::BlockedByIntent(_))),
+            ) => {
+                self.tasks[task].stage = TransactionStage::Blocked(key);
             }
             (TransactionStage::Deciding, KeyResponse::Applied(result)) => {
-                self.decided(task, result)
+                self.on_decided(task, result)
             }
             (TransactionStage::QueryingAnchor(other), KeyResponse::Record(anchor)) => {
-                let held = self.tasks[task].seen.clone().expect("it was read");
+                let record = self.tasks[task].first_read.clone().expect("the key was read before");
                 match anchor.transaction_status(other.id, other.since) {
-                    TransactionStatus::NotCommitted => self.found(task, &held),
-                    TransactionStatus::Committed => self.found(task, &held.with_intent_applied()),
+                    TransactionStatus::NotCommitted => self.respond_with_record(task, &record),
+                    TransactionStatus::Committed => {
+                        self.respond_with_record(task, &record.with_intent_applied())
+                    }
                     TransactionStatus::Unknown => {
                         self.send_all(
                             task,
                             TransactionStage::Rereading(other),
-                            vec![(other.at, ModelKeyRequest::Read)],
+                            vec![(other.intent_key, ModelKeyRequest::Read)],
                         );
                     }
                 }
             }
-            (TransactionStage::Rereading(other), KeyResponse::Record(now)) => {
-                let held = self.tasks[task].seen.clone().expect("it was read");
-                match now.intent().is_some_and(|intent| intent.id == other.id) {
-                    true => self.found(task, &held),
+            (TransactionStage::Rereading(other), KeyResponse::Record(reread)) => {
+                let record = self.tasks[task].first_read.clone().expect("the key was read before");
+                match reread.intent().is_some_and(|intent| intent.id == other.id) {
+                    true => self.respond_with_record(task, &record),
                     false => self.prepare(task),
                 }
             }
@@ -550,18 +570,18 @@ impl TransactionModel {
         }
     }
 
-    fn placed(&mut self, task: usize, key: usize, outcome: ChangeOutcome) {
-        let one = &mut self.tasks[task];
-        let index = one
+    fn on_prepared(&mut self, task: usize, key: usize, outcome: ChangeOutcome) {
+        let state = &mut self.tasks[task];
+        let index = state
             .parts
             .iter()
             .position(|(part_key, _)| *part_key == key)
             .expect("the key is part of the transaction");
-        one.placed[index] = Some(outcome);
-        if one.placed[1..].iter().any(Option::is_none) {
+        state.outcomes[index] = Some(outcome);
+        if state.outcomes[1..].iter().any(Option::is_none) {
             return;
         }
-        let parts = one.parts.clone();
+        let parts = state.parts.clone();
         for (key, operation) in &parts[1..] {
             let is_early = self.bug == Some(TransactionBug::FinishEarly);
             let is_unheld = self.bug == Some(TransactionBug::CheckWithoutHold)
@@ -572,7 +592,7 @@ impl TransactionModel {
             }
         }
         if self.bug == Some(TransactionBug::AnswerEarly) {
-            self.answer(task, true);
+            self.respond(task, true);
         }
         self.decide(task, true);
     }
@@ -591,22 +611,22 @@ impl TransactionModel {
         );
     }
 
-    fn decided(&mut self, task: usize, result: StepResult) {
-        let was_sent_twice = self.tasks[task].is_doubled
-            || self.tasks[task].repeats.is_some()
-            || self.tasks.iter().any(|other| other.repeats == Some(task));
+    fn on_decided(&mut self, task: usize, result: StepResult) {
+        let was_sent_twice = self.tasks[task].is_duplicated
+            || self.tasks[task].retry_of.is_some()
+            || self.tasks.iter().any(|other| other.retry_of == Some(task));
         let is_cancelled = match result {
-            Err(ProposalError::Forgotten) => {
+            Err(ProposalError::OutcomeEvicted) => {
                 !was_sent_twice || self.bug == Some(TransactionBug::ForgottenIsCancelled)
             }
             Err(_) => true,
             Ok(outcome) => !outcome.is_done(),
         };
         if let Some(outcome) = result.ok().filter(ChangeOutcome::is_done) {
-            self.tasks[task].placed[0] = Some(outcome);
-            self.answer(task, true);
+            self.tasks[task].outcomes[0] = Some(outcome);
+            self.respond(task, true);
         } else if is_cancelled {
-            self.answer(task, false);
+            self.respond(task, false);
             let keys: Vec<usize> =
                 self.tasks[task].parts[1..].iter().map(|(key, _)| *key).collect();
             for key in keys {
@@ -614,42 +634,42 @@ impl TransactionModel {
                 self.send_one_way(key, ModelKeyRequest::Step(finish));
             }
         }
-        self.tasks[task].at = TransactionStage::Over;
+        self.tasks[task].stage = TransactionStage::Finished;
     }
 
     fn read(&mut self, task: usize, key: usize, record: RegisterRecord) {
         match record.intent().map(|intent| BlockingTransaction::from_intent(intent, key)) {
             Some(other) if self.bug != Some(TransactionBug::ReadPastIntent) => {
-                self.tasks[task].seen = Some(record);
+                self.tasks[task].first_read = Some(record);
                 self.send_all(
                     task,
                     TransactionStage::QueryingAnchor(other),
                     vec![(other.anchor, ModelKeyRequest::Read)],
                 );
             }
-            Some(_) | None => self.found(task, &record),
+            Some(_) | None => self.respond_with_record(task, &record),
         }
     }
 
-    fn found(&mut self, task: usize, record: &RegisterRecord) {
+    fn respond_with_record(&mut self, task: usize, record: &RegisterRecord) {
         let number =
             |value: &Bytes| std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
         let value = record.value.as_ref().and_then(number);
-        let op = self.tasks[task].first;
+        let op = self.tasks[task].first_op;
         self.record_response(op, StrongResult::Found { revision: record.revision, value });
-        self.answered[task] = true;
-        self.tasks[task].at = TransactionStage::Over;
+        self.has_response[task] = true;
+        self.tasks[task].stage = TransactionStage::Finished;
     }
 
     /// Records the first response that the client receives for its transaction.
-    fn answer(&mut self, task: usize, is_committed: bool) {
-        let original = self.tasks[task].repeats.unwrap_or(task);
-        if std::mem::replace(&mut self.answered[original], true) {
+    fn respond(&mut self, task: usize, is_committed: bool) {
+        let original = self.tasks[task].retry_of.unwrap_or(task);
+        if std::mem::replace(&mut self.has_response[original], true) {
             return;
         }
-        let TransactionTask { first, placed, .. } = &self.tasks[task];
-        let (first, placed) = (*first, placed.clone());
-        for (op, outcome) in (first..).zip(placed) {
+        let TransactionTask { first_op, outcomes, .. } = &self.tasks[task];
+        let (first_op, outcomes) = (*first_op, outcomes.clone());
+        for (op, outcome) in (first_op..).zip(outcomes) {
             self.record_response(
                 op,
                 match outcome {

@@ -9,12 +9,12 @@ use crate::{
     bucket::{BucketProperty, Properties},
 };
 
-fn creation(name: &str, kind: Kind, n: u8) -> BucketSpec {
+fn bucket_spec(name: &str, kind: Kind, n: u8) -> BucketSpec {
     BucketSpec { name: name.into(), kind, n: Some(n), properties: Properties::default() }
 }
 
 fn create(registry: &mut Registry, name: &str, kind: Kind, n: u8) -> BucketId {
-    registry.create(&creation(name, kind, n), 3, 1).expect("the definition is valid").0
+    registry.create(&bucket_spec(name, kind, n), 3, 1).expect("the definition is valid").0
 }
 
 /// An operation on one node. Few names are used, so that conflicts are likely.
@@ -25,7 +25,7 @@ enum RegistryAction {
     Alter(usize, u8),
     Drop(usize),
     /// Adds or removes the default grant.
-    Open(bool),
+    SetDefaultGrant(bool),
     /// Merges another node's registry.
     Merge(usize),
 }
@@ -36,7 +36,7 @@ fn step() -> impl Strategy<Value = RegistryAction> {
         (0u8..3, kind, 1u8..3).prop_map(|(name, kind, n)| RegistryAction::Create(name, kind, n)),
         (0usize..6, 1u8..3).prop_map(|(position, level)| RegistryAction::Alter(position, level)),
         (0usize..6).prop_map(RegistryAction::Drop),
-        any::<bool>().prop_map(RegistryAction::Open),
+        any::<bool>().prop_map(RegistryAction::SetDefaultGrant),
         (0usize..3).prop_map(RegistryAction::Merge),
     ]
 }
@@ -54,17 +54,17 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
             };
             match step {
                 RegistryAction::Create(name, kind, n) => {
-                    let _ = registry.create(&creation(&format!("b{name}"), kind, n), 3, node);
+                    let _ = registry.create(&bucket_spec(&format!("b{name}"), kind, n), 3, node);
                 }
-                RegistryAction::Alter(which, level) => {
+                RegistryAction::Alter(position, level) => {
                     let r = Some(ConsistencyLevel::Count(level));
                     let set = Properties { r, ..Properties::default() };
-                    let alteration = PropertyUpdate { set, unset: Vec::new() };
-                    if let Some(id) = nth(registry, which) {
-                        let _ = registry.alter(id, &alteration, node);
+                    let update = PropertyUpdate { set, unset: Vec::new() };
+                    if let Some(id) = nth(registry, position) {
+                        let _ = registry.alter(id, &update, node);
                     }
                 }
-                RegistryAction::Open(is_open) => {
+                RegistryAction::SetDefaultGrant(is_open) => {
                     let mut access = AccessControl::clone(registry.access());
                     let grant = AccessControl::default()
                         .grants()
@@ -75,11 +75,11 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
                         true => AccessChange::Grant(grant),
                         false => AccessChange::Ungrant(grant),
                     };
-                    access.change(&change, node, 0).expect("the grant exists");
+                    access.apply_change(&change, node, 0).expect("the grant exists");
                     registry.set_access(access);
                 }
-                RegistryAction::Drop(which) => {
-                    if let Some(id) = nth(registry, which) {
+                RegistryAction::Drop(position) => {
+                    if let Some(id) = nth(registry, position) {
                         let _ = registry.drop_bucket(id);
                     }
                 }
@@ -206,11 +206,11 @@ fn recreated_bucket_gets_next_generation() {
     assert_ne!(first, second);
     registry.drop_bucket(second).expect("the bucket exists");
     let third = create(&mut registry, "a", Kind::Set, 2);
-    assert_eq!(registry.entry(third).expect("made").definition.generation, 2);
+    assert_eq!(registry.entry(third).expect("the bucket was created").definition.generation, 2);
     let refused = registry.alter(first, &PropertyUpdate::default(), 1);
     assert_eq!(
         refused,
-        Err(BucketChangeError::Dropped { name: "a".to_owned().try_into().expect("good") })
+        Err(BucketChangeError::Dropped { name: "a".to_owned().try_into().expect("a valid name") })
     );
 }
 
@@ -220,14 +220,14 @@ fn create_is_idempotent_and_rejects_conflicting_definitions() {
     let mut registry = Registry::new(3);
     let id = create(&mut registry, "a", Kind::Register, 2);
     let before = registry.clone();
-    assert_eq!(registry.create(&creation("a", Kind::Register, 2), 3, 9), Ok((id, false)));
-    for other in [creation("a", Kind::Register, 3), creation("a", Kind::Lww, 2)] {
+    assert_eq!(registry.create(&bucket_spec("a", Kind::Register, 2), 3, 9), Ok((id, false)));
+    for other in [bucket_spec("a", Kind::Register, 3), bucket_spec("a", Kind::Lww, 2)] {
         let refused = registry.create(&other, 3, 9);
         assert!(matches!(refused, Err(BucketChangeError::Exists { n: 2, .. })), "{refused:?}");
     }
-    let refused = registry.create(&creation("default", Kind::Register, 3), 3, 1);
+    let refused = registry.create(&bucket_spec("default", Kind::Register, 3), 3, 1);
     assert_eq!(refused, Err(DefinitionError::Default.into()));
-    let refused = registry.create(&creation("b", Kind::Register, 4), 3, 1);
+    let refused = registry.create(&bucket_spec("b", Kind::Register, 4), 3, 1);
     assert_eq!(refused, Err(DefinitionError::NAboveReplicas { n: 4, replicas: 3 }.into()));
     assert_eq!(registry, before);
 }
@@ -236,14 +236,16 @@ fn create_is_idempotent_and_rejects_conflicting_definitions() {
 #[test]
 fn default_bucket_cannot_be_dropped() {
     let mut registry = Registry::new(3);
-    let (id, _) = registry.resolve("default").expect("always there");
+    let (id, _) = registry.resolve("default").expect("the default bucket always exists");
     assert_eq!(id, BucketId::default_bucket(3));
     assert_eq!(registry.drop_bucket(id), Err(BucketChangeError::CannotDropDefault));
     let set = Properties { w: Some(ConsistencyLevel::All), ..Properties::default() };
     assert_eq!(registry.alter(id, &PropertyUpdate { set, unset: Vec::new() }, 1), Ok(true));
     let mut forged = registry.clone();
-    let dropped =
-        RegistryEntry { dropped: true, ..RegistryEntry::clone(registry.entry(id).expect("there")) };
+    let dropped = RegistryEntry {
+        dropped: true,
+        ..RegistryEntry::clone(registry.entry(id).expect("the entry exists"))
+    };
     forged.entries.insert(id, Arc::new(dropped));
     assert!(Registry::decode(&forged.encode(), 3).is_err());
     assert!(
@@ -270,7 +272,7 @@ fn concurrent_alterations_resolve_to_greater_version() {
     assert_eq!(remote.alter(id, &set(2), 4), Ok(true));
     let both = joined(&local, &remote);
     let read = |registry: &Registry| {
-        let entry = registry.entry(id).expect("there");
+        let entry = registry.entry(id).expect("the entry exists");
         (entry.definition.properties.r, entry.version)
     };
     assert_eq!(
@@ -301,7 +303,7 @@ fn bucket_limit_applies_to_create_but_not_to_join() {
         let id = create(&mut registry, &format!("b{number}"), Kind::Register, 3);
         registry.drop_bucket(id).expect("the bucket exists");
     }
-    let refused = registry.create(&creation("one more", Kind::Register, 3), 3, 1);
+    let refused = registry.create(&bucket_spec("one more", Kind::Register, 3), 3, 1);
     assert_eq!(refused, Err(BucketChangeError::TooMany));
     let mut other = Registry::new(3);
     let id = create(&mut other, "elsewhere", Kind::Register, 3);

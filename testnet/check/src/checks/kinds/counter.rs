@@ -40,15 +40,15 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
     let resets = Removals::new(resets);
     let reset_until = resets.all.last().map_or(0, |(_, until)| *until);
     let mut sessions: BTreeMap<u64, BTreeMap<u64, SessionIncrement>> = BTreeMap::new();
-    let mut once: Vec<(&CrdtEntry, i64)> = Vec::new();
+    let mut plain_increments: Vec<(&CrdtEntry, i64)> = Vec::new();
     let mut last: BTreeMap<u64, (u64, i64, u32)> = BTreeMap::new();
     for (request, action) in field.actions {
         findings.step();
         match action {
             CrdtAction::Count { by, sequence, total } => {
-                let now = (*sequence, *total, request.session);
-                let before = last.insert(*by, now).unwrap_or(now);
-                if before.0 > now.0 || (before.0 == now.0 && before != now) {
+                let current = (*sequence, *total, request.session);
+                let previous = last.insert(*by, current).unwrap_or(current);
+                if previous.0 > current.0 || (previous.0 == current.0 && previous != current) {
                     findings.add(Property::CountedOnce, Some(&name), &[request.op], || {
                         format!(
                             "session {by} reuses sequence number {sequence} for another increment: \
@@ -56,38 +56,38 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
                         )
                     });
                 }
-                let step = SessionIncrement {
+                let increment = SessionIncrement {
                     total: *total,
                     started: request.started,
                     is_certain: request.is_certain(),
                     may_have_applied: request.may_have_applied(),
-                    is_reset: resets.have_seen(request),
+                    is_reset: resets.have_observed(request),
                 };
-                let steps = sessions.entry(*by).or_default();
-                let joined = steps.entry(*sequence).or_insert(step);
-                joined.is_certain |= step.is_certain;
-                joined.may_have_applied |= step.may_have_applied;
-                joined.is_reset |= step.is_reset;
+                let increments = sessions.entry(*by).or_default();
+                let merged = increments.entry(*sequence).or_insert(increment);
+                merged.is_certain |= increment.is_certain;
+                merged.may_have_applied |= increment.may_have_applied;
+                merged.is_reset |= increment.is_reset;
             }
-            CrdtAction::Once(by) => once.push((request, *by)),
+            CrdtAction::Once(by) => plain_increments.push((request, *by)),
             _ => {}
         }
     }
-    let (mut least, mut most) = (0_i128, 0_i128);
-    for steps in sessions.values() {
-        let (low, high) = session_bounds(steps, reset_until);
-        (least, most) = (least + low, most + high);
+    let (mut min, mut max) = (0_i128, 0_i128);
+    for increments in sessions.values() {
+        let (low, high) = session_bounds(increments, reset_until);
+        (min, max) = (min + low, max + high);
     }
-    for (request, by) in &once {
+    for (request, by) in &plain_increments {
         let by = i128::from(*by);
         let may_be_reset = request.started < reset_until;
         let (low, high) = match (request.is_certain(), request.may_have_applied()) {
             (_, false) => (0, 0),
-            (true, _) if resets.have_seen(request) => (0, 0),
+            (true, _) if resets.have_observed(request) => (0, 0),
             (true, _) if !may_be_reset => (by, by),
             (true | false, true) => (by.min(0), by.max(0)),
         };
-        (least, most) = (least + low, most + high);
+        (min, max) = (min + low, max + high);
     }
     let number = |observed: Option<&CrdtValue>| match observed {
         Some(CrdtValue::Number(number)) => i128::from(*number),
@@ -96,42 +96,47 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
     for (node, observed) in field.key.final_values(field.path).filter(|_| field.has_final_state) {
         findings.step();
         let value = number(observed);
-        if value < least || value > most {
+        if value < min || value > max {
             findings.add(Property::CountedOnce, Some(&name), &[], || {
-                format!("node {node} holds {value}, expected {least} to {most}")
+                format!("node {node} holds {value}, expected {min} to {max}")
             });
         }
     }
-    let only_up = sessions.values().all(|steps| {
+    let only_increases = sessions.values().all(|increments| {
         let mut before = 0;
-        steps.values().all(|step| std::mem::replace(&mut before, step.total) <= step.total)
+        increments
+            .values()
+            .all(|increment| std::mem::replace(&mut before, increment.total) <= increment.total)
     });
-    if resets.all.is_empty() && only_up && once.iter().all(|(_, by)| *by >= 0) {
+    if resets.all.is_empty() && only_increases && plain_increments.iter().all(|(_, by)| *by >= 0) {
         check_reads(field, &name, findings);
     }
 }
 
 /// Returns the minimum and maximum contribution of a session.
-fn session_bounds(steps: &BTreeMap<u64, SessionIncrement>, reset_until: u64) -> (i128, i128) {
-    let certain = steps.iter().rev().find(|(_, step)| step.is_certain);
+fn session_bounds(increments: &BTreeMap<u64, SessionIncrement>, reset_until: u64) -> (i128, i128) {
+    let certain = increments.iter().rev().find(|(_, increment)| increment.is_certain);
     let from = certain.map_or(0, |(sequence, _)| *sequence);
     let nothing = certain.is_none().then_some(0);
-    let now =
-        steps.range(from..).filter(|(_, step)| step.may_have_applied).map(|(_, step)| step.total);
-    let now: Vec<i64> = now.chain(nothing).collect();
+    let totals = increments
+        .range(from..)
+        .filter(|(_, increment)| increment.may_have_applied)
+        .map(|(_, increment)| increment.total);
+    let totals: Vec<i64> = totals.chain(nothing).collect();
     // A reset removed at least what it certainly observed, which may be nothing.
-    let seen = steps.iter().rev().find(|(_, step)| step.is_reset);
-    let reset_from = seen.map_or(0, |(sequence, _)| *sequence);
-    let nothing = seen.is_none().then_some(0);
-    let reset = steps.range(reset_from..).map(|(_, step)| step);
-    let reset = reset.filter(|step| step.may_have_applied && step.started < reset_until);
-    let reset: Vec<i64> = reset.map(|step| step.total).chain(nothing).collect();
-    let ends = |all: &[i64]| {
+    let last_reset = increments.iter().rev().find(|(_, increment)| increment.is_reset);
+    let reset_from = last_reset.map_or(0, |(sequence, _)| *sequence);
+    let nothing = last_reset.is_none().then_some(0);
+    let reset = increments.range(reset_from..).map(|(_, increment)| increment);
+    let reset =
+        reset.filter(|increment| increment.may_have_applied && increment.started < reset_until);
+    let reset: Vec<i64> = reset.map(|increment| increment.total).chain(nothing).collect();
+    let min_max = |all: &[i64]| {
         let least = all.iter().min().copied().unwrap_or(0);
         (i128::from(least), i128::from(all.iter().max().copied().unwrap_or(0)))
     };
-    let ((now_least, now_most), (reset_least, reset_most)) = (ends(&now), ends(&reset));
-    (now_least - reset_most, now_most - reset_least)
+    let ((total_min, total_max), (reset_min, reset_max)) = (min_max(&totals), min_max(&reset));
+    (total_min - reset_max, total_max - reset_min)
 }
 
 /// Checks the reads of a counter that only increases.
@@ -153,30 +158,30 @@ fn check_reads(field: &CrdtField<'_>, name: &str, findings: &mut Findings) {
         };
         started.push((request.started, sum));
     }
-    let mut seen: BTreeMap<u32, i128> = BTreeMap::new();
+    let mut highest_read: BTreeMap<u32, i128> = BTreeMap::new();
     for (read, observed) in field.key.reads(field.path) {
         findings.step();
         let value = match observed {
             Some(CrdtValue::Number(number)) => i128::from(*number),
             _ => 0,
         };
-        let most = started[started.partition_point(|(at, _)| *at < read.ended) - 1].1;
-        if value > most {
+        let max = started[started.partition_point(|(at, _)| *at < read.ended) - 1].1;
+        if value > max {
             findings.add(Property::CountedOnce, Some(name), &[read.op], || {
                 format!(
                     "the read returned {value}, but the increments started by then total only \
-                     {most}"
+                     {max}"
                 )
             });
         }
         if field.key.is_in_session(read) {
-            let seen = seen.entry(read.session).or_default();
-            if value < *seen {
+            let highest = highest_read.entry(read.session).or_default();
+            if value < *highest {
                 findings.add(Property::MonotonicReads, Some(name), &[read.op], || {
-                    format!("session {} read {seen} and later {value}", read.session)
+                    format!("session {} read {highest} and later {value}", read.session)
                 });
             }
-            *seen = value.max(*seen);
+            *highest = value.max(*highest);
         }
     }
 }

@@ -67,16 +67,14 @@ fn elements<'a>(field: &CrdtField<'a>) -> BTreeMap<&'a str, ElementHistory<'a>> 
         removals.extend(&cleared);
         removals.sort_by_key(|request| request.op);
         let removals = Removals::new(removals.into_iter());
-        let maybe = || adds.iter().filter(|add| add.may_have_applied());
-        let removable = maybe().filter(|add| removals.may_have_seen(add)).map(|add| add.ended);
+        let possibly_applied = || adds.iter().filter(|add| add.may_have_applied());
+        let removable =
+            possibly_applied().filter(|add| removals.may_have_observed(add)).map(|add| add.ended);
         let removable_until = removable.max().unwrap_or(0);
-        let started = maybe().map(|add| add.started).min();
+        let started = possibly_applied().map(|add| add.started).min();
         ElementHistory { adds, removals, started, removable_until }
     };
-    actions_by_element
-        .into_iter()
-        .map(|(name, actions_by_element)| (name, element(actions_by_element)))
-        .collect()
+    actions_by_element.into_iter().map(|(name, actions)| (name, element(actions))).collect()
 }
 
 fn elements_in(observed: Option<&CrdtValue>) -> BTreeSet<&str> {
@@ -103,7 +101,7 @@ fn check_reads(
                 let own = own.entry(request.session).or_default();
                 match action {
                     CrdtAction::Add(names) => {
-                        own.extend(names.iter().map(|one| (one.as_str(), *request)))
+                        own.extend(names.iter().map(|element| (element.as_str(), *request)))
                     }
                     CrdtAction::Enable => drop(own.insert(FLAG, request)),
                     _ => {}
@@ -177,7 +175,7 @@ fn check_final_state(
             } else if !element_history
                 .adds
                 .iter()
-                .any(|add| add.may_have_applied() && !element_history.removals.have_seen(add))
+                .any(|add| add.may_have_applied() && !element_history.removals.have_observed(add))
             {
                 findings.add(Property::NoResurrection, Some(&name), &[], || {
                     format!(

@@ -23,7 +23,7 @@ pub(super) fn check_max(field: &CrdtField<'_>, history: &HistoryIndex, findings:
         _ => None,
     };
     let mut started: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut least: Option<(i64, Op)> = None;
+    let mut highest_certain: Option<(i64, Op)> = None;
     let mut own: BTreeMap<u32, Vec<(Op, i64)>> = BTreeMap::new();
     for (request, action) in field.actions {
         let CrdtAction::Raise(number) = action else { continue };
@@ -31,13 +31,13 @@ pub(super) fn check_max(field: &CrdtField<'_>, history: &HistoryIndex, findings:
             started.entry(*number).or_insert(request.started);
         }
         if request.is_certain() {
-            least = least.max(Some((*number, request.op)));
+            highest_certain = highest_certain.max(Some((*number, request.op)));
         }
         if request.dot().is_some() {
             own.entry(request.session).or_default().push((request.op, *number));
         }
     }
-    let mut seen: BTreeMap<u32, i64> = BTreeMap::new();
+    let mut highest_observed: BTreeMap<u32, i64> = BTreeMap::new();
     for (read, observed) in field.key.reads(field.path) {
         findings.step();
         let observed = number(observed);
@@ -49,29 +49,32 @@ pub(super) fn check_max(field: &CrdtField<'_>, history: &HistoryIndex, findings:
             });
         }
         if history.in_session.contains(&read.session) {
-            let seen = seen.entry(read.session).or_insert(i64::MIN);
+            let highest = highest_observed.entry(read.session).or_insert(i64::MIN);
             let own = own.entry(read.session).or_default();
             for (_, number) in own.extract_if(.., |(op, _)| *op < read.op) {
-                *seen = (*seen).max(number);
+                *highest = (*highest).max(number);
             }
-            if observed.unwrap_or(i64::MIN) < *seen {
+            if observed.unwrap_or(i64::MIN) < *highest {
                 findings.add(Property::MonotonicReads, Some(&name), &[read.op], || {
                     format!(
-                        "session {} had observed {seen} and later read {observed:?}",
+                        "session {} had observed {highest} and later read {observed:?}",
                         read.session
                     )
                 });
             }
-            *seen = observed.unwrap_or(i64::MIN).max(*seen);
+            *highest = observed.unwrap_or(i64::MIN).max(*highest);
         }
     }
     for (node, observed) in field.key.final_values(field.path).filter(|_| field.has_final_state) {
         findings.step();
         let observed = number(observed);
-        if let Some((least, op)) = least.filter(|(least, _)| observed.is_none_or(|it| it < *least))
+        if let Some((highest, op)) =
+            highest_certain.filter(|(highest, _)| observed.is_none_or(|value| value < *highest))
         {
             findings.add(Property::NoLostWrites, Some(&name), &[op], || {
-                format!("node {node} holds {observed:?}, although the write of {least} took effect")
+                format!(
+                    "node {node} holds {observed:?}, although the write of {highest} took effect"
+                )
             });
         }
         if let Some(number) = observed.filter(|number| !started.contains_key(number)) {
@@ -86,14 +89,14 @@ pub(super) fn check_max(field: &CrdtField<'_>, history: &HistoryIndex, findings:
 /// write. It may be absent only if a delete may have applied.
 pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
     let name = field.name();
-    let stamps: Vec<&CrdtEntry> = field
+    let puts: Vec<&CrdtEntry> = field
         .actions
         .iter()
         .filter(|(_, action)| **action == CrdtAction::PutLww)
         .map(|(request, _)| *request)
         .collect();
     let writer =
-        |op: Op| stamps.binary_search_by_key(&op, |request| request.op).ok().map(|at| stamps[at]);
+        |op: Op| puts.binary_search_by_key(&op, |request| request.op).ok().map(|at| puts[at]);
     let value = |observed: Option<&CrdtValue>| match observed {
         Some(CrdtValue::Latest(op)) => Some(*op),
         _ => None,
@@ -111,12 +114,12 @@ pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
     if !field.has_final_state {
         return;
     }
-    let after = Removals::new(field.actions.iter().map(|(request, _)| *request));
+    let removals = Removals::new(field.actions.iter().map(|(request, _)| *request));
     let deleted = field
         .actions
         .iter()
         .any(|(request, action)| **action == CrdtAction::Clear && request.may_have_applied());
-    let certain = stamps.iter().find(|request| request.is_certain());
+    let certain = puts.iter().find(|request| request.is_certain());
     for (node, observed) in field.key.final_values(field.path) {
         findings.step();
         match (value(observed), certain) {
@@ -140,7 +143,7 @@ pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
                         )
                     });
                 }
-                Some(request) if after.context_covers(request) => {
+                Some(request) if removals.context_covers(request) => {
                     findings.add(Property::NoResurrection, Some(&name), &[request.op], || {
                         format!("node {node} holds the value, although a later write superseded it")
                     });

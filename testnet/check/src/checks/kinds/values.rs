@@ -32,7 +32,8 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
             if writer(value).is_none_or(|put| put.started > read.ended) {
                 findings.add(Property::NoPhantom, Some(&name), &[read.op], || {
                     format!(
-                        "the read returned value {value}, which had not been written to this field"
+                        "the read returned value {value}, which had not been written to \
+                             this field"
                     )
                 });
             }
@@ -71,7 +72,7 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
         }
         for put in puts.iter().filter(|put| put.is_certain() && !stored.contains(&put.op)) {
             findings.step();
-            if !removals.may_have_seen(put) {
+            if !removals.may_have_observed(put) {
                 findings.add(Property::NoLostWrites, Some(&name), &[put.op], || {
                     format!(
                         "node {node} does not hold the value, although no write can have \

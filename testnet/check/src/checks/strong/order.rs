@@ -36,7 +36,7 @@ pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut Fi
     let mut graph = PrecedenceGraph::default();
     let mut spans: BTreeMap<Op, OperationInterval> = BTreeMap::new();
     for entry in keys.values().flatten() {
-        let ended = if entry.is_open() { NEVER } else { entry.ended };
+        let ended = if entry.is_outcome_unknown() { NEVER } else { entry.ended };
         let span =
             spans.entry(entry.group).or_insert(OperationInterval { started: entry.started, ended });
         (span.started, span.ended) = (span.started.min(entry.started), span.ended.max(ended));
@@ -61,7 +61,7 @@ pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut Fi
 impl PrecedenceGraph {
     /// Adds the edges implied by the revisions of one key.
     fn add_revision_edges(&mut self, entries: &[StrongEntry]) {
-        let (mut made, mut replaced) = (BTreeMap::new(), BTreeMap::new());
+        let (mut created_by, mut replaced_by) = (BTreeMap::new(), BTreeMap::new());
         let by_value: BTreeMap<i64, &StrongEntry> = entries
             .iter()
             .filter(|entry| matches!(entry.operation, StrongOperation::Put(_)))
@@ -70,20 +70,20 @@ impl PrecedenceGraph {
         for entry in entries {
             match entry.reply {
                 StrongResult::Done { revision, before, .. } => {
-                    made.insert(revision, entry.group);
-                    replaced.insert(before, entry.group);
+                    created_by.insert(revision, entry.group);
+                    replaced_by.insert(before, entry.group);
                 }
                 // A put whose response was lost is identified by its value.
                 StrongResult::Found { revision, value: Some(value) } => {
                     if let Some(writer) = by_value.get(&value) {
-                        made.entry(revision).or_insert(writer.group);
+                        created_by.entry(revision).or_insert(writer.group);
                     }
                 }
                 _ => {}
             }
         }
         for entry in entries {
-            let (seen, has_changed) = match entry.reply {
+            let (observed_revision, has_changed) = match entry.reply {
                 StrongResult::Done { before, .. } => (before, true),
                 StrongResult::Found { revision, .. }
                 | StrongResult::Met { revision }
@@ -92,10 +92,10 @@ impl PrecedenceGraph {
                     continue;
                 }
             };
-            if let Some(writer) = made.get(&seen) {
+            if let Some(writer) = created_by.get(&observed_revision) {
                 self.add_edge(*writer, entry.group);
             }
-            if let Some(next) = replaced.get(&seen).filter(|_| !has_changed) {
+            if let Some(next) = replaced_by.get(&observed_revision).filter(|_| !has_changed) {
                 self.add_edge(entry.group, *next);
             }
         }
@@ -104,16 +104,16 @@ impl PrecedenceGraph {
     /// Adds real-time edges. Each end time is a vertex linked to the previous one, which keeps the
     /// number of edges linear.
     fn add_real_time_edges(&mut self, spans: &BTreeMap<Op, OperationInterval>) {
-        let mut moments: Vec<(EventTime, bool, usize)> = Vec::with_capacity(2 * spans.len());
+        let mut events: Vec<(EventTime, bool, usize)> = Vec::with_capacity(2 * spans.len());
         for (op, OperationInterval { started, ended }) in spans {
-            moments.push((*started, false, self.vertices[op]));
+            events.push((*started, false, self.vertices[op]));
             if *ended != NEVER {
-                moments.push((*ended, true, self.vertices[op]));
+                events.push((*ended, true, self.vertices[op]));
             }
         }
-        moments.sort_unstable();
+        events.sort_unstable();
         let mut last_end: Option<usize> = None;
-        for (_, is_end, vertex) in moments {
+        for (_, is_end, vertex) in events {
             if !is_end {
                 if let Some(end) = last_end {
                     self.successors[end].push(vertex);
@@ -129,10 +129,10 @@ impl PrecedenceGraph {
         }
     }
 
-    fn add_edge(&mut self, first: Op, target: Op) {
-        if first != target {
+    fn add_edge(&mut self, source: Op, target: Op) {
+        if source != target {
             let target = self.vertices[&target];
-            self.successors[self.vertices[&first]].push(target);
+            self.successors[self.vertices[&source]].push(target);
         }
     }
 
@@ -144,24 +144,24 @@ impl PrecedenceGraph {
             OnPath,
             Finished,
         }
-        let mut seen = vec![VisitState::Unvisited; self.successors.len()];
+        let mut states = vec![VisitState::Unvisited; self.successors.len()];
         for start in 0..self.successors.len() {
-            if seen[start] != VisitState::Unvisited {
+            if states[start] != VisitState::Unvisited {
                 continue;
             }
             let mut path = vec![(start, 0)];
-            seen[start] = VisitState::OnPath;
+            states[start] = VisitState::OnPath;
             while let Some((vertex, next)) = path.last_mut() {
                 let Some(target) = self.successors[*vertex].get(*next).copied() else {
-                    seen[*vertex] = VisitState::Finished;
+                    states[*vertex] = VisitState::Finished;
                     path.pop();
                     continue;
                 };
                 *next += 1;
-                match seen[target] {
+                match states[target] {
                     VisitState::Finished => {}
                     VisitState::Unvisited => {
-                        seen[target] = VisitState::OnPath;
+                        states[target] = VisitState::OnPath;
                         path.push((target, 0));
                     }
                     VisitState::OnPath => {

@@ -42,20 +42,20 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
     }
     // Each change must have replaced the latest revision.
     let mut last: Option<RevisionInfo<'_>> = None;
-    for one in revisions.values() {
+    for current in revisions.values() {
         if let Some(last) = last
             && let StrongResult::Done { revision, .. } = last.by.reply
-            && one.before < revision
+            && current.before < revision
         {
             report(
-                &[one.by, last.by],
+                &[current.by, last.by],
                 format!(
                     "the write replaced revision {}, although revision {revision} existed",
-                    one.before
+                    current.before
                 ),
             );
         }
-        last = Some(*one);
+        last = Some(*current);
     }
     check_fencing(entries, revisions.values().map(|info| info.by), &mut report);
     for entry in entries {
@@ -159,12 +159,12 @@ fn check_fencing<'a>(
 /// Returns the reason why `value` cannot come from a write with an unknown outcome, if there is
 /// one. Any counter sum can.
 fn unexplained_value(entries: &[StrongEntry], value: Option<i64>) -> Option<&'static str> {
-    let is_counted = entries.iter().any(|entry| matches!(entry.operation, StrongOperation::Add(_)));
-    let Some(value) = value.filter(|_| !is_counted) else {
+    let is_counter = entries.iter().any(|entry| matches!(entry.operation, StrongOperation::Add(_)));
+    let Some(value) = value.filter(|_| !is_counter) else {
         let removes = |entry: &StrongEntry| {
-            matches!(entry.operation, StrongOperation::Delete(_)) && entry.is_open()
+            matches!(entry.operation, StrongOperation::Delete(_)) && entry.is_outcome_unknown()
         };
-        return (!is_counted && !entries.iter().any(removes))
+        return (!is_counter && !entries.iter().any(removes))
             .then_some("but no delete can explain that");
     };
     let writer = entries.iter().find(|entry| i64::try_from(entry.op) == Ok(value));
@@ -183,22 +183,22 @@ fn unexplained_value(entries: &[StrongEntry], value: Option<i64>) -> Option<&'st
 
 /// Checks that no operation observes a revision older than one that was returned before it started.
 fn check_real_time(entries: &[StrongEntry], report: &mut impl FnMut(&[&StrongEntry], String)) {
-    let mut moments: Vec<(u64, bool, &StrongEntry)> = Vec::with_capacity(2 * entries.len());
+    let mut events: Vec<(u64, bool, &StrongEntry)> = Vec::with_capacity(2 * entries.len());
     for entry in entries {
-        moments.push((entry.started, false, entry));
+        events.push((entry.started, false, entry));
         if entry.ended != NEVER {
-            moments.push((entry.ended, true, entry));
+            events.push((entry.ended, true, entry));
         }
     }
-    moments.sort_by_key(|(at, ..)| *at);
+    events.sort_by_key(|(at, ..)| *at);
     let mut latest: Option<(u64, &StrongEntry)> = None;
-    let mut known: BTreeMap<u64, Option<(u64, &StrongEntry)>> = BTreeMap::new();
-    for (_, is_end, entry) in moments {
+    let mut latest_at_start: BTreeMap<u64, Option<(u64, &StrongEntry)>> = BTreeMap::new();
+    for (_, is_end, entry) in events {
         if !is_end {
-            known.insert(entry.op, latest);
+            latest_at_start.insert(entry.op, latest);
             continue;
         }
-        let (revision, least) = match entry.reply {
+        let (revision, min_increase) = match entry.reply {
             StrongResult::Done { revision, .. } => (revision, 1),
             StrongResult::Met { revision }
             | StrongResult::NotMet { revision }
@@ -207,8 +207,8 @@ fn check_real_time(entries: &[StrongEntry], report: &mut impl FnMut(&[&StrongEnt
                 continue;
             }
         };
-        if let Some(Some((before, other))) = known.get(&entry.op)
-            && revision < before + least
+        if let Some(Some((before, other))) = latest_at_start.get(&entry.op)
+            && revision < before + min_increase
         {
             report(
                 &[entry, other],

@@ -50,7 +50,7 @@ fn is_relevant(entry: &StrongEntry) -> bool {
         StrongResult::Outdated => false, // this check ignores fencing tokens
         StrongResult::Failed { .. } | StrongResult::NoResponse => {
             !matches!(entry.operation, StrongOperation::Get | StrongOperation::Check(_))
-                && entry.is_open()
+                && entry.is_outcome_unknown()
         }
     }
 }
@@ -75,15 +75,15 @@ struct SearchChoice {
 impl LinearizationSearch<'_> {
     /// Returns whether a linearization exists, or `None` if the budget is exhausted.
     fn run(&mut self) -> Option<bool> {
-        let mut happened = vec![0u64; self.entries.len().div_ceil(64)];
+        let mut applied = vec![0u64; self.entries.len().div_ceil(64)];
         let (mut value, mut choices): (KeyValueState, Vec<SearchChoice>) = (None, Vec::new());
         let mut from = 0;
         let mut latest = 0;
         loop {
             // The next operation must have started before the earliest end of an unapplied one.
-            let open = |entry: usize| happened[entry / 64] & 1 << (entry % 64) == 0;
-            let first = (0..self.entries.len()).filter(|entry| open(*entry));
-            let Some((end, ends)) = first
+            let is_pending = |entry: usize| applied[entry / 64] & 1 << (entry % 64) == 0;
+            let pending = (0..self.entries.len()).filter(|entry| is_pending(*entry));
+            let Some((end, earliest)) = pending
                 .map(|entry| (self.entries[entry].deadline(), entry))
                 .min()
                 .filter(|(end, _)| *end != NEVER)
@@ -91,31 +91,31 @@ impl LinearizationSearch<'_> {
                 return Some(true);
             };
             if end > latest {
-                (latest, self.furthest) = (end, Some(self.entries[ends].op));
+                (latest, self.furthest) = (end, Some(self.entries[earliest].op));
             }
             let candidates =
                 (from..self.entries.len()).take_while(|entry| self.entries[*entry].started < end);
             let mut next = None;
-            for entry in candidates.filter(|entry| open(*entry)) {
+            for entry in candidates.filter(|entry| is_pending(*entry)) {
                 self.steps += 1;
                 if self.steps > STEPS_MAX {
                     return None;
                 }
-                let Some(after) = self.entries[entry].after(value) else { continue };
-                let mut then = happened.clone();
-                then[entry / 64] |= 1 << (entry % 64);
-                if self.visited.insert((then, after)) {
+                let Some(after) = self.entries[entry].apply_to(value) else { continue };
+                let mut next_applied = applied.clone();
+                next_applied[entry / 64] |= 1 << (entry % 64);
+                if self.visited.insert((next_applied, after)) {
                     next = Some((entry, after));
                     break;
                 }
             }
             if let Some((entry, after)) = next {
-                happened[entry / 64] |= 1 << (entry % 64);
+                applied[entry / 64] |= 1 << (entry % 64);
                 choices.push(SearchChoice { entry, before: value, next: entry + 1 });
                 (value, from) = (after, 0);
             } else {
                 let Some(last) = choices.pop() else { return Some(false) };
-                happened[last.entry / 64] &= !(1 << (last.entry % 64));
+                applied[last.entry / 64] &= !(1 << (last.entry % 64));
                 (value, from) = (last.before, last.next);
             }
         }
@@ -125,14 +125,15 @@ impl LinearizationSearch<'_> {
 impl StrongEntry {
     /// Returns the time by which the operation must have taken effect.
     fn deadline(&self) -> u64 {
-        if self.is_open() { NEVER } else { self.ended }
+        if self.is_outcome_unknown() { NEVER } else { self.ended }
     }
 
     /// Returns the value after applying the operation to `value`, or `None` if that contradicts its
     /// result.
-    fn after(&self, value: KeyValueState) -> Option<KeyValueState> {
+    fn apply_to(&self, value: KeyValueState) -> Option<KeyValueState> {
         let is_met = |only_if: StrongPrecondition| match only_if {
-            StrongPrecondition::Always | StrongPrecondition::Revision(_) => true, // this check ignores revisions
+            // revisions are ignored
+            StrongPrecondition::Always | StrongPrecondition::Revision(_) => true,
             StrongPrecondition::Absent => value.is_none(),
             StrongPrecondition::Value(wanted) => value == Some(wanted),
         };

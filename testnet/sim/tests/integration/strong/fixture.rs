@@ -68,9 +68,9 @@ impl StrongFixture {
             newer_than: None,
         };
         let reply = self.call(via, Request::Get(get)).await?;
-        let Reply::Found(found) = reply else { panic!("{reply:?}") };
-        let reading = ReadValue::decode(&found.reading).expect("a reading");
-        let ReadValue::Strong { value, .. } = reading else { panic!("{reading:?}") };
+        let Reply::Found(response) = reply else { panic!("{reply:?}") };
+        let read_value = ReadValue::decode(&response.reading).expect("a valid read value");
+        let ReadValue::Strong { value, .. } = read_value else { panic!("{read_value:?}") };
         Ok(value.unwrap_or_default())
     }
 
@@ -86,7 +86,7 @@ impl StrongFixture {
             role: Role::Node,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
-        call.await.expect("it is up").1
+        call.await.expect("the peer is up").1
     }
 
     /// Makes `owners` promise a high ballot to a proposer that then stops.

@@ -58,7 +58,8 @@ async fn lose_a_write() -> (StrongFixture, NodeId, u64) {
     (fixture, a, lost)
 }
 
-/// Drops the bucket, restarts all nodes so that they forget their steps, and creates it again.
+/// Drops the bucket, restarts all nodes to clear their in-memory revision counters, and creates the
+/// bucket again.
 async fn recreate(fixture: &mut StrongFixture) -> TestBucket {
     let nodes = fixture.cluster.up();
     let change = atoll_wire::RegistryChange::Drop(fixture.bucket.id);
@@ -124,7 +125,8 @@ fn recreated_bucket_continues_above_the_dropped_one() {
     });
 }
 
-/// The dropped bucket has taken more steps than one raise of the minimum revision skips.
+/// The revisions of the dropped bucket are higher than one increase of the minimum revision would
+/// skip.
 #[test]
 fn recreated_bucket_continues_above_a_long_history() {
     check(Mutation::ForgetHighWater, async || {
@@ -139,7 +141,7 @@ fn recreated_bucket_continues_above_a_long_history() {
             stamp: record.stamp.to_bytes(),
             revision: record.revision,
             value: record.value.clone(),
-            operations: record.operations().into(),
+            operations: record.encode_history().into(),
         });
         for owner in [b, c] {
             let accept = ReplicateRequest::durable(KEY.into(), state.encode().into());

@@ -24,7 +24,7 @@ async fn propose_late(fixture: &StrongFixture, ballot: Ballot, from: NodeId, to:
     let state = CrdtState::from_paxos_record(PaxosRecord {
         stamp: record.stamp.to_bytes(),
         revision: record.revision,
-        operations: record.operations().into(),
+        operations: record.encode_history().into(),
         value: record.value,
     });
     let accept = ReplicateRequest::durable(KEY.into(), state.encode().into());
@@ -219,7 +219,10 @@ fn older_copy_does_not_keep_its_incarnation() {
                 cluster.isolate(node);
             }
             cluster.boot(node).await;
-            cluster.put(node, "k", "new", &blind(), &sloppy_w(1)).await.expect("it serves");
+            cluster
+                .put(node, "k", "new", &blind(), &sloppy_w(1))
+                .await
+                .expect("the restored node accepts writes");
             cluster.heal();
             cluster.enable_anti_entropy();
             tokio::time::sleep(super::RECOVERY_TIME).await;

@@ -7,7 +7,7 @@ use ratatui::{
     style::{Modifier, Style},
 };
 
-use super::{Canvas, node_colour, rate, time, window};
+use super::{Canvas, format_rate, format_time, node_color, window};
 use crate::testnet::{
     status::StatusColor,
     watch::{
@@ -21,11 +21,11 @@ struct TableColumn {
     title: &'static str,
     width: u16,
     /// Additional width on screens that show all columns.
-    wider: u16,
+    extra_width: u16,
     /// Whether the column is right-aligned.
-    right: bool,
+    is_right_aligned: bool,
     /// The minimum screen width at which the column is shown.
-    from: u16,
+    min_screen_width: u16,
     cell: fn(&NodeRow) -> DashboardCell,
 }
 
@@ -36,29 +36,29 @@ type DashboardCell = (String, Option<StatusColor>);
 const fn text_column(
     title: &'static str,
     width: u16,
-    from: u16,
+    min_screen_width: u16,
     cell: fn(&NodeRow) -> DashboardCell,
 ) -> TableColumn {
-    TableColumn { title, width, wider: 0, right: false, from, cell }
+    TableColumn { title, width, extra_width: 0, is_right_aligned: false, min_screen_width, cell }
 }
 
 /// Defines a right-aligned column.
 const fn number_column(
     title: &'static str,
     width: u16,
-    from: u16,
+    min_screen_width: u16,
     cell: fn(&NodeRow) -> DashboardCell,
 ) -> TableColumn {
-    TableColumn { title, width, wider: 0, right: true, from, cell }
+    TableColumn { title, width, extra_width: 0, is_right_aligned: true, min_screen_width, cell }
 }
 
 /// All columns, in order. NET uses the remaining width.
 const COLUMNS: [TableColumn; 13] = [
     TableColumn {
-        wider: 8,
+        extra_width: 8,
         ..text_column("STATE", 12, 0, |node| (node.state.0.clone(), Some(node.state.1)))
     },
-    text_column("ADDRESS", 15, WIDE, |node| (node.address.clone(), None)),
+    text_column("ADDRESS", 15, WIDE_SCREEN_WIDTH, |node| (node.address.clone(), None)),
     text_column("ZONE", 5, 90, |node| (node.zone.clone(), None)),
     number_column("RING %", 6, 0, |node| {
         optional_cell(node.share, |share| format!("{:.1}", share * 100.0))
@@ -67,10 +67,10 @@ const COLUMNS: [TableColumn; 13] = [
     number_column("HINTS", 6, 0, hints),
     number_column("LAG", 7, 0, |node| reported_cell(node, |stats| stats.lag.clone())),
     number_column("REQ/S", 6, 0, |node| {
-        optional_cell(node.rates.as_ref(), |rates| rate(rates.rate()))
+        optional_cell(node.rates.as_ref(), |rates| format_rate(rates.rate()))
     }),
     number_column("P99", 7, 0, |node| {
-        optional_cell(node.rates.as_ref().and_then(RequestRates::p99), time)
+        optional_cell(node.rates.as_ref().and_then(RequestRates::p99), format_time)
     }),
     number_column("EPOCH", 5, 110, |node| reported_cell(node, |stats| stats.epoch.to_string())),
     number_column("UPTIME", 8, 110, uptime),
@@ -101,7 +101,7 @@ impl Canvas<'_> {
                 .map(|color| (color, color.map_or(Style::new(), |color| self.status_style(color))));
             self.line(line, Some((node, is_selected)), |column| {
                 let (text, color) = (column.cell)(node);
-                let style = styles.iter().find(|(known, _)| *known == color);
+                let style = styles.iter().find(|(style_color, _)| *style_color == color);
                 let style = style.map_or(Style::new(), |(_, style)| *style);
                 (text, if is_selected { style.add_modifier(Modifier::BOLD) } else { style })
             });
@@ -122,16 +122,17 @@ impl Canvas<'_> {
             }
             Some((node, is_selected)) => {
                 let mark = if is_selected { "▸" } else { " " };
-                let style = self.color_style(node_colour(node.id));
+                let style = self.color_style(node_color(node.id));
                 let name = node.id.to_string();
                 self.texts(area, [(mark, bold), ("▌", style), (name.as_str(), bold)]);
             }
         }
-        let mut at = NAME;
-        for column in COLUMNS.iter().filter(|column| column.from <= area.width) {
+        let mut offset = NAME_WIDTH;
+        for column in COLUMNS.iter().filter(|column| column.min_screen_width <= area.width) {
             let (text, style) = cell(column);
-            let wider = if area.width >= WIDE { column.wider } else { 0 };
-            let width = column.width.saturating_add(wider).min(area.width.saturating_sub(at));
+            let extra_width = if area.width >= WIDE_SCREEN_WIDTH { column.extra_width } else { 0 };
+            let width =
+                column.width.saturating_add(extra_width).min(area.width.saturating_sub(offset));
             let text: String = match text.chars().count() > usize::from(width) {
                 true => {
                     let visible_chars = usize::from(width).saturating_sub(1);
@@ -139,21 +140,21 @@ impl Canvas<'_> {
                 }
                 false => text,
             };
-            let text = match column.right {
+            let text = match column.is_right_aligned {
                 true => format!("{text:>width$}", width = usize::from(width)),
                 false => text,
             };
-            self.text(area, at, &text, style);
-            at = at.saturating_add(width).saturating_add(1);
+            self.text(area, offset, &text, style);
+            offset = offset.saturating_add(width).saturating_add(1);
         }
     }
 }
 
 /// The screen width at which all columns fit.
-const WIDE: u16 = 130;
+const WIDE_SCREEN_WIDTH: u16 = 130;
 
 /// Width of the selection marker and the node name.
-const NAME: u16 = 7;
+const NAME_WIDTH: u16 = 7;
 
 fn hints(node: &NodeRow) -> DashboardCell {
     match node.stats.as_ref().filter(|stats| stats.hints > 0) {
@@ -180,6 +181,6 @@ fn reported_cell(node: &NodeRow, format: impl Fn(&ReportedStats) -> String) -> D
     optional_cell(node.stats.as_ref(), format)
 }
 
-fn optional_cell<T>(known: Option<T>, render: impl Fn(T) -> String) -> DashboardCell {
-    known.map_or(("-".into(), Some(StatusColor::Inactive)), |known| (render(known), None))
+fn optional_cell<T>(value: Option<T>, render: impl Fn(T) -> String) -> DashboardCell {
+    value.map_or(("-".into(), Some(StatusColor::Inactive)), |value| (render(value), None))
 }

@@ -77,12 +77,12 @@ fn with_failures(mut snapshot: TestnetSnapshot) -> TestnetSnapshot {
         let peers = &mut snapshot.reports[node - 1].status.as_mut().unwrap().peers;
         peers.iter_mut().find(|peer| peer.node == other).unwrap().up = false;
     }
-    let late = snapshot.reports[4].status.as_mut().unwrap();
-    late.peers[0].round_trip_micros = 41_300;
-    late.hints = 42;
-    late.reads_behind = late.uptime_ms / 100;
-    late.unmet = late.uptime_ms / 1000;
-    late.unverified_partitions = 3;
+    let slow_node = snapshot.reports[4].status.as_mut().unwrap();
+    slow_node.peers[0].round_trip_micros = 41_300;
+    slow_node.hints = 42;
+    slow_node.reads_behind = slow_node.uptime_ms / 100;
+    slow_node.unmet = slow_node.uptime_ms / 1000;
+    slow_node.unverified_partitions = 3;
     snapshot
 }
 
@@ -94,7 +94,7 @@ fn build_history(snapshot_at: impl Fn(u64) -> TestnetSnapshot) -> SnapshotHistor
     history
 }
 
-fn picture(history: &SnapshotHistory, selected: u32, (width, height): (u16, u16)) -> String {
+fn render(history: &SnapshotHistory, selected: u32, (width, height): (u16, u16)) -> String {
     let message = Some(("n2 killed".to_owned(), StatusColor::Good));
     let scene = DashboardScene::new("dev", history, Some(NodeId(selected)), message);
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
@@ -120,7 +120,7 @@ fn healthy_and_degraded_screens_match_snapshots() {
         (&healthy, "well-140x45", (140, 45)),
         (&degraded, "broken-140x45", (140, 45)),
     ] {
-        let drawn = picture(history, 2, size);
+        let drawn = render(history, 2, size);
         let path = dir.join(name).with_extension("txt");
         if env::var_os("ATOLL_BLESS").is_some_and(|bless| bless == "1") {
             fs::write(&path, &drawn).unwrap();
@@ -135,26 +135,29 @@ fn healthy_and_degraded_screens_match_snapshots() {
 
 #[test]
 fn unreachable_owners_are_dark_and_rim_shows_health() {
-    let colours = |history: &SnapshotHistory| {
+    let colors = |history: &SnapshotHistory| {
         let scene = DashboardScene::new("dev", history, None, None);
         let mut buffer = Buffer::empty(Rect::new(0, 0, 80, 24));
-        draw(&mut buffer, &scene, RenderMode::Colours);
+        draw(&mut buffer, &scene, RenderMode::Colors);
         let cells = buffer.content().iter().filter(|cell| "▀▄".contains(cell.symbol()));
         cells.flat_map(|cell| [cell.fg, cell.bg]).collect::<Vec<Color>>()
     };
     let (healthy, degraded) = (
-        colours(&build_history(|ms| healthy_snapshot(5, ms))),
-        colours(&build_history(|ms| with_failures(healthy_snapshot(5, ms)))),
+        colors(&build_history(|ms| healthy_snapshot(5, ms))),
+        colors(&build_history(|ms| with_failures(healthy_snapshot(5, ms)))),
     );
     let dark = Color::Indexed(237);
     for node in (1..=5).map(NodeId) {
-        assert!(healthy.contains(&node_colour(node)), "{node} owns something");
+        assert!(healthy.contains(&node_color(node)), "{node} must be drawn as an owner");
     }
     assert!(healthy.contains(&Color::Green) && !healthy.contains(&dark));
-    for away in [NodeId(2), NodeId(4)] {
-        assert!(!degraded.contains(&node_colour(away)), "{away} is out of reach");
+    for unreachable in [NodeId(2), NodeId(4)] {
+        assert!(
+            !degraded.contains(&node_color(unreachable)),
+            "{unreachable} is unreachable and must be drawn dark"
+        );
     }
-    for expected in [dark, Color::Yellow, Color::Red, node_colour(NodeId(1))] {
+    for expected in [dark, Color::Yellow, Color::Red, node_color(NodeId(1))] {
         assert!(degraded.contains(&expected), "{expected:?}");
     }
 }
@@ -165,7 +168,7 @@ fn selected_node_and_help_are_visible_at_any_size() {
         let history = build_history(|ms| healthy_snapshot(nodes, ms));
         for width in (1..200).step_by(13) {
             for height in (1..70).step_by(7) {
-                let drawn = picture(&history, nodes, (width, height));
+                let drawn = render(&history, nodes, (width, height));
                 if width >= WIDTH_MIN && height >= HEIGHT_MIN {
                     assert!(drawn.contains(&format!("▸▌n{nodes}")), "{nodes} {width}x{height}");
                     assert!(drawn.contains("q quit"), "{nodes} {width}x{height}");
@@ -173,7 +176,7 @@ fn selected_node_and_help_are_visible_at_any_size() {
             }
         }
     }
-    let nothing = picture(&SnapshotHistory::default(), 1, (80, 24));
+    let nothing = render(&SnapshotHistory::default(), 1, (80, 24));
     assert!(nothing.contains("loading") && nothing.contains("waiting for a ring view from a node"));
 }
 
@@ -189,9 +192,10 @@ fn times_and_rates_are_formatted_compactly() {
     let micros = [0, 40, 412, 9_949, 9_950, 41_300, 999_499, 999_500, 4_000_000_000];
     let labels = micros.map(short_ms);
     assert_eq!(labels, ["ok", "0.0", "0.4", "9.9", "10", "41", "999", "1s", "99s"]);
-    assert_eq!([0.0, 0.04, 3.51, 9.96, 1234.5].map(rate), ["0", "0.0", "3.5", "10", "1234"]);
-    let times = [90, 4_200, 41_000, 1_250_000].map(|micros| time(Duration::from_micros(micros)));
+    assert_eq!([0.0, 0.04, 3.51, 9.96, 1234.5].map(format_rate), ["0", "0.0", "3.5", "10", "1234"]);
+    let times =
+        [90, 4_200, 41_000, 1_250_000].map(|micros| format_time(Duration::from_micros(micros)));
     assert_eq!(times, ["0.1 ms", "4.2 ms", "41 ms", "1.2 s"]);
-    assert_eq!(spark(&[0.0, 5.0, 10.0], 2), "▅█");
-    assert_eq!(spark(&[0.0, 0.0], 9), "▁▁");
+    assert_eq!(sparkline(&[0.0, 5.0, 10.0], 2), "▅█");
+    assert_eq!(sparkline(&[0.0, 0.0], 9), "▁▁");
 }

@@ -117,20 +117,23 @@ fn check(before: &[&str], concurrent: [&str; 2], query: &str, expected: RespRepl
 }
 
 fn run(line: &str, read: &CrdtState, coordinator: &mut CrdtState, now_ms: u32) -> RespReply {
-    let reading = read.read(0);
-    let slot = KeySlot::new(entry_from_value(&reading), now_ms.into());
+    let read_value = read.read(0);
+    let slot = KeySlot::new(entry_from_value(&read_value), now_ms.into());
     let existed = slot.exists();
-    let mut keys =
-        KeySet { slots: [("k".into(), slot)].into(), now_ms: now_ms.into(), unordered: None };
+    let mut keys = KeySet {
+        slots: [("k".into(), slot)].into(),
+        now_ms: now_ms.into(),
+        non_strong_gateway: None,
+    };
     let argv = line.split(' ').map(|arg| arg.to_owned().into());
     let call = CommandCall::new(argv.collect(), Options::default(), 0);
     let reply = call.expect(line).run(&mut keys).expect(line);
     if let KeySlot { entry, edit: Some(edit) } = keys.at(b"k") {
-        let operation = operation(edit, &reading, !existed || entry.is_none()).expect(line);
+        let operation = operation(edit, &read_value, !existed || entry.is_none()).expect(line);
         let stamp = stamp(now_ms);
         let change = |operation| coordinator.change(&operation, Some(read.context()), &stamp);
-        let delta =
-            change(operation).or_else(|_| change(overflow(edit, &reading, !existed).expect(line)));
+        let delta = change(operation)
+            .or_else(|_| change(overflow(edit, &read_value, !existed).expect(line)));
         coordinator.join(delta.expect(line));
     }
     reply

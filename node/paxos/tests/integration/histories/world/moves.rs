@@ -25,27 +25,30 @@ impl RegisterModel {
         while self.nodes[node].partition_epoch < partition_epoch {
             let next = Epoch(self.nodes[node].partition_epoch.0 + 1);
             let view = self.view(next).clone();
-            let own = &mut self.nodes[node];
-            own.partition_epoch = next;
+            let state = &mut self.nodes[node];
+            state.partition_epoch = next;
             // A joining node discards any data from an earlier period of ownership.
-            if let Some(step) = view.step().filter(|step| step.joiner == node)
-                && own.joined.is_none_or(|(started, _)| started != step.started)
+            if let Some(active_move) =
+                view.active_move().filter(|active_move| active_move.joiner == node)
+                && state.joined.is_none_or(|(started, _)| started != active_move.started)
             {
-                (own.memory, own.disk) = (Acceptor::default(), Acceptor::default());
-                own.joined = Some((step.started, false));
+                (state.memory, state.disk) = (Acceptor::default(), Acceptor::default());
+                state.joined = Some((active_move.started, false));
             }
-            if own.recovery.is_some() {
+            if state.recovery.is_some() {
                 let owners = view.owners();
-                own.recovery =
+                state.recovery =
                     view.contains(node).then(|| AcceptorRecovery::new(NODES[node], owners));
             }
         }
     }
 
     pub(super) fn change_ring(&mut self) {
-        let last = self.views.last().expect("one at least").clone();
-        let next = match last.step() {
-            Some(step) if self.nodes[step.joiner].joined == Some((step.started, true)) => {
+        let last = self.views.last().expect("there is at least one view").clone();
+        let next = match last.active_move() {
+            Some(active_move)
+                if self.nodes[active_move.joiner].joined == Some((active_move.started, true)) =>
+            {
                 last.finish()
             }
             Some(_) if self.rng.random_bool(0.1) => last.cancel(),
@@ -74,8 +77,10 @@ impl RegisterModel {
         }
         let recovery = (!self.has_bug(RegisterBug::EmptyVotes))
             .then(|| AcceptorRecovery::new(NODES[node], last.owners()));
-        let joined =
-            last.step().filter(|step| step.joiner == node).map(|step| (step.started, false));
+        let joined = last
+            .active_move()
+            .filter(|active_move| active_move.joiner == node)
+            .map(|active_move| (active_move.started, false));
         self.views.push(last);
         let partition_epoch = Epoch(self.views.len() as u64);
         self.nodes[node] = RegisterNode { recovery, joined, ..RegisterNode::new(partition_epoch) };
@@ -86,10 +91,10 @@ impl RegisterModel {
     pub(super) fn request_copies(&mut self) {
         for node in 0..NODES.len() {
             let view = self.view(self.nodes[node].partition_epoch).clone();
-            if let Some(step) = view.step()
-                && self.nodes[node].joined == Some((step.started, false))
+            if let Some(active_move) = view.active_move()
+                && self.nodes[node].joined == Some((active_move.started, false))
             {
-                self.send(node, step.leaver, 0, MessageBody::Copy);
+                self.send(node, active_move.leaver, 0, MessageBody::Copy);
             }
             if self.nodes[node].recovery.is_some() {
                 for from in (0..NODES.len()).filter(|from| *from != node && view.contains(*from)) {
@@ -102,7 +107,7 @@ impl RegisterModel {
         self.adopt(node, last);
     }
 
-    pub(super) fn copied(
+    pub(super) fn on_copied(
         &mut self,
         node: usize,
         from: usize,
@@ -110,27 +115,28 @@ impl RegisterModel {
         record: &RegisterRecord,
     ) {
         let view = self.view(partition_epoch).clone();
-        let obeys = self.has_bug(RegisterBug::CopyObeysPromise);
-        let own = &mut self.nodes[node];
-        let joins = view
-            .step()
-            .filter(|step| step.leaver == from && own.joined == Some((step.started, false)));
+        let obeys_promise = self.has_bug(RegisterBug::CopyObeysPromise);
+        let state = &mut self.nodes[node];
+        let joins = view.active_move().filter(|active_move| {
+            active_move.leaver == from && state.joined == Some((active_move.started, false))
+        });
         // Ignore a late response.
-        if own.partition_epoch != partition_epoch || (joins.is_none() && own.recovery.is_none()) {
+        if state.partition_epoch != partition_epoch || (joins.is_none() && state.recovery.is_none())
+        {
             return;
         }
-        match obeys {
-            true => drop(own.memory.accept(record)),
-            false => own.memory.copy(record),
+        match obeys_promise {
+            true => drop(state.memory.accept(record)),
+            false => state.memory.copy(record),
         }
-        own.max_step = own.max_step.max(record.stamp.step);
-        own.disk = own.memory.clone();
-        if let Some(step) = joins {
-            own.joined = Some((step.started, true));
+        state.max_step = state.max_step.max(record.stamp.step);
+        state.disk = state.memory.clone();
+        if let Some(active_move) = joins {
+            state.joined = Some((active_move.started, true));
         }
-        if let Some(recovery) = &mut own.recovery {
+        if let Some(recovery) = &mut state.recovery {
             recovery.copied(NODES[from]);
-            own.recovery.take_if(|recovery| recovery.is_complete());
+            state.recovery.take_if(|recovery| recovery.is_complete());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests that the short paths (fast paths) change neither the responses nor the contents of any
+//! Tests that the fast paths (fast paths) change neither the responses nor the contents of any
 //! disk.
 //!
 //! Requests are sent in waves of one per key, so that they share messages and no race affects a
@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Kind, Operation};
-use atoll_node::{HintLimits, short_paths};
+use atoll_node::{HintLimits, fast_paths};
 use atoll_ring::NodeId;
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{ErrorCode, ReplicaOutcome};
@@ -27,27 +27,27 @@ const KEYS_PER_KIND: usize = 8;
 const WAVES: u32 = 60;
 
 #[test]
-fn history_is_identical_with_and_without_short_paths() {
+fn history_is_identical_with_and_without_fast_paths() {
     for seed in 1..=6 {
         let (short, long) = (history(seed, true), history(seed, false));
         for (at, (short, long)) in short.observations.iter().zip(&long.observations).enumerate() {
             assert_eq!(short, long, "seed {seed}, observation {at}");
         }
-        assert!(short.messages < long.messages, "short paths did not reduce the message count");
-        let is_repair = |observation: &ShortPathObservation| {
-            matches!(observation, ShortPathObservation::Read { behind: 1.., .. })
+        assert!(short.messages < long.messages, "fast paths did not reduce the message count");
+        let is_repair = |observation: &FastPathObservation| {
+            matches!(observation, FastPathObservation::Read { behind: 1.., .. })
         };
         assert!(short.observations.iter().any(is_repair), "seed {seed}: owners never differed");
     }
 }
 
 struct ObservedRun {
-    observations: Vec<ShortPathObservation>,
+    observations: Vec<FastPathObservation>,
     messages: u64,
 }
 
 #[derive(Debug, PartialEq)]
-enum ShortPathObservation {
+enum FastPathObservation {
     Read { value: VisibleValue, behind: usize },
     Written,
     Failed(ErrorCode),
@@ -56,7 +56,7 @@ enum ShortPathObservation {
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn history(seed: u64, short: bool) -> ObservedRun {
-    short_paths::set(short);
+    fast_paths::set(short);
     let mut rng = SeededRng::from_seed(seed);
     let no_hints = HintLimits { bytes_per_owner_max: 0, ..HintLimits::default() };
     let mut cluster = TestCluster::start_with(3, no_hints).await;
@@ -86,8 +86,8 @@ async fn history(seed: u64, short: bool) -> ObservedRun {
         for key in &keys {
             let states = NODES.map(|node| key.bucket.state(&cluster, node, &key.name));
             observations.extend(states.map(|state| {
-                ShortPathObservation::OnDisk(
-                    state.map(|it| VisibleValue::from_reading(&it.read(0))),
+                FastPathObservation::OnDisk(
+                    state.map(|state| VisibleValue::from_read_value(&state.read(0))),
                 )
             }));
         }
@@ -105,20 +105,21 @@ struct KeyDriver<'a> {
 }
 
 impl KeyDriver<'_> {
-    async fn send_request(&mut self, wave: u32) -> ShortPathObservation {
+    async fn send_request(&mut self, wave: u32) -> FastPathObservation {
         let (via, level) = (self.rng.choose(&NODES), self.rng.choose(&[1, 2, 2, 3]));
         let response = if self.rng.happens(400) {
-            self.bucket.find(via, &self.name, None, &r(level)).await.map(|found| {
+            self.bucket.get(via, &self.name, None, &r(level)).await.map(|found| {
                 let replicas = found.receipt.replicas.iter();
-                let behind = replicas.filter(|it| it.outcome == ReplicaOutcome::Behind).count();
-                (ShortPathObservation::Read { value: visible_value(&found), behind }, found.context)
+                let behind =
+                    replicas.filter(|replica| replica.outcome == ReplicaOutcome::Behind).count();
+                (FastPathObservation::Read { value: visible_value(&found), behind }, found.context)
             })
         } else {
             let (change, request_context) =
                 (self.change(wave), WriteParams::context(&self.rng.choose(&self.contexts)));
             let stored =
                 self.bucket.change(via, &self.name, &change, &request_context, &w(level)).await;
-            stored.map(|stored| (ShortPathObservation::Written, stored.context))
+            stored.map(|stored| (FastPathObservation::Written, stored.context))
         };
         match response {
             Ok((observation, context)) => {
@@ -126,7 +127,7 @@ impl KeyDriver<'_> {
                 self.contexts.truncate(2);
                 observation
             }
-            Err(failure) => ShortPathObservation::Failed(failure.code),
+            Err(failure) => FastPathObservation::Failed(failure.code),
         }
     }
 
