@@ -60,7 +60,7 @@ Examples:
   atoll mput a=1 b=2 --blind
   atoll mput '%%a%3Db=1'                      the key a=b (after %%, %XX is the byte XX)")]
 pub struct MputArgs {
-    /// Pairs to write, or - to read KEY<TAB>VALUE lines from stdin
+    /// Pairs to write, or - to read lines of KEY, a tab and VALUE from stdin
     #[arg(required = true, value_name = "KEY=VALUE")]
     pairs: Vec<OsString>,
 

@@ -6,7 +6,8 @@
 //! previous file.
 //!
 //! ```text
-//! {"at":"2026-12-23T22:45:01.123Z","node":"n1","who":"operator","from":"10.0.0.9:50121","what":"revoke ann","outcome":"done"}
+//! {"at":"2026-12-23T22:45:01.123Z","node":"n1","who":"operator","from":"10.0.0.9:50121",
+//!  "what":"revoke ann","outcome":"done"}
 //! ```
 
 use std::{

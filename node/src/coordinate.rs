@@ -1,6 +1,6 @@
 //! The request coordinator, which executes client requests. Each operation has its own module.
 //!
-//! [`write`] implements put and delete, with the replication phase in [`replicate`]. [`get`]
+//! [`mod@write`] implements put and delete, with the replication phase in [`replicate`]. [`get`]
 //! implements reads. Both start from a [`KeyRoute`], the key's placement in one view.
 //! [`response_tracker`] counts write acknowledgements, [`forward`] sends a write to another
 //! coordinator, [`fallbacks`] selects substitutes for unreachable owners, and [`local_write`]

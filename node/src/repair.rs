@@ -212,11 +212,7 @@ impl AntiEntropy {
             && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
         let recovering_mask =
             unrecovered_partitions(&self.replica).fold(0, |all, partition| all | bit(partition));
-        RootsDigest {
-            sum: self.replica.trees.sum(peer),
-            is_verified: is_verified,
-            recovering_mask: recovering_mask,
-        }
+        RootsDigest { sum: self.replica.trees.sum(peer), is_verified, recovering_mask }
     }
 
     /// Returns true if the peer has reported no data loss that affects the partition's strong keys.

@@ -476,11 +476,11 @@ pub(crate) fn fetch(
             (owner::holds_copy(replica, &row), replica.cluster.restart_fence.token());
         let (digest_matches, promised) = (false, outbid);
         FetchReply {
-            exists: exists,
+            exists,
             recovery_status,
             trace: None,
-            omitted_bytes: omitted_bytes,
-            digest_matches: digest_matches,
+            omitted_bytes,
+            digest_matches,
             promised,
             copied,
             fence,

@@ -681,7 +681,7 @@ impl View {
         }
         let current = member.incarnation;
         if current.checked_add(1) != Some(requested) {
-            return Err(Rejected::WrongIncarnation { node, current: current, requested });
+            return Err(Rejected::WrongIncarnation { node, current, requested });
         }
         member.incarnation = requested;
         let owned =

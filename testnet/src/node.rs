@@ -6,7 +6,7 @@
 //! ├── data/                           the node's data
 //! ├── log                             its log, appended
 //! ├── pid                             while it runs, and after it was killed
-//! └── was-ready                       created when first ready; after that, missing data means loss
+//! └── was-ready                       created when first ready; missing data then means loss
 //! ```
 
 use std::{

@@ -481,7 +481,7 @@ ephemeral = false
         check(overrides(3, 0, 1), "0 zones", Some("--zones 1, up to --zones 3"));
         check(overrides(3, 4, 1), "4 zones", Some("--zones 1, up to --zones 3"));
         check(overrides(2, 1, 3), "3 replicas", Some("--replicas 2, or --nodes 3"));
-        check(overrides(3, 1, 0), "0 replicas", None);
+        check(overrides(3, 1, 0), "replica count 0", None);
         let odd = SpecOverrides { partitions: Some(1000), ..SpecOverrides::default() };
         check(odd, "1000", Some("--partitions 1024"));
     }

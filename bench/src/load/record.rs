@@ -75,8 +75,8 @@ impl HistoryWriter {
             session,
             key,
             operation: op_kind,
-            context_from: context_from,
-            levels: levels,
+            context_from,
+            levels,
         });
         op
     }
@@ -198,7 +198,7 @@ impl HistoryWriter {
                 session,
                 key,
                 operation: strong_op,
-                transaction: transaction,
+                transaction,
                 token: None,
             }));
             op

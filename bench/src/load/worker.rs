@@ -56,9 +56,9 @@ impl LoadWorker {
             name: load.names(),
             required_writes: AckSnapshot::default(),
             expected: RequiredDots::default(),
-            options: Options { bypass_throttle: bypass_throttle, ..load.options(&load.run.quorum) },
+            options: Options { bypass_throttle, ..load.options(&load.run.quorum) },
             context_read_options: Options {
-                bypass_throttle: bypass_throttle,
+                bypass_throttle,
                 ..load.options(&load.context_read_quorum)
             },
             load,

@@ -6,7 +6,8 @@
 //! definition of a fresh read at many values of t. To regenerate it:
 //!
 //! ```text
-//! ATOLL_BLESS=1 cargo test -p atoll-bench --test integration --config 'profile.dev.package.atoll-bench.opt-level=3' -- \
+//! ATOLL_BLESS=1 cargo test -p atoll-bench --test integration \
+//!     --config 'profile.dev.package.atoll-bench.opt-level=3' -- \
 //!     --ignored --nocapture reference_implementations
 //! ```
 

@@ -107,7 +107,7 @@ impl Client {
             true => self.strong_context(),
             false => write.context.clone(),
         };
-        let mut write = WriteRequest { context, is_retry: is_retry, ..write };
+        let mut write = WriteRequest { context, is_retry, ..write };
         let mut operation_id = options.operation.unwrap_or_else(rand::random);
         let mut backoff = INITIAL_BACKOFF;
         let request = |write: WriteRequest| {

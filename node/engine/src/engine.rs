@@ -361,12 +361,7 @@ impl EngineCore {
             salt: manifest.salt,
             shared: version.shared.clone(),
             version: RwLock::new(Arc::new(version)),
-            log: Mutex::new(WalWriter {
-                segment,
-                position: position,
-                file_bytes: 0,
-                buffer: Vec::new(),
-            }),
+            log: Mutex::new(WalWriter { segment, position, file_bytes: 0, buffer: Vec::new() }),
             key_log: Mutex::new(key_log),
             synced: AtomicU64::new(position.batch),
             damage_saved: AtomicU64::new(0),

@@ -6,7 +6,7 @@
 //!  session.rs      authentication, selected database, quorum options and MULTI
 //!  commands.rs     the table of all commands; commands/ implements them
 //!  keys.rs         the keys of one command, in memory
-//!  store.rs        loads those keys and stores their edits: as CRDT operations, or by compare-and-set
+//!  store.rs        loads those keys and stores their edits (CRDT operations or compare-and-set)
 //! ```
 //!
 //! A data command is a synchronous function of keys in memory. It does not depend on the kind of

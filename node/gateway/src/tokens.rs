@@ -370,7 +370,7 @@ fn file_stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
     Some((metadata.ino(), metadata.len(), metadata.modified().ok()?))
 }
 
-/// Serializes a [`Right`](atoll_wire::Right) by its name.
+/// Serializes a [`Right`] by its name.
 mod right {
     use atoll_wire::Right;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};

@@ -1,4 +1,4 @@
-//! The [`object!`] macro, which builds JSON documents.
+//! The `object!` macro, which builds JSON documents.
 
 /// Builds a serializable JSON object using struct literal syntax. The field order is preserved.
 ///
@@ -40,7 +40,7 @@ macro_rules! object {
     ($($fields:tt)+) => { $crate::object!([] $($fields)+) };
 }
 
-/// Returns `None` for an empty string, so that [`object!`] omits the field.
+/// Returns `None` for an empty string, so that `object!` omits the field.
 pub fn unless_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }

@@ -138,7 +138,7 @@ impl PlannedWrite<'_> {
 
     /// Applies the write locally. Contains no await, so no other task can read the record between
     /// this read and this write. `premature_read` is used only by
-    /// [`Mutation::DotOutsideCriticalSection`](crate::mutation::Mutation::DotOutsideCriticalSection).
+    /// [`Mutation::DotOutsideCriticalSection`].
     pub(super) fn apply_locally(
         &self,
         prior: PriorRead,

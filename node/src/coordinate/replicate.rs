@@ -639,8 +639,7 @@ impl Replication {
         self.tracker.mark_timed_out();
         let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
         let (received, needed) = (self.tracker.acks(), self.quorum.w());
-        let failure =
-            Failure { received: received, needed, receipt, ..replanning_exhausted(self.effect()) };
+        let failure = Failure { received, needed, receipt, ..replanning_exhausted(self.effect()) };
         self.coordinator.tasks.clone().spawn_in(self.route.scope(), self.finish());
         failure
     }
@@ -655,7 +654,7 @@ impl Replication {
         Failure {
             code,
             effect: self.effect(),
-            received: received,
+            received,
             needed: self.quorum.w(),
             retry_after_ms: 0,
             detail: format!(

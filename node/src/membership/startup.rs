@@ -350,9 +350,7 @@ pub(crate) fn handle_announcement(
             Ok(Ok(_) | Err(_)) | Err(_) => false,
         };
         Reply::Recalled(match is_duplicate {
-            true => {
-                RecallReply { is_duplicate: is_duplicate, start: NodeStart::default(), round: 0 }
-            }
+            true => RecallReply { is_duplicate, start: NodeStart::default(), round: 0 },
             false => record_and_reply(&replica),
         })
     }))

@@ -73,7 +73,7 @@ impl StrongBucket {
         let write = WriteRequest {
             condition: change_request.condition,
             context,
-            is_retry: is_retry,
+            is_retry,
             ..WriteRequest::new(key, quorum, &change_request.operation)
         };
         match self.0.client().call_as(operation_id, via, Request::Write(write), 2000).await? {

@@ -7,17 +7,25 @@
 //! ```
 //! use atoll_check::{Checker, read_history};
 //!
-//! let lines = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","levels":{"n":3,"need":2,"owners":2,"durable":2}}}
+//! let lines = concat!(
+//!     r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","#,
+//!     r#""levels":{"n":3,"need":2,"owners":2,"durable":2}}}
 //! {"end":{"op":1,"at_us":9,"reply":{"stored":{"dot":[1,1,1],"context":true}}}}
 //! {"converged":{"at_us":20}}
-//! {"replica":{"node":1,"key":"a","owner":true,"readable":true,"values":[],"context":[[1,1,0,1]]}}"#;
+//! {"replica":{"node":1,"key":"a","owner":true,"readable":true,"values":[],"#,
+//!     r#""context":[[1,1,0,1]]}}"#,
+//! );
 //!
 //! let mut checker = Checker::new();
 //! for event in read_history(lines.as_bytes()) {
 //!     checker.observe(&event?)?;
 //! }
 //! let verdict = checker.verdict();
-//! assert_eq!(verdict.violations[0].to_string(), "no acknowledged write is lost: key a, operation 1: no replica has the value, and no write that superseded it took effect");
+//! assert_eq!(
+//!     verdict.violations[0].to_string(),
+//!     "no acknowledged write is lost: key a, operation 1: no replica has the value, and no \
+//!      write that superseded it took effect"
+//! );
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!

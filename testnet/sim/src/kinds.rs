@@ -240,7 +240,7 @@ impl TypedClient {
             let (epoch, remaining_ms, operation) = (self.epoch, planned.timeout_ms, op.into());
             let envelope = Envelope {
                 epoch,
-                remaining_ms: remaining_ms,
+                remaining_ms,
                 operation,
                 bucket,
                 trace: false,

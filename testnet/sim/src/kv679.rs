@@ -6,7 +6,7 @@
 //! ones as obsolete. Riak's model (riak_kv, `eqc/kv679_eqc.erl`) puts through any of six nodes,
 //! lets nodes forget, replicates and hands off, and checks that no value is lost unless a later
 //! write replaced it. This module runs that model against
-//! [`ActorState`](atoll_antientropy::ActorState), [`DotNote`], `CounterReservation` and
+//! [`ActorState`], [`DotNote`], `CounterReservation` and
 //! [`CrdtState`]. Nodes also crash, lose their disks and change roles, as they do when partitions
 //! move.
 //!

@@ -200,7 +200,7 @@ impl StrongClient {
                 session,
                 key: key.to_owned(),
                 operation: strong_op,
-                transaction: transaction,
+                transaction,
                 token: None,
             };
             world.recorder.event(HistoryEvent::StrongBegin(invocation));
@@ -371,8 +371,7 @@ fn request(
     };
     let (write, condition) =
         (WriteRequest::new(key, quorum, &operation), generator::to_condition(strong_op));
-    let write =
-        WriteRequest { condition, is_retry: is_retry, context: progress_token.clone(), ..write };
+    let write = WriteRequest { condition, is_retry, context: progress_token.clone(), ..write };
     StrongWrite { token: token.unwrap_or(0), ..StrongWrite::from(write) }.into_request()
 }
 

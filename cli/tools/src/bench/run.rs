@@ -434,7 +434,7 @@ mod tests {
             ("--workload e", "needs range scans"),
             ("--workload g", "expected a, b, c, d or f"),
             ("--workload a --read-ratio 1", "cannot be used with"),
-            ("--mix read=70", "100 %"),
+            ("--mix read=70", "must add up to 100"),
         ] {
             let error = run(invalid_options).unwrap_err().to_string();
             assert!(error.contains(reason), "{invalid_options}: {error}");

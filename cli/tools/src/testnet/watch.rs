@@ -1,7 +1,7 @@
 //! `atoll testnet watch`: a live terminal dashboard with keys to inject and heal faults.
 //!
 //! One loop ([`watch`]) receives status snapshots twice a second, key presses and signals. For each
-//! frame, [`scene`] builds the content, [`draw`] lays it out and [`screen`] writes it to the
+//! frame, [`scene`] builds the content, [`mod@draw`] lays it out and [`screen`] writes it to the
 //! terminal. [`rates`] converts counters to rates, and [`ring`] converts partitions to pixels. Only
 //! this module, [`actions`] and [`screen`] perform I/O.
 

@@ -275,7 +275,7 @@ impl QuorumRead {
         Failure {
             code,
             effect: WriteEffect::NotApplied,
-            received: received,
+            received,
             needed: self.options.quorum.r(),
             retry_after_ms: 0,
             detail: format!(

@@ -161,7 +161,7 @@ async fn commit_and_push(
     let (mut acknowledged, missing) = gossip::push_all(replica, deadline).await;
     acknowledged.push(replica.cluster.id.0);
     acknowledged.sort_unstable();
-    Ok(BucketChangeReply { bucket, changed, acknowledged: acknowledged, missing })
+    Ok(BucketChangeReply { bucket, changed, acknowledged, missing })
 }
 
 fn failure(error: &BucketChangeError) -> Failure {

@@ -64,7 +64,7 @@ fn delayed_first_attempt_is_not_applied_twice() {
         let (mut fixture, [a, b, _]) = StrongFixture::start().await;
         let client = fixture.bucket.client().clone();
         let operation_id = client.next_operation();
-        let add = |is_retry| Request::Write(WriteRequest { is_retry: is_retry, ..write(&once(1)) });
+        let add = |is_retry| Request::Write(WriteRequest { is_retry, ..write(&once(1)) });
         client.call_as(operation_id, a, add(true), 2000).await.expect("up");
         for _ in 0..OVER_DEDUP_LIMIT {
             fixture.call(a, add(false)).await.expect("up");
