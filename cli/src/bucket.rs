@@ -473,14 +473,18 @@ fn describe_bucket(
     };
     let (current, outdated): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|(_, description)| *description == "current");
+    let recreated = match generation {
+        0 => String::new(),
+        1 => "re-created  once\n".into(),
+        _ => format!("re-created  {generation} times\n"),
+    };
     let mut text = format!(
         "\
 name        {qualified_name}
 id          {id}
 kind        {kind}
 N           {n} (the first owners of each partition)
-generation  {generation}
-properties  {description}
+{recreated}properties  {description}
 applied on  {} of {} nodes",
         current.len(),
         nodes.len()

@@ -33,12 +33,12 @@ fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {
             incarnation => format!("{} (incarnation {incarnation})", NodeId(actor.node)),
         };
         let numbered = (1..).zip(versions).filter(|(_, version)| version.dot.actor == *actor);
-        let numbers: Vec<String> = numbered.map(|(number, _)| format!("{number}")).collect();
+        let numbers: Vec<u64> = numbered.map(|(number, _)| number).collect();
         let note = match (versions.len(), numbers.len()) {
             (_, 0) => String::new(),
             (1, _) => "wrote the current value".into(),
             (_, 1) => format!("wrote sibling {}", numbers[0]),
-            _ => format!("wrote siblings {}", numbers.join(", ")),
+            _ => format!("wrote siblings {}", format_ranges(&to_ranges(&numbers))),
         };
         [node, format_ranges(ranges), note]
     };
@@ -48,8 +48,16 @@ fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {
     let lines = rows.iter().map(|[node, ranges, note]| {
         format!("  {node:node_width$}  {ranges:ranges_width$}  {note}").trim_end().to_owned()
     });
-    let heading = (!rows.is_empty()).then(|| "vector clock (counters observed, per node):".into());
+    let heading = (!rows.is_empty()).then(|| {
+        "vector clock (sequence numbers of the writes seen, per node; not timestamps):".into()
+    });
     heading.into_iter().chain(lines).collect()
+}
+
+/// Groups ascending numbers into ranges of consecutive ones.
+fn to_ranges(numbers: &[u64]) -> Vec<[u64; 2]> {
+    let runs = numbers.chunk_by(|previous, next| previous + 1 == *next);
+    runs.map(|run| [run[0], run[run.len() - 1]]).collect()
 }
 
 fn format_ranges(ranges: &[[u64; 2]]) -> String {
@@ -75,6 +83,11 @@ mod tests {
     }
 
     #[test]
+    fn consecutive_numbers_form_ranges() {
+        assert_eq!(to_ranges(&[1, 2, 3, 5, 7, 8]), [[1, 3], [5, 5], [7, 8]]);
+    }
+
+    #[test]
     fn clock_shows_gaps_incarnations_and_the_writer_of_each_sibling() {
         let (n1, n2, n3) = (Actor::new(1, 0), Actor::new(2, 1), Actor::new(3, 0));
         let clock = [(n1, vec![[3, 5], [9, 9]]), (n2, vec![[1, 1]]), (n3, vec![[1, 2]])]
@@ -86,7 +99,7 @@ mod tests {
             expires_ms: None,
         });
         let expected = [
-            "  n1                  3-5, 9  wrote siblings 1, 2",
+            "  n1                  3-5, 9  wrote siblings 1-2",
             "  n2 (incarnation 1)  1       wrote sibling 3",
             "  n3                  1-2",
         ];

@@ -208,8 +208,8 @@ Example:
       --node n7=10.0.0.3:7400,zone=c
 
 Give each node the UDP address at which the other nodes reach it. Host names are not resolved.
-Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later,
-but the nodes can (see `atoll cluster invite`, `join`, `leave` and `alter`).")]
+Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later.
+Nodes can be added and removed (see `atoll cluster invite`, `join`, `leave` and `alter`).")]
 pub struct InitArgs {
     /// Cluster directory to create; must be empty or not exist
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]

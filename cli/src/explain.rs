@@ -1,12 +1,14 @@
 //! `atoll explain`: shows how a request for a key would be routed and what it would guarantee.
 //!
-//! One node answers from its view, failure detector and latency measurements. No replica is
-//! contacted, so the command also works while owners are down.
+//! One node answers from its view, failure detector and latency measurements. The replicas are
+//! asked only whether they are read-only, so the command also works while owners are down.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::{Explanation, LatencySummary, NodeId, Options, ReplicaHealth, ReplicaInfo};
-use atoll_output::explain::{apply_strong_quorum, document, ms, role, summary_lines};
+use atoll_output::explain::{
+    apply_strong_quorum, document, ms, read_only_nodes, role, state, summary_lines,
+};
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
 
@@ -67,23 +69,35 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;
     }
     let explanation = client.explain(args.key.as_bytes(), &options).await;
+    let read_only = match &explanation {
+        Ok(explanation) => read_only_nodes(&client, &explanation.details).await,
+        Err(_) => BTreeSet::new(),
+    };
     client.close().await;
     let explanation = explanation.map_err(read_error)?;
     match format {
-        OutputFormat::Json => output::json(&document(&args.key, &explanation, is_strong)),
+        OutputFormat::Json => {
+            output::json(&document(&args.key, &explanation, &read_only, is_strong))
+        }
         OutputFormat::Table | OutputFormat::Plain => {
-            show(&args.key, &explanation, is_strong, format)
+            show(&args.key, &explanation, &read_only, is_strong, format)
         }
     }
     Ok(())
 }
 
-fn show(key: &ByteName, explanation: &Explanation, is_strong: bool, format: OutputFormat) {
+fn show(
+    key: &ByteName,
+    explanation: &Explanation,
+    read_only: &BTreeSet<u32>,
+    is_strong: bool,
+    format: OutputFormat,
+) {
     let details = &explanation.details;
     let row = |replica: &ReplicaInfo| {
         let state = match &replica.health {
             ReplicaHealth::Down(reason) => format!("down: {reason}"),
-            other => other.as_str().to_owned(),
+            _ => state(replica, read_only).to_owned(),
         };
         let ping = match replica.round_trip_micros {
             0 => "-".to_owned(),
@@ -103,7 +117,7 @@ fn show(key: &ByteName, explanation: &Explanation, is_strong: bool, format: Outp
     let headings = ["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
     if format == OutputFormat::Plain {
         output::rows(format, &headings, &rows);
-        summary_lines(details, is_strong)
+        summary_lines(details, read_only, is_strong)
             .iter()
             .for_each(|[label, text]| println!("{label}\t{text}"));
         return;
@@ -117,7 +131,7 @@ fn show(key: &ByteName, explanation: &Explanation, is_strong: bool, format: Outp
     );
     output::rows(format, &headings, &rows);
     println!();
-    for [label, text] in summary_lines(details, is_strong) {
+    for [label, text] in summary_lines(details, read_only, is_strong) {
         println!("{label:<15} {text}");
     }
     let elapsed_ms = explanation.latency.as_secs_f64() * 1000.0;

@@ -7,7 +7,6 @@
 use atoll_client::{
     ErrorCode, Failure, NodeId, Receipt, ReplicaOutcome, RequestError, WriteEffect,
 };
-use atoll_transport::peers::NOT_CONNECTED_YET;
 
 use crate::{
     exit::{CliError, Exit},
@@ -85,19 +84,23 @@ fn replicas_with_outcome(receipt: Option<&Receipt>, outcome: ReplicaOutcome) -> 
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Lists the replicas that did not count toward the quorum, e.g. `n2 is down, n3 did not respond`.
+/// Lists the replicas that did not count toward the quorum, e.g. `n1 cannot reach n2; n3 did not
+/// respond`. A replica that the coordinator considers down may be running behind a failed link.
 fn describe_failed_replicas(failure: &Failure) -> String {
-    let receipt = failure.receipt.as_deref();
-    let replicas = receipt.map(|receipt| receipt.replicas.as_slice()).unwrap_or_default();
-    let missing = replicas.iter().filter_map(|replica| {
+    let Some(receipt) = failure.receipt.as_deref() else { return String::new() };
+    let down = receipt.replicas.iter().filter(|replica| replica.outcome == ReplicaOutcome::Down);
+    let down: Vec<u32> = down.map(|replica| replica.node).collect();
+    let unreachable = (!down.is_empty())
+        .then(|| format!("{} cannot reach {}", NodeId(receipt.coordinator), names(&down)));
+    let others = receipt.replicas.iter().filter_map(|replica| {
         let state = match replica.outcome {
-            ReplicaOutcome::Down => "is down",
             ReplicaOutcome::Silent => "did not respond",
             ReplicaOutcome::Corrupt => "has a corrupt record",
             ReplicaOutcome::Unverified => "is recovering",
             ReplicaOutcome::HintsFull => "has reached its hint limit",
             ReplicaOutcome::Refused => "rejected the request",
-            ReplicaOutcome::Durable
+            ReplicaOutcome::Down
+            | ReplicaOutcome::Durable
             | ReplicaOutcome::Written
             | ReplicaOutcome::Current
             | ReplicaOutcome::Behind
@@ -107,20 +110,37 @@ fn describe_failed_replicas(failure: &Failure) -> String {
         };
         Some(format!("{} {state}", NodeId(replica.node)))
     });
-    missing.collect::<Vec<_>>().join(", ")
+    unreachable.into_iter().chain(others).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the options that avoid a failed blocking read repair. It needs max(r, n - r + 1)
+/// replicas, which is lowest if r is a majority, so lowering r can make it worse.
+fn blocking_repair_advice(failure: &Failure) -> String {
+    let majority = failure.receipt.as_ref().map(|receipt| receipt.n / 2 + 1);
+    match majority.filter(|majority| failure.received >= *majority) {
+        Some(majority) => format!("use -r {majority}, or omit --repair blocking"),
+        None => "omit --repair blocking".into(),
+    }
 }
 
 /// Returns the exit code, and a hint unless the error message already contains one.
 fn advice(request_class: RequestClass, error: &RequestError) -> (Exit, Option<String>) {
     let (exit, hint) = match error {
         RequestError::Throttled => (Exit::Other, RETRY_SHORTLY.into()),
-        RequestError::Unreachable { tried }
-            if tried.iter().any(|(_, reason)| reason.ends_with(NOT_CONNECTED_YET)) =>
-        {
-            (Exit::CannotConnect, "the nodes are running but busy; retry".into())
-        }
-        RequestError::Unreachable { .. } => {
-            (Exit::CannotConnect, "run `atoll status` to check that the cluster is running".into())
+        // A node that does not respond may be down, or busy accepting many connections.
+        RequestError::Unreachable { tried } => {
+            let hint = match tried.as_slice() {
+                [(node, _)] => format!(
+                    "run `atoll status` to see whether {node} is up; if it is, it may be busy, so \
+                     retry; otherwise, omit any --via"
+                ),
+                _ => {
+                    "run `atoll status` to see whether the nodes are up; if they are, they may be \
+                      busy, so retry"
+                        .into()
+                }
+            };
+            (Exit::CannotConnect, hint)
         }
         RequestError::TimedOut { .. } => {
             (Exit::Timeout, "increase --timeout; `atoll status` shows which nodes are slow".into())
@@ -184,24 +204,27 @@ const CHECK_VERSIONS: &str = "check that the client (`atoll --version`) and the 
 /// Returns the exit code and hint for an error code reported by a node.
 fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, String) {
     use ErrorCode as E;
-    let restore_owners = match describe_failed_replicas(failure) {
+    let check_owners = match describe_failed_replicas(failure) {
         missing if missing.is_empty() => "run `atoll status` to see which nodes are down".into(),
-        missing => format!("restore the owners ({missing}; see `atoll status`)"),
+        missing => format!("{missing}; see `atoll status`"),
     };
-    let lower_quorum = match request_class.writes() {
-        true => "lower the write quorum with -w",
-        false => "lower the read quorum with -r",
+    let change_quorum = match request_class.writes() {
+        true => "lower the write quorum with -w".into(),
+        false if failure.detail.starts_with("blocking read repair") => {
+            blocking_repair_advice(failure)
+        }
+        false => "lower the read quorum with -r".into(),
     };
-    let (restore_or_lower, raise_timeout) = match request_class {
+    let (check_or_change, raise_timeout) = match request_class {
         RequestClass::StrongWrite | RequestClass::Transact | RequestClass::StrongRead => {
-            (restore_owners.clone(), format!("increase --timeout; {restore_owners}"))
+            (check_owners.clone(), format!("increase --timeout; {check_owners}"))
         }
         _ => (
-            format!("{restore_owners}, or {lower_quorum}"),
-            format!("increase --timeout, or {lower_quorum}; {restore_owners}"),
+            format!("{check_owners}, or {change_quorum}"),
+            format!("increase --timeout, or {change_quorum}; {check_owners}"),
         ),
     };
-    let more_hints = format!("{restore_owners}, or raise hint_bytes_per_owner_max");
+    let more_hints = format!("{check_owners}, or raise hint_bytes_per_owner_max");
     let retry_later = match failure.retry_after_ms {
         0 => RETRY_SHORTLY.into(),
         ms => format!("retry after {ms} ms; if the error persists, run `atoll status`"),
@@ -239,6 +262,11 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::ContextNeeded => {
             (Exit::Refused, "pass --context with the value from `atoll get KEY -o json`")
         }
+        E::WrongKind if request_class.writes() => (
+            Exit::Refused,
+            "use the command for this kind (`atoll put`, `counter`, `set`, `flag`, `max` or \
+             `map`), or select another bucket with --bucket",
+        ),
         E::WrongKind => (
             Exit::Refused,
             "use `atoll get KEY`, which reads any kind, or select another bucket with --bucket; \
@@ -259,14 +287,13 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             "share a bucket by using key prefixes (dropped buckets count toward the limit)",
         ),
         // the quorum of the read before a write is derived from -w, and lowering -w would raise it
-        E::ReadQuorumNotMet if request_class.writes() => (Exit::QuorumNotMet, &*restore_owners),
+        E::ReadQuorumNotMet if request_class.writes() => (Exit::QuorumNotMet, &*check_owners),
         E::WriteQuorumNotMet | E::ReadQuorumNotMet | E::NoOwnerReachable => {
-            (Exit::QuorumNotMet, &*restore_or_lower)
+            (Exit::QuorumNotMet, &*check_or_change)
         }
-        E::RingFrozen => (
-            Exit::QuorumNotMet,
-            "restore the voters listed by `atoll status`; reads and writes are not affected",
-        ),
+        E::RingFrozen => {
+            (Exit::QuorumNotMet, "start or reconnect the Raft voters listed by `atoll status`")
+        }
         E::DeadlinePassed => (Exit::Timeout, &*raise_timeout),
         E::NotPermitted if failure.detail.contains("atoll cluster") => (Exit::Other, ""),
         E::NotPermitted => (
@@ -292,10 +319,9 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             Exit::Other,
             "use another node with --via; `atoll repair status` shows the repair progress",
         ),
-        E::ReadOnly => (
-            Exit::Other,
-            "free disk space on that node (see `atoll status`), or use another node with --via",
-        ),
+        E::ReadOnly => {
+            (Exit::Other, "free disk space on the nodes that `atoll status` lists as read-only")
+        }
         E::Stopping => (Exit::Other, "retry through another node; see `atoll status`"),
         E::ClockSkew => (
             Exit::Other,
@@ -453,7 +479,7 @@ mod tests {
             "the write WAS fsynced on n1, n4 (fallback for n2) and is not rolled back: it may \
              become visible",
             "hinted handoff will deliver it to n2",
-            "restore the owners (n2 is down, n3 did not respond; see `atoll status`)",
+            "n1 cannot reach n2; n3 did not respond; see `atoll status`",
             "lower the write quorum with -w",
         ];
         assert_mentions(RequestClass::Write, WriteEffect::Applied(2), &expected);
@@ -484,6 +510,29 @@ mod tests {
     }
 
     #[test]
+    fn failed_blocking_read_repair_never_suggests_a_lower_quorum() {
+        let hint = |received| {
+            let RequestError::Failed(mut failed) = partial_write(WriteEffect::NotApplied) else {
+                unreachable!("the cluster reported the failure")
+            };
+            failed.code = ErrorCode::ReadQuorumNotMet;
+            failed.detail = "blocking read repair with r=1 requires 3 replicas".into();
+            failed.received = received;
+            failure(RequestClass::Read, &RequestError::Failed(failed)).hint.unwrap_or_default()
+        };
+        assert!(hint(2).ends_with("`, or use -r 2, or omit --repair blocking"), "{}", hint(2));
+        assert!(hint(1).ends_with("`, or omit --repair blocking"), "{}", hint(1));
+    }
+
+    #[test]
+    fn wrong_kind_suggests_get_only_for_reads() {
+        let error = RequestError::Failed(Box::new(refused(ErrorCode::WrongKind)));
+        let hint = |request_class| failure(request_class, &error).hint.unwrap_or_default();
+        assert!(hint(RequestClass::Read).contains("atoll get"));
+        assert!(!hint(RequestClass::Write).contains("atoll get"));
+    }
+
+    #[test]
     fn timeout_has_unknown_outcome_for_writes_but_not_for_reads() {
         let timed_out = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
         let failed = failure(RequestClass::Increment, &timed_out);
@@ -500,9 +549,8 @@ mod tests {
                 .message
                 .contains("the write was not applied")
         );
-        let busy =
-            RequestError::Unreachable { tried: vec![("n1".into(), NOT_CONNECTED_YET.into())] };
-        assert!(failure(RequestClass::Write, &busy).hint.is_some_and(|hint| hint.contains("busy")));
+        let hint = failure(RequestClass::Write, &unreachable).hint.unwrap_or_default();
+        assert!(hint.contains("whether n1 is up; if it is, it may be busy"), "{hint}");
         let throttled = failure(RequestClass::Increment, &RequestError::Throttled);
         assert!(throttled.message.contains("the write was not applied"), "{}", throttled.message);
         assert!(throttled.hint.is_some_and(|hint| hint.contains("retry shortly")));

@@ -111,8 +111,8 @@ pub struct KeyArgs {
 pub struct IncrementArgs {
     /// Key of the counter
     key: ByteName,
-    /// Amount
-    #[arg(default_value_t = 1, value_parser = clap::value_parser!(i64).range(0..))]
+    /// Amount, at least 0
+    #[arg(default_value_t = 1, allow_negative_numbers = true, value_parser = parse_amount)]
     by: i64,
     /// Causal context from a read before the first attempt; pass the same one on each retry (strong
     /// keys only)
@@ -139,7 +139,7 @@ pub struct NumberArgs {
 pub struct ElementsArgs {
     /// Key of the set
     key: ByteName,
-    /// Elements to add or remove
+    /// One or more elements
     #[arg(required = true)]
     elements: Vec<ByteName>,
     #[command(flatten)]
@@ -191,19 +191,11 @@ pub async fn set(
     let bytes = |elements: Vec<ByteName>| elements.iter().map(ByteName::bytes).collect();
     match command {
         SetCommand::Add(ElementsArgs { key, elements, request_flags }) => {
-            change(
-                &key,
-                Operation::Add(bytes(elements)),
-                "added to",
-                &request_flags,
-                cluster,
-                format,
-            )
-            .await
+            change(&key, Operation::Add(bytes(elements)), &request_flags, cluster, format).await
         }
         SetCommand::Rem(ElementsArgs { key, elements, request_flags }) => {
             let remove = Operation::Remove(bytes(elements));
-            change(&key, remove, "removed from", &request_flags, cluster, format).await
+            change(&key, remove, &request_flags, cluster, format).await
         }
         SetCommand::Has(args) => has(args, cluster).await,
         SetCommand::Members(args) => read(args, Kind::Set, cluster, format).await,
@@ -218,10 +210,10 @@ pub async fn flag(
 ) -> CliResult<()> {
     match command {
         FlagCommand::On(KeyArgs { key, request_flags }) => {
-            change(&key, Operation::Enable, "enabled", &request_flags, cluster, format).await
+            change(&key, Operation::Enable, &request_flags, cluster, format).await
         }
         FlagCommand::Off(KeyArgs { key, request_flags }) => {
-            change(&key, Operation::Disable, "disabled", &request_flags, cluster, format).await
+            change(&key, Operation::Disable, &request_flags, cluster, format).await
         }
         FlagCommand::Get(args) => read(args, Kind::Flag, cluster, format).await,
     }
@@ -235,7 +227,7 @@ pub async fn max(
 ) -> CliResult<()> {
     match command {
         MaxCommand::Put(NumberArgs { key, number, request_flags }) => {
-            change(&key, Operation::Raise(number), "updated", &request_flags, cluster, format).await
+            change(&key, Operation::Raise(number), &request_flags, cluster, format).await
         }
         MaxCommand::Get(args) => read(args, Kind::Max, cluster, format).await,
     }
@@ -244,7 +236,6 @@ pub async fn max(
 async fn change(
     key: &ByteName,
     operation: Operation,
-    action: &str,
     request_flags: &RequestFlags,
     cluster: Option<&str>,
     format: OutputFormat,
@@ -253,13 +244,37 @@ async fn change(
     session.options.returning = true;
     let reply: CliResult<WriteReply> = session.change(key, &operation, None).await;
     session.close().await;
+    let reply = reply?;
+    let action = describe_action(&operation, reply.after.as_ref());
     put::print_write_result(
         "atoll.change/v1",
-        action,
+        &action,
         key,
-        &reply?,
+        &reply,
         &session.output_options(format),
     )
+}
+
+/// Returns the words that precede the key in the result, e.g. `added 2 elements to`.
+fn describe_action(operation: &Operation, after: Option<&atoll_client::UpdatedValue>) -> String {
+    let elements = |count: u32| format!("{count} element{}", if count == 1 { "" } else { "s" });
+    match (operation, after) {
+        (Operation::Add(_), Some(after)) => format!("added {} to", elements(after.added)),
+        (Operation::Remove(_), Some(after)) => format!("removed {} from", elements(after.removed)),
+        (Operation::Enable, _) => "enabled".into(),
+        (Operation::Disable, _) => "disabled".into(),
+        _ => "updated".into(),
+    }
+}
+
+fn parse_amount(text: &str) -> Result<i64, String> {
+    match text.parse::<i64>().map_err(|error| error.to_string())? {
+        ..0 => {
+            Err("must not be negative; use `counter incr` to add and `counter decr` to subtract"
+                .into())
+        }
+        amount => Ok(amount),
+    }
 }
 
 async fn read(
@@ -291,5 +306,26 @@ async fn has(args: HasArgs, cluster: Option<&str>) -> CliResult<()> {
     match has {
         true => Ok(()),
         false => Err(CliError::silent(Exit::NotFound)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn set_updates_report_only_the_relevant_count() {
+        let value = atoll_client::ReadValue::Set(Vec::new());
+        let after = atoll_client::UpdatedValue { value, added: 0, removed: 1 };
+        let action = |operation| describe_action(&operation, Some(&after));
+        assert_eq!(action(Operation::Add(Vec::new())), "added 0 elements to");
+        assert_eq!(action(Operation::Remove(Vec::new())), "removed 1 element from");
+        assert_eq!(action(Operation::Update(Vec::new())), "updated");
+    }
+
+    #[test]
+    fn negative_amount_suggests_decr() {
+        assert_eq!(parse_amount("0"), Ok(0));
+        assert!(parse_amount("-5").is_err_and(|error| error.contains("counter decr")));
     }
 }

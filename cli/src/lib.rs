@@ -144,9 +144,10 @@ pub enum AtollCommand {
     Bucket(bucket::BucketCommand),
     /// Show node health, membership and data movement
     #[command(after_help = "\
-Exits with 5 if a node is unreachable, starting, recovering or read-only, if a node cannot reach
-another node, or if the ring is frozen. Only operators see the Raft leader and whether the ring is
-frozen. To see the processes of a testnet, run `atoll testnet status`.
+Exits with 5 if a node is unreachable, starting, recovering or read-only, if its clock is skewed, if
+it cannot reach another node, or if membership changes are blocked because Raft has no majority or
+no leader. Only operators see the Raft leader and whether membership changes are blocked. To see the
+processes of a testnet, run `atoll testnet status`.
 
 A node or client certificate that expires within 30 days produces a warning but does not affect the
 exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testnet down` and `up`.")]
@@ -172,7 +173,7 @@ exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testne
     Cluster(cluster::ClusterSubcommand),
     /// Manage local test clusters
     Testnet,
-    /// Measure throughput and staleness
+    /// Measure throughput, latency and stale reads
     Bench,
     /// Recommend R and W for a latency and staleness target
     Tune,
@@ -259,7 +260,6 @@ impl<C: Subcommand> Cli<C> {
         }
         let message =
             "--cluster cannot be used with this command, which does not connect to a cluster";
-        Err(CliError::refused(message)
-            .hint("select a testnet with --name, or another cluster by its directory"))
+        Err(CliError::refused(message).hint("omit --cluster"))
     }
 }

@@ -32,6 +32,7 @@ use crate::{
 Examples:
   atoll put cart:7 'two apples'
   atoll put photo - < photo.jpg
+  atoll put flags -- -value                        a value that starts with - must follow --
   atoll put cart:7 'three pears' -w all --timeout 200ms
   atoll put cart:7 'four figs' --strict            fail instead of writing to fallbacks
   atoll put otp:ann 4711 --ttl 5m                  expire after five minutes
@@ -160,11 +161,10 @@ pub fn print_write_result(
     stdio::check_output(description)
 }
 
-/// Formats the value after a write as a line suffix. Sets and maps can be large, so only counts are
-/// shown.
-fn summary(UpdatedValue { value: reading, added, removed }: &UpdatedValue) -> String {
-    match reading {
-        ReadValue::Set(_) | ReadValue::Map(_) => format!(": {added} added, {removed} removed"),
+/// Formats the value after a write as a line suffix. Sets and maps can be large and are omitted.
+fn summary(updated: &UpdatedValue) -> String {
+    match &updated.value {
+        ReadValue::Set(_) | ReadValue::Map(_) => String::new(),
         other => format!(": now {}", crate::reading::single_line(other)),
     }
 }

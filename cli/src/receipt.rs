@@ -116,12 +116,14 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
             let trips = consensus.map_or(0, |consensus| consensus.round_trips);
             let round_trips =
                 if trips == 1 { "1 round trip" } else { &format!("{trips} round trips") };
-            let ballot_text =
-                consensus.map_or_else(String::new, |consensus| ballot(consensus.ballot));
-            format!(
-                "a majority of the {n} owners has it on disk (ballot {ballot_text}, \
-                     {round_trips})"
-            )
+            match consensus {
+                // A key that was never written has neither a value nor a ballot.
+                Some(consensus) if request_class.writes() || consensus.revision > 0 => format!(
+                    "a majority of the {n} owners has it on disk (ballot {}, {round_trips})",
+                    ballot(consensus.ballot)
+                ),
+                _ => format!("a majority of the {n} owners responded ({round_trips})"),
+            }
         }
     };
     if request_class.writes() && durable_needed < needed {

@@ -38,13 +38,13 @@ pub enum RepairCommand {
 #[command(after_help = "\
 Examples:
   atoll repair status
-  atoll repair status --all           include partitions that never needed repair
+  atoll repair status --all           list every partition
   atoll repair status -o json
 
 Counts are since the start of each node. Exits with 5 if a node is unreachable. Requires an operator
 certificate, which testnet profiles include.")]
 pub struct RepairStatusArgs {
-    /// Also list partitions that are in sync and never needed repair
+    /// List every partition, not only those with repaired or pending keys
     #[arg(long)]
     all: bool,
 }
@@ -83,6 +83,9 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A healthy cluster compares every partition within this time.
+const RECENT_MS: u64 = 12_000;
 
 #[derive(Serialize)]
 struct PartitionDocument {
@@ -139,26 +142,11 @@ async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) 
         ?gc_warning: gc_warning.as_ref(),
         partitions: &documents,
     };
-    let is_listed = |entry: &&PartitionDocument| {
-        args.all || format == OutputFormat::Plain || !entry.is_healthy()
-    };
-    let (listed, others): (Vec<_>, Vec<_>) = documents.iter().partition(is_listed);
-    let (unverified_partitions, in_sync): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|entry| entry.is_unverified());
-    let mut footer = Vec::new();
-    if !in_sync.is_empty() {
-        footer.push(format!("{} partitions are in sync and never needed repair", in_sync.len()));
-    }
-    if !unverified_partitions.is_empty() {
-        let recovering_nodes: BTreeSet<&str> =
-            documents.iter().flat_map(|entry| &entry.unverified).map(String::as_str).collect();
-        let recovering_nodes = recovering_nodes.into_iter().collect::<Vec<_>>().join(" and ");
-        footer.push(format!(
-            "{} more partitions are unverified on {recovering_nodes} (see `atoll status`; list \
-             them with --all)",
-            unverified_partitions.len()
-        ));
-    }
+    let lists_all = args.all || format == OutputFormat::Plain;
+    let listed: Vec<_> =
+        documents.iter().filter(|entry| lists_all || entry.has_repairs()).collect();
+    let unreachable_nodes = report.unreachable.keys().map(NodeId::to_string).collect();
+    let mut footer = state_lines(&documents, &unreachable_nodes);
     footer.push(summary_line(lag, keys, backlog));
     footer.extend(gc_warning.clone());
     let footer = footer.join("\n");
@@ -275,7 +263,7 @@ impl RepairSnapshot {
                 Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
                     return Err(repair_error(&RequestError::Failed(failure)));
                 }
-                Err(error) => drop(report.unreachable.insert(*node, error.to_string())),
+                Err(error) => drop(report.unreachable.insert(*node, error.reason())),
             }
         }
         if report.by_node.is_empty() {
@@ -314,7 +302,7 @@ impl RepairSnapshot {
     fn unreachable_messages(&self) -> Vec<String> {
         self.unreachable
             .iter()
-            .map(|(node, reason)| format!("{node} is unreachable ({reason})"))
+            .map(|(node, reason)| format!("{node} is unreachable: {reason}"))
             .collect()
     }
 
@@ -337,18 +325,49 @@ impl RepairSnapshot {
 }
 
 impl PartitionDocument {
-    /// Returns true if the partition never needed repair, and was recently in sync or is waiting
-    /// for an unverified owner.
-    fn is_healthy(&self) -> bool {
-        const RECENT_MS: u64 = 12_000;
-        let is_recently_synced = self.agreed_ms_ago.is_some_and(|ms| ms <= RECENT_MS);
-        self.keys_repaired == 0 && self.backlog == 0 && (is_recently_synced || self.is_unverified())
+    /// Returns true if keys were repaired or are waiting for repair.
+    fn has_repairs(&self) -> bool {
+        self.keys_repaired > 0 || self.backlog > 0
     }
+}
 
-    /// Returns true if an owner's data for this partition is unverified.
-    fn is_unverified(&self) -> bool {
-        !self.unverified.is_empty()
+/// Summarizes the partitions in one line per state.
+fn state_lines(documents: &[PartitionDocument], unreachable: &BTreeSet<String>) -> Vec<String> {
+    const LIST_ALL: &str = "(list with --all)";
+    let (blocked, rest): (Vec<_>, Vec<_>) = documents
+        .iter()
+        .partition(|entry| entry.owners.iter().any(|owner| unreachable.contains(owner)));
+    let (unverified, rest): (Vec<_>, Vec<_>) =
+        rest.into_iter().partition(|entry| !entry.unverified.is_empty());
+    let (in_sync, overdue): (Vec<_>, Vec<_>) =
+        rest.into_iter().partition(|entry| entry.agreed_ms_ago.is_some_and(|ms| ms <= RECENT_MS));
+    let subject = |entries: &[&PartitionDocument], singular, plural| match entries.len() {
+        1 => format!("1 partition {singular}"),
+        count => format!("{count} partitions {plural}"),
+    };
+    let names =
+        |nodes: BTreeSet<&String>| nodes.into_iter().cloned().collect::<Vec<_>>().join(", ");
+    let mut lines = Vec::new();
+    if let Some(oldest) = in_sync.iter().filter_map(|entry| entry.agreed_ms_ago).max() {
+        let (subject, age) = (subject(&in_sync, "was", "were"), seconds(oldest));
+        lines.push(format!("{subject} in sync when last compared (within {age})"));
     }
+    if !blocked.is_empty() {
+        let subject = subject(&blocked, "cannot", "cannot");
+        let verb = if unreachable.len() == 1 { "is" } else { "are" };
+        let nodes = names(unreachable.iter().collect());
+        lines.push(format!("{subject} be compared because {nodes} {verb} unreachable {LIST_ALL}"));
+    }
+    if !unverified.is_empty() {
+        let subject = subject(&unverified, "is", "are");
+        let nodes = names(unverified.iter().flat_map(|entry| &entry.unverified).collect());
+        lines.push(format!("{subject} unverified on {nodes} {LIST_ALL}"));
+    }
+    if !overdue.is_empty() {
+        let (subject, age) = (subject(&overdue, "has", "have"), seconds(RECENT_MS));
+        lines.push(format!("{subject} not been found in sync in the last {age} {LIST_ALL}"));
+    }
+    lines
 }
 
 fn row(entry: &PartitionDocument) -> Vec<String> {
@@ -408,5 +427,42 @@ impl RepairProgress {
         if self.is_drawn {
             eprint!("\r\x1b[2K");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn partition(owner: &str, agreed_ms_ago: Option<u64>) -> PartitionDocument {
+        PartitionDocument {
+            partition: 0,
+            owners: vec!["n1".into(), owner.into()],
+            agreed_ms_ago,
+            keys_repaired: 0,
+            bytes: 0,
+            backlog: 0,
+            unverified: Vec::new(),
+        }
+    }
+
+    /// A partition with an unreachable owner is not in sync, however recently it was compared.
+    #[test]
+    fn partitions_are_summarized_by_state() {
+        let documents = [
+            partition("n2", Some(100)),
+            partition("n2", Some(30_000)),
+            partition("n3", Some(3500)),
+            partition("n3", Some(30_000)),
+            partition("n3", None),
+            PartitionDocument { unverified: vec!["n3".into()], ..partition("n3", Some(100)) },
+        ];
+        let expected = [
+            "1 partition was in sync when last compared (within 4 s)",
+            "2 partitions cannot be compared because n2 is unreachable (list with --all)",
+            "1 partition is unverified on n3 (list with --all)",
+            "2 partitions have not been found in sync in the last 12 s (list with --all)",
+        ];
+        assert_eq!(state_lines(&documents, &["n2".to_owned()].into()), expected);
     }
 }

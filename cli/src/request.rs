@@ -239,10 +239,11 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliErr
                 ),
                 (ConnectCause::Busy, _) => failed.hint("the nodes are running but busy; retry"),
                 (ConnectCause::Refused, _) => {
-                    failed.hint("a node rejected the connection; see `atoll testnet status`")
+                    failed.hint("a node rejected the connection; see its log")
                 }
                 (ConnectCause::NoResponse, _) => failed.hint(format!(
-                    "check that the cluster is running: atoll testnet ls\n  {SEEDS_HINT}"
+                    "check that the nodes are running and that their UDP ports are reachable\n  \
+                     {SEEDS_HINT}"
                 )),
             }
         }
@@ -268,11 +269,11 @@ mod tests {
             let hint = failed.hint.expect("every cause has a hint");
             assert!(hint.contains(expected), "{cause:?}: {hint}");
             assert_eq!(
-                hint.contains("check that the cluster is running"),
+                hint.contains("check that the nodes are running"),
                 cause == ConnectCause::NoResponse
             );
         };
-        check(ConnectCause::NoResponse, "atoll testnet ls");
+        check(ConnectCause::NoResponse, "UDP ports");
         check(ConnectCause::Refused, "rejected the connection");
         check(ConnectCause::Version, "same version");
         check(ConnectCause::Busy, "busy");

@@ -235,7 +235,7 @@ async fn listen(
         );
         let hint = format!(
             "pass --cert FILE --key FILE, or use --{scheme} 127.0.0.1:{} behind a reverse proxy \
-             with TLS; see docs/develop/{scheme}.md",
+             with TLS; see docs/operate/deploy.md#gateways",
             address.port()
         );
         return Err(CliError::refused(message).hint(hint));

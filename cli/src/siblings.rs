@@ -60,12 +60,12 @@ pub async fn siblings(
         receipt::print(RequestClass::Read, &read.receipt, &session.output_options(format));
         return Ok(());
     }
-    reading::print_read_result(
-        "atoll.siblings/v1",
-        &args.key,
-        &read,
-        &session.output_options(format),
-    )
+    let output_options = session.output_options(format);
+    // A deleted key still has a clock. With --verbose, it is printed with the result.
+    if format == OutputFormat::Table && !output_options.verbose {
+        causality::clock_lines(&read).iter().for_each(|line| println!("{line}"));
+    }
+    reading::print_read_result("atoll.siblings/v1", &args.key, &read, &output_options)
 }
 
 /// Replaces the siblings with the value given by `--keep` or `--replace`.

@@ -33,18 +33,14 @@ pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
         .filter(CertificateExpiry::expires_soon)
         .map(|expiry| expiry.client_warning(&profile));
     let headings = [
-        "NODE", "STATE", "ADDRESS", "ZONE", "WEIGHT", "SHARE", "VOTE", "EPOCH", "KEYS", "DISK",
+        "NODE", "STATE", "ADDRESS", "ZONE", "WEIGHT", "SHARE", "RAFT", "EPOCH", "KEYS", "DISK",
         "HINTS", "CORRUPT", "RSS", "UPTIME", "NOTES",
     ];
     let rows = status.nodes.iter().map(|node| row(&status, node));
     let document = status.document(warning.as_deref());
     output::table(format, &document, &headings, rows, &summary(&status));
     if format != OutputFormat::Json {
-        let frozen = status
-            .frozen
-            .as_ref()
-            .map(|reason| format!("{reason}; reads and writes are not affected"));
-        frozen.iter().chain(&warning).for_each(output::warn);
+        status.frozen.iter().chain(&warning).for_each(output::warn);
     }
     match status.is_healthy() && status.frozen.is_none() {
         true => Ok(()),
@@ -54,17 +50,18 @@ pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
 
 fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
     let Member { id, address, zone, weight, state, .. } = &node.member;
+    let liveness = if node.condition() == "starting" { "starting" } else { node.state() };
     let state_label = match state {
-        MemberState::Active => node.state().to_owned(),
-        other => format!("{}, {other}", node.state()),
+        MemberState::Active => liveness.to_owned(),
+        other => format!("{liveness}, {other}"),
     };
-    let vote = match cluster.view.voters().contains(id) {
-        _ if cluster.leader == Some(*id) => "leader",
+    let raft_role = match cluster.view.voters().contains(id) {
+        _ if cluster.leader == Some(*id) && cluster.leader_problem.is_none() => "leader",
         true => "voter",
         false => "-",
     };
     let share = format!("{:.1} %", node.ownership.share * 100.0);
-    let mut row = cells![id, state_label, address, zone, weight, share, vote];
+    let mut row = cells![id, state_label, address, zone, weight, share, raft_role];
     let mut notes: Vec<String> = node.reason.iter().cloned().chain(node.warnings()).collect();
     if !node.cannot_reach.is_empty() {
         let peers: Vec<String> = node.cannot_reach.iter().map(ToString::to_string).collect();
@@ -107,15 +104,20 @@ fn summary(status: &ClusterStatus) -> String {
         ),
     ];
     if let Some(reachable) = status.voters_reachable {
-        let leader = status.leader.map_or("no leader".into(), |node| format!("leader {node}"));
-        lines.push(format!("{leader}, {reachable} of {} voters reachable", view.voters().len()));
+        let leader = match (status.leader, status.leader_problem) {
+            (None, _) => "no Raft leader".to_owned(),
+            (Some(node), None) => format!("Raft leader {node}"),
+            (Some(node), Some(problem)) => format!("Raft leader {node} ({problem})"),
+        };
+        let voters = view.voters().len();
+        lines.push(format!("{leader}, {reachable} of {voters} Raft voters reachable"));
     }
     let (moving, waiting) = (status.moves.moving.len(), status.moves.waiting.len());
     if moving + waiting > 0 {
         lines.push(format!("{moving} partitions moving, {waiting} waiting: atoll ring moves"));
     }
     lines.extend(
-        status.voters_wait.as_ref().map(|reason| format!("voter change pending: {reason}")),
+        status.voters_wait.as_ref().map(|reason| format!("Raft voter change pending: {reason}")),
     );
     let invited = status.invited();
     if !invited.is_empty() {

@@ -184,8 +184,8 @@ struct NodeConfigFile {
     hint_hours_max: Option<u32>,
     /// The duration in days of one full background scan for corruption.
     scrub_days: Option<u32>,
-    /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node rejects
-    /// writes to `lww` buckets.
+    /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
+    /// forwards `lww` writes to other owners.
     clock_bound_ms: Option<u64>,
     /// The number of request threads, 1 to 1024. It overrides `--default-threads` and
     /// `ATOLL_THREADS`.

@@ -217,7 +217,7 @@ impl FromStr for ConsistencyLevel {
     type Err = LevelError;
 
     fn from_str(text: &str) -> Result<Self, LevelError> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "one" => Ok(ConsistencyLevel::Count(1)),
             "two" => Ok(ConsistencyLevel::Count(2)),
             "three" => Ok(ConsistencyLevel::Count(3)),

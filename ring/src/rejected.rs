@@ -33,7 +33,7 @@ pub enum Rejected {
         moves: usize,
     },
     /// The node is not a member.
-    #[error("{node} is not a member of the cluster; see `atoll status`")]
+    #[error("{node} is not a member of the cluster")]
     NoMember {
         /// The node.
         node: NodeId,
@@ -138,8 +138,8 @@ pub enum Rejected {
     },
     /// Too many or too few replicas.
     #[error(
-        "cannot use {replicas} replicas: the count must be from {min} (required by buckets) to \
-         {max}; adding nodes (`atoll cluster invite`) allows up to {REPLICAS_MAX}"
+        "cannot use {replicas} replicas: the count must be at least {min} (the N of the default \
+         bucket) and at most {max} (one per node, up to {REPLICAS_MAX})"
     )]
     Replicas {
         /// The requested replica count.

@@ -52,7 +52,7 @@ impl TestnetNodeState {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            TestnetNodeState::Ready => "ready",
+            TestnetNodeState::Ready => "up",
             TestnetNodeState::Starting => "starting",
             TestnetNodeState::Paused => "paused",
             TestnetNodeState::Stopped => "stopped",

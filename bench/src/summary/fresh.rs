@@ -33,7 +33,7 @@ fn prediction(expected: &Prediction) -> String {
         }
         (None, None) => return format!("predicted ({source}): {latencies}"),
         (None, Some(immediate)) => {
-            let three_nines = after.iter().find(|it| it.fresh >= 0.999);
+            let three_nines = after.iter().find(|it| it.fresh >= 0.999).filter(|it| it.t_us > 0);
             let from =
                 three_nines.map_or(String::new(), |it| format!(", 99.9 % after {}", time(it.t_us)));
             format!(
@@ -165,6 +165,8 @@ mod tests {
             "predicted (measured by 3 nodes): read p99 1.2 ms, write p99 7.0 ms; 90.00 % of reads \
              fresh immediately, 99.9 % after 2.0 ms; use --probe to measure"
         );
+        expected.after = vec![at(0, 1.0)];
+        assert!(prediction(&expected).ends_with("fresh immediately; use --probe to measure"));
         expected.rms_error_points = Some(0.72);
         assert!(prediction(&expected).ends_with("freshness 0.7 percentage points"));
     }

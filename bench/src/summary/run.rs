@@ -375,10 +375,10 @@ fn siblings(reads_by_values: &BTreeMap<u64, u64>) -> String {
 /// Describes the session guarantees. Omits the read guarantees if none was checked, and the write
 /// guarantees unless one was violated.
 fn sessions(stats: &Sessions) -> impl Iterator<Item = String> {
-    let describe = |label, violations: Violations| match violations.checked {
-        0 => "not exercised".to_owned(),
+    let describe = |operations, guarantee, violations: Violations| match violations.checked {
+        0 => format!("{guarantee} was not exercised"),
         checked => format!(
-            "violated by {} of {} {label} ({} %)",
+            "{} of {} {operations} ({} %) violated {guarantee}",
             grouped(violations.violated),
             grouped(checked),
             percent(violations.violated as f64 / checked as f64),
@@ -387,20 +387,19 @@ fn sessions(stats: &Sessions) -> impl Iterator<Item = String> {
     let Sessions { count, keys_remembered: _, read_your_writes, monotonic_reads, .. } = *stats;
     let reads = (read_your_writes.checked + monotonic_reads.checked > 0).then(|| {
         format!(
-            "{} sessions: read your writes {}, monotonic reads {}",
+            "{} sessions: {}, {}",
             grouped(count.into()),
-            describe("reads", read_your_writes),
-            describe("reads", monotonic_reads),
+            describe("reads", "read-your-writes", read_your_writes),
+            describe("reads", "monotonic reads", monotonic_reads),
         )
     });
     let Sessions { monotonic_writes, writes_follow_reads, .. } = *stats;
     let writes = (monotonic_writes.violated + writes_follow_reads.violated > 0).then(|| {
         format!(
-            "{} sessions: monotonic writes {}, writes follow reads {}; values that were not \
-             superseded remain as siblings",
+            "{} sessions: {}, {}; values that were not superseded remain as siblings",
             grouped(count.into()),
-            describe("writes", monotonic_writes),
-            describe("writes", writes_follow_reads),
+            describe("writes", "monotonic writes", monotonic_writes),
+            describe("writes", "writes-follow-reads", writes_follow_reads),
         )
     });
     reads.into_iter().chain(writes)
@@ -531,8 +530,16 @@ fn resources(report: &BenchReport) -> Vec<SummaryBlock> {
             node.hints.to_string(),
         ]
     });
-    let headings =
-        ["", "CPU µs per op", "cores", "reads", "writes", "hedges", "read repairs", "hints added"];
+    let headings = [
+        "",
+        "CPU µs per op",
+        "cores",
+        "reads",
+        "writes",
+        "hedged reads",
+        "read repairs",
+        "hints added",
+    ];
     let table = SummaryBlock::Details(SummaryTable::new(headings, rows.collect()));
     lines.into_iter().map(SummaryBlock::Text).chain([table]).collect()
 }
@@ -549,7 +556,7 @@ fn nodes(usage: &NodesUsage) -> Vec<String> {
     let sum = |count: fn(&NodeUse) -> u64| usage.each.iter().map(count).sum::<u64>();
     let hints: i64 = usage.each.iter().map(|node| node.hints).sum();
     let done: Vec<String> = [
-        (sum(|node| node.hedges), "hedges"),
+        (sum(|node| node.hedges), "speculative (hedged) reads"),
         (sum(|node| node.repaired), "read repairs"),
         (hints.unsigned_abs(), if hints < 0 { "fewer hints stored" } else { "more hints stored" }),
         (sum(|node| node.hints_refused), "hints refused"),

@@ -86,7 +86,7 @@ pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<Nod
         line.push_str(&format!(", waiting for {}", names.join(", ")));
     }
     if let Some(reason) = frozen(reports) {
-        line.push_str(&format!(" (frozen: {reason})"));
+        line.push_str(&format!(" (blocked: {reason})"));
     }
     line
 }

@@ -340,8 +340,9 @@ fn node_error(node: NodeId, error: &RequestError) -> CliError {
     if is_refused {
         return failed;
     }
-    let message = format!("cannot back up {node}: {}\n  no backup was made", failed.message);
     let is_down = matches!(error, RequestError::Unreachable { .. } | RequestError::TimedOut { .. });
+    let reason = if is_down { error.reason() } else { failed.message };
+    let message = format!("cannot back up {node}: {reason}\n  no backup was made");
     match is_down {
         true => CliError::new(failed.exit, message).hint(format!(
             "start {node}, or exclude it with --without {node}; the other nodes have replicas of \

@@ -94,7 +94,8 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) ->
                 .hint("to add an already registered node, omit --listen and --dir"))
         }
         (Some(node), None, None) => {
-            args.options.apply(TopologyChange::Join { node }, cluster, format).await
+            let joined = args.options.apply(TopologyChange::Join { node }, cluster, format).await;
+            joined.map_err(|error| explain_unregistered(node, error))
         }
         (None, Some(listen), Some(dir)) => {
             let file = JoinFile::load(path).map_err(|error| join_file_error(&error))?;
@@ -106,6 +107,17 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) ->
         )
         .hint(format!("atoll cluster join {} --listen IP:PORT --dir DIR", args.target))),
     }
+}
+
+/// Replaces the rejection of an unknown node, because not being a member is the reason to join.
+fn explain_unregistered(node: NodeId, error: CliError) -> CliError {
+    if !error.message.contains(&atoll_ring::Rejected::NoMember { node }.to_string()) {
+        return error;
+    }
+    CliError::unchanged(format!("{node} is not registered")).hint(
+        "run `atoll cluster invite --out FILE` and then, on the new host, `atoll cluster join \
+         FILE`",
+    )
 }
 
 async fn from_file(

@@ -144,7 +144,7 @@ async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<()
         reports.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
     match frozen(&responses) {
         Some(reason) => {
-            eprintln!("{}", frozen_message(&view, reason));
+            eprintln!("{}", frozen_message(reason));
             Ok(())
         }
         None if responses.is_empty() => Ok(()),

@@ -75,7 +75,7 @@ pub async fn run(
         MapCommand::Get(args) => return super::read(args, Kind::Map, cluster, format).await,
     };
     let operation = operation(args.changes, args.remove).map_err(CliError::refused)?;
-    super::change(&args.key, operation, "updated", &args.request_flags, cluster, format).await
+    super::change(&args.key, operation, &args.request_flags, cluster, format).await
 }
 
 /// Combines the updates and removals into one operation.

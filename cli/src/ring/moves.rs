@@ -114,7 +114,7 @@ fn summary_line(document: &MovesDocument) -> String {
         line.push_str(&format!("; {} did not respond", unreachable.join(", ")));
     }
     if let Some(reason) = &document.frozen {
-        line.push_str(&format!("; frozen: {reason}"));
+        line.push_str(&format!("; blocked: {reason}"));
     }
     line
 }

@@ -51,9 +51,9 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
     assert!(testnet.log(2).contains("corrupt"), "{}", testnet.log(2));
     testnet.until_ok(&["repair", "status"]);
 
-    let cut = json(&["testnet", "fault", "add", "truncate-journal", "n2", "2000"]);
-    let journal = &cut["journals"][0];
-    let bytes = |name: &str| journal[name].as_u64().expect("a number");
+    let cut = json(&["testnet", "fault", "add", "truncate-wal", "n2", "2000"]);
+    let wal = &cut["wals"][0];
+    let bytes = |name: &str| wal[name].as_u64().expect("a number");
     assert_eq!(bytes("bytes_before") - bytes("bytes_after"), 2000, "{cut}");
     testnet.ok(&["testnet", "start", "n2"]);
     assert!(testnet.log(2).contains("has lost its newest commits"), "{}", testnet.log(2));
@@ -67,7 +67,7 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("at most"), "{refused:?}");
     testnet.ok(&["testnet", "fault", "add", "wipe", "n3"]);
-    for command in ["corrupt", "truncate-journal"] {
+    for command in ["corrupt", "truncate-wal"] {
         let refused = testnet.run(&["testnet", "fault", "add", command, "n3"]);
         assert_eq!(refused.code, 2, "{refused:?}");
         assert!(refused.stderr.contains("no data"), "{refused:?}");

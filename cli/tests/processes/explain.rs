@@ -64,9 +64,14 @@ fn explanation_matches_the_receipt_and_trace() {
     assert_eq!(explanation["may_fail"]["read"], 0, "{explanation}");
     let refused = testnet.run(&["put", "k", "w", "--strict", "-w", "all", "--via", owners[0]]);
     assert_eq!(refused.code, 6, "{}", refused.stderr);
-    let named = format!("{} is down", owners[2]);
+    let named = format!("{} cannot reach {}", owners[0], owners[2]);
     assert!(refused.stderr.contains(&named), "{}", refused.stderr);
     assert!(refused.stderr.contains("the write was not applied"), "{}", refused.stderr);
+
+    let blocking = ["get", "k", "-r", "1", "--strict", "--repair", "blocking", "--via", owners[0]];
+    let refused = testnet.run(&blocking);
+    assert!(refused.stderr.contains(&named), "{}", refused.stderr);
+    assert!(refused.stderr.contains("use -r 2, or omit --repair blocking"), "{}", refused.stderr);
 
     let refused = testnet.run(&["explain", "k", "-r", "4"]);
     assert_eq!(refused.code, 2, "{}", refused.stderr);

@@ -183,6 +183,14 @@ fn node_with_full_disk_is_read_only_until_space_is_freed() {
     let output = testnet.run(&["put", "m", "v"]);
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stderr.contains("read-only: free space"), "{output:?}");
+    testnet.until_output(&["explain", "m"], |output| {
+        output.stdout.contains("unavailable: too many nodes are read-only")
+    });
+    let gateway = crate::http::HttpTestClient::for_testnet(&testnet);
+    crate::testnet::until("the gateway is ready but reports that writes have no majority", || {
+        gateway.metric("atoll_partitions_without_write_majority") == Some(1024)
+            && gateway.status_code("/readyz") == 200
+    });
 
     (1..=3).for_each(free_disk);
     testnet.until_output(&["status"], |output| output.code == 0);

@@ -249,6 +249,10 @@ fn ring_is_frozen_without_a_voter_majority_and_resumes_with_one() {
         output.code == 5
             && document["frozen"].as_str().is_some_and(|reason| reason.contains("1 of 3"))
     });
+    let table = testnet.run(&["status"]);
+    assert!(table.stdout.contains("64 of 64 partitions have no quorum"), "{table:?}");
+    let warning = "membership changes are blocked: only 1 of 3 Raft voters (n1) is reachable";
+    assert!(table.stderr.contains(warning) && !table.stderr.contains("writes"), "{table:?}");
     assert!(testnet.ok(&["get", "k", "-r", "1"]).contains("before"));
     testnet.ok(&["put", "k", "meanwhile", "-w", "1"]);
     let refused = testnet.run(&["cluster", "alter", "n1", "--zone", "z9", "--yes"]);

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::testnet::{ProcessTestnet, until};
 
 /// The address of a testnet's HTTP gateway and a token for it.
-struct HttpTestClient {
+pub struct HttpTestClient {
     address: String,
     token: String,
 }
@@ -594,7 +594,7 @@ fn console_link_is_exchanged_once_for_a_session_cookie() {
 }
 
 impl HttpTestClient {
-    fn for_testnet(testnet: &ProcessTestnet) -> HttpTestClient {
+    pub fn for_testnet(testnet: &ProcessTestnet) -> HttpTestClient {
         let env: Value = serde_json::from_str(&testnet.ok(&["testnet", "env", "-o", "json"]))
             .expect("a document");
         let curl = std::fs::read_to_string(env["curl"].as_str().expect("a file"))
@@ -613,6 +613,18 @@ impl HttpTestClient {
 
     fn get(&self, path: &str) -> HttpResponse {
         self.request("GET", path, &[], b"")
+    }
+
+    /// Returns the status code of a GET request.
+    pub fn status_code(&self, path: &str) -> u16 {
+        self.get(path).status
+    }
+
+    /// Returns the value of a metric of n1, or `None` if the node did not respond.
+    pub fn metric(&self, name: &str) -> Option<u64> {
+        let text = String::from_utf8(self.get("/metrics").assert_status(200).body).expect("text");
+        let prefix = format!("{name}{{node=\"n1\"}} ");
+        text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 
     /// Returns a client with a new read-only token.

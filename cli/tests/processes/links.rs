@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 
-use crate::testnet::{CommandOutput, ProcessTestnet, until};
+use crate::{
+    http::HttpTestClient,
+    testnet::{CommandOutput, ProcessTestnet, until},
+};
 
 /// The partition is in effect when the command returns, is listed by `fault ls` and survives a node
 /// restart.
@@ -36,10 +39,12 @@ fn minority_rejects_strict_writes_until_the_partition_heals() {
 }
 
 /// An isolated coordinator cannot reach a quorum, so the client must retry through another node.
-/// One request in three starts at the isolated one.
+/// One request in three starts at the isolated one. The gateway is ready until no two nodes are
+/// connected, although all of them still respond to it.
 #[test]
 fn client_avoids_an_isolated_coordinator() {
     let testnet = ProcessTestnet::up_with_faults(3, 31_600);
+    let gateway = HttpTestClient::for_testnet(&testnet);
     testnet.ok(&["testnet", "fault", "add", "partition", "n1"]);
     let via_n1 = ["put", "k", "v", "--blind", "--strict", "--via", "n1"];
     until("n1 detects that it is isolated", || testnet.run(&via_n1).code == 6);
@@ -48,6 +53,15 @@ fn client_avoids_an_isolated_coordinator() {
         testnet.ok(&["put", &key, "v", "--blind", "--strict"]);
         testnet.ok(&["get", &key, "--strict"]);
     }
+
+    let paths = ["/readyz", "/readyz?node=n1", "/readyz?node=n2"];
+    let readiness = || paths.map(|path| gateway.status_code(path));
+    until("only n1 is not ready", || readiness() == [200, 503, 200]);
+    testnet.ok(&["testnet", "fault", "add", "partition", "n1", "n2", "n3"]);
+    until("the cluster is not ready", || readiness() == [503; 3]);
+    until("the metric counts every partition", || {
+        gateway.metric("atoll_partitions_without_majority") == Some(1024)
+    });
 }
 
 /// A fault on a stopped node takes effect when the node starts, and survives a wipe of its data.

@@ -40,12 +40,12 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
 
     let is_clock_skewed = || {
         let output = testnet.run(&["status"]).stdout;
-        output.contains("rejecting time-dependent writes: its clock is 36")
+        output.contains("forwarding `lww` writes to other owners: its clock is 36")
             && output.contains("behind")
     };
     assert!(!is_clock_skewed());
     inject(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
-    until("n1 rejects time-dependent writes", is_clock_skewed);
+    until("n1 forwards `lww` writes", is_clock_skewed);
     testnet.ok(&put_to_all); // other writes do not depend on the clock
     testnet.ok(&["testnet", "restart", "n1"]);
     until("the clock fault survives a restart", is_clock_skewed);

@@ -53,6 +53,7 @@ fn each_database_supports_the_commands_of_its_bucket_kind() {
     gateway.client().check(&[
         ("SETNX k v", "-ERR ATOLL SETNX requires a strong bucket: SELECT 1 to use the strong…"),
         ("SET k v NX", "-ERR ATOLL SET NX requires a strong bucket…"),
+        ("EVAL x 0", "-ERR ATOLL EVAL supports only the standard lock scripts, not Lua…"),
         ("MULTI", "-ERR ATOLL MULTI requires a strong bucket…"),
         ("SET k v", "-ERR ATOLL MULTI was rejected…"),
         ("EXEC", "-EXECABORT…"),

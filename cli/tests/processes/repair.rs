@@ -39,11 +39,14 @@ fn repair_converges_owners_and_reports_its_status() {
     assert!((20..=120).contains(&repaired), "{repaired}");
     let table = testnet.ok(&["repair", "status"]);
     assert!(table.contains("every partition compared within"), "{table}");
-    assert!(table.contains("partitions are in sync and never needed repair"), "{table}");
+    assert!(table.contains("partitions were in sync when last compared"), "{table}");
 
     testnet.ok(&["testnet", "kill", "n3"]);
     let degraded = testnet.run(&["repair", "run", &partition, "--timeout", "2s"]);
     assert_eq!(degraded.code, 5, "{degraded:?}");
     assert!(degraded.stderr.contains("n3"), "{degraded:?}");
-    assert_eq!(testnet.run(&["repair", "status"]).code, 5);
+    let status = testnet.run(&["repair", "status"]);
+    assert_eq!(status.code, 5, "{status:?}");
+    let blocked = "1024 partitions cannot be compared because n3 is unreachable";
+    assert!(status.stdout.contains(blocked) && !status.stdout.contains("in sync"), "{status:?}");
 }

@@ -27,9 +27,9 @@ fn status_shows_the_state_of_each_node() {
             panic!("{row:?}");
         };
         let expected =
-            [&format!("n{number}"), "● ready", &format!("127.0.0.1:{}", 13_100 + number - 1), "z1"];
+            [&format!("n{number}"), "● up", &format!("127.0.0.1:{}", 13_100 + number - 1), "z1"];
         assert_eq!([node, state, address, zone], expected);
-        assert_eq!([ring, hints, epoch], ["33.3", "0", "1"], "three nodes own equal shares");
+        assert_eq!([ring, hints, epoch], ["33.3 %", "0", "1"], "three nodes own equal shares");
         assert!(!net.contains("cut"), "{net}"); // a busy machine may show slow links
     }
 
@@ -39,7 +39,7 @@ fn status_shows_the_state_of_each_node() {
     assert_eq!(output.code, 5, "{output:?}");
     let rows = cells(&output.stdout);
     let states: Vec<&str> = rows.iter().map(|row| row[1].as_str()).collect();
-    assert_eq!(states, ["● ready", "✗ dead", "‖ paused"]);
+    assert_eq!(states, ["● up", "✗ dead", "‖ paused"]);
     assert!(
         !rows[0][8].contains("cut"),
         "dead and paused nodes must not be reported as cut off: {}",

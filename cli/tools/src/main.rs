@@ -32,7 +32,7 @@ enum ToolsCommand {
     /// Manage local test clusters and inject faults
     #[command(subcommand)]
     Testnet(TestnetCommand),
-    /// Measure throughput and staleness
+    /// Measure throughput, latency and stale reads
     #[command(subcommand)]
     Bench(BenchCommand),
     /// Recommend R and W for a latency and staleness target
@@ -59,7 +59,8 @@ async fn run(cli: Cli<ToolsCommand>) -> exit::CliResult<()> {
     if let ToolsCommand::Testnet(command) = &cli.command
         && !matches!(command, TestnetCommand::Check(_))
     {
-        cli.reject_cluster()?;
+        cli.reject_cluster()
+            .map_err(|error| error.hint("omit --cluster; to select a testnet, use --name"))?;
     }
     let Cli { output, cluster, command, .. } = cli;
     let cluster = cluster.as_deref();

@@ -91,7 +91,9 @@ fn settings_page_is_current() {
 fn errors_page_is_current() {
     let meanings = documented_items("node/wire/src/failure.rs", "codes! {");
     assert_eq!(meanings.len(), ErrorCode::ALL.len());
-    let errors = ErrorCode::ALL.iter().zip(meanings).map(|(&code, (_, meaning))| {
+    let mut codes: Vec<_> = ErrorCode::ALL.iter().zip(meanings).collect();
+    codes.sort_by_key(|(code, _)| code.number());
+    let errors = codes.into_iter().map(|(&code, (_, meaning))| {
         let error = RequestError::Failed(Box::new(Failure::refused(code, "")));
         let exit = failure(RequestClass::Write, &error).exit as u8;
         let status = status_for_code(code).as_u16();

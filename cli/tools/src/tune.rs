@@ -143,7 +143,7 @@ async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> Cl
     }
     match format {
         OutputFormat::Json => output::json(&report),
-        OutputFormat::Plain => print_settings(&report, format),
+        OutputFormat::Plain => print_settings(args, &report, format),
         OutputFormat::Table => print_report(args, &report),
     }
     match report.best {
@@ -292,7 +292,7 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
         }
     }
     println!("based on recent measurements from {reporting_nodes} nodes\n");
-    print_settings(report, OutputFormat::Table);
+    print_settings(args, report, OutputFormat::Table);
     if let Some(best) = best {
         let QuorumCandidateRow { r, w, .. } = best;
         match applied {
@@ -305,17 +305,11 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
     }
 }
 
-fn print_settings(report: &TuneReport, format: OutputFormat) {
-    let headings = [
-        "r",
-        "w",
-        "fresh in time %",
-        "target met after ms",
-        "read p99",
-        "write p99",
-        "may fail",
-        "",
-    ];
+fn print_settings(args: &TuneArgs, report: &TuneReport, format: OutputFormat) {
+    let fresh_within = format!("% fresh within {}", humantime::format_duration(args.within));
+    let fresh_after = format!("{} % fresh after ms", percent(args.fresh));
+    let headings =
+        ["r", "w", &fresh_within, &fresh_after, "read p99", "write p99", "failures tolerated", ""];
     let cells = |row: &QuorumCandidateRow| {
         vec![
             row.r.to_string(),

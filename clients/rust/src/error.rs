@@ -4,6 +4,7 @@ use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::QuorumError;
+use atoll_transport::{CallError, peers::NOT_CONNECTED_YET};
 use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::ResolveBucketError};
 
 use crate::ProfileError;
@@ -95,7 +96,7 @@ pub enum RequestError {
     },
     /// The coordinator did not reply in time. A write may have been applied, or may still be
     /// applied.
-    #[error("{node} did not answer within {ms} ms")]
+    #[error("{node} did not respond within {ms} ms")]
     TimedOut {
         /// The coordinator.
         node: String,
@@ -135,6 +136,16 @@ impl RequestError {
         match self {
             RequestError::Failed(failure) => Some(failure.code),
             _ => None,
+        }
+    }
+
+    /// Describes a failed request to a single node without naming the node.
+    pub fn reason(&self) -> String {
+        match self {
+            RequestError::Unreachable { tried } if tried.len() == 1 => tried[0].1.clone(),
+            RequestError::TimedOut { ms, .. } => format!("{NO_RESPONSE} within {ms} ms"),
+            RequestError::Lost { reason, .. } => format!("connection lost: {reason}"),
+            other => other.to_string(),
         }
     }
 
@@ -201,6 +212,17 @@ impl RequestError {
     }
 }
 
+pub(crate) const NO_RESPONSE: &str = "no response";
+
+/// Describes why a call to a node failed. While the first connection attempt is in progress, a node
+/// that is down cannot be distinguished from a busy one, so both get the same reason.
+pub(crate) fn attempt_reason(error: &CallError) -> String {
+    match error {
+        CallError::Down(reason) if reason == NOT_CONNECTED_YET => NO_RESPONSE.into(),
+        other => other.to_string(),
+    }
+}
+
 /// Formats failed attempts, grouping the nodes that failed for the same reason.
 struct AttemptList<'a>(&'a [(String, String)]);
 
@@ -217,5 +239,25 @@ impl fmt::Display for AttemptList<'_> {
             write!(f, "{}{} ({reason})", if index == 0 { "" } else { ", " }, nodes.join(", "))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_does_not_repeat_the_node_name() {
+        let node = || "n2".to_owned();
+        let down = |reason: &str| RequestError::Unreachable {
+            tried: vec![(node(), attempt_reason(&CallError::Down(reason.into())))],
+        };
+        assert_eq!(down(NOT_CONNECTED_YET).to_string(), "cannot reach n2 (no response)");
+        assert_eq!(down(NOT_CONNECTED_YET).reason(), "no response");
+        assert_eq!(down("closed locally").reason(), "closed locally");
+        let timed_out = RequestError::TimedOut { node: node(), ms: 1000 };
+        assert_eq!(timed_out.reason(), "no response within 1000 ms");
+        let lost = RequestError::Lost { node: node(), reason: "reset".into() };
+        assert_eq!(lost.reason(), "connection lost: reset");
     }
 }

@@ -15,7 +15,11 @@ use atoll_wire::{Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role,
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::{Client, Options, RequestError, buckets::ResolvedBucket};
+use crate::{
+    Client, Options, RequestError,
+    buckets::ResolvedBucket,
+    error::{NO_RESPONSE, attempt_reason},
+};
 
 /// A reply and its metadata.
 pub(crate) struct NodeResponse {
@@ -144,7 +148,7 @@ impl Client {
             let link = match self.peers.link(node) {
                 Ok(link) => link,
                 Err(error) => {
-                    tried.push((node.to_string(), error.to_string()));
+                    tried.push((node.to_string(), attempt_reason(&error)));
                     continue;
                 }
             };
@@ -161,7 +165,7 @@ impl Client {
             if answer.is_err() && may_retry {
                 self.suspect(node);
                 if self.retries.try_withdraw() {
-                    tried.push((node.to_string(), "no answer".into()));
+                    tried.push((node.to_string(), NO_RESPONSE.into()));
                     continue;
                 }
                 // Other nodes timed out too and the retry budget is exhausted, so keep waiting for
@@ -220,7 +224,7 @@ impl Client {
                 Ok(Err(error))
                     if error.not_sent() || (repeatable && self.retries.try_withdraw()) =>
                 {
-                    tried.push((node.to_string(), error.to_string()));
+                    tried.push((node.to_string(), attempt_reason(&error)));
                 }
                 Ok(Err(error)) => {
                     let reason = match error {
@@ -292,7 +296,7 @@ impl Client {
         rest = self.peers.up(&rest);
         for node in all.iter().filter(|node| !first.contains(node) && !rest.contains(node)) {
             if let Err(error) = self.peers.link(*node) {
-                tried.push((node.to_string(), error.to_string()));
+                tried.push((node.to_string(), attempt_reason(&error)));
             }
         }
         // A strong key is written by its first available owner; any other node would only forward

@@ -16,7 +16,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Some partitions have lost the majority of their replicas"
-          remedy: "Restart the nodes that `atoll status` reports as unreachable."
+          remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
+      - alert: AtollNoWriteMajority
+        expr: max without (node) (atoll_partitions_without_write_majority) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Some partitions have no majority of writable replicas"
+          remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
       - alert: AtollNodeReadOnly
         expr: atoll_writable == 0
         for: 1m
@@ -39,14 +46,21 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} has had undelivered hints for more than 10 minutes"
-          remedy: "Restart the nodes that `atoll status` reports as unreachable."
+          remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
+      - alert: AtollNoWriteMajority
+        expr: max without (node) (atoll_partitions_without_write_majority) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Some partitions have no majority of writable replicas"
+          remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
       - alert: AtollAntiEntropyLagging
         expr: atoll_compared_age_seconds > 300
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "Anti-entropy on {{ $labels.node }} is more than 5 minutes behind"
-          remedy: "Run `atoll repair status` to list the affected partitions."
+          remedy: "Run `atoll repair status --all` to list the affected partitions."
       - alert: AtollUnverifiedData
         expr: atoll_unverified_partitions + atoll_unverified_keys + atoll_quarantined_ranges > 0
         for: 15m

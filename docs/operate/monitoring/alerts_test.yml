@@ -31,7 +31,22 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "Some partitions have lost the majority of their replicas"
-              remedy: "Restart the nodes that `atoll status` reports as unreachable."
+              remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
+  - interval: 1m
+    input_series:
+      - series: 'atoll_partitions_without_write_majority{node="n3"}'
+        values: '0 12x5'
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: AtollNoWriteMajority
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: AtollNoWriteMajority
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "Some partitions have no majority of writable replicas"
+              remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
   - interval: 1m
     input_series:
       - series: 'atoll_writable{node="n3"}'
@@ -78,7 +93,22 @@ tests:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
               summary: "n3 has had undelivered hints for more than 10 minutes"
-              remedy: "Restart the nodes that `atoll status` reports as unreachable."
+              remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
+  - interval: 1m
+    input_series:
+      - series: 'atoll_partitions_without_write_majority{node="n3"}'
+        values: '0 12x5'
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: AtollNoWriteMajority
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: AtollNoWriteMajority
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "Some partitions have no majority of writable replicas"
+              remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
   - interval: 1m
     input_series:
       - series: 'atoll_compared_age_seconds{node="n3"}'
@@ -93,7 +123,7 @@ tests:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
               summary: "Anti-entropy on n3 is more than 5 minutes behind"
-              remedy: "Run `atoll repair status` to list the affected partitions."
+              remedy: "Run `atoll repair status --all` to list the affected partitions."
   - interval: 1m
     input_series:
       - series: 'atoll_unverified_partitions{node="n3"}'

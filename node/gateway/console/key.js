@@ -4,7 +4,7 @@
 import { fetchJson, joinPath, keyUrl } from "./api.js";
 import { html, setAttributes, setText } from "./dom.js";
 import { formatAge } from "./format.js";
-import { dotActor, formatVersions, vectorClockTable, versionName } from "./vector-clock.js";
+import { dotActor, formatOtherSiblings, siblingNumber, vectorClockTable } from "./vector-clock.js";
 
 const DEFAULT_BUCKET = "default";
 const LISTED_KEYS_MAX = 60;
@@ -47,15 +47,19 @@ export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
     html("section", { class: "key-section" }, html("h2", "Keys in this bucket"), keyList),
   );
 
-  function render(heading, description, valueCards = [], clockTable = null) {
+  function render(heading, description, valueCards = [], read = {}) {
+    const clockTable = vectorClockTable(read);
     setText(title, heading);
     setText(subtitle, description);
     cards.replaceChildren(...valueCards);
     clock.hidden = !clockTable;
     if (!clockTable) return;
     const explanation =
-      "The writes that this read has seen, by the node that coordinated them. A write that sends " +
-      "this clock as its context replaces the current versions.";
+      "The sequence numbers (not timestamps) of the writes that this read has seen, by the node " +
+      "that coordinated them." +
+      (read.values?.length
+        ? " A write that sends this clock as its context replaces the current versions."
+        : "");
     clock.replaceChildren(
       html("h2", "Vector clock"),
       html("p", { class: "muted" }, explanation),
@@ -77,7 +81,7 @@ export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
       const valueCards = read.values?.map((_, index) => versionCard(read, index)) ?? [
         html("article", html("pre", { tabindex: 0 }, formatValue(read))),
       ];
-      render(...describe(read), valueCards, vectorClockTable(read));
+      render(...describe(read), valueCards, read);
     } catch (problem) {
       renderError(problem);
     }
@@ -85,7 +89,6 @@ export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
 
   function versionCard({ values, context }, index) {
     const { text, base64, dot, written } = values[index];
-    const concurrent = values.map((_, other) => versionName(other)).toSpliced(index, 1);
     const keep = async (event) => {
       setAttributes(event.target, { disabled: true });
       try {
@@ -100,14 +103,14 @@ export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
         renderError(problem);
       }
     };
-    const hasSiblings = concurrent.length > 0;
+    const hasSiblings = values.length > 1;
+    const concurrent = `concurrent with ${formatOtherSiblings(index, values.length)}`;
     return html(
       "article",
       html(
         "h2",
-        `Version ${versionName(index)}`,
-        hasSiblings &&
-          html("span", { class: "concurrent" }, `concurrent with ${formatVersions(concurrent)}`),
+        hasSiblings ? `Sibling ${siblingNumber(index)}` : "Current value",
+        hasSiblings && html("span", { class: "concurrent" }, concurrent),
       ),
       html("pre", { tabindex: 0 }, text ?? `${atob(base64).length} bytes: ${base64}`),
       html(
@@ -145,13 +148,21 @@ export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
 }
 
 /** Returns the heading and the description for a read. */
-function describe({ key, kind, values, revision }) {
+function describe({ key, kind, values, revision, vector_clock: clock }) {
   if (kind === "strong") {
     return [key, `This is a strong key at revision ${revision}. Its writes are linearizable.`];
   }
-  if (!values) return [key, `This key is a ${kind}. Concurrent updates are merged automatically.`];
+  if (!values) {
+    const type = kind === "max" ? "max register" : kind;
+    return [key, `This key is a ${type}. Concurrent updates are merged automatically.`];
+  }
   if (!values.length) {
-    return [`${key} has no value`, "The key was never written, was deleted, or has expired."];
+    return [
+      `${key} has no value`,
+      clock?.length
+        ? "The key was deleted or has expired."
+        : "The key was never written, or was deleted and garbage-collected.",
+    ];
   }
   if (values.length > 1) {
     return [

@@ -6,7 +6,7 @@
 import { CLIENT } from "./animation.js";
 import { capitalize, formatCount, formatList, formatMs } from "./format.js";
 import { nodesRead, nodesWritten, valuesText } from "./replicas.js";
-import { versionName } from "./vector-clock.js";
+import { siblingNumber } from "./vector-clock.js";
 
 const isOrAre = (items) => (items.length > 1 ? "are" : "is");
 
@@ -124,12 +124,12 @@ export function describeRead({ values, receipt }, { replicas, isolated, consiste
     };
   }
   if (values.length > 1) {
-    const versions = values.map((value, index) => `${versionName(index)} (${valuesText([value])})`);
+    const siblings = values.map((value, at) => `${siblingNumber(at)} (${valuesText([value])})`);
     return {
       outcome: "siblings",
       title: `Read ${values.length} concurrent versions`,
       details: [
-        `Versions ${formatList(versions)} are siblings: none of these writes had seen the ` +
+        `Siblings ${formatList(siblings)} are concurrent: none of these writes had seen the ` +
           "others. The next put replaces them all.",
       ],
     };

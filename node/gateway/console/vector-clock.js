@@ -4,9 +4,10 @@
 import { html, scrollRegion } from "./dom.js";
 import { formatCount, formatList } from "./format.js";
 
-/** Returns the name of the sibling at this position in a read: A to Z, then numbers. */
-export const versionName = (index) =>
-  index < 26 ? String.fromCharCode(65 + index) : `${index + 1}`;
+const LISTED_SIBLINGS_MAX = 3;
+
+/** Returns the number of the sibling at this position in a read, as in `atoll siblings`. */
+export const siblingNumber = (index) => `${index + 1}`;
 
 /** Returns the actor of a dot such as `n2.0.17`. */
 export function dotActor(dot) {
@@ -14,9 +15,12 @@ export function dotActor(dot) {
   return { node, incarnation: Number(incarnation) };
 }
 
-/** Returns `version A` or `versions A and B`. */
-export const formatVersions = (names) =>
-  `version${names.length > 1 ? "s" : ""} ${formatList(names)}`;
+/** Describes the other siblings of a read: `siblings 1 and 3`, or `the 63 other siblings`. */
+export function formatOtherSiblings(index, count) {
+  if (count - 1 > LISTED_SIBLINGS_MAX) return `the ${count - 1} other siblings`;
+  const others = Array.from({ length: count }, (_, at) => siblingNumber(at)).toSpliced(index, 1);
+  return `sibling${others.length > 1 ? "s" : ""} ${formatList(others)}`;
+}
 
 const rangeLine = ([first, last]) =>
   html("div", html("code", first === last ? `${first}` : `${first}–${last}`));
@@ -28,7 +32,7 @@ const versionLine = ({ name, label }) =>
 export function vectorClockTable({ vector_clock: clock, values }) {
   if (!clock?.length) return null;
   const versions = values?.map(({ dot, text, base64 }, index) => ({
-    name: versionName(index),
+    name: siblingNumber(index),
     label: text ?? base64,
     ...dotActor(dot),
   }));
@@ -43,7 +47,7 @@ export function vectorClockTable({ vector_clock: clock, values }) {
       own && html("td", own.length ? own.map(versionLine) : note("none")),
     );
   };
-  const columns = ["Node", "Counters seen", ...(versions ? ["Current versions"] : [])];
+  const columns = ["Node", "Sequence numbers seen", ...(versions ? ["Current versions"] : [])];
   const header = html(
     "tr",
     columns.map((name) => html("th", { scope: "col" }, name)),

@@ -1,17 +1,47 @@
 //! The routing and fault tolerance of a request: `atoll.explain/v1`.
 
+use std::{collections::BTreeSet, time::Duration};
+
 use atoll_client::{
-    ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate, LatencySummary, LossTolerance,
-    NodeId, Options, QuorumRequest, ReplicaHealth,
+    Client, ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate, LatencySummary,
+    LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth, ReplicaInfo,
 };
+use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::{name::ByteName, object};
 
+/// The time that a replica has to report whether it is read-only.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks the replicas that are not known to be down whether they are read-only. A replica that does
+/// not respond is assumed to be writable.
+pub async fn read_only_nodes(client: &Client, details: &ExplainReply) -> BTreeSet<u32> {
+    let replicas = details.replicas.iter();
+    let live = replicas.filter(|replica| !matches!(replica.health, ReplicaHealth::Down(_)));
+    let requests = live.map(|replica| client.status(NodeId(replica.node), STATUS_TIMEOUT));
+    let statuses = join_all(requests).await.into_iter().flatten();
+    statuses.filter(|status| !status.read_only.is_empty()).map(|status| status.node).collect()
+}
+
+/// Returns the state of a replica: `read-only` if it is up but its disk is full, or its health.
+pub fn state(replica: &ReplicaInfo, read_only: &BTreeSet<u32>) -> &'static str {
+    match replica.health {
+        ReplicaHealth::Up if read_only.contains(&replica.node) => "read-only",
+        _ => replica.health.as_str(),
+    }
+}
+
 /// Builds the `atoll.explain/v1` document.
-pub fn document(key: &ByteName, explanation: &Explanation, is_strong: bool) -> impl Serialize {
+pub fn document(
+    key: &ByteName,
+    explanation: &Explanation,
+    read_only: &BTreeSet<u32>,
+    is_strong: bool,
+) -> impl Serialize {
     let details = &explanation.details;
-    let (quorum, tolerance) = (&details.quorum, details.tolerance());
+    let quorum = &details.quorum;
+    let tolerance = details.tolerance_with_read_only(|node| read_only.contains(&node));
     let [consistency, reason] = consistency(details, is_strong);
     let time = |p50_micros, p99_micros, samples: u32| {
         object! {
@@ -30,7 +60,7 @@ pub fn document(key: &ByteName, explanation: &Explanation, is_strong: bool) -> i
             node: NodeId(replica.node).to_string(),
             zone: &replica.zone,
             role: role(details, replica.node),
-            state: replica.health.as_str(),
+            state: state(replica, read_only),
             ?reason: match &replica.health {
                 ReplicaHealth::Down(reason) => Some(reason),
                 ReplicaHealth::Up | ReplicaHealth::Unknown | ReplicaHealth::Silent | ReplicaHealth::Recovering => None,
@@ -41,7 +71,7 @@ pub fn document(key: &ByteName, explanation: &Explanation, is_strong: bool) -> i
             fsynced: replica.durable.map(measured),
         }
     });
-    let summary = summary_lines(details, is_strong).into_iter();
+    let summary = summary_lines(details, read_only, is_strong).into_iter();
     let summary = summary.map(|[label, text]| object! { label: label, text: text });
     object! {
         schema: "atoll.explain/v1",
@@ -91,8 +121,13 @@ pub fn consistency(details: &ExplainReply, is_strong: bool) -> [String; 2] {
 }
 
 /// Returns the human-readable summary as pairs of label and text.
-pub fn summary_lines(details: &ExplainReply, is_strong: bool) -> Vec<[String; 2]> {
-    let (quorum, tolerance) = (&details.quorum, details.tolerance());
+pub fn summary_lines(
+    details: &ExplainReply,
+    read_only: &BTreeSet<u32>,
+    is_strong: bool,
+) -> Vec<[String; 2]> {
+    let quorum = &details.quorum;
+    let tolerance = details.tolerance_with_read_only(|node| read_only.contains(&node));
     let mode = match quorum.sloppy() {
         true => format!("sloppy, pr {}, pw {}", quorum.pr(), quorum.pw()),
         false => "strict, owners only".into(),
@@ -109,20 +144,17 @@ pub fn summary_lines(details: &ExplainReply, is_strong: bool) -> Vec<[String; 2]
         |_| "the partition is moving: a quorum is required of both the old and the new owners",
     );
     let reads = match (tolerance.read, quorum.sloppy()) {
-        (Some(count), false) => format!("{} may fail", describe_node_count(count)),
-        (Some(count), true) => {
-            format!(
-                "{} may fail; more for keys that have hints on fallbacks",
-                describe_node_count(count)
-            )
-        }
+        (Some(count), _) => describe_tolerance(count),
         (None, false) => "unavailable: too few owners are up".into(),
         (None, true) => {
             "too few owners are up; only keys that have hints on fallbacks can be read".into()
         }
     };
     let writes = match tolerance.write {
-        Some(count) => format!("{} may fail", describe_node_count(count)),
+        Some(count) => describe_tolerance(count),
+        None if details.tolerance().write.is_some() => {
+            "unavailable: too many nodes are read-only".into()
+        }
         None => "unavailable: too few nodes are up".into(),
     };
     let time = |expected: Option<LatencyEstimate>, needed: u8| match expected {
@@ -133,9 +165,9 @@ pub fn summary_lines(details: &ExplainReply, is_strong: bool) -> Vec<[String; 2]
             NodeId(details.node)
         ),
         None => format!(
-            "not measured yet: {} required, but {} has samples from fewer live owners",
-            if needed == 1 { "1 owner is".into() } else { format!("{needed} owners are") },
-            NodeId(details.node)
+            "unknown: {} has recent measurements for {}",
+            NodeId(details.node),
+            if needed == 1 { "no owner".into() } else { format!("fewer than {needed} owners") }
         ),
     };
     let settings = match is_strong {
@@ -185,11 +217,11 @@ fn describe_durability(loss: LossTolerance) -> String {
     }
 }
 
-fn describe_node_count(count: u8) -> String {
+fn describe_tolerance(count: u8) -> String {
     match count {
-        0 => "no further node".into(),
-        1 => "any 1 node".into(),
-        count => format!("any {count} nodes"),
+        0 => "tolerates no further node failure".into(),
+        1 => "tolerates 1 node failure".into(),
+        count => format!("tolerates {count} node failures"),
     }
 }
 
@@ -229,7 +261,6 @@ pub fn apply_strong_quorum(options: &mut Options) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use atoll_client::ReplicaInfo;
     use atoll_ring::Quorum;
 
     use super::*;
@@ -267,7 +298,10 @@ mod tests {
     }
 
     fn summary_pairs(details: &ExplainReply) -> Vec<(String, String)> {
-        summary_lines(details, false).into_iter().map(|[label, text]| (label, text)).collect()
+        summary_lines(details, &BTreeSet::new(), false)
+            .into_iter()
+            .map(|[label, text]| (label, text))
+            .collect()
     }
 
     /// The default quorum is sloppy, so consistency is eventual. One owner is down.
@@ -278,9 +312,8 @@ mod tests {
             summary.iter().map(|(label, text)| (label.as_str(), text.as_str())).collect();
         assert_eq!(summary[0], ("settings", "n 3 of 3, r 2, w 2, dw 2, sloppy, pr 0, pw 0"));
         assert!(summary[1].0 == "eventual" && summary[1].1.contains("--strict"));
-        let reads = "no further node may fail; more for keys that have hints on fallbacks";
-        assert_eq!(summary[2], ("reads", reads));
-        assert_eq!(summary[3], ("writes", "any 1 node may fail"));
+        assert_eq!(summary[2], ("reads", "tolerates no further node failure"));
+        assert_eq!(summary[3], ("writes", "tolerates 1 node failure"));
         assert!(
             summary[4]
                 .1
@@ -290,7 +323,23 @@ mod tests {
             summary[5],
             ("read latency", "p50 0.4 ms, p99 1.6 ms (measured by n1, 18 samples)")
         );
-        assert!(summary[6].1.starts_with("not measured yet"));
+        assert_eq!(summary[6].1, "unknown: n1 has recent measurements for fewer than 2 owners");
+    }
+
+    /// Owners n1 and n2 and fallback n5 are up.
+    #[test]
+    fn read_only_nodes_count_for_reads_but_not_for_writes() {
+        let details = example_details(&QuorumRequest::default(), None);
+        for (read_only, writes) in [
+            (BTreeSet::from([1]), "tolerates no further node failure"),
+            (BTreeSet::from([1, 5]), "unavailable: too many nodes are read-only"),
+        ] {
+            let summary = summary_lines(&details, &read_only, false);
+            assert_eq!(summary[2], ["reads", "tolerates no further node failure"]);
+            assert_eq!(summary[3], ["writes", writes]);
+            let states = [0, 1].map(|index| state(&details.replicas[index], &read_only));
+            assert_eq!(states, ["read-only", "up"]);
+        }
     }
 
     #[test]

@@ -52,9 +52,9 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 
 /// Parses a base64url-encoded causal context.
 pub fn parse_context(text: &str) -> Result<ContextToken, String> {
-    let bytes = BASE64URL_NOPAD.decode(text.trim().as_bytes()).map_err(|error| {
-        format!("invalid context: {error}; copy it from `atoll get KEY -o json`")
-    })?;
+    let bytes = BASE64URL_NOPAD
+        .decode(text.trim().as_bytes())
+        .map_err(|_| "not a valid context token; copy it from `atoll get KEY -o json`")?;
     let token = ContextToken::from(Bytes::from(bytes));
     token.peek().map_err(|error| error.to_string())?;
     Ok(token)

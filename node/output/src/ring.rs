@@ -81,12 +81,9 @@ pub fn cancelled_change_warning(view: &View) -> Option<String> {
     })
 }
 
-/// Prefixes `reason` with "ring frozen" and the epoch, unless the node has already done so.
-pub fn frozen_message(view: &View, reason: &str) -> String {
-    match reason.contains("frozen") {
-        true => reason.to_owned(),
-        false => format!("ring frozen at epoch {}: {reason}", view.epoch()),
-    }
+/// Formats the warning for a ring that is frozen for the given reason.
+pub fn frozen_message(reason: &str) -> String {
+    format!("membership changes are blocked: {reason}")
 }
 
 /// Returns the reason why topology changes are blocked, if all responding nodes report one. Uses

@@ -11,9 +11,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{Client, NodeId, NodeStatus, RequestError, View};
+use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::{Member, PartitionOwners};
-use atoll_wire::SparseHistogram;
+use atoll_wire::{MovesReport, SparseHistogram};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
@@ -36,7 +36,9 @@ pub struct ClusterStatus {
     pub moves: MovesDocument,
     /// The Raft leader, if one is known. Only operators receive this and the following fields.
     pub leader: Option<NodeId>,
-    /// The highest number of voters that any node can reach.
+    /// The reason why the leader cannot act, if it has failed and no successor is known yet.
+    pub leader_problem: Option<&'static str>,
+    /// The highest number of Raft voters that any node can reach, but no more than have responded.
     pub voters_reachable: Option<u8>,
     /// The reason why a pending change of the voters cannot be made.
     pub voters_wait: Option<String>,
@@ -77,7 +79,7 @@ impl ClusterStatus {
     pub async fn fetch(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
         let view = client.view();
         let query_member = async |member: &Member| {
-            client.status(member.id, timeout).await.map_err(|error| unreachable_reason(&error))
+            client.status(member.id, timeout).await.map_err(|error| error.reason())
         };
         let responses = join_all(view.members().iter().map(query_member)).await;
         let bucket_ns = replication_factors(client, &responses, timeout);
@@ -86,11 +88,9 @@ impl ClusterStatus {
         let reports = reports.into_iter();
         let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
         let moves = MovesDocument::from_reports(&view, &reports);
-        let frozen = moves.frozen.as_ref().map(|reason| ring::frozen_message(&view, reason));
-        // A node that cannot change the ring may remember a former leader.
-        let mut current = reports.values().filter(|report| report.frozen.is_empty());
-        let leader = current.find_map(|report| report.leader).map(NodeId);
-        let voters_reachable = reports.values().map(|report| report.voters_reachable).max();
+        let frozen = moves.frozen.as_deref().map(ring::frozen_message);
+        let (leader, leader_problem) = raft_leader(&nodes, &reports).unzip();
+        let voters_reachable = voters_reachable(&view, &nodes, &reports);
         let mut waits = reports.values().map(|report| &report.voters_wait);
         let voters_wait = waits.find(|reason| !reason.is_empty()).cloned();
         ClusterStatus {
@@ -100,6 +100,7 @@ impl ClusterStatus {
             frozen,
             moves,
             leader,
+            leader_problem: leader_problem.flatten(),
             voters_reachable,
             voters_wait,
         }
@@ -109,6 +110,14 @@ impl ClusterStatus {
     /// unverified data.
     pub fn is_healthy(&self) -> bool {
         self.nodes.iter().all(|node| node.reason.is_none() && node.cannot_reach.is_empty())
+    }
+
+    /// Counts the partitions in which fewer than `needed` of the first `n` owners are serving and
+    /// connected to a coordinator, which is `via` or else any of those owners. Read-only and
+    /// recovering owners count as serving.
+    pub fn partitions_below_quorum(&self, n: u8, needed: u8, via: Option<NodeId>) -> usize {
+        let links = Connectivity::new(self.nodes.iter().filter_map(|node| node.status.as_ref()));
+        availability::partitions_below_quorum(&self.view, &links, n, needed, via)
     }
 
     /// Returns the nodes that were invited and have not registered yet.
@@ -127,6 +136,8 @@ impl ClusterStatus {
             partitions: self.view.partitions().count(),
             replicas: self.view.replicas(),
             ?leader: self.leader.map(|node| node.to_string()),
+            // present if the leader has failed and no successor is known yet
+            ?leader_problem: self.leader_problem,
             voters: self.view.voters().iter().map(NodeId::to_string).collect::<Vec<_>>(),
             ?voters_reachable: self.voters_reachable,
             ?voters_wait: self.voters_wait.as_ref(),
@@ -202,22 +213,6 @@ impl MemberReport {
     }
 }
 
-/// Describes a failed status request without naming the node, which the report already does.
-fn unreachable_reason(error: &RequestError) -> String {
-    match error {
-        RequestError::Unreachable { tried } if tried.len() == 1 => {
-            match tried[0].1.trim_start_matches("not connected: ") {
-                // The first connection attempt has outlasted the timeout.
-                "not connected yet" => "no response".into(),
-                reason => reason.into(),
-            }
-        }
-        RequestError::TimedOut { ms, .. } => format!("no response within {ms} ms"),
-        RequestError::Lost { reason, .. } => format!("connection lost: {reason}"),
-        other => other.to_string(),
-    }
-}
-
 /// Fetches the replication factors of all buckets from a serving node. Returns an empty set if
 /// that fails, in which case the availability covers only the default bucket's replication factor.
 async fn replication_factors(
@@ -263,6 +258,42 @@ fn diagnose(
         }
     });
     (reports.collect(), availability)
+}
+
+/// Returns the Raft leader and, if it cannot act, the reason. Nodes keep naming a failed leader
+/// until the next election, so a working leader takes precedence.
+fn raft_leader(
+    nodes: &[MemberReport],
+    reports: &BTreeMap<NodeId, MovesReport>,
+) -> Option<(NodeId, Option<&'static str>)> {
+    let problem = |leader: NodeId| {
+        let node = nodes.iter().find(|node| node.member.id == leader);
+        match node.filter(|node| node.status.is_some()) {
+            None => Some("unreachable"),
+            Some(node) if node.is_isolated => Some("isolated"),
+            Some(_) => reports
+                .get(&leader)
+                .is_some_and(|report| !report.frozen.is_empty())
+                .then_some("without a majority"),
+        }
+    };
+    // A node that cannot change the ring may remember a former leader.
+    let current = reports.values().filter(|report| report.frozen.is_empty());
+    let named = current.filter_map(|report| report.leader).map(NodeId);
+    named.map(|leader| (leader, problem(leader))).min_by_key(|(_, problem)| problem.is_some())
+}
+
+/// Counts the reachable Raft voters. Failure detectors lag behind a crash, so the count is limited
+/// to the voters that responded.
+fn voters_reachable(
+    view: &View,
+    nodes: &[MemberReport],
+    reports: &BTreeMap<NodeId, MovesReport>,
+) -> Option<u8> {
+    let reported = reports.values().map(|report| report.voters_reachable).max()?;
+    let voters = nodes.iter().filter(|node| view.voters().contains(&node.member.id));
+    let responding = voters.filter(|node| node.status.is_some()).count();
+    Some(reported.min(u8::try_from(responding).unwrap_or(u8::MAX)))
 }
 
 /// Returns true if the node's responses do not count towards the quorum of some keys.
@@ -337,7 +368,7 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
         problems.push(format!("read-only: {}", status.read_only));
     }
     if !status.clock_problem.is_empty() {
-        problems.push(format!("rejecting time-dependent writes: {}", status.clock_problem));
+        problems.push(format!("forwarding `lww` writes to other owners: {}", status.clock_problem));
     }
     (!problems.is_empty()).then(|| problems.join("; "))
 }
@@ -369,7 +400,7 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         ?read_only: unless_empty(&status.read_only),
         // offset of the node's clock from the cluster median
         clock_ahead_ms: status.clock_ahead_ms,
-        // reason why the node rejects time-dependent writes
+        // reason why the node forwards `lww` writes
         ?clock_problem: unless_empty(&status.clock_problem),
         certificate_expires_ms: status.certificate_expires_ms,
         ?certificate_expires: expiry.map(|expiry| expiry.date()),

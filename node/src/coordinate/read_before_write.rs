@@ -85,7 +85,7 @@ impl PlannedWrite<'_> {
         // Evaluate at time 0, so that expired values count: they still use space and can be
         // deleted.
         if matches!(self.change.operation, Operation::Clear) && !joined.state.has_value(0) {
-            let detail = "the key has no value, so there is nothing to delete";
+            let detail = "the key has no value";
             return Err(Failure::refused(ErrorCode::NothingToDelete, detail));
         }
         Ok(joined)

@@ -111,7 +111,9 @@ impl ResponseTracker {
             }
             (false, _) => format!("the write requires {} acknowledgements from owners", quorum.w()),
         };
-        let fallback_suffix = if quorum.sloppy() { ", and too few fallbacks" } else { "" };
+        let verb = if reachable == 1 { "is" } else { "are" };
+        let fallback_suffix =
+            if quorum.sloppy() { " and there are not enough fallbacks" } else { "" };
         let joint_suffix = self.joint_quorum_suffix();
         Failure {
             code: ErrorCode::WriteQuorumNotMet,
@@ -120,8 +122,8 @@ impl ResponseTracker {
             needed: quorum.w(),
             retry_after_ms: 0,
             detail: format!(
-                "{needed}, but only {reachable} of {owners} owners are \
-                     reachable{fallback_suffix}{joint_suffix}"
+                "{needed}, but only {reachable} of {owners} owners {verb} \
+                 reachable{fallback_suffix}{joint_suffix}"
             ),
             receipt: Some(Box::new(self.receipt(cluster, quorum))),
         }

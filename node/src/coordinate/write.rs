@@ -19,7 +19,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, Operation};
+use atoll_antientropy::{CausalContext, FieldChange, Kind, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
@@ -272,8 +272,26 @@ impl<'a> PlannedWrite<'a> {
     }
 }
 
+/// Returns true if the operation deletes a max register, or removes one from a map by name.
+fn removes_max(operation: &Operation, kind: Kind) -> bool {
+    match (operation, kind) {
+        (Operation::Clear, Kind::Max) => true,
+        (Operation::Update(fields), Kind::Map) => {
+            fields.iter().any(|(field, change)| match change {
+                FieldChange::Change(operation) => removes_max(operation, field.kind),
+                FieldChange::Remove => field.kind == Kind::Max,
+            })
+        }
+        _ => false,
+    }
+}
+
 /// Checks that an operation matches the bucket's kind and is not too large.
 fn check(route: &KeyRoute, operation: &Operation) -> Result<(), Failure> {
+    if removes_max(operation, route.kind) {
+        let detail = "a max register cannot be deleted; it exists until its bucket is dropped";
+        return Err(Failure::refused(ErrorCode::MaxCannotDecrease, detail));
+    }
     if !operation.is_valid_for(route.kind) {
         let detail = format!(
             "the operation is not valid for this bucket, whose values are all of kind `{}`",

@@ -448,14 +448,9 @@ impl RaftShared {
         });
         let leader = leader.map(RaftMember::node).filter(|_| reachability.is_majority());
         let frozen = match (reachability.is_majority(), &metrics) {
-            (false, _) => format!(
-                "ring frozen at epoch {}: {}",
-                membership.cluster.view().epoch(),
-                reachability.summary()
-            ),
+            (false, _) => reachability.summary(),
             (true, Some(_)) if leader.is_none() => {
-                let epoch = membership.cluster.view().epoch();
-                format!("ring frozen at epoch {epoch}: no leader yet; {}", reachability.summary())
+                format!("no Raft leader yet; {}", reachability.summary())
             }
             (true, _) => String::new(),
         };
@@ -586,9 +581,13 @@ impl VoterReachability {
 
     fn summary(&self) -> String {
         let names: Vec<String> = self.voters.iter().map(NodeId::to_string).collect();
-        let reachable = self.voters.len();
-        let names = if names.is_empty() { "none".into() } else { names.join(", ") };
-        format!("{reachable} of {} voters reachable: {names}", self.total)
+        let (reachable, total, names) = (self.voters.len(), self.total, names.join(", "));
+        let only = if self.is_majority() { "" } else { "only " };
+        match reachable {
+            0 => format!("0 of {total} Raft voters are reachable"),
+            1 => format!("{only}1 of {total} Raft voters ({names}) is reachable"),
+            _ => format!("{only}{reachable} of {total} Raft voters ({names}) are reachable"),
+        }
     }
 }
 

@@ -51,11 +51,11 @@ async fn fallbacks_coordinate_when_all_owners_are_down() {
 
     let b = cluster.put(first, "k", "b", &stored.context, &SLOPPY).await.expect("replaces a");
     cluster.put(second, "k", "c", &blind(), &SLOPPY).await.expect("a sibling of b");
-    cluster.crash(first); // After a crash, its next event covers only its own dot.
+    cluster.crash(first); // After a crash, the context of its next write is only its own dot.
     cluster.boot(first).await;
     cluster.settle().await;
     cluster.put(second, "k", "d", &blind(), &SLOPPY).await.expect("a sibling of b and c");
-    cluster.stop(first).await; // After a clean stop, its next event extends the previous one.
+    cluster.stop(first).await; // After a clean stop, its next write covers its previous one.
     cluster.crash(first);
     cluster.boot(first).await;
     cluster.settle().await;
@@ -133,8 +133,8 @@ async fn writes_through_two_partitioned_fallbacks_are_all_preserved() {
 }
 
 /// A fallback coordinates, then stores hints for a write coordinated by a returning owner, then
-/// coordinates again. Its events extend only its own previous one, so other writes in between are
-/// preserved.
+/// coordinates again. The context of each of its writes covers only its own earlier writes, so
+/// other writes in between are preserved.
 #[tokio::test(start_paused = true)]
 async fn fallback_event_covers_only_its_own_earlier_writes() {
     let mut cluster = TestCluster::start(5).await;
@@ -177,8 +177,8 @@ async fn fallback_event_covers_only_its_own_earlier_writes() {
 }
 
 /// A fallback's write is acknowledged by another fallback, and a power loss then destroys its own
-/// unsynced copy. Its next event must not cover that write. (Trusting the dot note from before the
-/// crash would lose "lost here".)
+/// unsynced copy. The context of its next write must not cover that write. (Trusting the dot note
+/// from before the crash would lose "lost here".)
 #[tokio::test(start_paused = true)]
 async fn fallback_event_does_not_cover_writes_lost_in_a_crash() {
     let mut cluster = TestCluster::start(5).await;
@@ -212,9 +212,9 @@ async fn fallback_event_does_not_cover_writes_lost_in_a_crash() {
     cluster.assert_converged("k", &["after", "base", "lost here"]).await;
 }
 
-/// A fallback coordinates repeatedly, interleaved with other keys and other coordinators. Each of
-/// its events extends the previous one, so the key's context and token do not grow. (They would if
-/// the dot note were lost when another node's write is merged into the hint.)
+/// A fallback coordinates repeatedly, interleaved with other keys and other coordinators. The
+/// context of each write covers its previous one, so the key's context and token do not grow. (They
+/// would if the dot note were lost when another node's write is merged into the hint.)
 #[tokio::test(start_paused = true)]
 async fn the_context_of_a_busy_fallback_stays_short() {
     let mut cluster = TestCluster::start(5).await;

@@ -120,9 +120,9 @@ async fn dots_are_never_reused_after_a_crash() {
 }
 
 /// The two other owners acknowledge a write that the coordinator then loses in a crash, so its dot
-/// note is outdated. After the restart its next event covers only its own dot, and the earlier
-/// write remains as a sibling. (Trusting the note, or extending from the record's contents, would
-/// lose "lost here".)
+/// note is outdated. After the restart, the context of its next write is only its own dot, and the
+/// earlier write remains as a sibling. (Trusting the note, or deriving the context from the record,
+/// would lose "lost here".)
 #[tokio::test(start_paused = true)]
 async fn write_after_a_crash_does_not_cover_writes_lost_in_the_crash() {
     let mut cluster = TestCluster::start(3).await;
@@ -144,8 +144,8 @@ async fn write_after_a_crash_does_not_cover_writes_lost_in_the_crash() {
 }
 
 /// A clean stop records that nothing is missing, so the next start trusts the dot notes. The node
-/// must therefore not create events that only other nodes store after that point, because its next
-/// event for the key would cover and erase them.
+/// must therefore not coordinate writes that only other nodes store after that point, because the
+/// context of its next write to the key would cover and erase them.
 #[tokio::test(start_paused = true)]
 async fn node_rejects_writes_after_a_clean_stop() {
     let mut cluster = TestCluster::start(3).await;
@@ -198,7 +198,7 @@ async fn damaged_metadata_row_is_repaired_from_its_mirror() {
 }
 
 /// With `dw=1` the coordinator's own disk is enough, so no owner needs a second message for the
-/// fsync. Sending one used to cost as much as waiting for all disks.
+/// fsync.
 #[tokio::test(start_paused = true)]
 async fn message_count_does_not_depend_on_dw() {
     let mut sent = Vec::new();

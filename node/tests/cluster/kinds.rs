@@ -557,12 +557,12 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
         (Kind::Counter, Some(once(i64::MAX)), once(1), ErrorCode::CounterOverflow),
         (Kind::Set, Some(Operation::Add(full)), add(&["one more"]), ErrorCode::TooManyElements),
         (Kind::Set, None, add(&[]), ErrorCode::BadOperation),
-        (Kind::Max, Some(Operation::Raise(1)), Operation::Clear, ErrorCode::WrongKind),
+        (Kind::Max, Some(Operation::Raise(1)), Operation::Clear, ErrorCode::MaxCannotDecrease),
         (
             Kind::Map,
             Some(update(&[("max", Kind::Max, Operation::Raise(1))])),
             Operation::Update(vec![(max_field, FieldChange::Remove)]),
-            ErrorCode::WrongKind,
+            ErrorCode::MaxCannotDecrease,
         ),
         (
             Kind::Map,

@@ -110,12 +110,12 @@ async fn without_a_majority_the_ring_is_frozen_and_data_is_not() {
     }
     group.put_and_get(leader, "at once").await.expect("data does not wait");
     let frozen = group.propose_at(leader, invite(2)).await;
-    let reason = format!("1 of 3 voters reachable: {leader}");
+    let reason = format!("only 1 of 3 Raft voters ({leader}) is reachable");
     assert_eq!(frozen, Err(MembershipProposeError::Frozen(reason.clone())));
     let refused = group.propose(leader, &invite(2)).await.expect_err("no majority");
     assert_eq!((refused.code, refused.effect), (ErrorCode::RingFrozen, WriteEffect::NotApplied));
     let status = group.log_status(leader);
-    assert_eq!(status.frozen, format!("ring frozen at epoch 2: {reason}"));
+    assert_eq!(status.frozen, reason);
     assert_eq!((status.is_leader, status.voters_reachable), (false, 1));
     group.put_and_get(leader, "later").await.expect("data does not wait");
 

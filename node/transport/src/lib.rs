@@ -155,8 +155,8 @@ pub struct Caller {
 /// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// There is no connection. Nothing was sent.
-    #[error("not connected: {0}")]
+    /// There is no connection, for the given reason. Nothing was sent.
+    #[error("{0}")]
     Down(String),
     /// The send queue for the node is full. Nothing was sent.
     #[error("the send queue for the node is full")]

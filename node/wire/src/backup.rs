@@ -77,7 +77,7 @@ pub struct BackupPage {
     pub is_last: bool,
     /// The state of the node. A page of rows reports only the corruption that was found in it.
     pub status: BackupStatus,
-    /// Tail: [`BackupRow`]s; see [`BackupPage::decode_rows`].
+    /// The encoded [`BackupRow`]s; see [`BackupPage::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }

@@ -135,14 +135,21 @@ impl ExplainReply {
         Consistency::for_quorums(&self.quorum, &self.quorum)
     }
 
-    /// Returns how many nodes may fail in addition to those that are down.
+    /// Returns how many nodes may fail in addition to those that are down, assuming that no node
+    /// is read-only.
     pub fn tolerance(&self) -> Tolerance {
-        let is_down = |node: NodeId| !self.accepts_writes(node.0);
-        let fallbacks = self.fallbacks.iter().filter(|node| self.accepts_writes(**node)).count();
+        self.tolerance_with_read_only(|_| false)
+    }
+
+    /// Returns how many more nodes may fail, given the nodes that are read-only. The reply does not
+    /// identify them, because a node does not know the disk usage of its peers.
+    pub fn tolerance_with_read_only(&self, is_read_only: impl Fn(u32) -> bool) -> Tolerance {
+        let is_unwritable = |node: NodeId| !self.is_reachable(node.0) || is_read_only(node.0);
+        let fallbacks = self.fallbacks.iter().filter(|node| !is_unwritable(NodeId(**node))).count();
         let (quorum, is_unreadable) = (&self.quorum, |node: NodeId| !self.counts_for_reads(node.0));
         self.with_owners(|owners| Tolerance {
             read: Tolerance::for_owners(owners, quorum, fallbacks, is_unreadable).read,
-            ..Tolerance::for_owners(owners, quorum, fallbacks, is_down)
+            ..Tolerance::for_owners(owners, quorum, fallbacks, is_unwritable)
         })
     }
 
@@ -183,8 +190,8 @@ impl ExplainReply {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Returns true if the node can acknowledge a write.
-    fn accepts_writes(&self, node: u32) -> bool {
+    /// Returns true unless the node is known to be down.
+    fn is_reachable(&self, node: u32) -> bool {
         self.replica(node).is_some_and(|replica| match replica.health {
             ReplicaHealth::Up
             | ReplicaHealth::Unknown
@@ -197,7 +204,7 @@ impl ExplainReply {
     /// Returns true if the node's read response would count towards a quorum.
     fn counts_for_reads(&self, node: u32) -> bool {
         let is_recovering = |replica: &ReplicaInfo| replica.health == ReplicaHealth::Recovering;
-        self.accepts_writes(node) && !self.replica(node).is_some_and(is_recovering)
+        self.is_reachable(node) && !self.replica(node).is_some_and(is_recovering)
     }
 
     fn with_owners<T>(&self, visit: impl FnOnce(PartitionOwners<'_>) -> T) -> T {
@@ -220,7 +227,7 @@ impl ExplainReply {
         combine: impl Fn(&dyn Fn(NodeId) -> Option<u32>) -> Option<u32>,
     ) -> Option<LatencyEstimate> {
         let measured = |node: NodeId| {
-            self.replica(node.0).filter(|_| self.accepts_writes(node.0)).and_then(&hop)
+            self.replica(node.0).filter(|_| self.is_reachable(node.0)).and_then(&hop)
         };
         let all = self.with_owners(|owners| owners.all());
         Some(LatencyEstimate {

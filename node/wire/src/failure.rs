@@ -141,8 +141,8 @@ codes! {
     HintsFull = 106, "hint store full";
     /// The node is starting and cannot serve requests yet.
     Starting = 107, "starting";
-    /// The ring cannot be changed because a majority of the voters is unreachable. Reads and writes
-    /// are unaffected.
+    /// The ring cannot be changed because a majority of the Raft voters is unreachable. This alone
+    /// does not affect reads and writes.
     RingFrozen = 108, "ring frozen";
     /// No reachable replica has all versions of the key that the session has seen.
     SessionNotSatisfied = 109, "session not satisfied";

@@ -100,7 +100,7 @@ pub struct ScanReply {
     /// For a [range scan](ScanRequest::through): the rows up to `last` are quarantined on this
     /// owner for buckets whose replication factor is at most this value.
     pub damaged_copies: u8,
-    /// Tail: [`ScannedRow`]s; see [`ScanReply::decode_rows`].
+    /// The encoded [`ScannedRow`]s; see [`ScanReply::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }

@@ -22,7 +22,7 @@ use crate::{
 /// A set of independent single-key requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManyRequest {
-    /// Tail: [`ManyItem`]s; see [`ManyRequest::decode_items`].
+    /// The encoded [`ManyItem`]s; see [`ManyRequest::decode_items`].
     #[serde(skip)]
     pub requests: Bytes,
 }

@@ -45,7 +45,7 @@ pub struct MovesReport {
     pub orphans: u64,
     /// The number of hints that the node holds for other nodes.
     pub hints: u64,
-    /// Tail: [`MoveReport`]s; see [`MovesReport::decode_moves`].
+    /// The encoded [`MoveReport`]s; see [`MovesReport::decode_moves`].
     #[serde(skip)]
     pub moves: Bytes,
 }

@@ -217,8 +217,8 @@ pub struct NodeStatus {
     pub repaired: u64,
     /// Keys fixed by anti-entropy repair since the start.
     pub exchanged: u64,
-    /// Milliseconds since the least recently compared partition was last in sync with another
-    /// owner; `u64::MAX` if it has not been since the start.
+    /// Milliseconds since the least recently compared partition was last in sync with all other
+    /// owners; `u64::MAX` if it has not been since the start.
     pub compared_ms_ago: u64,
     /// Puts and deletes coordinated since the start.
     pub writes: u64,

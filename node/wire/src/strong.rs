@@ -31,7 +31,7 @@ pub struct TransactRequest {
     pub context: Bytes,
     /// As in [`WriteRequest::is_retry`].
     pub is_retry: bool,
-    /// Tail: [`TransactionPart`]s; see [`TransactRequest::decode_parts`].
+    /// The encoded [`TransactionPart`]s; see [`TransactRequest::decode_parts`].
     #[serde(skip)]
     pub parts: Bytes,
 }

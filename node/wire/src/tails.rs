@@ -77,7 +77,7 @@ impl RepairReport {
 pub struct DumpReply {
     /// True if more rows may follow.
     pub more: bool,
-    /// Tail: [`DumpedRow`]s; see [`DumpReply::decode_rows`].
+    /// The encoded [`DumpedRow`]s; see [`DumpReply::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }

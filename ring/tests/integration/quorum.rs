@@ -181,10 +181,11 @@ fn consistency_level_parses_names_and_numbers() {
     check("two", ConsistencyLevel::Count(2), "2");
     check("three", ConsistencyLevel::Count(3), "3");
     check("quorum", ConsistencyLevel::Quorum, "quorum");
+    check("QUORUM", ConsistencyLevel::Quorum, "quorum");
     check("all", ConsistencyLevel::All, "all");
     check("0", ConsistencyLevel::Count(0), "0");
     check("7", ConsistencyLevel::Count(7), "7");
-    for text in ["", "many", "Quorum", "-1", "+1", "1.5", "256", " 1", "four"] {
+    for text in ["", "many", "-1", "+1", "1.5", "256", " 1", "four"] {
         let error = text.parse::<ConsistencyLevel>().unwrap_err().to_string();
         assert!(error.contains("or one, two, three, quorum or all"), "{error}");
     }

@@ -35,8 +35,8 @@ pub enum TestnetFaultEffect {
     FailSync(NonZeroU64),
     /// Kills the nodes and flips one byte in this many records of each.
     Corrupt(usize),
-    /// Kills the nodes and removes this many bytes from the end of each journal.
-    TruncateJournal(u64),
+    /// Kills the nodes and removes this many bytes from the end of each WAL.
+    TruncateWal(u64),
     /// Lets the certificates of the nodes expire.
     ExpireCertificate,
     /// Changes the disk or the clock of the nodes.
@@ -113,7 +113,7 @@ impl TestnetFaultEffect {
             TestnetFaultEffect::FailWrite(_) => "fail-write",
             TestnetFaultEffect::FailSync(_) => "fail-sync",
             TestnetFaultEffect::Corrupt(_) => "corrupt",
-            TestnetFaultEffect::TruncateJournal(_) => "truncate-journal",
+            TestnetFaultEffect::TruncateWal(_) => "truncate-wal",
             TestnetFaultEffect::ExpireCertificate => "expire-cert",
             TestnetFaultEffect::Node(NodeFault::FreeSpace(_)) => "disk-full",
             TestnetFaultEffect::Node(NodeFault::SlowDisk(_)) => "disk-slow",
@@ -157,7 +157,7 @@ impl TestnetFaultEffect {
                 number.to_string()
             }
             TestnetFaultEffect::Corrupt(records) => records.to_string(),
-            TestnetFaultEffect::TruncateJournal(bytes)
+            TestnetFaultEffect::TruncateWal(bytes)
             | TestnetFaultEffect::Node(NodeFault::FreeSpace(bytes @ 1..)) => bytes.to_string(),
             TestnetFaultEffect::Node(NodeFault::SlowDisk(ms))
             | TestnetFaultEffect::Link(LinkEffect::Slow { delay_ms: ms, jitter_ms: 0 }) => {

@@ -41,7 +41,7 @@ Process, data and certificate faults:
   fail-sync NODES N              restart; the N-th fsync and all later ones fail
   wipe NODES...                  kill and delete all data; certificates and settings are kept
   corrupt NODES [RECORDS]        kill and flip one byte in each of RECORDS records [default: 1]
-  truncate-journal NODES [BYTES]  kill and cut BYTES off the end of the journal [default: 4096]
+  truncate-wal NODES [BYTES]     kill and cut BYTES off the end of the WAL [default: 4096]
   expire-cert NODES...           let the certificates expire; new connections are refused
 
 NODES is a comma-separated list of n3, all, minority, majority, zone:ZONE or owners-of:KEY.
@@ -118,7 +118,7 @@ fn parse_effect<'a>(
         ("wipe", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Wipe)),
         ("restart", [_, ..]) => Some(TestnetFaultEffect::Restart),
         ("corrupt", [_]) => Some(TestnetFaultEffect::Corrupt(1)),
-        ("truncate-journal", [_]) => Some(TestnetFaultEffect::TruncateJournal(4096)),
+        ("truncate-wal", [_]) => Some(TestnetFaultEffect::TruncateWal(4096)),
         ("expire-cert", [_, ..]) => Some(TestnetFaultEffect::ExpireCertificate),
         _ => None,
     };
@@ -142,7 +142,7 @@ fn parse_effect<'a>(
         ("fail-write", 1) => TestnetFaultEffect::FailWrite(number(value, 1)?),
         ("fail-sync", 1) => TestnetFaultEffect::FailSync(number(value, 1)?),
         ("corrupt", 1) => TestnetFaultEffect::Corrupt(number(value, 1)?),
-        ("truncate-journal", 1) => TestnetFaultEffect::TruncateJournal(number(value, 1)?),
+        ("truncate-wal", 1) => TestnetFaultEffect::TruncateWal(number(value, 1)?),
         _ => return Err(usage(name)),
     };
     Ok((effect, groups))

@@ -51,7 +51,7 @@ fn every_documented_fault_parses_and_formats_as_typed() {
         "fail-sync n1 7",
         "wipe n1",
         "corrupt n2 3",
-        "truncate-journal n2 2000",
+        "truncate-wal n2 2000",
         "expire-cert n1",
     ];
     let documented = GRAMMAR.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
@@ -77,7 +77,7 @@ fn alternative_spellings_and_defaults_are_normalized() {
         ("kill n1 n2", "kill n1,n2"),
         ("disk-full 2", "disk-full n2"),
         ("corrupt n2", "corrupt n2 1"),
-        ("truncate-journal n2", "truncate-journal n2 4096"),
+        ("truncate-wal n2", "truncate-wal n2 4096"),
     ] {
         assert_eq!(parse(typed).expect(typed).to_string(), normal);
     }
@@ -118,7 +118,7 @@ fn invalid_faults_are_rejected_with_the_expected_form() {
     rejected("kill n1 for always", "invalid time");
     rejected("isolate", "expected: isolate NODES [in|out]");
     rejected("half n1", "expected: half");
-    rejected("truncate-journal", "expected: truncate-journal NODES [BYTES]");
+    rejected("truncate-wal", "expected: truncate-wal NODES [BYTES]");
     rejected("isolate n1,", "invalid node selector");
     rejected("partition n1 ", "invalid node selector");
     rejected("disk-slow n1 40ms±10ms", "invalid time");

@@ -79,8 +79,8 @@ Examples:
 
 The model is WARS (Bailis et al., \"Probabilistically bounded staleness\", VLDB 2012). `fresh at
 t=0` is the percentage of reads that return a write when sent immediately after its acknowledgement.
-`99 % after` and `99.9 %` are the delays after which that percentage of reads is fresh. The model
-ignores repair and failures.
+`99 % after` and `99.9 % after` are the delays after which that percentage of reads is fresh. The
+model ignores repair and failures.
 
 --live uses the latencies that the nodes measure continuously, so it needs recent traffic. The
 paper's search for the delay stopped at the first sample that met the target, so its results are
@@ -258,7 +258,7 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[ModelRow], format: Outpu
         "p99.9",
         "fresh at t=0 %",
         "99 % after ms",
-        "99.9 %",
+        "99.9 % after ms",
     ];
     let cells = |row: &ModelRow| {
         let times = [row.read_p50_ms, row.read_p99_ms, row.read_p99_9_ms];

@@ -1,4 +1,4 @@
-//! The `corrupt` and `truncate-journal` faults, which corrupt the files of stopped nodes.
+//! The `corrupt` and `truncate-wal` faults, which corrupt the files of stopped nodes.
 //!
 //! [`atoll_node::testing::damage`] modifies the files. A node detects the damage after it starts.
 
@@ -67,37 +67,37 @@ pub fn truncate(
     bytes: u64,
     format: Option<OutputFormat>,
 ) -> CliResult<()> {
-    let mut journals = Vec::new();
+    let mut truncations = Vec::new();
     for node in &selection.nodes {
         match damage::truncate_wal(&node.data(), bytes) {
-            Ok(truncation) => journals.push((node.id, truncation)),
+            Ok(truncation) => truncations.push((node.id, truncation)),
             Err(error) => {
-                return Err(damage_error(&error, node.id, journals.iter().map(|(id, _)| *id)));
+                return Err(damage_error(&error, node.id, truncations.iter().map(|(id, _)| *id)));
             }
         }
     }
     let Some(format) = format else { return Ok(()) };
     let next = next_command(selection);
-    let documents = journals.iter().map(|(node, truncation)| {
+    let documents = truncations.iter().map(|(node, truncation)| {
         object! {
             node: node.to_string(),
-            journal: &truncation.path,
+            path: &truncation.path,
             bytes_before: truncation.bytes_before,
             bytes_after: truncation.bytes_after,
         }
     });
     let document = object! {
-        schema: "atoll.testnet-truncate-journal/v1",
+        schema: "atoll.testnet-truncate-wal/v1",
         name: selection.testnet.name(),
         nodes: selection.list(),
         ?seed: selection.seed,
-        journals: documents.collect::<Vec<_>>(),
+        wals: documents.collect::<Vec<_>>(),
         next: &next,
     };
-    let rows = journals.iter().map(|(node, truncation)| {
+    let rows = truncations.iter().map(|(node, truncation)| {
         cells![node, truncation.bytes_before, truncation.bytes_after, truncation.path.display()]
     });
-    output::table(format, &document, &["NODE", "BYTES", "LEFT", "JOURNAL"], rows, "");
+    output::table(format, &document, &["NODE", "BYTES", "LEFT", "WAL FILE"], rows, "");
     if format != OutputFormat::Json {
         eprintln!("next: {next}");
     }

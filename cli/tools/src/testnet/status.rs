@@ -24,13 +24,13 @@ use crate::{
 /// Arguments of `testnet status`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-RING %      the node's share of all partition replicas
+SHARE       the node's share of all partition replicas
 KEYS        stored records, including tombstones
 HINTS       hinted writes stored for other nodes
-REPAIR LAG  longest time since one of its partitions was found in sync with another owner
-NET         links to other ready nodes: ok, slow (round trip of 20 ms or more) or cut
+REPAIR LAG  longest time since one of its partitions was in sync with all other owners
+NET         links to other running nodes: ok, slow (round trip of 20 ms or more) or cut
 
-Exits with 0 if all nodes are ready and none is cut off, recovering or read-only; otherwise with 5.
+Exits with 0 if all nodes are up and none is cut off, recovering or read-only; otherwise with 5.
 This command shows local processes. See `atoll status` for details of each node, and
 `atoll testnet watch` for a live dashboard.")]
 pub struct TestnetStatusArgs {
@@ -93,9 +93,9 @@ fn text(testnet: &Testnet, snapshot: &TestnetSnapshot, format: OutputFormat) -> 
             name: testnet.name(),
             directory: testnet.dir(),
             profile: testnet.profile(),
-            // All nodes are ready.
-            ready: snapshot.reports.iter().all(|report| report.state == TestnetNodeState::Ready),
-            // All nodes are ready and have no problems; matches the exit code.
+            // All nodes are up.
+            up: snapshot.reports.iter().all(|report| report.state == TestnetNodeState::Ready),
+            // All nodes are up and have no problems; matches the exit code.
             healthy: snapshot.is_healthy(),
             nodes: documents(snapshot),
         }),
@@ -112,7 +112,7 @@ pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
         "STATE",
         "ADDRESS",
         "ZONE",
-        "RING %",
+        "SHARE",
         "KEYS",
         "HINTS",
         "REPAIR LAG",
@@ -132,7 +132,10 @@ fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
         color.cell(state),
         node.address.to_string().into(),
         node.zone.clone().into(),
-        snapshot.share(node.id).map_or("-".into(), |share| format!("{:.1}", share * 100.0)).into(),
+        snapshot
+            .share(node.id)
+            .map_or("-".into(), |share| format!("{:.1} %", share * 100.0))
+            .into(),
     ];
     let Some(status) = &report.status else {
         row.extend((0..7).map(|_| "-".into()));

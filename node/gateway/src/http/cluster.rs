@@ -86,7 +86,8 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
     let explanation = client.explain(&request.target.key, &options).await;
     let explanation =
         explanation.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    Ok(document(&explain_output::document(&request.key(), &explanation, is_strong)))
+    let read_only = explain_output::read_only_nodes(client, &explanation.details).await;
+    Ok(document(&explain_output::document(&request.key(), &explanation, &read_only, is_strong)))
 }
 
 /// Returns the status of all nodes.

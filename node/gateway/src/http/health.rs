@@ -2,9 +2,7 @@
 //!
 //! It requires no token, so it reveals node names and counts but no addresses.
 
-use std::collections::BTreeSet;
-
-use atoll_client::{NodeId, Options};
+use atoll_client::Options;
 use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
@@ -15,49 +13,34 @@ use crate::http::{
     request::GatewayRequest,
 };
 
-/// Handles `GET /readyz`, which succeeds if every partition has enough serving owners for the
-/// default quorum. With `?node=`, that node must be serving, and only the peers that it can reach
-/// count.
+/// Handles `GET /readyz`, which succeeds if every partition has enough connected, serving owners
+/// for the default quorum. With `?node=`, that node must be serving, and only the peers that are
+/// connected to it count.
+///
+/// Read-only nodes count, so that a load balancer keeps sending reads and the deletes that free
+/// disk space.
 pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let requested_node = request.node()?;
     let cluster = request.gateway.status_cache.status().await;
     let not_ready =
         |reason: String| HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", reason);
-    let serving_status = |node: NodeId| {
-        let status =
-            cluster.nodes.iter().find(|report| report.member.id == node)?.status.as_ref()?;
-        status.starting_reason.is_empty().then_some(status)
-    };
-    let mut serving: BTreeSet<NodeId> = cluster
-        .nodes
-        .iter()
-        .map(|report| report.member.id)
-        .filter(|node| serving_status(*node).is_some())
-        .collect();
     if let Some(node) = requested_node {
-        let Some(status) = serving_status(node) else {
+        let report = cluster.nodes.iter().find(|report| report.member.id == node);
+        let status = report.and_then(|report| report.status.as_ref());
+        let Some(status) = status.filter(|status| status.starting_reason.is_empty()) else {
             return Err(not_ready(format!("{node} is not serving requests")));
         };
         if !status.unconfirmed.is_empty() {
             return Err(not_ready(format!("{node} is still synchronizing after startup")));
         }
-        let is_reachable = |other: &NodeId| {
-            *other == node || status.peers.iter().any(|peer| peer.up && NodeId(peer.node) == *other)
-        };
-        serving.retain(is_reachable);
     }
     let quorum = request.gateway.client.quorum(&Options::default()).await;
     let quorum = quorum.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    let needed = usize::from(quorum.r().max(quorum.w()));
-    let partitions = cluster.view.partitions();
-    let unavailable = partitions.all().filter(|partition| {
-        let sets = cluster.view.owners(*partition).first(quorum.n()).sets();
-        sets.iter().any(|set| set.iter().filter(|owner| serving.contains(owner)).count() < needed)
-    });
-    match unavailable.count() {
+    let needed = quorum.r().max(quorum.w());
+    match cluster.partitions_below_quorum(quorum.n(), needed, requested_node) {
         0 => Ok("ok\n".into_response()),
         unavailable => {
-            let count = partitions.count();
+            let count = cluster.view.partitions().count();
             let reason = format!(
                 "{unavailable} of {count} partitions have fewer than {needed} available owners"
             );

@@ -12,7 +12,6 @@ use std::{fmt::Display, time::Duration};
 
 use atoll_client::{NodeId, NodeStatus};
 use atoll_output::{object, status::ClusterStatus};
-use atoll_ring::Partition;
 use atoll_wire::SparseHistogram;
 use axum::{
     http::{StatusCode, header},
@@ -97,8 +96,8 @@ const METRICS: &[Metric] = &[
     ),
     gauge(
         "atoll_compared_age_seconds",
-        "Time since every partition was last in sync with another owner; absent if that has not \
-         happened yet.",
+        "Time since every partition was last in sync with all other owners; absent if that has \
+         not happened yet.",
         |source, out| {
             if source.status.compared_ms_ago != u64::MAX {
                 out.add_unlabeled(seconds(source.status.compared_ms_ago));
@@ -204,8 +203,20 @@ const METRICS: &[Metric] = &[
     ),
     gauge(
         "atoll_partitions_without_majority",
-        "Partitions without a serving majority of owners, according to the gateway's view.",
-        |source, out| out.add_unlabeled(without_majority(source.cluster)),
+        "Partitions without a serving, connected majority of the default bucket's replicas.",
+        |source, out| {
+            let counts = source.cluster.availability.default_bucket();
+            out.add_unlabeled(counts.partitions_without_majority());
+        },
+    ),
+    gauge(
+        "atoll_partitions_without_write_majority",
+        "Partitions that have a majority of the default bucket's replicas only if read-only nodes \
+         are counted.",
+        |source, out| {
+            let counts = source.cluster.availability.default_bucket();
+            out.add_unlabeled(counts.partitions_without_write_quorum);
+        },
     ),
     gauge(
         "atoll_clock_offset_seconds",
@@ -256,20 +267,6 @@ const fn counter(
     read: fn(&MetricSource, &mut Samples),
 ) -> Metric {
     Metric { name, kind: MetricType::Counter, help, read }
-}
-
-fn without_majority(cluster: &ClusterStatus) -> usize {
-    let serves = |owner: &&NodeId| {
-        let report = cluster.nodes.iter().find(|report| report.member.id == **owner);
-        report
-            .and_then(|report| report.status.as_ref())
-            .is_some_and(|status| status.starting_reason.is_empty())
-    };
-    let lacks_majority = |partition: &Partition| {
-        let sets = cluster.view.owners(*partition).sets();
-        sets.iter().any(|set| 2 * set.iter().filter(serves).count() <= set.len())
-    };
-    cluster.view.partitions().all().filter(lacks_majority).count()
 }
 
 fn seconds(ms: u64) -> f64 {

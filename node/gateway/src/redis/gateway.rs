@@ -78,7 +78,11 @@ impl RedisGateway {
             None => "add a strong bucket (`atoll bucket create NAME --kind strong`) to --databases"
                 .into(),
         };
-        RedisError::unsupported(format_args!("{command} requires a strong bucket: {remedy}"))
+        let limit = match command {
+            "EVAL" | "EVALSHA" => " supports only the standard lock scripts, not Lua, and",
+            _ => "",
+        };
+        RedisError::unsupported(format_args!("{command}{limit} requires a strong bucket: {remedy}"))
     }
 }
 

@@ -71,6 +71,11 @@ impl Availability {
         let available = by_n.iter().all(|counts| counts.problems(partitions.count()).is_none());
         Availability { available, summary, by_n }
     }
+
+    /// Returns the counts for the replication factor of the default bucket.
+    pub fn default_bucket(&self) -> &ReplicaAvailability {
+        &self.by_n[0]
+    }
 }
 
 impl ReplicaAvailability {
@@ -83,34 +88,37 @@ impl ReplicaAvailability {
         let mut counts = ReplicaAvailability { n, min_replicas_up: n.into(), ..Default::default() };
         for partition in view.partitions().all() {
             let owners = view.owners(partition).first(n);
-            let (coordinators, sets) = (owners.all(), owners.sets());
-            let count_up = |coordinator, set: &[NodeId], is_usable: fn(&NodeStatus) -> bool| {
-                let up = set.iter().filter(|owner| links.are_connected(coordinator, **owner));
-                up.filter(|owner| is_usable(statuses[*owner])).count()
-            };
-            // A moving partition needs a majority of both the old and the new owners.
-            let has_quorum = |is_usable| {
-                coordinators.iter().any(|coordinator| {
-                    sets.iter().all(|set| 2 * count_up(*coordinator, set, is_usable) > set.len())
-                })
+            let coordinators = owners.all();
+            let has_majority = |is_usable: fn(&NodeStatus) -> bool| {
+                let counts_for = |coordinator, owner| {
+                    links.are_connected(coordinator, owner) && is_usable(statuses[&owner])
+                };
+                has_quorum(owners, &coordinators, |size| size / 2 + 1, counts_for)
             };
             // Only the old owners are known to have the data.
             let (PartitionOwners::One(current) | PartitionOwners::Joint { old: current, .. }) =
                 owners;
-            let up = coordinators.iter().map(|node| count_up(*node, current, |_| true)).max();
-            let up = up.unwrap_or(0);
+            let count_up = |coordinator: &NodeId| {
+                current.iter().filter(|owner| links.are_connected(*coordinator, **owner)).count()
+            };
+            let up = coordinators.iter().map(count_up).max().unwrap_or(0);
             counts.min_replicas_up = counts.min_replicas_up.min(up);
             if up == 0 {
                 counts.partitions_without_replica += 1;
-            } else if !has_quorum(|_| true) {
+            } else if !has_majority(|_| true) {
                 counts.partitions_without_quorum += 1;
-            } else if !has_quorum(|status| status.read_only.is_empty()) {
+            } else if !has_majority(|status| status.read_only.is_empty()) {
                 counts.partitions_without_write_quorum += 1;
-            } else if !has_quorum(|status| !is_recovering(status)) {
+            } else if !has_majority(|status| !is_recovering(status)) {
                 counts.partitions_awaiting_recovery += 1;
             }
         }
         counts
+    }
+
+    /// Returns the number of partitions without a connected, serving majority of replicas.
+    pub fn partitions_without_majority(&self) -> u32 {
+        self.partitions_without_replica + self.partitions_without_quorum
     }
 
     /// Describes the partitions that lack a quorum, if there are any.
@@ -131,6 +139,40 @@ impl ReplicaAvailability {
         });
         Some(clauses.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
     }
+}
+
+/// Counts the partitions in which no coordinator is connected to `needed` of the first `n` owners.
+/// The coordinator is `via`, or else any of those owners.
+pub(super) fn partitions_below_quorum(
+    view: &View,
+    links: &Connectivity,
+    n: u8,
+    needed: u8,
+    via: Option<NodeId>,
+) -> usize {
+    let lacks_quorum = |partition: &_| {
+        let owners = view.owners(*partition).first(n);
+        let coordinators = via.map_or_else(|| owners.all(), |node| vec![node]);
+        !has_quorum(owners, &coordinators, |_| needed.into(), |a, b| links.are_connected(a, b))
+    };
+    view.partitions().all().filter(lacks_quorum).count()
+}
+
+/// Returns true if enough owners count for one of the coordinators. `needed` maps the size of an
+/// owner set to its quorum. A moving partition needs a quorum of both the old and the new owners.
+fn has_quorum(
+    owners: PartitionOwners<'_>,
+    coordinators: &[NodeId],
+    needed: impl Fn(usize) -> usize,
+    counts_for: impl Fn(NodeId, NodeId) -> bool,
+) -> bool {
+    let sets = owners.sets();
+    coordinators.iter().any(|coordinator| {
+        sets.iter().all(|set| {
+            let usable = set.iter().filter(|owner| counts_for(*coordinator, **owner));
+            usable.count() >= needed(set.len())
+        })
+    })
 }
 
 fn summary(by_n: &[ReplicaAvailability], partitions: u32) -> String {

@@ -1,6 +1,6 @@
 use atoll_ring::{ClusterId, MemberState, Partitions};
 use atoll_wire::PeerStatus;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::*;
 
@@ -72,25 +72,25 @@ impl TestCluster {
         self.view.partitions().all().filter(matches).count()
     }
 
-    fn document(&self) -> Value {
+    fn cluster_status(&self) -> ClusterStatus {
         let (nodes, availability) = diagnose(&self.view, self.responses.clone(), &self.bucket_ns);
-        let status = ClusterStatus {
+        ClusterStatus {
             view: Arc::new(self.view.clone()),
             nodes,
             availability,
             frozen: None,
             moves: MovesDocument::from_reports(&self.view, &BTreeMap::new()),
             leader: None,
+            leader_problem: None,
             voters_reachable: None,
             voters_wait: None,
-        };
-        json!(status.document(None))
+        }
     }
 
     /// Checks the nodes that are marked, the failed links and the availability.
     #[track_caller]
     fn assert(&self, expected_findings: &[&str], available: bool, summary: &str) {
-        let document = self.document();
+        let document = json!(self.cluster_status().document(None));
         let mut findings = Vec::new();
         for node in document["nodes"].as_array().unwrap() {
             let name = node["node"].as_str().unwrap();
@@ -121,20 +121,6 @@ fn one_node_down_marks_only_that_node() {
     let mut cluster = TestCluster::new(5);
     cluster.kill(2);
     cluster.assert(&["n2 unreachable"], true, TWO_OF_THREE);
-}
-
-#[test]
-fn unreachable_reason_does_not_repeat_the_node_name() {
-    let node = || "n2".to_owned();
-    let errors = [
-        RequestError::Unreachable {
-            tried: vec![(node(), "not connected: not connected yet".into())],
-        },
-        RequestError::TimedOut { node: node(), ms: 1000 },
-        RequestError::Lost { node: node(), reason: "reset".into() },
-    ];
-    let expected = ["no response", "no response within 1000 ms", "connection lost: reset"];
-    assert_eq!(errors.map(|error| unreachable_reason(&error)), expected);
 }
 
 #[test]
@@ -261,4 +247,62 @@ fn bucket_with_more_replicas_than_owners_uses_all_owners() {
     cluster.bucket_ns = [3, 5].into();
     cluster.kill(2);
     cluster.assert(&["n2 unreachable"], true, TWO_OF_THREE);
+}
+
+/// Returns the inputs of `/readyz` and of `atoll_partitions_without_majority` for R = W = 2.
+fn unavailable_partitions(cluster: &TestCluster) -> (usize, u32) {
+    let status = cluster.cluster_status();
+    let without_majority = status.availability.default_bucket().partitions_without_majority();
+    (status.partitions_below_quorum(3, 2, None), without_majority)
+}
+
+#[test]
+fn responding_nodes_without_links_have_no_quorum() {
+    let mut cluster = TestCluster::new(3);
+    cluster.cut(&[1], &[2, 3]);
+    assert_eq!(unavailable_partitions(&cluster), (0, 0));
+    let status = cluster.cluster_status();
+    let via = |node| status.partitions_below_quorum(3, 2, Some(NodeId(node)));
+    assert_eq!([1, 2, 3].map(via), [64, 0, 0]);
+    assert_eq!(status.partitions_below_quorum(3, 3, None), 64);
+    cluster.cut(&[2], &[3]);
+    assert_eq!(unavailable_partitions(&cluster), (64, 64));
+}
+
+#[test]
+fn read_only_nodes_keep_the_read_quorum() {
+    let mut cluster = TestCluster::new(3);
+    (1..=3).for_each(|node| cluster.status(node).read_only = "the disk is full".into());
+    assert_eq!(unavailable_partitions(&cluster), (0, 0));
+    let availability = cluster.cluster_status().availability;
+    assert_eq!(availability.default_bucket().partitions_without_write_quorum, 64);
+}
+
+/// Builds the reports of nodes that each name a leader and believe that all voters are reachable.
+fn raft_reports(leaders: &[(u32, u32)]) -> BTreeMap<NodeId, MovesReport> {
+    let report =
+        |leader| MovesReport { leader: Some(leader), voters_reachable: 3, ..Default::default() };
+    leaders.iter().map(|(node, leader)| (NodeId(*node), report(*leader))).collect()
+}
+
+#[test]
+fn killed_leader_is_marked_before_its_peers_notice() {
+    let mut cluster = TestCluster::new(3);
+    cluster.responses[1] = Err("no response".into());
+    let (nodes, reports) = (cluster.cluster_status().nodes, raft_reports(&[(1, 2), (3, 2)]));
+    assert_eq!(raft_leader(&nodes, &reports), Some((NodeId(2), Some("unreachable"))));
+    assert_eq!(voters_reachable(&cluster.view, &nodes, &reports), Some(2));
+}
+
+#[test]
+fn cut_off_leader_is_marked_until_a_successor_is_known() {
+    let mut cluster = TestCluster::new(3);
+    let mut reports = raft_reports(&[(1, 1), (2, 1), (3, 1)]);
+    reports.get_mut(&NodeId(1)).unwrap().frozen = "no majority".into();
+    let nodes = cluster.cluster_status().nodes;
+    assert_eq!(raft_leader(&nodes, &reports), Some((NodeId(1), Some("without a majority"))));
+    cluster.cut(&[1], &[2, 3]);
+    let nodes = cluster.cluster_status().nodes;
+    assert_eq!(raft_leader(&nodes, &reports), Some((NodeId(1), Some("isolated"))));
+    assert_eq!(raft_leader(&nodes, &raft_reports(&[(2, 1), (3, 3)])), Some((NodeId(3), None)));
 }

@@ -179,6 +179,14 @@ impl QuorumRead {
                     true => ErrorCode::DeadlinePassed,
                     false => ErrorCode::ReadQuorumNotMet,
                 };
+                // The repair skipped these owners because they are down.
+                for report in &mut self.reports {
+                    if report.outcome == ReplicaOutcome::NotContacted
+                        && self.coordinator.cluster.failure_detector.is_down(NodeId(report.node))
+                    {
+                        report.outcome = ReplicaOutcome::Down;
+                    }
+                }
                 Err(Failure {
                     code,
                     effect: WriteEffect::NotApplied,
@@ -186,10 +194,11 @@ impl QuorumRead {
                     needed: needs.acks,
                     retry_after_ms: 0,
                     detail: format!(
-                        "blocking read repair was confirmed by only {} of {} replicas; the key can \
-                         be read without repair=blocking",
-                        tally.acks(),
-                        needs.acks
+                        "blocking read repair with r={} requires {} replicas, but only {} \
+                         confirmed it; the key can be read without repair=blocking",
+                        self.options.quorum.r(),
+                        needs.acks,
+                        tally.acks()
                     ),
                     receipt: Some(Box::new(self.receipt())),
                 })

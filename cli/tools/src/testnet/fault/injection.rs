@@ -134,7 +134,7 @@ impl Injection {
                 stop::kill_running(nodes, &mut report).await?;
                 return damage::corrupt(&self.target, records, seed.unwrap_or_default(), format);
             }
-            TestnetFaultEffect::TruncateJournal(bytes) => {
+            TestnetFaultEffect::TruncateWal(bytes) => {
                 stop::kill_running(nodes, &mut report).await?;
                 return damage::truncate(&self.target, bytes, format);
             }
@@ -179,7 +179,7 @@ impl Injection {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
             TestnetFaultEffect::Outage(outage) => outage.end(testnet, &launcher()?, nodes)?,
-            TestnetFaultEffect::Corrupt(_) | TestnetFaultEffect::TruncateJournal(_) => {
+            TestnetFaultEffect::Corrupt(_) | TestnetFaultEffect::TruncateWal(_) => {
                 start::spawn_missing(testnet, &launcher()?, nodes)?;
             }
             TestnetFaultEffect::ExpireCertificate => {

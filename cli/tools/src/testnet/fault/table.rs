@@ -237,7 +237,7 @@ pub fn print_injected(
         OutputFormat::Table | OutputFormat::Plain => {
             let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
             eprintln!("  {fault}{count}{}", describe_schedule(fault_window));
-            print_nodes(updated);
+            print_nodes(updated, "active on");
             eprintln!("next: atoll testnet fault ls; {next}");
         }
     }
@@ -277,8 +277,7 @@ pub fn print_healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool, for
             );
         }
         OutputFormat::Table | OutputFormat::Plain => {
-            eprintln!("  healed");
-            print_nodes(updated);
+            print_nodes(updated, "faults removed on");
         }
     }
 }
@@ -291,23 +290,21 @@ fn nodes(updated: &[NodeFaultList]) -> Vec<AffectedNode> {
     updated.iter().map(node).collect()
 }
 
-/// Returns when a change takes effect on a node: the JSON value, and the text printed before the
+/// Returns when a change takes effect on a node: the JSON value, and the text printed after the
 /// node names.
 fn takes_effect(delivery: FaultDelivery) -> (&'static str, &'static str) {
     match delivery {
-        FaultDelivery::Active => ("now", "active on"),
+        FaultDelivery::Active => ("now", ""),
         FaultDelivery::ExpiredNodeFile => {
-            ("within a second", "certificate expired, takes effect within a second:")
+            ("within a second", " within a second (certificate expired)")
         }
-        FaultDelivery::StoppedNodeFile => {
-            ("when started", "not running, takes effect when started:")
-        }
-        FaultDelivery::PausedNodeFile => ("when resumed", "paused, takes effect when resumed:"),
+        FaultDelivery::StoppedNodeFile => ("when started", " when started (not running)"),
+        FaultDelivery::PausedNodeFile => ("when resumed", " when resumed (paused)"),
     }
 }
 
-/// Prints the nodes, grouped by when the change takes effect.
-fn print_nodes(updated: &[NodeFaultList]) {
+/// Prints the nodes, grouped by when the change takes effect. `action` describes the change.
+fn print_nodes(updated: &[NodeFaultList], action: &str) {
     for delivery in [
         FaultDelivery::Active,
         FaultDelivery::ExpiredNodeFile,
@@ -317,7 +314,7 @@ fn print_nodes(updated: &[NodeFaultList]) {
         let matching = updated.iter().filter(|node_faults| node_faults.delivery == delivery);
         let names: Vec<String> = matching.map(|node_faults| node_faults.node.to_string()).collect();
         if !names.is_empty() {
-            eprintln!("  {} {}", takes_effect(delivery).1, names.join(", "));
+            eprintln!("  {action} {}{}", names.join(", "), takes_effect(delivery).1);
         }
     }
 }

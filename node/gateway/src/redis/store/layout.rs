@@ -153,7 +153,8 @@ pub(super) fn operation(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Redis
             Ok(Operation::Remove(names.clone()))
         }
         (_, kind) => Err(RedisError::from(format!(
-            "WRONGTYPE this database is a `{kind}` bucket; the command requires a `map` bucket"
+            "WRONGTYPE this database is a `{kind}` bucket, which does not support the command; \
+             see docs/develop/redis.md"
         ))),
     }
 }

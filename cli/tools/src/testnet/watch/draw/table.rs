@@ -60,8 +60,8 @@ const COLUMNS: [TableColumn; 13] = [
     },
     text_column("ADDRESS", 15, WIDE_SCREEN_WIDTH, |node| (node.address.clone(), None)),
     text_column("ZONE", 5, 90, |node| (node.zone.clone(), None)),
-    number_column("RING %", 6, 0, |node| {
-        optional_cell(node.share, |share| format!("{:.1}", share * 100.0))
+    number_column("SHARE", 6, 0, |node| {
+        optional_cell(node.share, |share| format!("{:.1}%", share * 100.0))
     }),
     number_column("KEYS", 7, 0, |node| reported_cell(node, |stats| stats.keys.to_string())),
     number_column("HINTS", 6, 0, hints),
