@@ -19,8 +19,8 @@
 //! which makes the log self-contained.
 //!
 //! `storage` persists a voter's state, `network` carries Raft messages, and `voters` changes the
-//! voter set. `regroup` recovers when most voters have lost their votes, and [`mod@recover`] when most
-//! voters are permanently lost.
+//! voter set. `regroup` recovers when most voters have lost their votes, and [`mod@recover`] when
+//! most voters are permanently lost.
 
 use std::{
     collections::BTreeSet,
