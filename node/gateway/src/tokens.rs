@@ -59,7 +59,7 @@ pub struct TokenGrant {
     /// The hash of the token, in hex.
     hash: String,
     /// The permission on the buckets.
-    #[serde(alias = "may", with = "right")]
+    #[serde(with = "right")]
     pub allow: Right,
     /// The buckets that the permission applies to.
     pub buckets: Vec<BucketPattern>,
@@ -67,7 +67,7 @@ pub struct TokenGrant {
     #[serde(default, skip_serializing_if = "Option::is_none", with = "rfc3339")]
     pub until: Option<SystemTime>,
     /// The initial quorum options of a Redis connection, in `ATOLL.USE` syntax.
-    #[serde(default, alias = "choices", skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub options: String,
     /// True for a console login link, which can only be exchanged for a session token, once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -54,7 +54,6 @@ pub struct RaisedMinRevision {
 /// The contents of a record file: the latest restore that could write to that directory.
 #[derive(Debug, Serialize, Deserialize)]
 struct RestoreRecord {
-    #[serde(rename = "floor")]
     minimum: u64,
     /// The ID of the restored backup.
     backup: String,
@@ -180,7 +179,7 @@ mod tests {
     fn corrupt_record_fails_the_restore() {
         let dir = tempfile::tempdir().unwrap();
         let files = [dir.path().join("backup")];
-        fs::write(&files[0], "floor = 18").unwrap();
+        fs::write(&files[0], "minimum = 18").unwrap();
         assert!(matches!(
             choose(&files, "a", 1, 0, NOW),
             Err(RestoreError::MinRevisionRecord { .. })
