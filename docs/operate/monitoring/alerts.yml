@@ -47,13 +47,6 @@ groups:
         annotations:
           summary: "{{ $labels.node }} has had undelivered hints for more than 10 minutes"
           remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
-      - alert: AtollNoWriteMajority
-        expr: max without (node) (atoll_partitions_without_write_majority) > 0
-        for: 1m
-        labels: {severity: page}
-        annotations:
-          summary: "Some partitions have no majority of writable replicas"
-          remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
       - alert: AtollAntiEntropyLagging
         expr: atoll_compared_age_seconds > 300
         for: 5m

@@ -96,21 +96,6 @@ tests:
               remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
   - interval: 1m
     input_series:
-      - series: 'atoll_partitions_without_write_majority{node="n3"}'
-        values: '0 12x5'
-    alert_rule_test:
-      - eval_time: 0m
-        alertname: AtollNoWriteMajority
-        exp_alerts: []
-      - eval_time: 3m
-        alertname: AtollNoWriteMajority
-        exp_alerts:
-          - exp_labels: {severity: page}
-            exp_annotations:
-              summary: "Some partitions have no majority of writable replicas"
-              remedy: "Free disk space on the nodes that `atoll status` reports as read-only."
-  - interval: 1m
-    input_series:
       - series: 'atoll_compared_age_seconds{node="n3"}'
         values: '1 301x20'
     alert_rule_test:
