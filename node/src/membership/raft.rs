@@ -19,7 +19,7 @@
 //! which makes the log self-contained.
 //!
 //! `storage` persists a voter's state, `network` carries Raft messages, and `voters` changes the
-//! voter set. `regroup` recovers when most voters have lost their votes, and [`mod@recover`] when
+//! voter set. `regroup` recovers when most voters have lost their votes, and `recover` when
 //! most voters are permanently lost.
 
 use std::{
