@@ -1,3 +1,5 @@
+//! Tests of the cluster status: which nodes and links are marked, and whether data is available.
+
 use atoll_ring::{ClusterId, MemberState, Partitions};
 use atoll_wire::PeerStatus;
 use serde_json::json;
