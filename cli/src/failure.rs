@@ -186,8 +186,8 @@ fn retry_advice(request_class: RequestClass) -> &'static str {
         }
         RequestClass::Idempotent => "retrying is safe: the operation is idempotent",
         RequestClass::Transact => {
-            "read one of the transaction's keys to determine the outcome; a transaction that \
-             creates a unique key with `--if-absent` is safe to retry"
+            "read one of the transaction's keys to determine the outcome; a transaction sent with \
+             --operation HEX is safe to retry with the same ID"
         }
         RequestClass::StrongWrite => {
             "read the key to determine the outcome; a write sent with --operation HEX is safe to \
@@ -237,6 +237,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         | E::UnknownBucket
         | E::RingRejected
         | E::BadOperation
+        | E::OperationIdReused
         | E::MaxCannotDecrease
         | E::BadBucket
         | E::BadFaults
@@ -394,6 +395,7 @@ mod tests {
             (E::TokenTooOld, 8, no_hint),
             (E::TransactionAborted, 8, with_hint),
             (E::NotANumber, 8, no_hint),
+            (E::OperationIdReused, 2, no_hint),
             (E::PositionLost, 15, no_hint),
             (E::PositionTrimmed, 16, no_hint),
             (E::WriteQuorumNotMet, 6, with_hint),

@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 
 use atoll_client::{ConsensusResult, Options, Transaction};
-use atoll_output::{key, options::parse_fencing_token};
+use atoll_output::{
+    key,
+    options::{parse_fencing_token, parse_operation},
+};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use crate::{
@@ -41,8 +44,8 @@ Examples:
   check sale-closed --if-absent
   END
 
-To make a transaction safe to retry after an unknown outcome, have it create a unique key, e.g.
--e 'put done/4711 yes --if-absent'. A retry then fails if the first attempt committed.
+To make a transaction safe to retry after an unknown outcome, pass the same --operation to each
+attempt.
 
 Exits with 0 if the transaction committed, and with 8 if a condition failed.")]
 pub struct TxArgs {
@@ -62,6 +65,11 @@ pub struct TxArgs {
     /// one
     #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token)]
     fencing_token: Option<u64>,
+
+    /// Operation ID for idempotent retries, up to 32 hex digits. Attempts with the same ID within
+    /// 10 minutes take effect once and report the same result
+    #[arg(long, value_name = "HEX", value_parser = parse_operation)]
+    operation: Option<u128>,
 
     /// Transaction timeout
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
@@ -119,6 +127,7 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
     let options = Options {
         bucket: Some(args.bucket),
         token: args.fencing_token.unwrap_or(0),
+        operation: args.operation,
         timeout: Some(args.timeout),
         ..Options::default()
     };

@@ -11,7 +11,8 @@
 //!   proposer.rs   batches pending changes into one round and sends it to a majority
 //!   proposers.rs  the in-memory proposer state of each key
 //!   read.rs       reads from a majority, first replicating the record if they differ
-//!   transact.rs   multi-key transactions, and handling keys that a transaction has locked
+//!   transact.rs   multi-key transactions
+//!   intents.rs    reads and writes of keys that a transaction has locked
 //!   watch.rs      long-polling reads that wait for a newer revision
 //! ```
 //!
@@ -46,6 +47,7 @@ use crate::{
     tasks::Tasks,
 };
 
+mod intents;
 pub(crate) mod proposer;
 pub(crate) mod proposers;
 pub(crate) mod read;

@@ -140,7 +140,7 @@ fn retried_operations_are_applied_once() {
 
     post("counter", &[], json!({"add": ["sea"]})).assert_problem(409, "wrong kind");
     post("counter", &[], json!({"incr": 1})).assert_problem(400, "bad request");
-    post("counter", &[("Idempotency-Key", "monday")], json!({"increment": 1}))
+    post("counter", &[("Idempotency-Key", &"a".repeat(256))], json!({"increment": 1}))
         .assert_problem(400, "bad request");
 
     let path = format!("{KEYS}session?r=1&w=1");
@@ -247,41 +247,60 @@ fn only_responses_with_an_etag_are_cacheable() {
     assert_eq!(gateway.get("/v1/status").header("cache-control"), "no-store");
 }
 
-/// Regression test: after a restart, keys with more than 64 changes permanently rejected
-/// transactions and `counter incr` with an operation ID, because neither could prove that it was
-/// newer than the evicted operation history.
+/// Regression test: after a restart, keys with more than 64 changes rejected every new idempotency
+/// key, because they could not tell it from one that they had forgotten.
 #[test]
-fn operation_with_a_context_is_accepted_after_history_eviction() {
+fn idempotency_keys_apply_once_however_long_the_history_is() {
     let testnet = ProcessTestnet::up(1, 17_140);
-    testnet.create_bucket("bank", "strong");
+    testnet.ok(&["bucket", "create", "bank", "--kind", "strong", "--value-bytes-max", "16"]);
     let gateway = HttpTestClient::for_testnet(&testnet);
-    let transact = |idempotency_key: &str, changes: &Value| {
-        let body = json!({"changes": changes}).to_string();
-        gateway.request(
-            "POST",
-            "/v1/buckets/bank/tx",
-            &[("Idempotency-Key", idempotency_key)],
-            body.as_bytes(),
-        )
+    let post = |path: &str, idempotency_key: &str, body: Value| {
+        let path = format!("/v1/buckets/bank/{path}?timeout=30s");
+        let headers = [("Idempotency-Key", idempotency_key)];
+        gateway.request("POST", &path, &headers, body.to_string().as_bytes())
+    };
+    let transfer = |idempotency_key: &str, min: i64| {
+        let debit = json!({"key": "ben", "increment": -1, "if-at-least": min});
+        post("tx", idempotency_key, json!({"changes": [debit, {"key": "ann", "increment": 1}]}))
+    };
+    let add = |idempotency_key: &str, by: i64| {
+        post("keys/ben", idempotency_key, json!({"increment": by}))
     };
     let read = |key: &str| gateway.get(&format!("/v1/buckets/bank/keys/{key}"));
-    let mut both = json!([{"key": "ann", "increment": 1}, {"key": "ben", "increment": 1}]);
+    let refused = transfer("refused", 1).assert_status(412).json();
+    let added = add("deposit", 1000).assert_status(200).json();
+    let paid = transfer("payment", 1).assert_status(200).json();
+    assert_eq!([&paid["keys"][0]["sum"], &paid["keys"][1]["sum"]], [999, 1]);
     for _ in 0..70 {
-        transact("", &both).assert_status(200);
+        transfer("", 1).assert_status(200);
+        add("", 1).assert_status(200);
     }
     testnet.ok(&["testnet", "restart", "n1"]);
-    until("the gateway reaches the node", || read("ann").status == 200);
-    transact("1", &both).assert_problem(409, "outcome forgotten");
 
-    let context = read("ann").header("atoll-context").to_owned();
-    both[0]["context"] = json!(context);
-    both[1]["context"] = json!(read("ben").header("atoll-context"));
-    let count = ["counter", "incr", "ann", "--bucket", "bank", "--timeout", "10s"];
+    // Each command is a new client that knows no step of the keys.
     for _ in 0..2 {
-        transact("2", &both).assert_status(200);
-        testnet.ok(&[&count[..], &["--operation", "3", "--context", &context]].concat());
+        let flags = ["--bucket", "bank", "--timeout", "30s", "--operation", "3"];
+        testnet.ok(&[&["tx", "-e", "incr ben -1", "-e", "incr ann 1"][..], &flags].concat());
+        testnet.ok(&[&["counter", "incr", "ben"][..], &flags].concat());
     }
-    assert_eq!([read("ann").body, read("ben").body], [b"72", b"71"]);
+    until("the gateway reaches the node", || read("ann").status == 200);
+    assert_eq!(transfer("payment", 1).json(), paid);
+    assert_eq!(transfer("refused", 1).assert_status(412).json()["detail"], refused["detail"]);
+    let again = add("deposit", 1000).assert_status(200).json();
+    assert_eq!([&again["revision"], &again["sum"]], [&added["revision"], &added["sum"]]);
+    transfer("payment", 2).assert_problem(422, "operation id reused");
+    add("deposit", 5).assert_problem(422, "operation id reused");
+
+    let results: Vec<Value> = std::thread::scope(|scope| {
+        let send = |_| scope.spawn(|| transfer("concurrent", 1).assert_status(200).json());
+        let threads: Vec<_> = (0..8).map(send).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a response")).collect()
+    });
+    assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
+    assert_eq!([read("ann").body, read("ben").body], [&b"73"[..], b"998"]);
+
+    assert_eq!(testnet.ok(&["keys", "--bucket", "bank", "-o", "plain"]).lines().count(), 2);
+    gateway.put("/v1/buckets/bank/keys/%FF%FFatoll%2Foperations%2F1", b"x").assert_status(400);
 }
 
 /// Regression test: reads could not carry a fencing token over HTTP, and token 0 bypassed fencing

@@ -5,9 +5,14 @@ use std::{
     collections::BTreeMap,
     os::unix::process::CommandExt as _,
     path::Path,
+    pin::pin,
     process::{Child, Command, Stdio},
+    task::Poll,
+    time::Duration,
 };
 
+use atoll_client::Options;
+use futures_util::future::{join_all, poll_fn};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
@@ -56,6 +61,41 @@ fn transfers_preserve_total_balance_across_node_crash() {
     let report = &report["transfers"];
     assert!(report["acknowledged"].as_u64() > Some(0) && report["snapshots"].as_u64() > Some(0));
     assert_eq!((&report["sum"], &report["wrong"]), (&10_000.into(), &Value::Array(Vec::new())));
+}
+
+/// Transactions name three keys in all rotations, and each is first abandoned at a different point,
+/// as by a client that crashes. Its retry with the same operation ID completes it.
+#[tokio::test]
+async fn conflicting_and_abandoned_transactions_apply_exactly_once() {
+    let testnet = ProcessTestnet::shared(3);
+    testnet.create_bucket("rotations", "strong");
+    let client = testnet.client().await;
+    let (bucket, timeout) = (Some("rotations".into()), Some(Duration::from_secs(30)));
+    let options = Options { bucket, timeout, ..Options::default() };
+    let commit = async |number: usize| {
+        let key = |position: usize| [b"a", b"b", b"c"][(number + position) % 3];
+        let transaction = client.transaction().add(key(0), 1).add(key(1), 1).add(key(2), 1);
+        let options = Options { operation: Some(number as u128 + 1), ..options.clone() };
+        let results = transaction.commit(&options).await.expect("all nodes are up");
+        results.into_iter().map(|result| result?.sum).collect::<Option<Vec<i64>>>()
+    };
+    let abandon_and_retry = async |number: usize| {
+        {
+            let (mut first, mut polls) = (pin!(commit(number)), 0..=number / 3);
+            poll_fn(|context| match polls.next() {
+                Some(_) => first.as_mut().poll(context).map(drop),
+                None => Poll::Ready(()),
+            })
+            .await;
+        }
+        let (sums, again) = tokio::join!(commit(number), commit(number));
+        assert_eq!(sums, again);
+        sums.expect("every key has a sum")
+    };
+    // With more than 30 futures, `join_all` polls only those that were woken.
+    let mut sums = join_all((0..33).map(abandon_and_retry)).await;
+    sums.sort();
+    assert_eq!(sums, (1..=33).map(|sum| vec![sum; 3]).collect::<Vec<_>>());
 }
 
 #[test]

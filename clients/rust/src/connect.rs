@@ -31,6 +31,7 @@ pub struct Client {
     pub(crate) in_flight: InFlight,
     pub(crate) retries: RetryBudget,
     pub(crate) throttle: Throttle,
+    pub(crate) contention: crate::contention::ContentionTracker,
     pub(crate) buckets: BucketCache,
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
@@ -116,6 +117,7 @@ impl Client {
                         in_flight: InFlight::default(),
                         retries: RetryBudget::default(),
                         throttle: Throttle::default(),
+                        contention: Default::default(),
                         buckets,
                         strong_context: Mutex::default(),
                     };

@@ -17,9 +17,12 @@
 //! # }
 //! ```
 
+mod attempt;
 mod buckets;
 mod connect;
+mod contention;
 mod error;
+mod idempotency;
 mod in_flight;
 mod keys;
 mod lock;

@@ -27,8 +27,9 @@ pub struct Options {
     pub via: Option<NodeId>,
     /// The operation ID, which makes retries idempotent. If a retry uses the same ID, a value that
     /// was stored twice is returned once and an increment counts once. An increment with an ID
-    /// occupies an entry in its counter permanently. Default: a random ID, which is not stored with
-    /// increments.
+    /// occupies an entry in its counter permanently. In a strong bucket, a write or transaction
+    /// that is repeated within 10 minutes returns its first outcome, and a different one with the
+    /// same ID is rejected. Default: a random ID, which is not stored.
     pub operation: Option<u128>,
     /// The condition under which a change is applied. Strong buckets only. Default: unconditional.
     pub only_if: ChangeCondition,

@@ -299,7 +299,7 @@ impl Client {
             ..WriteRequest::new(key.clone(), options.quorum, operation)
         };
         if is_strong {
-            return Box::pin(self.write_strong(&key, value_bytes, write, options)).await;
+            return Box::pin(self.write_strong(value_bytes, write, options)).await;
         }
         if options.only_if != ChangeCondition::None {
             return Err(RequestError::Limit(CONDITIONS_NEED_STRONG_BUCKET.into()));

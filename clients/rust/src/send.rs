@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, NodeId, Token};
-use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
-use atoll_wire::{Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role, WriteEffect};
+use atoll_transport::{CallError, Link, tls::DIAL_TIMEOUT};
+use atoll_wire::{
+    Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role, ViewQuery, WriteEffect,
+};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -155,9 +157,21 @@ impl Client {
             contacted.push(node);
             let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
             let sent_at = Instant::now();
-            let call = link.call(channel, &envelope, request);
-            tokio::pin!(call);
             let is_last = index + 1 == candidates.len();
+            // Requests for strong keys can be resent, so they need not wait for a failed node.
+            let is_probed =
+                bucket.definition().kind == Kind::Strong && channel == Channel::Request && !is_last;
+            let call = async {
+                tokio::select! {
+                    biased;
+                    answer = link.call(channel, &envelope, request) => answer,
+                    () = until_silent(&link, &envelope, remaining), if is_probed => {
+                        self.suspect(node);
+                        Err(CallError::Lost(NO_RESPONSE.into()))
+                    }
+                }
+            };
+            tokio::pin!(call);
             // An unresponsive coordinator of a read must not use up the time for the next one.
             let may_retry = repeatable && !is_last && self.retries.has_retry();
             let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
@@ -317,6 +331,23 @@ impl Client {
     }
 }
 
+/// Probes a node while a request with the given timeout waits for it, and returns when a probe
+/// gets no reply. A node that is only busy with the request still answers.
+async fn until_silent(link: &Link, envelope: &Envelope, timeout: Duration) {
+    let patience = (timeout / 4).clamp(PROBE_TIMEOUT_MIN, PROBE_TIMEOUT_MAX);
+    loop {
+        tokio::time::sleep(patience / 2).await;
+        let probe = Box::pin(async {
+            let request = Request::View(ViewQuery { known_epoch: envelope.epoch.0 });
+            let envelope = Envelope { trace: false, ..envelope.clone() };
+            tokio::time::timeout(patience, link.call(Channel::Control, &envelope, &request)).await
+        });
+        if probe.await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Returns the channel for a request, and whether it may be retried even if it may have been
 /// executed.
 fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
@@ -409,6 +440,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::TooManySiblings
         | ErrorCode::WrongKind
         | ErrorCode::BadOperation
+        | ErrorCode::OperationIdReused
         | ErrorCode::TooManyElements
         | ErrorCode::TooManySessions
         | ErrorCode::CounterOverflow
@@ -440,6 +472,10 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
 /// The time past a request's timeout for which the client waits for the coordinator to report the
 /// outcome.
 const REPLY_GRACE: Duration = Duration::from_millis(250);
+
+/// The bounds of the time for which the client waits for the reply to a probe.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The minimum time allowed for connecting, even if the request's timeout is shorter.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,27 +1,20 @@
 //! Writes to strong keys, which take effect at most once however often they are sent.
 //!
-//! After a lost reply, the client retries with the same operation ID until the outcome is known or
-//! the timeout expires. An earlier attempt may have been applied even if a later one is rejected,
-//! so each retry is marked as already tried.
-
-use std::time::Duration;
+//! [`crate::attempt`] resends a write after a lost reply, and [`crate::idempotency`] recognizes an
+//! operation ID that the caller has used before.
 
 use atoll_antientropy::{Kind, Operation};
-use atoll_wire::{ErrorCode, Failure, Reply, StrongWrite, WriteEffect, WriteRequest};
+use atoll_wire::{Failure, Reply, WriteEffect, WriteRequest};
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use crate::{
     ChangeCondition, Client, ContextToken, Options, ReadReply, RequestError, WriteReply,
-    request::{invalid_reply, write_reply},
+    attempt::ChangeTarget, request::write_reply,
 };
 
 pub(crate) const TOKENS_NEED_STRONG_BUCKET: &str = "fencing tokens require a strong bucket (`atoll bucket create \
                                     NAME --kind strong`); keys in other buckets do not record the \
                                     highest token";
-
-/// The initial delay before a retry.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
 impl Client {
     /// Writes a value to a strong key if its current revision is `revision`. Revision 0 means that
@@ -76,7 +69,7 @@ impl Client {
             operation: Bytes::new(),
             ..WriteRequest::put(key.clone(), quorum, Bytes::new())
         };
-        self.write_strong(&key, 0, write, options).await?;
+        self.write_strong(0, write, &Options { operation: None, ..options.clone() }).await?;
         self.read(&key, options).await
     }
 
@@ -88,70 +81,20 @@ impl Client {
         Ok(self.bucket(options).await?.definition().kind == Kind::Strong)
     }
 
-    /// Writes a strong key, retrying until the outcome is known. The write's context, if any, must
-    /// predate the first attempt.
+    /// Writes a strong key, retrying until the outcome is known.
     pub(crate) async fn write_strong(
         &self,
-        key: &Bytes,
         value_bytes: usize,
         write: WriteRequest,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        let properties = self.bucket(options).await?.definition().properties;
-        let deadline =
-            Instant::now() + Duration::from_millis(options.timeout_ms(&properties).into());
-        // A caller that supplies an operation ID may have sent it before, so contexts received
-        // since then must not be used.
-        let is_retry = options.operation.is_some();
-        let context = match write.context.is_empty() && !is_retry {
-            true => self.strong_context(),
-            false => write.context.clone(),
-        };
-        let mut write = WriteRequest { context, is_retry, ..write };
-        let mut operation_id = options.operation.unwrap_or_else(rand::random);
-        let mut backoff = INITIAL_BACKOFF;
-        let request = |write: WriteRequest| {
-            StrongWrite { token: options.token, ..write.into() }.into_request()
-        };
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let options = Options {
-                operation: Some(operation_id),
-                timeout: Some(remaining.max(Duration::from_millis(1))),
-                ..options.clone()
-            };
-            let error = match self
-                .send_for_key(key, value_bytes, |_| request(write.clone()), &options)
-                .await
-            {
-                Ok((_, Reply::Written(stored))) => {
-                    self.observe_strong_context(&stored.context);
-                    return Ok(write_reply(stored));
-                }
-                Ok((node, _)) => return Err(invalid_reply(node, "expected the result of a write")),
-                Err(error) => error,
-            };
-            let is_forgotten = has_code(&error, ErrorCode::OutcomeForgotten);
-            let is_out_of_time = Instant::now() + backoff >= deadline;
-            match error.effect() {
-                // The write was not applied because its context is too old. Refresh the context and
-                // retry.
-                WriteEffect::NotApplied if is_forgotten && !is_out_of_time => {
-                    self.read(key, &options).await?;
-                    (write.context, operation_id) = (self.strong_context(), rand::random());
-                    continue;
-                }
-                WriteEffect::NotApplied if write.is_retry => return Err(into_indeterminate(error)),
-                WriteEffect::NotApplied => return Err(error),
-                WriteEffect::Applied(_) | WriteEffect::Unknown
-                    if is_out_of_time || is_forgotten =>
-                {
-                    return Err(error);
-                }
-                WriteEffect::Applied(_) | WriteEffect::Unknown => write.is_retry = true,
-            }
-            tokio::time::sleep(backoff).await;
-            backoff *= 2;
+        let target = ChangeTarget::Write { write: &write, value_bytes };
+        match self.change_strong(target, options).await?.pop() {
+            Some(Reply::Written(stored)) => Ok(write_reply(stored)),
+            _ => Err(RequestError::InvalidReply {
+                node: "the cluster".into(),
+                reason: "expected the result of a write".into(),
+            }),
         }
     }
 }
@@ -160,10 +103,6 @@ impl Client {
 pub(crate) fn step_of(context: &Bytes) -> Option<u64> {
     let context = ContextToken::from(context.clone()).peek().ok()?;
     context.iter().map(|interval| interval.hi).max()
-}
-
-pub(crate) fn has_code(error: &RequestError, code: ErrorCode) -> bool {
-    matches!(error, RequestError::Failed(failure) if failure.code == code)
 }
 
 /// Marks a rejection as indeterminate because an earlier attempt may have been applied. A decision
@@ -190,6 +129,8 @@ pub(crate) fn into_indeterminate(error: RequestError) -> RequestError {
 
 #[cfg(test)]
 mod tests {
+    use atoll_wire::ErrorCode;
+
     use super::*;
 
     /// An unmet condition is the exception, because it is decided for both attempts.

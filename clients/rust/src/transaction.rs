@@ -1,27 +1,10 @@
 //! Atomic transactions and snapshot reads over several keys of a strong bucket.
 
-use std::time::Duration;
-
 use atoll_antientropy::{Increment, Kind, Operation};
-use atoll_wire::{
-    ConsensusResult, ErrorCode, Reply, Request, TransactRequest, TransactionPart, WriteEffect,
-    limits::{TRANSACTION_KEYS_MAX, TRANSACTION_TAIL_BYTES_MAX},
-};
+use atoll_wire::{ConsensusResult, Reply, TransactionPart, limits::TRANSACTION_KEYS_MAX};
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
 
-use crate::{
-    ChangeCondition, Client, ContextToken, Options, ReadReply, RequestError,
-    request::invalid_reply,
-    send::is_node_specific,
-    strong::{has_code, into_indeterminate, step_of},
-};
-
-/// The maximum delay before the first retry of a transaction.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
-
-/// The maximum number of times a transaction is restarted after a node-specific rejection.
-const MAX_NODE_REJECTIONS: u32 = 2;
+use crate::{ChangeCondition, Client, Options, ReadReply, RequestError, attempt::ChangeTarget};
 
 /// The maximum number of times a snapshot read is retried because a key changed.
 const MAX_SNAPSHOT_RETRIES: usize = 5;
@@ -30,8 +13,6 @@ const MAX_SNAPSHOT_RETRIES: usize = 5;
 pub struct Transaction<'a> {
     client: &'a Client,
     parts: Vec<TransactionPart>,
-    /// The newest context passed to [`Transaction::with_read_context`].
-    read_context: Bytes,
 }
 
 impl Client {
@@ -54,7 +35,7 @@ impl Client {
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, parts: Vec::new(), read_context: Bytes::new() }
+        Transaction { client: self, parts: Vec::new() }
     }
 
     /// Reads a consistent snapshot of several keys in a strong bucket.
@@ -132,20 +113,6 @@ impl Transaction<'_> {
         self
     }
 
-    /// Supplies the context from a read of one of the keys. Needed for a transaction with an
-    /// explicit operation ID ([`Options::operation`]).
-    ///
-    /// A key remembers only its latest changes, and the context proves that the transaction is
-    /// newer than the forgotten ones. Read each key before the first attempt and pass the same
-    /// contexts to every retry. With newer contexts the transaction could be applied twice.
-    #[must_use]
-    pub fn with_read_context(mut self, context: &ContextToken) -> Self {
-        if step_of(context.as_bytes()) > step_of(&self.read_context) {
-            self.read_context = context.as_bytes().clone();
-        }
-        self
-    }
-
     fn push(&mut self, key: &[u8], operation: Bytes) {
         let key = Bytes::copy_from_slice(key);
         self.parts.push(TransactionPart {
@@ -159,12 +126,13 @@ impl Transaction<'_> {
     /// Commits the transaction and returns the result for each key, in order. A result is `None` if
     /// an earlier attempt changed the key and the details are no longer available.
     ///
-    /// A transaction that conflicts with another is restarted. If a reply is lost, the client
-    /// retries until the outcome is known.
+    /// The order of the keys does not affect performance. A transaction that conflicts with another
+    /// is restarted. If a reply is lost, the client retries until the outcome is known. With
+    /// [`Options::operation`], the caller may also retry.
     ///
     /// # Errors
-    /// See [`RequestError`]. If the error's effect is [`WriteEffect::NotApplied`], no key was
-    /// changed. Otherwise either all keys were changed or none.
+    /// See [`RequestError`]. If the error's effect is [`NotApplied`](crate::WriteEffect), no key
+    /// was changed. Otherwise either all keys were changed or none.
     pub async fn commit(
         mut self,
         options: &Options,
@@ -175,9 +143,9 @@ impl Transaction<'_> {
         if bucket.definition().kind != Kind::Strong {
             return Err(RequestError::Limit(TRANSACTIONS_NEED_STRONG_BUCKET.into()));
         }
-        let Some(anchor) = self.parts.first().map(|part| part.key.clone()) else {
+        if self.parts.is_empty() {
             return Err(RequestError::Limit("a transaction must contain at least one key".into()));
-        };
+        }
         if self.parts.len() > TRANSACTION_KEYS_MAX {
             let keys = self.parts.len();
             let reason = format!(
@@ -185,99 +153,13 @@ impl Transaction<'_> {
             );
             return Err(RequestError::Limit(reason));
         }
-        let timeout = options.timeout_ms(&bucket.definition().properties);
-        let deadline = Instant::now() + Duration::from_millis(timeout.into());
-        // A caller that supplies an operation ID may have sent it before, so contexts received
-        // since then must not be used.
-        let caller_id = options.operation;
-        let context =
-            if caller_id.is_some() { self.read_context.clone() } else { client.strong_context() };
-        let mut operation_id = caller_id.unwrap_or_else(rand::random);
-        let mut transact = TransactRequest::new(context, caller_id.is_some(), &self.parts);
-        if transact.parts.len() > TRANSACTION_TAIL_BYTES_MAX {
-            let reason = format!(
-                "the transaction has {} bytes, but at most 4 MiB are allowed",
-                transact.parts.len()
-            );
-            return Err(RequestError::Limit(reason));
-        }
-        let keys: Vec<Bytes> = self.parts.iter().map(|part| part.key.clone()).collect();
-        let mut refusals = 0;
-        let mut backoff = INITIAL_BACKOFF;
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let options = Options {
-                operation: Some(operation_id),
-                timeout: Some(remaining.max(Duration::from_millis(1))),
-                ..options.clone()
-            };
-            let request = |_: &_| Request::Transact(transact.clone());
-            let error = match client.send_for_key(&anchor, 0, request, &options).await {
-                Ok((node, Reply::Many(replies))) => {
-                    let replies =
-                        replies.decode_replies().filter(|all| all.len() == self.parts.len());
-                    let replies =
-                        replies.ok_or_else(|| invalid_reply(node, "expected one reply per key"))?;
-                    return Ok(replies
-                        .into_iter()
-                        .map(|reply| self.consensus_result(reply))
-                        .collect());
-                }
-                Ok((node, _)) => {
-                    return Err(invalid_reply(node, "expected the result of a transaction"));
-                }
-                Err(error) => error,
-            };
-            let is_out_of_time = Instant::now() + backoff >= deadline;
-            let is_node_rejection = is_node_specific_error(&error);
-            refusals += u32::from(is_node_rejection);
-            let may_restart = match transact.is_retry {
-                false => is_node_rejection && refusals <= MAX_NODE_REJECTIONS,
-                // Only the anchor can confirm that an earlier attempt was not applied.
-                true => false,
-            };
-            match error.effect() {
-                WriteEffect::NotApplied
-                    if (may_restart || has_code(&error, ErrorCode::TransactionAborted))
-                        && caller_id.is_none()
-                        && !is_out_of_time =>
-                {
-                    // Start a new transaction with a fresh context.
-                    client.read_many(&keys, &options).await;
-                    operation_id = rand::random();
-                    transact = TransactRequest {
-                        context: client.strong_context(),
-                        is_retry: false,
-                        ..transact
-                    };
-                }
-                WriteEffect::NotApplied
-                    if transact.is_retry && is_node_rejection && !is_out_of_time => {}
-                WriteEffect::NotApplied if transact.is_retry => {
-                    return Err(into_indeterminate(error));
-                }
-                WriteEffect::NotApplied => return Err(error),
-                WriteEffect::Applied(_) | WriteEffect::Unknown if is_out_of_time => {
-                    return Err(error);
-                }
-                WriteEffect::Applied(_) | WriteEffect::Unknown => transact.is_retry = true,
-            }
-            // Add jitter so that conflicting transactions do not retry together.
-            sleep(backoff.mul_f64(rand::random())).await;
-            backoff *= 2;
-        }
+        let replies = client.change_strong(ChangeTarget::Transaction(&self.parts), options).await?;
+        let result = |reply| match reply {
+            Reply::Written(stored) => stored.receipt.consensus.map(|consensus| *consensus),
+            _ => None,
+        };
+        Ok(replies.into_iter().map(result).collect())
     }
-
-    fn consensus_result(&self, reply: Reply) -> Option<ConsensusResult> {
-        let Reply::Written(stored) = reply else { return None };
-        self.client.observe_strong_context(&stored.context);
-        stored.receipt.consensus.map(|consensus| *consensus)
-    }
-}
-
-/// Returns true if another node may succeed.
-fn is_node_specific_error(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure) if is_node_specific(failure.code))
 }
 
 const TRANSACTIONS_NEED_STRONG_BUCKET: &str = "transactions require a strong bucket (`atoll bucket create NAME \

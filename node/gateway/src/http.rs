@@ -14,6 +14,7 @@ mod events;
 mod gateway;
 mod guard;
 mod health;
+mod idempotency;
 mod keys;
 mod listing;
 mod many;

@@ -15,7 +15,8 @@
 //! (Gray, *Notes on data base operating systems*, 1978. A decision record that any node may write
 //! comes from Percolator: Peng and Dabek, 2010.)
 //!
-//! The anchor never holds an intent, so the most contended key should be listed first.
+//! The anchor never holds an intent, so transactions that share only their anchor do not wait
+//! for each other.
 //!
 //! Every step is idempotent and late steps have no effect, because each key records its ended
 //! transactions and the highest step of those it has evicted.

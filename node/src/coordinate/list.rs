@@ -142,9 +142,9 @@ async fn list_partition(
             Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
         })?;
         for row in rows {
-            let is_in_bucket =
-                rows::bucket_and_key(&row.row).is_some_and(|(bucket, _)| bucket == ctx.bucket);
-            if is_in_bucket && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
+            let is_listed = rows::bucket_and_key(&row.row)
+                .is_some_and(|(bucket, key)| bucket == ctx.bucket && !route.is_reserved(&key));
+            if is_listed && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
                 entries_by_row.entry(row.row.clone()).or_default().push((counts, row));
             }
         }

@@ -407,8 +407,8 @@ fn refusal_to_failure(refusal: ChangeError) -> Failure {
         ChangeError::TooManySessions { .. } => ErrorCode::TooManySessions,
         ChangeError::CounterOverflow => ErrorCode::CounterOverflow,
         ChangeError::MaxNotRemovable => ErrorCode::MaxCannotDecrease,
-        ChangeError::OperationIdReused
-        | ChangeError::TooDeep { .. }
+        ChangeError::OperationIdReused => ErrorCode::OperationIdReused,
+        ChangeError::TooDeep { .. }
         | ChangeError::NameTooLong { .. }
         | ChangeError::FieldTwice
         | ChangeError::EmptyOperation => ErrorCode::BadOperation,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use atoll_antientropy::{CausalContext, ContextToken, Dot, INTERVALS_MAX, Kind, TokenError};
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Token, View};
 use atoll_wire::{
-    BucketId, Envelope, ErrorCode, Failure,
+    BucketId, Envelope, ErrorCode, Failure, RESERVED_KEY_PREFIX,
     bucket::{Definition, RegistryEntry},
-    limits::KEY_BYTES_MAX,
+    limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
 
@@ -70,6 +70,11 @@ impl KeyRoute {
     /// Returns the same key's placement under the node's current view.
     pub(crate) fn refresh(&self, cluster: &Cluster) -> Self {
         KeyRoute { view: cluster.view(), ..self.clone() }
+    }
+
+    /// Returns true if the given key of this bucket holds operation IDs instead of user data.
+    pub(crate) fn is_reserved(&self, key: &[u8]) -> bool {
+        self.kind == Kind::Strong && key.starts_with(RESERVED_KEY_PREFIX)
     }
 
     /// Returns the task scope for work on the key.
@@ -196,7 +201,10 @@ impl KeyRoute {
 }
 
 pub(crate) fn check_value(value: &Bytes, route: &KeyRoute) -> Result<(), Failure> {
-    let bytes_max = route.definition().properties.value_bytes_max();
+    let bytes_max = match route.is_reserved(&route.key) {
+        true => VALUE_BYTES_MAX,
+        false => route.definition().properties.value_bytes_max(),
+    };
     if value.len() > bytes_max {
         let (name, bytes) = (&route.definition().name, value.len());
         let detail = format!(

@@ -468,7 +468,7 @@ impl<'a> ProposerRound<'a> {
                 return Err(AttemptError::Failed(failure));
             }
         };
-        if base.intent().is_some() && record.intent().is_none() {
+        if base.intent().is_some_and(|old| record.intent().is_none_or(|new| new.id != old.id)) {
             strong.proposers.with(row, |key| key.unlocked.notify_waiters());
         }
         self.is_sent = true;

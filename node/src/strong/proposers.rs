@@ -3,14 +3,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
-use atoll_paxos::{Ballot, ChangeRequest as ProposalRequest, DedupLimits, Proposer};
+use atoll_paxos::{
+    Ballot, ChangeRequest as ProposalRequest, DedupLimits, Proposer, TransactionPhase,
+};
 use atoll_wire::Failure;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OnceCell, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::proposer::RoundDecision;
 use crate::request::RequestContext;
@@ -36,6 +38,8 @@ struct ProposerTable {
     idle_sequence: u64,
     /// Keys that are locked by a transaction and are monitored in case it stalls.
     monitored: BTreeSet<Bytes>,
+    /// The transactions that this node is coordinating.
+    coordinated: BTreeSet<u128>,
 }
 
 /// The in-memory proposer state of one key.
@@ -46,12 +50,41 @@ pub(super) struct ProposerKeyState {
     pub(super) refused_by: Ballot,
     /// Notifies waiters when a transaction releases the key.
     pub(super) unlocked: Arc<Notify>,
+    /// The transactions that wait to lock the key.
+    queue: Vec<Weak<QueuePosition>>,
     pending: Vec<PendingProposal>,
     /// True while a round is in progress.
     is_busy: bool,
     /// For an idle key: its position in [`ProposerTable::idle`] and the number of operations it
     /// remembers.
     idle: Option<(u64, usize)>,
+}
+
+/// A transaction's position in the first-in, first-out queue for a key. Concurrent attempts of one
+/// transaction share a position, so that a retry never waits behind transactions that wait for it.
+/// Dropping the last reference admits the next transaction.
+pub(super) struct QueuePosition {
+    transaction: u128,
+    /// Has one permit, and is shared by all positions of the queue.
+    head: Arc<Semaphore>,
+    permit: OnceCell<OwnedSemaphorePermit>,
+}
+
+impl QueuePosition {
+    /// Waits until all earlier transactions have left the queue.
+    pub(super) async fn reach_head(&self) {
+        let acquire = async || self.head.clone().acquire_owned().await.expect("it is never closed");
+        self.permit.get_or_init(acquire).await;
+    }
+}
+
+/// Marks a transaction as coordinated by this node until it is dropped.
+pub(super) struct CoordinationGuard<'a>(&'a Proposers, u128);
+
+impl Drop for CoordinationGuard<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().coordinated.remove(&self.1);
+    }
 }
 
 /// A request that is waiting for a round.
@@ -87,7 +120,42 @@ impl Proposers {
             return Vec::new();
         }
         let remaining = key.pending.split_off(key.pending.len().min(MAX_BATCH_SIZE));
-        std::mem::replace(&mut key.pending, remaining)
+        let mut batch = std::mem::replace(&mut key.pending, remaining);
+        // An intent blocks the writes after it, so a stream of transactions would starve them.
+        batch.sort_by_key(|pending| {
+            let phase = pending.proposal.as_ref().map(|proposal| &proposal.phase);
+            matches!(phase, Some(TransactionPhase::Prepare { .. }))
+        });
+        batch
+    }
+
+    /// Returns a transaction's position in the queue for a key, or `None` if this node has not
+    /// proposed for the key recently.
+    pub(super) fn join_queue(&self, row: &Bytes, transaction: u128) -> Option<Arc<QueuePosition>> {
+        let mut state = self.0.lock();
+        let queue = &mut state.keys.get_mut(row)?.queue;
+        queue.retain(|position| position.strong_count() > 0);
+        let mut head = None;
+        for position in queue.iter().filter_map(Weak::upgrade) {
+            if position.transaction == transaction {
+                return Some(position);
+            }
+            head.get_or_insert_with(|| position.head.clone());
+        }
+        let head = head.unwrap_or_else(|| Arc::new(Semaphore::new(1)));
+        let position = Arc::new(QueuePosition { transaction, head, permit: OnceCell::new() });
+        queue.push(Arc::downgrade(&position));
+        Some(position)
+    }
+
+    /// Records that this node coordinates a transaction.
+    pub(super) fn start_coordinating(&self, transaction: u128) -> CoordinationGuard<'_> {
+        self.0.lock().coordinated.insert(transaction);
+        CoordinationGuard(self, transaction)
+    }
+
+    pub(super) fn is_coordinating(&self, transaction: u128) -> bool {
+        self.0.lock().coordinated.contains(&transaction)
     }
 
     /// Calls `access` with the state of a key that has a round in progress.

@@ -19,9 +19,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    ReplicaReports, StrongCoordinator,
+    ReplicaReports, StrongCoordinator, intents,
     proposer::{self, OwnerVote},
-    reject_quorum_options, transact,
+    reject_quorum_options,
 };
 use crate::{
     cluster::restart_fence::FenceMark,
@@ -53,7 +53,7 @@ pub(crate) async fn get(
         let header = record.header();
         let (record, previous_revision) = match header.has_intent {
             false => (record, header.before),
-            true => match transact::read_through_intent(strong, &read.route, record, ctx).await? {
+            true => match intents::read_through_intent(strong, &read.route, record, ctx).await? {
                 Some(record) => {
                     let previous_revision = record.header().before;
                     (record, previous_revision)

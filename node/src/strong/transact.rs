@@ -1,24 +1,18 @@
-//! Atomic transactions over several strong keys, and the handling of keys that a transaction has
-//! locked.
+//! Atomic transactions over several strong keys.
 //!
 //! The steps and their rules are defined in [`atoll_paxos`] (`transaction.rs`). Each step changes
 //! one key and is sent to that key's proposer like any other write ([`mod@write`]). The node that
 //! received the request coordinates until the anchor has decided. The anchor's proposer then
 //! notifies the other keys.
 //!
-//! An operation that encounters an intent proceeds as follows:
-//! - A write waits. If the transaction takes too long, the write aborts it unless it has committed
-//!   by then.
-//! - A transaction does the same. If two transactions wait for each other, the one that started
-//!   earlier times out first and aborts the other.
-//! - A read checks the anchor and returns the new value if the transaction has committed, otherwise
-//!   the old value.
+//! Transactions do not deadlock, because a step waits for a locked key only if that key is smaller
+//! than all keys that its transaction may hold. Any other step [yields](StrongWrite::yields). A
+//! transaction that is [in order](TransactRequest::in_order) and whose anchor is its smallest key
+//! has no such step. The waiting itself is in `intents.rs`.
 
-use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_paxos::{
-    ChangeCondition, ChangeRequest as ProposalRequest, Intent, TransactionPhase, TransactionStatus,
-};
+use atoll_paxos::{ChangeCondition, ChangeRequest as ProposalRequest, TransactionPhase};
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
     ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
@@ -28,9 +22,8 @@ use atoll_wire::{
 use bytes::Bytes;
 use futures_util::{
     future::join_all,
-    stream::{FuturesUnordered, StreamExt as _},
+    stream::{self, StreamExt as _},
 };
-use tokio::time::timeout_at;
 
 use super::{StrongCoordinator, proposer, read, write};
 use crate::{
@@ -39,18 +32,11 @@ use crate::{
     replica::{
         LocalReplica,
         route::KeyRoute,
-        strong::{StrongState, is_strong, owner, steps::PaxosCounters},
+        strong::{is_strong, owner, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     threads::Scope,
 };
-
-/// The time that an operation waits for a transaction before aborting it.
-const LOCK_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The wait time of an older transaction that is blocked by a newer one: about the duration of a
-/// typical transaction.
-const OLDER_TRANSACTION_WAIT_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// The delay after which an otherwise idle anchor drops its commit record.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
@@ -60,10 +46,12 @@ const DECISION_TIME_DIVISOR: u32 = 4;
 
 /// The identity and request context of a transaction, used to execute its steps.
 #[derive(Clone, Copy)]
-struct TransactionHandle {
-    id: u128,
-    since: u64,
-    ctx: RequestContext,
+pub(super) struct TransactionHandle {
+    pub(super) id: u128,
+    pub(super) since: u64,
+    /// See [`StrongWrite::yields`].
+    pub(super) yields: bool,
+    pub(super) ctx: RequestContext,
 }
 
 /// Changes several keys atomically.
@@ -101,8 +89,13 @@ async fn try_transact(
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
     let (since, is_retry) =
         (PaxosCounters::step_from_token(&strong.cluster, request.context)?, request.is_retry);
-    let transaction =
-        TransactionHandle { id, since, ctx: RequestContext { traced: TraceHandle::Off, ..ctx } };
+    let transaction = TransactionHandle {
+        id,
+        since,
+        yields: false,
+        ctx: RequestContext { traced: TraceHandle::Off, ..ctx },
+    };
+    let _coordinating = strong.proposers.start_coordinating(id);
 
     let (anchor, others) =
         parts.split_first().expect("a validated transaction has at least one key");
@@ -111,7 +104,8 @@ async fn try_transact(
         let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;
         checked.map_err(|failure| Failure { effect, ..with_key(&anchor.key, failure) })?;
     }
-    let (prepared, failure) = transaction.write_intents(strong, anchor, others).await;
+    let (prepared, failure) =
+        transaction.write_intents(strong, anchor, others, request.in_order).await;
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let release_keys = |keys: Vec<Bytes>| {
         let coordinator = strong.clone();
@@ -125,7 +119,10 @@ async fn try_transact(
     let decision = match failure {
         None => {
             let commit = TransactionPhase::Commit { others: keys.clone() };
-            let committed = transaction.execute(strong, anchor.clone(), commit).await;
+            let yields = keys.iter().any(|key| *key < anchor.key);
+            let committed = TransactionHandle { yields, ..transaction }
+                .execute(strong, anchor.clone(), commit)
+                .await;
             committed.map_err(|failure| with_key(&anchor.key, failure))
         }
         Some(_) => transaction.step(strong, anchor.key.clone(), TransactionPhase::Cancel).await,
@@ -244,22 +241,24 @@ fn validate(
 }
 
 impl TransactionHandle {
-    /// Writes an intent to every key except the anchor. Returns the results of the intents that
-    /// were written, and the first failure if there is one.
+    /// Writes an intent to every key except the anchor, in descending key order or in parallel.
+    /// Returns the results of the intents that were written, and the first failure if there is one.
     async fn write_intents(
         self,
         strong: &Arc<StrongCoordinator>,
         anchor: &TransactionPart,
         parts: &[TransactionPart],
+        in_order: bool,
     ) -> (Vec<Option<WriteResponse>>, Option<Failure>) {
         let now = strong.clock.now();
         let decision_time =
             self.ctx.deadline.saturating_duration_since(now) / DECISION_TIME_DIVISOR;
         let ctx = RequestContext { deadline: self.ctx.deadline - decision_time, ..self.ctx };
-        let write_intent = |(index, part): (usize, &TransactionPart)| {
+        let concurrency = if in_order { 1 } else { parts.len().max(1) };
+        let write_intent = |index: usize| {
             let (part, phase) =
-                (part.clone(), TransactionPhase::Prepare { anchor: anchor.key.clone() });
-            let transaction = TransactionHandle { ctx, ..self };
+                (parts[index].clone(), TransactionPhase::Prepare { anchor: anchor.key.clone() });
+            let transaction = TransactionHandle { ctx, yields: concurrency > 1, ..self };
             async move {
                 let holds_lock = !mutation::is_on(Mutation::CheckWithoutHold);
                 let (key, is_check_only) = (part.key.clone(), part.operation.is_empty());
@@ -274,7 +273,9 @@ impl TransactionHandle {
                 (index, result)
             }
         };
-        let mut steps: FuturesUnordered<_> = parts.iter().enumerate().map(write_intent).collect();
+        let mut order: Vec<usize> = (0..parts.len()).collect();
+        order.sort_by_key(|index| Reverse(&parts[*index].key));
+        let mut steps = stream::iter(order).map(write_intent).buffer_unordered(concurrency);
         let mut results = vec![None; parts.len()];
         while let Some((index, answer)) = steps.next().await {
             match answer {
@@ -286,7 +287,7 @@ impl TransactionHandle {
     }
 
     /// Executes a step that carries no condition or value.
-    async fn step(
+    pub(super) async fn step(
         self,
         strong: &Arc<StrongCoordinator>,
         key: Bytes,
@@ -321,7 +322,8 @@ impl TransactionHandle {
             operation: part.operation,
         };
         let scope = strong.cluster.scope_of(self.ctx.bucket, &write.key);
-        let request = StrongWrite { token: part.token, phase, since: self.since, write };
+        let request =
+            StrongWrite { token: part.token, phase, since: self.since, yields: self.yields, write };
         let ctx = RequestContext { operation: self.id, ..self.ctx };
         // Boxed because of recursion: a step may encounter another transaction and execute one of
         // its steps.
@@ -378,6 +380,7 @@ pub(super) fn on_committed(
     let transaction = TransactionHandle {
         id: proposal.id,
         since: proposal.since.max(revision),
+        yields: false,
         ctx: background_context(&strong.cluster, &route),
     };
     let coordinator = strong.clone();
@@ -416,6 +419,7 @@ pub(super) async fn propagate_commits(
         let transaction = TransactionHandle {
             id,
             since: committed.revision(),
+            yields: false,
             ctx: RequestContext { traced: TraceHandle::Off, ..ctx },
         };
         async move { transaction.propagate_commit(strong, &route.row, &others).await }
@@ -429,121 +433,8 @@ pub(super) async fn propagate_commits(
     }
 }
 
-/// Waits until the transaction `holder` releases a key, and resolves the transaction if that takes
-/// too long.
-pub(super) async fn wait_for_unlock(
-    strong: &Arc<StrongCoordinator>,
-    route: &KeyRoute,
-    holder: u128,
-    proposal: &ProposalRequest,
-    ctx: RequestContext,
-) -> Result<(), Failure> {
-    let unlocked = strong.proposers.unlock_notification(&route.row);
-    let mut unlocked = pin!(unlocked.notified());
-    // Register before reading the record, or the notification could be missed.
-    unlocked.as_mut().enable();
-    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
-    let Some(intent) = record.intent().filter(|intent| intent.id == holder) else {
-        return Ok(());
-    };
-    let is_earlier = proposal.phase != TransactionPhase::Standalone
-        && (proposal.since, proposal.id) < (intent.since, holder);
-    let wait_timeout = if is_earlier { OLDER_TRANSACTION_WAIT_TIMEOUT } else { LOCK_WAIT_TIMEOUT };
-    let until = (strong.clock.now() + wait_timeout).min(ctx.deadline);
-    if timeout_at(until, unlocked).await.is_ok() {
-        return Ok(());
-    }
-    if strong.clock.now() >= ctx.deadline {
-        let detail = "timed out waiting for a transaction to release the key";
-        return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
-    }
-    resolve_intent(strong, route, intent, ctx).await
-}
-
-/// Returns the record that a reader should see for a key locked by a transaction, or `None` if the
-/// read must be retried.
-pub(super) async fn read_through_intent(
-    strong: &Arc<StrongCoordinator>,
-    route: &KeyRoute,
-    locked: StrongState,
-    ctx: RequestContext,
-) -> Result<Option<StrongState>, Failure> {
-    let record = locked.record()?;
-    let Some(intent) = record.intent() else { return Ok(Some(locked)) };
-    if mutation::is_on(Mutation::ReadPastIntent) {
-        return Ok(Some(locked));
-    }
-    let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
-    let status = anchor.transaction_status(intent.id, intent.since);
-    if status == TransactionStatus::Committed {
-        return Ok(Some(StrongState::from_record(&record.with_intent_applied())));
-    }
-    monitor_intent(strong, route, intent.id);
-    if status == TransactionStatus::NotCommitted {
-        return Ok(Some(locked));
-    }
-    // An anchor notifies this key before it drops a commit record, so an unchanged intent has not
-    // committed.
-    let current = read::agreed_record(strong, route.key.clone(), ctx).await?.record()?;
-    let is_same = current.intent().is_some_and(|current| current.id == intent.id);
-    Ok(is_same.then_some(locked))
-}
-
-/// Resolves a transaction in the background if it locks the key for too long. Its coordinator may
-/// have failed, and until it is resolved every reader must query its anchor.
-fn monitor_intent(strong: &Arc<StrongCoordinator>, route: &KeyRoute, holder: u128) {
-    if !strong.proposers.start_monitoring(&route.row) {
-        return; // Another task is already monitoring it.
-    }
-    let (strong, route) = (strong.clone(), route.clone());
-    strong.tasks.clone().spawn_in(route.scope(), async move {
-        tokio::time::sleep(LOCK_WAIT_TIMEOUT).await;
-        let ctx = background_context(&strong.cluster, &route);
-        if let Ok(current) = read::agreed_record(&strong, route.key.clone(), ctx).await
-            && let Ok(record) = current.record()
-            && let Some(intent) = record.intent().filter(|intent| intent.id == holder)
-        {
-            drop(resolve_intent(&strong, &route, intent, ctx).await);
-        }
-        strong.proposers.stop_monitoring(&route.row);
-    });
-}
-
-/// Aborts the transaction that locks a key unless it is already decided, then releases the key.
-async fn resolve_intent(
-    strong: &Arc<StrongCoordinator>,
-    route: &KeyRoute,
-    intent: &Intent,
-    ctx: RequestContext,
-) -> Result<(), Failure> {
-    let ctx = RequestContext { traced: TraceHandle::Off, ..ctx };
-    let transaction = TransactionHandle { id: intent.id, since: intent.since, ctx };
-    let anchor = intent.anchor.clone();
-    if mutation::is_on(Mutation::AbortOneKeyOnly) {
-        let anchor = read::agreed_record(strong, anchor, ctx).await?.record()?;
-        let commit =
-            anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
-        let finish = TransactionPhase::Finish { commit };
-        return transaction.step(strong, route.key.clone(), finish).await.map(drop);
-    }
-    let (commit, revision) = match transaction.step(strong, anchor, TransactionPhase::Cancel).await
-    {
-        Ok(response) => {
-            (true, response.receipt.consensus.map_or(0, |consensus| consensus.revision))
-        }
-        // A transaction that the anchor has forgotten counts as aborted: had it committed, this key
-        // would have been notified first.
-        Err(Failure {
-            code: ErrorCode::TransactionAborted | ErrorCode::OutcomeForgotten, ..
-        }) => (false, 0),
-        Err(failure) => return Err(failure),
-    };
-    let transaction = TransactionHandle { since: intent.since.max(revision), ..transaction };
-    transaction.step(strong, route.key.clone(), TransactionPhase::Finish { commit }).await.map(drop)
-}
-
 /// Returns a request context for background work.
-fn background_context(cluster: &Cluster, route: &KeyRoute) -> RequestContext {
+pub(super) fn background_context(cluster: &Cluster, route: &KeyRoute) -> RequestContext {
     let deadline = cluster.clock.now() + HOP_TIMEOUT;
     RequestContext { deadline, operation: 0, bucket: route.bucket, traced: TraceHandle::Off }
 }

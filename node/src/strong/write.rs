@@ -26,7 +26,7 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    StrongCoordinator,
+    StrongCoordinator, intents,
     proposer::{self, RoundDecision},
     reject_quorum_options, transact,
 };
@@ -84,6 +84,7 @@ pub(super) async fn write(
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     let hops = request.write.hops.saturating_add(1);
     request.write.hops = hops;
+    let yields = request.yields && request.phase != TransactionPhase::Standalone;
     let mut last_failure = None;
     for _ in 0..MAX_PASSES {
         let route = route.refresh(&strong.cluster);
@@ -92,7 +93,9 @@ pub(super) async fn write(
             let was_attempted = &mut request.write.is_retry;
             let failure = match owner == strong.cluster.id {
                 true => {
-                    match propose_locally(strong, &route, &proposal, was_attempted, ctx).await {
+                    match propose_locally(strong, &route, &proposal, yields, was_attempted, ctx)
+                        .await
+                    {
                         Ok(decided) => {
                             return build_reply(strong, &proposal, decided, *was_attempted);
                         }
@@ -131,20 +134,42 @@ pub(super) async fn write(
 }
 
 /// Executes the proposal with this node as the proposer, after waiting for any transaction that has
-/// locked the key.
+/// locked the key. See [`StrongWrite::yields`] for `yields`.
 async fn propose_locally(
     strong: &Arc<StrongCoordinator>,
     route: &KeyRoute,
     proposal: &ProposalRequest,
+    yields: bool,
     was_attempted: &mut bool,
     ctx: RequestContext,
 ) -> Result<RoundDecision, Failure> {
+    let _position = match proposal.phase {
+        TransactionPhase::Prepare { .. } => {
+            Box::pin(intents::wait_in_queue(strong, route, proposal, yields, ctx)).await?
+        }
+        TransactionPhase::Cancel if yields && strong.proposers.is_coordinating(proposal.id) => {
+            return Err(Failure::refused(intents::STILL_RUNNING, "the transaction is running"));
+        }
+        _ => None,
+    };
     loop {
         let decided = proposer::decide(strong, route, Some(proposal.clone()), ctx).await?;
         *was_attempted |= decided.was_sent;
         match decided.outcome {
             Some(Err(ProposalError::BlockedByIntent(holder))) => {
-                Box::pin(transact::wait_for_unlock(strong, route, holder, proposal, ctx)).await?;
+                let wait = intents::wait_for_unlock(strong, route, holder, proposal, yields, ctx);
+                match Box::pin(wait).await {
+                    // Another attempt may still commit, so the abort must be recorded.
+                    Err(failure)
+                        if failure.code == ErrorCode::TransactionAborted
+                            && matches!(proposal.phase, TransactionPhase::Commit { .. }) =>
+                    {
+                        let cancel =
+                            ProposalRequest { phase: TransactionPhase::Cancel, ..proposal.clone() };
+                        return proposer::decide(strong, route, Some(cancel), ctx).await;
+                    }
+                    waited => waited?,
+                }
             }
             Some(Err(ProposalError::TooManyUnfinished)) => {
                 Box::pin(transact::propagate_commits(strong, route, ctx)).await?
@@ -169,7 +194,7 @@ fn build_proposal(
     request: &StrongWrite,
     ctx: RequestContext,
 ) -> Result<ProposalRequest, Failure> {
-    let StrongWrite { token, phase, since, write } = request;
+    let StrongWrite { token, phase, since, write, .. } = request;
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     reject_quorum_options(&write.quorum)?;
@@ -359,8 +384,7 @@ fn build_reply(
     match outcome {
         None | Some(Err(ProposalError::OutcomeEvicted)) => {
             let detail = "the key has changed too often since the request was first sent, so its \
-                          owners cannot determine whether it was applied; read the key and retry \
-                          with the context of that read";
+                          owners cannot determine whether it was applied; read the key to find out";
             let effect = if was_attempted || was_sent {
                 WriteEffect::Unknown
             } else {
@@ -371,7 +395,7 @@ fn build_reply(
             Err(Failure { effect, ..failure })
         }
         Some(Err(ProposalError::OperationIdReused)) => Err(Failure::refused(
-            ErrorCode::BadOperation,
+            ErrorCode::OperationIdReused,
             ChangeError::OperationIdReused.to_string(),
         )),
         Some(Err(ProposalError::Cancelled)) => Err(refuse(

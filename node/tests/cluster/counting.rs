@@ -112,7 +112,7 @@ async fn reusing_an_operation_id_for_a_different_change_is_rejected() {
                 let params = WriteParams { operation: Some(777), context, ..WriteParams::none() };
                 let refused = bucket.change(*owner, KEY, other, &params, &w(3)).await;
                 let failure = refused.expect_err("a different change with the same operation ID");
-                assert_eq!(failure.code, ErrorCode::BadOperation, "{kind}: {failure}");
+                assert_eq!(failure.code, ErrorCode::OperationIdReused, "{kind}: {failure}");
                 assert_eq!(failure.effect, WriteEffect::NotApplied, "{kind}: {failure}");
                 assert!(
                     failure.detail.contains("already used for a different change"),

@@ -241,7 +241,7 @@ async fn concurrent_increments_return_distinct_consecutive_numbers() {
     let other = StrongChange { retry_of: retry.retry_of.clone(), ..add(9) };
     let failure =
         bucket.change(N[2], "next", other).await.expect_err("the operation ID is already used");
-    assert_eq!(failure.code, ErrorCode::BadOperation, "{failure}");
+    assert_eq!(failure.code, ErrorCode::OperationIdReused, "{failure}");
     let apples = bucket.apply(N[0], "text", put("apples")).await;
     let failure = bucket.change(N[1], "text", add(1)).await.expect_err("no number");
     assert_eq!(failure.code, ErrorCode::NotANumber);

@@ -237,6 +237,30 @@ async fn conflicting_transfers_complete_and_preserve_the_total() {
     }
 }
 
+/// Transactions that lock overlapping sets of keys in order only wait for each other, and do not
+/// starve plain writes.
+#[tokio::test(start_paused = true)]
+async fn transactions_in_key_order_are_never_aborted() {
+    let cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let sets: [&[&str]; 5] =
+        [&["a", "b"], &["b", "c"], &["a", "c", "b"], &["a", "b", "c", "d"], &["b", "d", "c"]];
+    let transact = async |index: usize| {
+        let keys = sets[index % sets.len()];
+        let parts: Vec<_> =
+            keys.iter().map(|key| part(key, ChangeCondition::None, by(1))).collect();
+        let request = TransactRequest::new(Bytes::new(), false, &parts);
+        let request = Request::Transact(TransactRequest { in_order: true, ..request });
+        let via = bucket.0.owners(keys[0])[0];
+        bucket.0.client().call(via, request, 20_000).await.expect("it only has to wait");
+    };
+    let write = async |index: usize| bucket.apply(N[index % 4], "c", crate::strong::add(1)).await;
+    tokio::join!(join_all((0..200).map(transact)), join_all((0..20).map(write)));
+    for (key, expected) in [("a", 120), ("b", 200), ("c", 180), ("d", 80)] {
+        assert_eq!(bucket.number(N[0], key).await, expected, "{key}");
+    }
+}
+
 /// The key remembers the highest token even after a delete.
 #[tokio::test(start_paused = true)]
 async fn older_fencing_token_is_rejected() {

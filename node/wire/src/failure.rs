@@ -81,8 +81,7 @@ codes! {
     Removed = 14, "removed from the ring";
     /// The operation does not apply to the bucket's kind.
     WrongKind = 15, "wrong kind";
-    /// The operation is empty, is nested too deeply, contains a name that is too long, or reuses
-    /// the ID of another operation.
+    /// The operation is empty, is nested too deeply, or contains a name that is too long.
     BadOperation = 18, "bad operation";
     /// The set or map has the maximum number of elements.
     TooManyElements = 19, "too many elements";
@@ -120,6 +119,8 @@ codes! {
     TransactionAborted = 37, "transaction aborted";
     /// The value of the strong key is not a number, or the sum would overflow 64 bits.
     NotANumber = 38, "not a number";
+    /// The operation ID or idempotency key was already used for a different request.
+    OperationIdReused = 39, "operation id reused";
     /// The revision or log offset is not in the history of the key or log: it was lost by a
     /// restore, an accepted loss or a dropped bucket, or it was never issued. Resynchronize.
     PositionLost = 40, "position lost";

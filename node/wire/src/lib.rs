@@ -85,7 +85,7 @@ pub use request::{
     RootsDigest, StatusQuery, ViewQuery, WriteRequest,
 };
 pub use role::{Role, Roles};
-pub use strong::{StrongWrite, TransactRequest, TransactionPart};
+pub use strong::{RESERVED_KEY_PREFIX, StrongWrite, TransactRequest, TransactionPart};
 pub use tails::{DumpReply, DumpedRow, PartitionRepair, RepairReport};
 pub use trace::{Trace, TraceEvent, TraceStep};
 

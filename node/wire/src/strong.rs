@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, parts, tails::take_bytes};
 
+/// The prefix of the strong keys in which clients record operation IDs. These keys are omitted from
+/// listings and are exempt from their bucket's limit on values.
+pub const RESERVED_KEY_PREFIX: &[u8] = b"\xff\xffatoll/";
+
 /// A write to a strong key with fields that [`WriteRequest`] lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StrongWrite {
@@ -19,6 +23,10 @@ pub struct StrongWrite {
     /// For a transaction step: the highest step of any strong key that the client had observed when
     /// it first submitted the transaction.
     pub since: u64,
+    /// For a transaction step: true if it gives way to a running transaction. A prepare or commit
+    /// then aborts its own transaction instead of waiting long for a locked key, and a cancel has
+    /// no effect while the transaction's coordinator is known to be running.
+    pub yields: bool,
     /// The write. An empty operation leaves the value unchanged. This must be the last field,
     /// because it may grow.
     pub write: WriteRequest,
@@ -31,6 +39,9 @@ pub struct TransactRequest {
     pub context: Bytes,
     /// As in [`WriteRequest::is_retry`].
     pub is_retry: bool,
+    /// If true, the keys are locked one at a time in descending order, which cannot deadlock.
+    /// Otherwise they are locked in parallel, and a conflict aborts the transaction.
+    pub in_order: bool,
     /// The encoded [`TransactionPart`]s; see [`TransactRequest::decode_parts`].
     #[serde(skip)]
     pub parts: Bytes,
@@ -60,7 +71,7 @@ impl TransactRequest {
             out = parts::write(&(bytes, part), out).expect("serializing to memory cannot fail");
             out.extend_from_slice(&part.operation);
         }
-        TransactRequest { context, is_retry, parts: out.into() }
+        TransactRequest { context, is_retry, in_order: false, parts: out.into() }
     }
 
     /// Decodes the parts. Returns `None` if they are malformed or too many.
@@ -80,7 +91,13 @@ impl TransactRequest {
 
 impl From<WriteRequest> for StrongWrite {
     fn from(write: WriteRequest) -> Self {
-        StrongWrite { token: 0, phase: TransactionPhase::Standalone, since: 0, write }
+        StrongWrite {
+            token: 0,
+            phase: TransactionPhase::Standalone,
+            since: 0,
+            yields: false,
+            write,
+        }
     }
 }
 

@@ -215,11 +215,10 @@ impl StrongClient {
         let progress_token = self.progress_token.clone();
         let mut results = vec![StrongResult::NoResponse; parts.len()];
         for attempt in 0..MAX_ATTEMPTS {
-            let request = Request::Transact(TransactRequest::new(
-                progress_token.clone(),
-                attempt > 0,
-                &parts,
-            ));
+            let request = Request::Transact(TransactRequest {
+                in_order: ops[0].is_multiple_of(2),
+                ..TransactRequest::new(progress_token.clone(), attempt > 0, &parts)
+            });
             match self.call(world, ops[0], KEYS[0], request).await {
                 Some(Ok((epoch, Reply::Many(replies)))) => {
                     self.epoch = self.epoch.max(epoch);

@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 
 use crate::http::{
     conditions::{self, EntityTag},
+    idempotency::run_to_completion,
     operation,
     problem::{HttpProblem, RequestKind},
     request::{CONTEXT, ContextHeader, GatewayRequest, REPRESENTATION, SESSION},
@@ -234,13 +235,19 @@ async fn write(
     session: Option<&ContextToken>,
     options: &Options,
 ) -> Result<Response, HttpProblem> {
-    let (client, key, context) = (&request.gateway.client, &request.target.key, context.as_ref());
-    let written = match session {
-        None => client.change(key, operation, context, options).await,
-        Some(session_token) => {
-            client.change_in_session(key, operation, context, session_token, options).await
+    let owned = (request.target.key.clone(), operation.clone(), session.cloned(), options.clone());
+    let gateway = request.gateway.clone();
+    let change = async move {
+        let (key, operation, session, options) = owned;
+        let (client, context) = (&gateway.client, context.as_ref());
+        match &session {
+            None => client.change(&key, &operation, context, &options).await,
+            Some(session_token) => {
+                client.change_in_session(&key, &operation, context, session_token, &options).await
+            }
         }
     };
+    let written = run_to_completion(request, options, change).await;
     let written: WriteReply = written.map_err(|error| {
         let problem = HttpProblem::from_error(RequestKind::Write, &error);
         match error.revision() {

@@ -294,8 +294,6 @@ fn change(bytes: &Value) -> Value {
             "key": bytes, "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
-            "context": {"type": "string", "description": "Used with `Idempotency-Key`: the context \
-                 from a read of this key before the first attempt"},
         },
         "allOf": contradictions,
     })

@@ -201,6 +201,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         E::UnknownBucket | E::NothingToDelete => StatusCode::NOT_FOUND,
         E::BucketDropped | E::PositionLost | E::PositionTrimmed => StatusCode::GONE,
         E::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        E::OperationIdReused => StatusCode::UNPROCESSABLE_ENTITY,
         E::ConditionNotMet => StatusCode::PRECONDITION_FAILED,
         E::TooManySiblings
         | E::WrongKind

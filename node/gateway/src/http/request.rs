@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::tokens::TokenGrant;
 use atoll_client::{ContextToken, NodeId, Options, bucket::Definition};
-use atoll_output::{
-    name::ByteName,
-    options::{parse_context, parse_operation},
-};
+use atoll_output::{name::ByteName, options::parse_context};
 use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use axum::{
     body::Body,
@@ -115,14 +112,7 @@ impl GatewayRequest {
     /// Returns the request options, with the operation ID from `Idempotency-Key`.
     pub(crate) fn options(&self) -> Result<Options, HttpProblem> {
         let header_value = header_text(&self.headers, &IDEMPOTENCY_KEY)?;
-        let operation_id =
-            header_value.map(|header_value| header_value.trim_matches('"').replace('-', ""));
-        let operation_id = operation_id.map(|digits| parse_operation(&digits)).transpose();
-        let operation = operation_id.map_err(|reason| {
-            HttpProblem::bad_request(format!(
-                "invalid `Idempotency-Key` (use a UUID or a hexadecimal ID): {reason}"
-            ))
-        })?;
+        let operation = header_value.map(super::idempotency::operation_id).transpose()?;
         Ok(Options { operation, ..self.query.options.clone() })
     }
 

@@ -108,9 +108,9 @@ const SESSION: HeaderSpec = HeaderSpec {
 };
 const IDEMPOTENCY: HeaderSpec = HeaderSpec {
     name: "Idempotency-Key",
-    pattern: r#"^"?(0*[1-9a-fA-F][0-9a-fA-F]{0,15}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})"?$"#,
-    description: "Operation ID: a UUID or up to 32 hex digits. Retries with the same ID are \
-                  applied only once.",
+    pattern: "^[!#-~]([ -~]{0,253}[!-~])?$",
+    description: "A unique string, such as a UUID. Retries with the same key are applied only \
+                  once.",
 };
 const PREFER: HeaderSpec = HeaderSpec {
     name: "Prefer",

@@ -14,11 +14,12 @@
 use std::time::Duration;
 
 use atoll_client::{ChangeCondition, Kind, Options, Transaction};
-use atoll_output::{key::transaction_result, name::ByteName, options::parse_context};
+use atoll_output::{key::transaction_result, name::ByteName};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
 use crate::http::{
+    idempotency::run_to_completion,
     keys::document,
     operation::{JsonBytes, JsonInteger, TrueOnly},
     problem::{HttpProblem, RequestKind},
@@ -46,9 +47,6 @@ struct TransactionEntry {
     if_absent: Option<TrueOnly>,
     if_value: Option<JsonBytes>,
     if_at_least: Option<JsonInteger<i64>>,
-    /// The context from a read of this key before the first attempt; see
-    /// [`Transaction::with_read_context`].
-    context: Option<String>,
 }
 
 /// Handles the POST request of a transaction.
@@ -68,24 +66,19 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
     let options = request.options()?;
     let options = Options { timeout: options.timeout.or(Some(DEFAULT_TIMEOUT)), ..options };
     let keys: Vec<ByteName> = changes.iter().map(|change| ByteName::from(&change.key.0)).collect();
-    let transaction = request.gateway.client.transaction();
-    let transaction =
-        changes.into_iter().try_fold(transaction, add).map_err(HttpProblem::bad_request)?;
-    let outcomes = transaction.commit(&options).await;
-    let outcomes = outcomes.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))?;
+    let (gateway, commit_options) = (request.gateway.clone(), options.clone());
+    let commit = async move {
+        let transaction = changes.into_iter().try_fold(gateway.client.transaction(), add);
+        let outcomes = transaction.map_err(HttpProblem::bad_request)?.commit(&commit_options).await;
+        outcomes.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))
+    };
+    let outcomes = run_to_completion(request, &options, commit).await?;
     Ok(document(&transaction_result(keys.iter().zip(&outcomes))))
 }
 
-fn add(
-    mut transaction: Transaction<'_>,
-    change: TransactionEntry,
-) -> Result<Transaction<'_>, String> {
+fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transaction<'_>, String> {
     let TransactionEntry { key: JsonBytes(key), put, increment, delete, .. } = &change;
     let condition = change.condition()?;
-    if let Some(context) = &change.context {
-        let context = parse_context(context).map_err(|reason| format!("`context`: {reason}"))?;
-        transaction = transaction.with_read_context(&context);
-    }
     let transaction = match (put, increment, delete) {
         (Some(JsonBytes(value)), None, None) => transaction.put(key, value.clone()),
         (None, Some(JsonInteger(by)), None) => transaction.add(key, *by),

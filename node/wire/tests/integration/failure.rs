@@ -46,6 +46,7 @@ fn error_code_numbers_are_stable() {
         (36, "token too old"),
         (37, "transaction aborted"),
         (38, "not a number"),
+        (39, "operation id reused"),
         (40, "position lost"),
         (41, "position trimmed"),
         (100, "write quorum not met"),

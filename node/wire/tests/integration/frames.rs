@@ -457,7 +457,12 @@ fn write_with_tail(
         }
         (MessageKind::Transact, 0) => {
             let (context, is_retry) = (Bytes::new(), false);
-            request(Request::Transact(TransactRequest { context, is_retry, parts: tail }))
+            request(Request::Transact(TransactRequest {
+                context,
+                is_retry,
+                in_order: false,
+                parts: tail,
+            }))
         }
         (MessageKind::Transact, FLAG_REPLY) => reply(Reply::Many(ManyReply { replies: tail })),
         (MessageKind::Many, 0) => request(Request::Many(ManyRequest { requests: tail })),
@@ -664,9 +669,11 @@ fn request() -> impl Strategy<Value = Request> {
             })
         }),
         bytes().prop_map(|requests| Request::Many(ManyRequest { requests })),
-        (bytes(), any::<bool>(), bytes()).prop_map(|(context, is_retry, parts)| {
-            Request::Transact(TransactRequest { context, is_retry, parts })
-        }),
+        (bytes(), any::<[bool; 2]>(), bytes()).prop_map(
+            |(context, [is_retry, in_order], parts)| {
+                Request::Transact(TransactRequest { context, is_retry, in_order, parts })
+            }
+        ),
         (bytes(), any::<(u64, u64, bool)>(), bytes()).prop_map(
             |(key, (token, since, commit), operation)| {
                 let phase = match since % 5 {
@@ -677,7 +684,7 @@ fn request() -> impl Strategy<Value = Request> {
                     _ => TransactionPhase::Finish { commit },
                 };
                 let write = WriteRequest { key, operation, ..plain_write() };
-                Request::StrongWrite(StrongWrite { token, phase, since, write })
+                Request::StrongWrite(StrongWrite { token, phase, since, yields: commit, write })
             }
         ),
         any::<u64>().prop_map(|known_epoch| Request::View(ViewQuery { known_epoch })),

@@ -345,6 +345,7 @@ fn requests() -> Vec<Request> {
             token: 306,
             phase: TransactionPhase::Commit { others: vec![key.clone()] },
             since: 307,
+            yields: true,
             write: WriteRequest::put(key.clone(), quorum, "value".into()),
         }),
         Request::Transact(TransactRequest::new(

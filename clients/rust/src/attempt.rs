@@ -1,0 +1,271 @@
+//! Attempts to apply a write or a transaction to strong keys.
+//!
+//! An *attempt* has a random ID by which the keys recognize it, so it takes effect at most once
+//! however often it is sent. After a lost reply, the client resends it until the outcome is known.
+//! A new attempt starts only when the previous one has certainly had no effect.
+
+use std::time::Duration;
+
+use atoll_wire::{
+    ErrorCode, RESERVED_KEY_PREFIX, Reply, Request, StrongWrite, TransactRequest, TransactionPart,
+    WriteEffect, WriteRequest, limits::TRANSACTION_TAIL_BYTES_MAX,
+};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    Client, Options, RequestError, contention::LockOrder, idempotency, request::invalid_reply,
+    send::is_node_specific, strong::into_indeterminate,
+};
+
+/// The initial and the maximum delay before a request is sent again.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(160);
+
+/// The maximum number of times a transaction is restarted after a node-specific rejection.
+const MAX_NODE_REJECTIONS: u32 = 2;
+
+/// The keys, conditions and operations of a change.
+#[derive(Clone, Copy)]
+pub(crate) enum ChangeTarget<'a> {
+    /// One key. `value_bytes` is checked against the bucket's limit.
+    Write { write: &'a WriteRequest, value_bytes: usize },
+    /// At least one key, in the caller's order.
+    Transaction(&'a [TransactionPart]),
+}
+
+/// Everything that is needed, in addition to the change, to send the same attempt again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptPlan {
+    pub(crate) id: [u8; 16],
+    /// A context that was issued before the attempt was first sent.
+    pub(crate) context: Bytes,
+    pub(crate) order: LockOrder,
+}
+
+/// A write or transaction in progress.
+pub(crate) struct StrongChange<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) target: ChangeTarget<'a>,
+    pub(crate) options: &'a Options,
+    pub(crate) deadline: Instant,
+    backoff: Duration,
+    aborts: u32,
+    rejections: u32,
+}
+
+impl Client {
+    /// Applies a change to strong keys and returns one reply per key, in the caller's order.
+    pub(crate) async fn change_strong(
+        &self,
+        target: ChangeTarget<'_>,
+        options: &Options,
+    ) -> Result<Vec<Reply>, RequestError> {
+        if target.keys().any(|key| key.starts_with(RESERVED_KEY_PREFIX)) {
+            let reason = format!(
+                "keys that start with `{}` are reserved in strong buckets",
+                RESERVED_KEY_PREFIX.escape_ascii()
+            );
+            return Err(RequestError::Limit(reason));
+        }
+        let bucket = self.bucket(options).await?;
+        if let ChangeTarget::Write { write, value_bytes } = target {
+            self.check(&write.key, value_bytes, options, bucket.definition())?;
+        }
+        let timeout = options.timeout_ms(&bucket.definition().properties);
+        let deadline = Instant::now() + Duration::from_millis(timeout.into());
+        let change = StrongChange::new(self, target, options, deadline);
+        match options.operation {
+            None => change.apply().await,
+            Some(operation) => Box::pin(idempotency::apply_once(change, operation)).await,
+        }
+    }
+}
+
+impl<'a> ChangeTarget<'a> {
+    fn keys(self) -> impl Iterator<Item = &'a Bytes> {
+        let (key, parts) = match self {
+            ChangeTarget::Write { write, .. } => (Some(&write.key), &[][..]),
+            ChangeTarget::Transaction(parts) => (None, parts),
+        };
+        key.into_iter().chain(parts.iter().map(|part| &part.key))
+    }
+}
+
+impl<'a> StrongChange<'a> {
+    pub(crate) fn new(
+        client: &'a Client,
+        target: ChangeTarget<'a>,
+        options: &'a Options,
+        deadline: Instant,
+    ) -> Self {
+        let backoff = INITIAL_BACKOFF;
+        StrongChange { client, target, options, deadline, backoff, aborts: 0, rejections: 0 }
+    }
+
+    /// Makes attempts until one is applied or fails for a reason that a new attempt cannot remove.
+    pub(crate) async fn apply(mut self) -> Result<Vec<Reply>, RequestError> {
+        let mut plan = self.plan();
+        if let ChangeTarget::Write { write, .. } = self.target
+            && !write.context.is_empty()
+        {
+            plan.context = write.context.clone();
+        }
+        loop {
+            match self.send(&plan, false).await {
+                Err(error) if self.prepare_restart(&error).await => plan = self.plan(),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Plans a new attempt.
+    pub(crate) fn plan(&self) -> AttemptPlan {
+        let order = match self.target {
+            ChangeTarget::Write { .. } => LockOrder::default(),
+            ChangeTarget::Transaction(_) => {
+                let keys: Vec<&Bytes> = self.target.keys().collect();
+                self.client.contention.choose_order(&keys, self.aborts)
+            }
+        };
+        AttemptPlan { id: rand::random(), context: self.client.strong_context(), order }
+    }
+
+    /// Sends an attempt until its outcome is known or the time is up. `is_retry` is true if it may
+    /// have been sent before. Unless it is, the effect `not applied` holds only for this sender.
+    pub(crate) async fn send(
+        &mut self,
+        plan: &AttemptPlan,
+        mut is_retry: bool,
+    ) -> Result<Vec<Reply>, RequestError> {
+        loop {
+            let error = match self.send_once(plan, is_retry).await {
+                Ok(replies) => return Ok(replies),
+                Err(error) => error,
+            };
+            let is_rejected = error.effect() == WriteEffect::NotApplied;
+            if is_rejected && (!is_retry || error.code().is_some_and(ErrorCode::is_outcome)) {
+                return Err(error);
+            }
+            let may_succeed = match is_rejected {
+                true => is_transient(&error),
+                false => error.code() != Some(ErrorCode::OutcomeForgotten),
+            };
+            if !may_succeed || !self.back_off().await {
+                return Err(into_indeterminate(error));
+            }
+            is_retry = true;
+        }
+    }
+
+    async fn send_once(
+        &self,
+        plan: &AttemptPlan,
+        is_retry: bool,
+    ) -> Result<Vec<Reply>, RequestError> {
+        let (context, anchor) = (plan.context.clone(), usize::from(plan.order.anchor));
+        let (key, value_bytes, request) = match self.target {
+            ChangeTarget::Write { write, value_bytes } => {
+                let request = WriteRequest { context, is_retry, ..write.clone() };
+                let request = StrongWrite { token: self.options.token, ..request.into() };
+                (&write.key, value_bytes, request.into_request())
+            }
+            ChangeTarget::Transaction(parts) => {
+                let mut ordered = parts.to_vec();
+                let anchor = anchor.min(parts.len() - 1);
+                ordered.swap(0, anchor);
+                let mut request = TransactRequest::new(context, is_retry, &ordered);
+                request.in_order = plan.order.is_sequential;
+                if request.parts.len() > TRANSACTION_TAIL_BYTES_MAX {
+                    return Err(RequestError::Limit(format!(
+                        "the transaction has {} bytes, but at most 4 MiB are allowed",
+                        request.parts.len()
+                    )));
+                }
+                (&parts[anchor].key, 0, Request::Transact(request))
+            }
+        };
+        let options = Options {
+            operation: Some(u128::from_be_bytes(plan.id)),
+            timeout: Some(time_until(self.deadline)),
+            ..self.options.clone()
+        };
+        let (node, reply) =
+            self.client.send_for_key(key, value_bytes, |_| request.clone(), &options).await?;
+        let replies = match (self.target, reply) {
+            (ChangeTarget::Write { .. }, reply @ Reply::Written(_)) => vec![reply],
+            (ChangeTarget::Transaction(parts), Reply::Many(replies)) => {
+                let replies = replies.decode_replies().filter(|all| all.len() == parts.len());
+                let mut replies =
+                    replies.ok_or_else(|| invalid_reply(node, "expected one reply per key"))?;
+                replies.swap(0, anchor.min(parts.len() - 1));
+                replies
+            }
+            _ => return Err(invalid_reply(node, "expected the result of a write")),
+        };
+        for reply in &replies {
+            if let Reply::Written(stored) = reply {
+                self.client.observe_strong_context(&stored.context);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Returns true if a new attempt may succeed after this error, and makes the preparations.
+    pub(crate) async fn prepare_restart(&mut self, error: &RequestError) -> bool {
+        if error.effect() != WriteEffect::NotApplied {
+            return false;
+        }
+        match (self.target, error.code()) {
+            (ChangeTarget::Write { .. }, Some(ErrorCode::OutcomeForgotten)) => {}
+            (ChangeTarget::Transaction(_), Some(ErrorCode::TransactionAborted)) => {
+                self.aborts += 1;
+                self.client.contention.record_abort(self.target.keys());
+            }
+            (ChangeTarget::Transaction(_), Some(code))
+                if is_node_specific(code) && self.rejections < MAX_NODE_REJECTIONS =>
+            {
+                self.rejections += 1;
+            }
+            _ => return false,
+        }
+        if !self.back_off().await {
+            return false;
+        }
+        // The context may be older than the operations that a key remembers. Reads refresh it.
+        let timeout = Some(time_until(self.deadline) / 2);
+        let options = Options { timeout, ..self.options.clone() };
+        let reads: Vec<_> = self.target.keys().map(|key| self.client.read(key, &options)).collect();
+        join_all(reads).await;
+        true
+    }
+
+    /// Waits before the next request, with jitter. Returns false at once if no time would be left.
+    pub(crate) async fn back_off(&mut self) -> bool {
+        if Instant::now() + self.backoff >= self.deadline {
+            return false;
+        }
+        sleep(self.backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
+        self.backoff = MAX_BACKOFF.min(self.backoff * 2);
+        true
+    }
+}
+
+/// Returns the time until the deadline, but at least 1 ms.
+pub(crate) fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
+}
+
+/// Returns true if the cause of the error is the state of a node or connection, not the request.
+pub(crate) fn is_transient(error: &RequestError) -> bool {
+    match error {
+        RequestError::Failed(failure) => {
+            is_node_specific(failure.code) || failure.code == ErrorCode::DeadlinePassed
+        }
+        RequestError::Unreachable { .. } => !error.is_access_denied(),
+        RequestError::Throttled | RequestError::TimedOut { .. } | RequestError::Lost { .. } => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,371 @@
+//! Changes to strong keys with a caller-supplied operation ID.
+//!
+//! A key remembers only its latest [attempts](crate::attempt), so it cannot tell a new ID from a
+//! forgotten one. The IDs are therefore recorded separately, in a fixed number of reserved strong
+//! keys per bucket, the *shards*. Each transition of an ID is a compare-and-set of its shard:
+//!
+//! ```text
+//!   absent ──claim──▶ pending(attempt) ──applied, or a condition failed──▶ done(outcome)
+//!      ▲                 │        ▲  │
+//!      └──── rejected ───┘        └──┘ aborted: a new attempt
+//! ```
+//!
+//! A caller that finds a pending attempt first waits for its sender. It then marks the attempt as
+//! *shared* and sends the same attempt, which the keys deduplicate. An attempt is replaced only if
+//! it can no longer take effect: either it is not shared and its only sender knows this, or the
+//! keys have rejected it for all senders. At most one attempt per ID is therefore applied.
+
+use std::time::{Duration, SystemTime};
+
+use atoll_antientropy::{Operation, ReadValue};
+use atoll_paxos::ChangeCondition;
+use atoll_wire::{
+    ConsensusResult, ErrorCode, Failure, RESERVED_KEY_PREFIX, Receipt, Reply, WriteEffect,
+    WriteRequest, WriteResponse,
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{
+    Client, Options, RequestError,
+    attempt::{AttemptPlan, ChangeTarget, StrongChange, is_transient, time_until},
+    strong::into_indeterminate,
+};
+
+/// The time for which an ID is kept: the documented 10 minutes, plus 5 for the clock skew between
+/// the client that writes an entry and the one that removes it.
+const RETENTION: Duration = Duration::from_secs(15 * 60);
+
+/// The number of shards per bucket.
+const SHARDS: u16 = 4096;
+
+/// The size above which a shard accepts no new IDs. Pending entries can still grow into outcomes.
+const SHARD_BYTES_MAX: usize = 512 << 10;
+
+/// The age at which the sender of a pending attempt is presumed to have failed.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
+
+/// The minimum time for recording the outcome of an attempt, even if the request's time is up.
+const RECORDING_TIME_MIN: Duration = Duration::from_millis(500);
+
+/// The number of times that a shard is read before a failure is reported.
+const READ_TRIES: u32 = 3;
+
+/// The stored form of one operation ID. A shard's value is a postcard-encoded list of these.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct OperationEntry {
+    /// A hash of the ID and, except for transactions, the key.
+    id: [u8; 16],
+    /// A hash of the change.
+    fingerprint: [u8; 8],
+    /// The time of the last transition, in milliseconds since the Unix epoch.
+    written_ms: u64,
+    state: OperationState,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum OperationState {
+    Pending {
+        plan: AttemptPlan,
+        is_shared: bool,
+    },
+    /// One result per key, or `None` if it was no longer available.
+    Applied(Vec<Option<KeyResult>>),
+    Failed {
+        code: ErrorCode,
+        detail: String,
+        revision: Option<u64>,
+    },
+}
+
+/// The fields of a [`ConsensusResult`] that describe the change.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct KeyResult {
+    revision: u64,
+    previous_revision: Option<u64>,
+    sum: Option<i64>,
+}
+
+/// Applies a change unless a change with this ID was applied, and returns the first outcome.
+pub(crate) async fn apply_once(
+    mut change: StrongChange<'_>,
+    operation: u128,
+) -> Result<Vec<Reply>, RequestError> {
+    let wait_until = change.deadline - time_until(change.deadline) / 3;
+    let mut shard = OperationShard::new(&change, operation);
+    shard.read().await?;
+    let mut claimed = None;
+    loop {
+        let (plan, is_retry) = match (claimed.take(), shard.entry()?.cloned()) {
+            (Some(plan), _) => (plan, false),
+            (None, None) => {
+                claimed = shard.claim(change.plan()).await?;
+                continue;
+            }
+            (None, Some(OperationEntry { state, written_ms, .. })) => match state {
+                OperationState::Pending { plan, is_shared: true } => (plan, true),
+                OperationState::Pending { plan, is_shared: false } => {
+                    let is_awaited =
+                        age(written_ms) < TAKEOVER_AFTER && Instant::now() < wait_until;
+                    if is_awaited && change.back_off().await {
+                        shard.read().await?;
+                    } else {
+                        shard
+                            .write(Some(OperationState::Pending { plan, is_shared: true }))
+                            .await?;
+                    }
+                    continue;
+                }
+                OperationState::Applied(results) => return Ok(shard.replay(&results)),
+                OperationState::Failed { code, detail, revision } => {
+                    return Err(shard.replay_failure(code, detail, revision));
+                }
+            },
+        };
+        let error = match change.send(&plan, is_retry).await {
+            Ok(replies) => {
+                // If this fails, a retry sends the attempt again and gets the result from the keys.
+                let applied = OperationState::Applied(replies.iter().map(key_result).collect());
+                drop(shard.conclude(&plan, true, Some(applied)).await);
+                return Ok(replies);
+            }
+            Err(error) if error.effect() == WriteEffect::NotApplied => error,
+            Err(unknown) => return Err(unknown),
+        };
+        let next = change.prepare_restart(&error).await.then(|| change.plan());
+        let state = match (&next, &error) {
+            (Some(next), _) => {
+                Some(OperationState::Pending { plan: next.clone(), is_shared: false })
+            }
+            (None, RequestError::Failed(failure)) if is_final(failure.code) => {
+                let (code, detail) = (failure.code, failure.detail.clone());
+                Some(OperationState::Failed { code, detail, revision: error.revision() })
+            }
+            (None, _) => None,
+        };
+        match shard.conclude(&plan, is_retry, state).await {
+            Ok(true) if next.is_some() => claimed = next,
+            Ok(false) => {} // Another caller has intervened; continue from the current entry.
+            Ok(true) | Err(_) => return Err(error),
+        }
+    }
+}
+
+/// Returns true if a failure is the outcome of the change, which retries must also receive.
+fn is_final(code: ErrorCode) -> bool {
+    code.is_outcome() && code != ErrorCode::TransactionAborted
+}
+
+/// A copy of the shard that holds one operation ID.
+struct OperationShard<'a> {
+    client: &'a Client,
+    options: Options,
+    deadline: Instant,
+    key: Bytes,
+    id: [u8; 16],
+    fingerprint: [u8; 8],
+    revision: u64,
+    entries: Vec<OperationEntry>,
+    /// The receipt of the last read.
+    receipt: Option<Receipt>,
+}
+
+impl<'a> OperationShard<'a> {
+    fn new(change: &StrongChange<'a>, operation: u128) -> Self {
+        let mut id = blake3::Hasher::new();
+        id.update(&operation.to_be_bytes());
+        let mut fingerprint = blake3::Hasher::new();
+        let mut add = |key: &Bytes, condition: ChangeCondition, operation: &Bytes| {
+            let header = (key, condition, change.options.token, operation.len());
+            fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
+            fingerprint.update(operation);
+        };
+        match change.target {
+            ChangeTarget::Write { write, .. } => {
+                id.update(&write.key);
+                add(&write.key, write.condition, &write.operation);
+            }
+            ChangeTarget::Transaction(parts) => {
+                parts.iter().for_each(|part| add(&part.key, part.condition, &part.operation));
+            }
+        }
+        let id: [u8; 16] = *id.finalize().as_bytes().first_chunk().expect("32 bytes");
+        let name = format!("operations/{}", u16::from_be_bytes([id[0], id[1]]) % SHARDS);
+        let Options { bucket, via, bypass_throttle, .. } = change.options.clone();
+        OperationShard {
+            client: change.client,
+            options: Options { bucket, via, bypass_throttle, ..Options::default() },
+            deadline: change.deadline,
+            key: [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into(),
+            id,
+            fingerprint: *fingerprint.finalize().as_bytes().first_chunk().expect("32 bytes"),
+            revision: 0,
+            entries: Vec::new(),
+            receipt: None,
+        }
+    }
+
+    /// Returns the entry of the ID. Fails if it belongs to a different change.
+    fn entry(&self) -> Result<Option<&OperationEntry>, RequestError> {
+        match self.entries.iter().find(|entry| entry.id == self.id) {
+            Some(entry) if entry.fingerprint != self.fingerprint => {
+                let detail = "this operation ID or idempotency key was already used for a \
+                              different request; nothing was changed. Use a new one";
+                Err(RequestError::refused(ErrorCode::OperationIdReused, detail.into()))
+            }
+            entry => Ok(entry),
+        }
+    }
+
+    /// Replaces the copy with the shard's current value.
+    async fn read(&mut self) -> Result<(), RequestError> {
+        let mut tries = 1;
+        let read = loop {
+            if Instant::now() >= self.deadline {
+                let detail = "timed out waiting for the record of the operation ID".into();
+                return Err(shard_error(RequestError::refused(ErrorCode::DeadlinePassed, detail)));
+            }
+            self.options.timeout = Some(time_until(self.deadline));
+            match self.client.read(&self.key, &self.options).await {
+                Err(error) if is_transient(&error) && tries < READ_TRIES => tries += 1,
+                read => break read.map_err(shard_error)?,
+            }
+        };
+        let malformed = || RequestError::InvalidReply {
+            node: "the cluster".into(),
+            reason: format!("the reserved key `{}` is malformed", self.key.escape_ascii()),
+        };
+        let ReadValue::Strong { revision, value } = read.value else { return Err(malformed()) };
+        let entries = value.map(|value| postcard::from_bytes(&value)).transpose();
+        self.entries = entries.map_err(|_| malformed())?.unwrap_or_default();
+        (self.revision, self.receipt) = (revision, Some(read.receipt));
+        Ok(())
+    }
+
+    /// Sets or removes the entry of the ID, and removes expired entries. If the shard has changed,
+    /// reads it instead and returns false.
+    async fn write(&mut self, state: Option<OperationState>) -> Result<bool, RequestError> {
+        let is_new = self.entry()?.is_none();
+        let (id, fingerprint) = (self.id, self.fingerprint);
+        let mut entries = self.entries.clone();
+        entries.retain(|entry| entry.id != id && age(entry.written_ms) < RETENTION);
+        let written_ms = now_ms();
+        entries.extend(state.map(|state| OperationEntry { id, fingerprint, written_ms, state }));
+        let value = postcard::to_stdvec(&entries).expect("plain data");
+        if is_new && value.len() > SHARD_BYTES_MAX {
+            let detail = "the bucket has received too many operation IDs in the last 15 minutes; \
+                          nothing was changed. Retry later";
+            return Err(RequestError::refused(ErrorCode::Overloaded, detail.into()));
+        }
+        let put = Operation::Put { value: value.into(), expires_ms: None };
+        let write = WriteRequest {
+            condition: ChangeCondition::Revision(self.revision),
+            ..WriteRequest::new(self.key.clone(), self.options.quorum, &put)
+        };
+        let target = ChangeTarget::Write { write: &write, value_bytes: 0 };
+        match StrongChange::new(self.client, target, &self.options, self.deadline).apply().await {
+            Ok(replies) => {
+                let result = replies.first().and_then(key_result);
+                (self.revision, self.entries) = (result.map_or(0, |it| it.revision), entries);
+                Ok(true)
+            }
+            Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {
+                self.read().await.map(|()| false)
+            }
+            Err(error) => Err(shard_error(error)),
+        }
+    }
+
+    /// Records the first attempt of the ID. Returns `None` if the shard has changed.
+    async fn claim(&mut self, plan: AttemptPlan) -> Result<Option<AttemptPlan>, RequestError> {
+        let pending = OperationState::Pending { plan: plan.clone(), is_shared: false };
+        Ok(self.write(Some(pending)).await?.then_some(plan))
+    }
+
+    /// Replaces a pending attempt with `state`. Returns false if the attempt is no longer pending,
+    /// or if it is shared and the caller's result does not hold for all its senders.
+    async fn conclude(
+        &mut self,
+        attempt: &AttemptPlan,
+        holds_for_all: bool,
+        state: Option<OperationState>,
+    ) -> Result<bool, RequestError> {
+        let deadline = self.deadline;
+        self.deadline = deadline.max(Instant::now() + RECORDING_TIME_MIN);
+        let is_replaced = loop {
+            match self.entry()?.map(|entry| &entry.state) {
+                Some(OperationState::Pending { plan, is_shared })
+                    if plan == attempt && (holds_for_all || !is_shared) => {}
+                _ => break false,
+            }
+            if self.write(state.clone()).await? {
+                break true;
+            }
+        };
+        self.deadline = deadline;
+        Ok(is_replaced)
+    }
+
+    /// Returns the receipt of the last read, with the recorded result of a change.
+    fn receipt_with(&self, result: KeyResult) -> Receipt {
+        let mut receipt = self.receipt.clone().expect("the shard was read");
+        if let Some(consensus) = receipt.consensus.as_deref_mut() {
+            let KeyResult { revision, previous_revision, sum } = result;
+            *consensus = ConsensusResult { revision, previous_revision, sum, ..*consensus };
+        }
+        receipt
+    }
+
+    fn replay(&self, results: &[Option<KeyResult>]) -> Vec<Reply> {
+        let reply = |result: &Option<KeyResult>| {
+            let Some(result) = *result else {
+                let detail = "the change was applied, but its result is no longer available";
+                return Reply::Failed(Failure::refused(ErrorCode::OutcomeForgotten, detail).into());
+            };
+            let (receipt, context) = (self.receipt_with(result), self.client.strong_context());
+            Reply::Written(WriteResponse {
+                session: context.clone(),
+                context,
+                dot: (receipt.coordinator, 0, result.revision),
+                receipt,
+                returned: Default::default(),
+            })
+        };
+        results.iter().map(reply).collect()
+    }
+
+    fn replay_failure(
+        &self,
+        code: ErrorCode,
+        detail: String,
+        revision: Option<u64>,
+    ) -> RequestError {
+        let result =
+            revision.map(|revision| KeyResult { revision, previous_revision: None, sum: None });
+        let receipt = result.map(|result| Box::new(self.receipt_with(result)));
+        RequestError::Failed(Box::new(Failure { receipt, ..Failure::refused(code, detail) }))
+    }
+}
+
+/// Marks a failure to reach a shard as indeterminate, because an earlier request with the same ID
+/// may have been applied.
+fn shard_error(error: RequestError) -> RequestError {
+    if is_transient(&error) { into_indeterminate(error) } else { error }
+}
+
+fn key_result(reply: &Reply) -> Option<KeyResult> {
+    let Reply::Written(stored) = reply else { return None };
+    let ConsensusResult { revision, previous_revision, sum, .. } =
+        *stored.receipt.consensus.as_deref()?;
+    Some(KeyResult { revision, previous_revision, sum })
+}
+
+fn now_ms() -> u64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn age(written_ms: u64) -> Duration {
+    Duration::from_millis(now_ms().saturating_sub(written_ms))
+}

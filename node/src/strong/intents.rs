@@ -1,0 +1,222 @@
+//! Reads and writes of keys that a transaction has locked with an intent.
+//!
+//! - A write or a transaction waits. Transactions receive a key in the order of their arrival.
+//! - If the wait is long, the waiter aborts the holder unless it has committed. A holder whose
+//!   coordinator is known to be running gets more time, because it may itself be waiting for a key.
+//! - A read checks the anchor and returns the new value if the transaction has committed, otherwise
+//!   the old value.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use atoll_paxos::{ChangeRequest as ProposalRequest, Intent, TransactionPhase, TransactionStatus};
+use atoll_wire::{ErrorCode, Failure};
+use futures_util::{FutureExt as _, future::poll_immediate};
+use tokio::time::timeout_at;
+
+use super::{
+    StrongCoordinator,
+    proposers::QueuePosition,
+    read,
+    transact::{TransactionHandle, background_context},
+    write::ABORTED_DETAIL,
+};
+use crate::{
+    mutation::{self, Mutation},
+    replica::{
+        route::KeyRoute,
+        strong::{StrongState, owner},
+    },
+    request::{RequestContext, trace::TraceHandle},
+};
+
+/// The time that an operation waits for a transaction before it tries to abort it.
+const LOCK_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The time after which an operation also aborts a transaction whose coordinator is running. An
+/// operation does so earlier if it has waited for half of its remaining time.
+const RUNNING_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time that a yielding prepare waits: about the duration of a typical transaction.
+const PARALLEL_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// The reply to a yielding cancel of a running transaction. No other cancel returns this code.
+pub(super) const STILL_RUNNING: ErrorCode = ErrorCode::ConditionNotMet;
+
+/// Waits until a prepare is the first in its key's queue and is likely to find the key unlocked.
+/// The caller must keep the returned position until the prepare has been decided.
+pub(super) async fn wait_in_queue(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    proposal: &ProposalRequest,
+    yields: bool,
+    ctx: RequestContext,
+) -> Result<Option<Arc<QueuePosition>>, Failure> {
+    let Some(position) = strong.proposers.join_queue(&route.row, proposal.id) else {
+        return Ok(None);
+    };
+    let mut at_head = pin!(position.reach_head());
+    if poll_immediate(&mut at_head).await.is_some() {
+        return Ok(Some(position.clone()));
+    }
+    if local_intent(strong, route)?.is_some_and(|intent| intent.id == proposal.id) {
+        return Ok(None); // An earlier attempt has locked the key.
+    }
+    let until = if yields { strong.clock.now() + PARALLEL_WAIT_TIMEOUT } else { ctx.deadline };
+    if timeout_at(until.min(ctx.deadline), at_head).await.is_err() {
+        return Err(if yields { yielded() } else { timed_out() });
+    }
+    if let Some(intent) = local_intent(strong, route)?.filter(|intent| intent.id != proposal.id) {
+        wait_for_unlock(strong, route, intent.id, proposal, yields, ctx).await?;
+    }
+    Ok(Some(position.clone()))
+}
+
+/// Waits until the transaction `holder` releases a key, and resolves the transaction if that takes
+/// too long. If `yields` is true and the holder has not committed by then, fails with `transaction
+/// aborted` instead, which the caller must still record at the anchor.
+pub(super) async fn wait_for_unlock(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    holder: u128,
+    proposal: &ProposalRequest,
+    mut yields: bool,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    let unlocked = strong.proposers.unlock_notification(&route.row);
+    let mut unlocked = pin!(unlocked.notified());
+    // Register before reading the record, or the notification could be missed.
+    unlocked.as_mut().enable();
+    let Some(intent) = local_intent(strong, route)?.filter(|intent| intent.id == holder) else {
+        return Ok(());
+    };
+    let now = strong.clock.now();
+    let spare_until =
+        now + RUNNING_WAIT_TIMEOUT.min(ctx.deadline.saturating_duration_since(now) / 2);
+    loop {
+        let wait = match proposal.phase {
+            TransactionPhase::Prepare { .. } if yields => PARALLEL_WAIT_TIMEOUT,
+            _ => LOCK_WAIT_TIMEOUT,
+        };
+        if timeout_at(ctx.deadline.min(strong.clock.now() + wait), &mut unlocked).await.is_ok() {
+            return Ok(());
+        }
+        if strong.clock.now() >= ctx.deadline {
+            return Err(timed_out());
+        }
+        if std::mem::take(&mut yields) {
+            // A committed transaction waits for no key, so waiting for it cannot deadlock.
+            let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
+            if anchor.transaction_status(holder, intent.since) == TransactionStatus::Committed {
+                continue;
+            }
+            if unlocked.now_or_never().is_some() {
+                return Ok(());
+            }
+            monitor_intent(strong, route, holder);
+            return Err(yielded());
+        }
+        match resolve_intent(strong, route, &intent, strong.clock.now() < spare_until, ctx).await {
+            Err(failure) if failure.code == STILL_RUNNING => {}
+            resolved => return resolved,
+        }
+    }
+}
+
+/// Returns the intent in this node's copy of the key.
+fn local_intent(strong: &StrongCoordinator, route: &KeyRoute) -> Result<Option<Intent>, Failure> {
+    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
+    Ok(record.intent().cloned())
+}
+
+fn yielded() -> Failure {
+    Failure::refused(ErrorCode::TransactionAborted, ABORTED_DETAIL)
+}
+
+fn timed_out() -> Failure {
+    let detail = "timed out waiting for a transaction to release the key";
+    Failure::refused(ErrorCode::DeadlinePassed, detail)
+}
+
+/// Returns the record that a reader should see for a key locked by a transaction, or `None` if the
+/// read must be retried.
+pub(super) async fn read_through_intent(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    locked: StrongState,
+    ctx: RequestContext,
+) -> Result<Option<StrongState>, Failure> {
+    let record = locked.record()?;
+    let Some(intent) = record.intent() else { return Ok(Some(locked)) };
+    if mutation::is_on(Mutation::ReadPastIntent) {
+        return Ok(Some(locked));
+    }
+    let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
+    let status = anchor.transaction_status(intent.id, intent.since);
+    if status == TransactionStatus::Committed {
+        return Ok(Some(StrongState::from_record(&record.with_intent_applied())));
+    }
+    monitor_intent(strong, route, intent.id);
+    if status == TransactionStatus::NotCommitted {
+        return Ok(Some(locked));
+    }
+    // An anchor notifies this key before it drops a commit record, so an unchanged intent has not
+    // committed.
+    let current = read::agreed_record(strong, route.key.clone(), ctx).await?.record()?;
+    let is_same = current.intent().is_some_and(|current| current.id == intent.id);
+    Ok(is_same.then_some(locked))
+}
+
+/// Resolves a transaction in the background if it locks the key for too long. Its coordinator may
+/// have failed, and until it is resolved every reader must query its anchor.
+fn monitor_intent(strong: &Arc<StrongCoordinator>, route: &KeyRoute, holder: u128) {
+    if !strong.proposers.start_monitoring(&route.row) {
+        return; // Another task is already monitoring it.
+    }
+    let (strong, route) = (strong.clone(), route.clone());
+    strong.tasks.clone().spawn_in(route.scope(), async move {
+        tokio::time::sleep(LOCK_WAIT_TIMEOUT).await;
+        let ctx = background_context(&strong.cluster, &route);
+        if let Ok(current) = read::agreed_record(&strong, route.key.clone(), ctx).await
+            && let Ok(record) = current.record()
+            && let Some(intent) = record.intent().filter(|intent| intent.id == holder)
+        {
+            drop(resolve_intent(&strong, &route, intent, true, ctx).await);
+        }
+        strong.proposers.stop_monitoring(&route.row);
+    });
+}
+
+/// Aborts the transaction that locks a key unless it is already decided, then releases the key.
+/// If `yields` is true, fails with [`STILL_RUNNING`] instead of aborting a running transaction.
+async fn resolve_intent(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    intent: &Intent,
+    yields: bool,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    let ctx = RequestContext { traced: TraceHandle::Off, ..ctx };
+    let transaction = TransactionHandle { id: intent.id, since: intent.since, yields, ctx };
+    let anchor = intent.anchor.clone();
+    if mutation::is_on(Mutation::AbortOneKeyOnly) {
+        let anchor = read::agreed_record(strong, anchor, ctx).await?.record()?;
+        let commit =
+            anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
+        let finish = TransactionPhase::Finish { commit };
+        return transaction.step(strong, route.key.clone(), finish).await.map(drop);
+    }
+    let (commit, revision) = match transaction.step(strong, anchor, TransactionPhase::Cancel).await
+    {
+        Ok(response) => {
+            (true, response.receipt.consensus.map_or(0, |consensus| consensus.revision))
+        }
+        // A transaction that the anchor has forgotten counts as aborted: had it committed, this key
+        // would have been notified first.
+        Err(Failure {
+            code: ErrorCode::TransactionAborted | ErrorCode::OutcomeForgotten, ..
+        }) => (false, 0),
+        Err(failure) => return Err(failure),
+    };
+    let transaction = TransactionHandle { since: intent.since.max(revision), ..transaction };
+    transaction.step(strong, route.key.clone(), TransactionPhase::Finish { commit }).await.map(drop)
+}
