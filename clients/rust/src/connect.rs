@@ -154,6 +154,11 @@ impl Client {
         self.suspects.lock().insert(node, until);
     }
 
+    /// Ends the suspicion of a node that has served a request.
+    pub(crate) fn clear_suspicion(&self, node: NodeId) {
+        self.suspects.lock().remove(&node);
+    }
+
     /// Returns true if a node recently timed out or is not serving.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         let suspects = self.suspects.lock();

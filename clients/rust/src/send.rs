@@ -161,11 +161,16 @@ impl Client {
             // Requests for strong keys can be resent, so they need not wait for a failed node.
             let is_probed =
                 bucket.definition().kind == Kind::Strong && channel == Channel::Request && !is_last;
+            // A suspect node gets more time, in case the links to all nodes are slow.
+            let patience = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
+                long if long > PROBE_TIMEOUT_MAX && !self.is_suspect(node) => PROBE_TIMEOUT_MAX,
+                patience => patience,
+            };
             let call = async {
                 tokio::select! {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
-                    () = until_silent(&link, &envelope, remaining), if is_probed => {
+                    () = until_silent(&link, &envelope, patience), if is_probed => {
                         self.suspect(node);
                         Err(CallError::Lost(NO_RESPONSE.into()))
                     }
@@ -204,7 +209,13 @@ impl Client {
                     }
                     let failure = match reply {
                         Reply::Failed(failure) => failure,
-                        reply => return Ok(NodeResponse { node, epoch, reply, latency }),
+                        reply => {
+                            if is_probed {
+                                // Otherwise, under load, a failed node is soon one suspect of many.
+                                self.clear_suspicion(node);
+                            }
+                            return Ok(NodeResponse { node, epoch, reply, latency });
+                        }
                     };
                     if affects_all_requests(failure.code) {
                         // It rejects requests immediately, so it would always appear least loaded.
@@ -331,10 +342,9 @@ impl Client {
     }
 }
 
-/// Probes a node while a request with the given timeout waits for it, and returns when a probe
-/// gets no reply. A node that is only busy with the request still answers.
-async fn until_silent(link: &Link, envelope: &Envelope, timeout: Duration) {
-    let patience = (timeout / 4).clamp(PROBE_TIMEOUT_MIN, PROBE_TIMEOUT_MAX);
+/// Probes a node while a request waits for it, and returns when a probe gets no reply within
+/// `patience`. A node that is only busy with the request still answers.
+async fn until_silent(link: &Link, envelope: &Envelope, patience: Duration) {
     loop {
         tokio::time::sleep(patience / 2).await;
         let probe = Box::pin(async {
@@ -474,8 +484,8 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
 const REPLY_GRACE: Duration = Duration::from_millis(250);
 
 /// The bounds of the time for which the client waits for the reply to a probe.
-const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_millis(400);
 
 /// The minimum time allowed for connecting, even if the request's timeout is shorter.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

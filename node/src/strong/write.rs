@@ -48,6 +48,10 @@ const HOPS_MAX: u8 = 2;
 /// The maximum number of passes over the list of owners.
 const MAX_PASSES: usize = 4;
 
+/// The maximum time for which an owner may leave a probe unanswered before the next owner is tried.
+/// Later passes allow a share of the timeout, in case all links are slow.
+const FIRST_PASS_PROBE_MAX: Duration = Duration::from_millis(400);
+
 /// Handles a request to write a strong key.
 pub(crate) async fn handle_write(
     strong: &Arc<StrongCoordinator>,
@@ -86,7 +90,7 @@ pub(super) async fn write(
     request.write.hops = hops;
     let yields = request.yields && request.phase != TransactionPhase::Standalone;
     let mut last_failure = None;
-    for _ in 0..MAX_PASSES {
+    for pass in 0..MAX_PASSES {
         let route = route.refresh(&strong.cluster);
         strong.traces.record(ctx, TraceEvent::Planned);
         for owner in proposer_candidates(&strong.replica, &route, hops) {
@@ -103,7 +107,9 @@ pub(super) async fn write(
                     }
                 }
                 false => {
-                    match Box::pin(forward(&strong.replica, owner, &route, &request, ctx)).await {
+                    let probe_max = if pass == 0 { FIRST_PASS_PROBE_MAX } else { Duration::MAX };
+                    let call = forward(&strong.replica, owner, &route, &request, probe_max, ctx);
+                    match Box::pin(call).await {
                         Ok(reply) => return Ok(reply),
                         Err(failure) => failure,
                     }
@@ -301,6 +307,7 @@ async fn forward(
     to: NodeId,
     route: &KeyRoute,
     request: &StrongWrite,
+    probe_max: Duration,
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
     let envelope = route.envelope(&replica.cluster, ctx);
@@ -310,24 +317,27 @@ async fn forward(
     let now = replica.clock.now();
     let limit = ctx.deadline.min(now + HOP_TIMEOUT);
     let probe_after = ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
+    let probe_after = probe_after.min(probe_max);
     let forward_failure = |effect, reason: String| {
         let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }
     };
-    tokio::pin!(call);
-    let answer = match tokio::time::timeout_at(limit.min(now + probe_after), &mut call).await {
-        Ok(answer) => Ok(answer),
-        // Keep waiting for an owner that is only busy, but not for one that is down. The next
-        // proposer will find any change that it made.
-        Err(_) if is_responsive(&replica.cluster, to, probe_after).await => {
-            tokio::time::timeout_at(limit, call).await
-        }
-        Err(elapsed) => {
-            replica.cluster.failure_detector.mark_unresponsive(to);
-            Err(elapsed)
+    // Keep waiting for an owner that is only busy, but not for one that is down. The next proposer
+    // will find any change that it made.
+    let silence = async {
+        loop {
+            tokio::time::sleep(probe_after.max(Duration::from_millis(1))).await;
+            if !is_responsive(&replica.cluster, to, probe_after).await {
+                return replica.cluster.failure_detector.mark_unresponsive(to);
+            }
         }
     };
-    let Ok(answer) = answer else {
+    let answer = tokio::select! {
+        biased;
+        answer = tokio::time::timeout_at(limit, call) => answer.ok(),
+        () = silence => None,
+    };
+    let Some(answer) = answer else {
         return Err(forward_failure(WriteEffect::Unknown, "timed out waiting for a reply".into()));
     };
     replica.cluster.failure_detector.record_result(to, &answer);
