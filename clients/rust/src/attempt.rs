@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use atoll_wire::{
     ErrorCode, RESERVED_KEY_PREFIX, Reply, Request, StrongWrite, TransactRequest, TransactionPart,
-    WriteEffect, WriteRequest, limits::TRANSACTION_TAIL_BYTES_MAX,
+    WriteEffect, WriteRequest,
+    limits::{TIMEOUT_MS_MAX, TRANSACTION_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -26,6 +27,10 @@ const MAX_BACKOFF: Duration = Duration::from_millis(160);
 
 /// The maximum number of times a transaction is restarted after a node-specific rejection.
 const MAX_NODE_REJECTIONS: u32 = 2;
+
+/// A change with an operation ID consists of this many requests, and by default gets the bucket's
+/// timeout for each.
+const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
 
 /// The keys, conditions and operations of a change.
 #[derive(Clone, Copy)]
@@ -74,7 +79,10 @@ impl Client {
         if let ChangeTarget::Write { write, value_bytes } = target {
             self.check(&write.key, value_bytes, options, bucket.definition())?;
         }
-        let timeout = options.timeout_ms(&bucket.definition().properties);
+        let mut timeout = options.timeout_ms(&bucket.definition().properties);
+        if options.operation.is_some() && options.timeout.is_none() {
+            timeout = TIMEOUT_MS_MAX.min(timeout * OPERATION_ID_TIMEOUT_FACTOR);
+        }
         let deadline = Instant::now() + Duration::from_millis(timeout.into());
         let change = StrongChange::new(self, target, options, deadline);
         match options.operation {
