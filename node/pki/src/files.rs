@@ -35,17 +35,13 @@ pub const PUBLIC: u32 = 0o644;
 /// The mode of files that only their owner can access.
 pub const SECRET: u32 = 0o600;
 
-/// Writes a temporary file, syncs it, and renames it to `path`.
+/// Writes a temporary file, syncs it, and renames it to `path`. If several processes write the same
+/// path concurrently, all succeed and the last rename wins.
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
     let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
+    temporary.push(format!(".{:016x}.new", rand::random::<u64>()));
     let temporary = PathBuf::from(temporary);
     let write = || {
-        // A file left by a crash could have wider permissions.
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
@@ -53,7 +49,10 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
         fs::rename(&temporary, path)?;
         File::open(parent_dir(path))?.sync_all()
     };
-    write().map_err(FileError::context("write", path))
+    write().map_err(|error| {
+        let _ = fs::remove_file(&temporary); // it may not have been created
+        FileError::context("write", path)(error)
+    })
 }
 
 /// Returns the directory that contains a file, or `.` for a bare file name.
