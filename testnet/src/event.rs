@@ -7,6 +7,8 @@ use atoll_ring::{NodeId, PlacementWarning};
 /// A progress event for the caller to display.
 #[derive(Clone, Debug)]
 pub enum TestnetEvent {
+    /// Another command is starting or stopping the testnet, and this command waits for it.
+    WaitingForLock,
     /// The placement planner has a warning about the requested settings.
     Warning(PlacementWarning),
     /// All nodes of an existing testnet are running, but the test put and get failed.

@@ -101,8 +101,7 @@ impl TestnetGateway {
         self.dir.join("curl")
     }
 
-    /// Starts the gateway if it is not running, and waits until it listens. Set `restart` if the
-    /// nodes have new certificates, which a running gateway would not know.
+    /// Starts the gateway if it is not running, and waits until it listens.
     ///
     /// # Errors
     /// See [`TestnetGatewayError`].
@@ -110,12 +109,8 @@ impl TestnetGateway {
         &self,
         testnet: &Testnet,
         launcher: &Launcher,
-        restart: bool,
     ) -> Result<(), TestnetGatewayError> {
         let _lock = testnet.lock(launcher.lock_timeout()).await?;
-        if restart {
-            self.stop(launcher.stop_timeout).await?;
-        }
         // The testnet may have been stopped before the lock was acquired.
         if self.process().exists()? || !testnet.is_running()? {
             return Ok(());

@@ -25,7 +25,7 @@ use crate::{
     files::FileError,
     membership::AddedNode,
     node::TestnetNode,
-    ports,
+    ports::PortReservation,
     start::{self, Launcher, StartError},
     state_dir::StateDir,
     status, stop,
@@ -98,12 +98,13 @@ pub async fn add(
     }
     let view = client.refresh(REFRESH_TIMEOUT).await;
     let interrupted_add = testnet.membership_changes().adding.clone();
-    let added = match interrupted_add.filter(|added| is_registered(&view, added, zone.as_deref())) {
-        Some(added) => added,
+    let resumed = interrupted_add.filter(|added| is_registered(&view, added, zone.as_deref()));
+    let (added, _reservation) = match resumed {
+        Some(added) => (added, None),
         None => {
-            let added = allocate_node(state_dir, testnet, &view, zone)?;
+            let (added, reservation) = allocate_node(state_dir, testnet, &view, zone)?;
             testnet.begin_adding(added.clone())?;
-            added
+            (added, Some(reservation))
         }
     };
     let node = added.node;
@@ -211,7 +212,7 @@ fn allocate_node(
     testnet: &Testnet,
     view: &View,
     zone: Option<String>,
-) -> Result<AddedNode, AddError> {
+) -> Result<(AddedNode, PortReservation), AddError> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|gone| gone.id);
     let invited = view.invitations().iter().map(|invitation| invitation.node);
@@ -226,14 +227,15 @@ fn allocate_node(
     let first = testnet.spec().first_port;
     let preferred_port = u32::from(first) + node.0 - 1;
     let is_available = |port: &u16| {
-        !used_ports.contains(port)
-            && !taken.iter().any(|block| block.contains(&u32::from(*port)))
-            && ports::is_free(*port)
+        !used_ports.contains(port) && !taken.iter().any(|block| block.contains(&u32::from(*port)))
     };
     let from = u16::try_from(preferred_port).unwrap_or(u16::MAX);
-    let port = (from..=u16::MAX).find(is_available).ok_or(NoPorts { base_port: from, nodes: 1 })?;
+    let (port, reservation) = (from..=u16::MAX)
+        .filter(is_available)
+        .find_map(|port| Some((port, PortReservation::acquire(port)?)))
+        .ok_or(NoPorts { base_port: from, nodes: 1 })?;
     let zone = zone.unwrap_or_else(|| emptiest_zone(view));
-    Ok(AddedNode { node, port, zone })
+    Ok((AddedNode { node, port, zone }, reservation))
 }
 
 fn emptiest_zone(view: &View) -> String {

@@ -3,8 +3,11 @@
 //!
 //! Blocks start at the base port and then every 10 ports, or every 100 for more than ten nodes.
 //! With the default base of 7401, n3 listens on 7403, or on 7413 in a second testnet. A block is
-//! available if all its ports can be bound and none is recorded by another testnet, running or not.
+//! available if all its ports can be bound and none is recorded by another testnet, running or not,
+//! or [reserved](PortReservation) by a concurrent command.
 
+#[cfg(target_os = "linux")]
+use std::os::unix::net::UnixDatagram;
 use std::{
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
@@ -23,22 +26,59 @@ pub struct NoPorts {
     pub nodes: u32,
 }
 
-/// Returns the first port of the first available block at or above `base_port`.
+/// Keeps other commands from choosing or probing a port until its node has bound it.
 ///
-/// `taken` are the ports of other testnets, and `is_free` tests whether a port can be bound.
-pub(crate) fn first_free(
+/// On Linux, the reservation is a socket in the abstract namespace. It therefore has the same scope
+/// as the port, whatever the user and the state directory, and it ends with the process. Other
+/// systems have no reservations and rely on the retries of `up`.
+#[derive(Debug)]
+pub(crate) struct PortReservation {
+    #[cfg(target_os = "linux")]
+    _socket: Option<UnixDatagram>,
+}
+
+impl PortReservation {
+    /// Reserves a port that is free for UDP and TCP. A testnet needs both, because its gateway uses
+    /// n1's port number. Returns `None` if the port is in use or already reserved.
+    pub(crate) fn acquire(port: u16) -> Option<PortReservation> {
+        // Probe only under the reservation, because a probe would make a starting node's bind fail.
+        PortReservation::exclude_others(port).filter(|_| is_free(port) && is_free_for_tcp(port))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn exclude_others(port: u16) -> Option<PortReservation> {
+        use std::os::{linux::net::SocketAddrExt as _, unix::net::SocketAddr};
+        let address = SocketAddr::from_abstract_name(format!("atoll-testnet-port-{port}"));
+        match address.and_then(|address| UnixDatagram::bind_addr(&address)) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => None,
+            // A sandbox may forbid abstract sockets. The port is then used without a reservation.
+            socket => Some(PortReservation { _socket: socket.ok() }),
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn exclude_others(_: u16) -> Option<PortReservation> {
+        Some(PortReservation {})
+    }
+}
+
+/// Finds the first available block at or above `base_port`. Returns its first port and the
+/// reservation of each port.
+///
+/// `taken` are the ports of other testnets. `reserve` returns `None` if a port is not available.
+pub(crate) fn first_free<R>(
     base_port: u16,
     nodes: u32,
     taken: &[Range<u32>],
-    is_free: impl Fn(u16) -> bool,
-) -> Result<u16, NoPorts> {
+    reserve: impl Fn(u16) -> Option<R>,
+) -> Result<(u16, Vec<R>), NoPorts> {
+    let is_taken = |port| taken.iter().any(|block| block.contains(&port));
     (base_port..=u16::MAX)
         .step_by(stride(nodes))
-        .find(|first| {
-            block(*first, nodes).all(|port| {
-                !taken.iter().any(|block| block.contains(&port))
-                    && u16::try_from(port).is_ok_and(&is_free)
-            })
+        .filter(|first| !block(*first, nodes).any(is_taken))
+        .find_map(|first| {
+            let reservations = block(first, nodes).map(|port| reserve(port.try_into().ok()?));
+            Some((first, reservations.collect::<Option<_>>()?))
         })
         .ok_or(NoPorts { base_port, nodes })
 }
@@ -63,12 +103,6 @@ pub(crate) fn is_free_for_tcp(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Returns true if the port is free for UDP and TCP. A new testnet needs both, because its gateway
-/// uses n1's port number.
-pub(crate) fn is_unused(port: u16) -> bool {
-    is_free(port) && is_free_for_tcp(port)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,8 +110,9 @@ mod tests {
     #[test]
     fn first_free_skips_bound_and_reserved_blocks() {
         let check = |nodes: u32, used: &[u16], taken: &[Range<u32>], expected| {
-            let first = first_free(7401, nodes, taken, |port| !used.contains(&port));
-            assert_eq!(first.ok(), expected, "{nodes} {used:?} {taken:?}");
+            let first =
+                first_free(7401, nodes, taken, |port| (!used.contains(&port)).then_some(()));
+            assert_eq!(first.ok().map(|(first, _)| first), expected, "{nodes} {used:?} {taken:?}");
         };
         check(5, &[], &[], Some(7401));
         check(5, &[7400, 7406], &[], Some(7401));
@@ -90,8 +125,8 @@ mod tests {
         check(3, &[], &[block(7401, 25)], Some(7431));
         check(11, &[], &[block(7411, 3)], Some(7501));
         // nothing left
-        assert!(first_free(65_533, 5, &[], |_| true).is_err());
-        assert_eq!(first_free(65_531, 5, &[], |_| true), Ok(65_531));
+        assert!(first_free(65_533, 5, &[], Some).is_err());
+        assert_eq!(first_free(65_531, 5, &[], Some), Ok((65_531, (65_531..=65_535).collect())));
     }
 
     #[test]
@@ -99,7 +134,6 @@ mod tests {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = socket.local_addr().unwrap().port();
         assert!(!is_free(port));
-        let first = first_free(port, 1, &[], is_free);
-        assert!(first != Ok(port));
+        assert!(PortReservation::acquire(port).is_none());
     }
 }

@@ -40,7 +40,9 @@ pub async fn recreate(
     }
     let nodes = spec.nodes + u32::try_from(changes.added.len()).expect("a testnet has few nodes");
     let taken = ports_of_other_testnets(state_dir, name)?;
-    spec.first_port = ports::first_free(BASE_PORT, nodes, &taken, ports::is_unused)?;
+    let (first_port, _reservations) =
+        ports::first_free(BASE_PORT, nodes, &taken, ports::PortReservation::acquire)?;
+    spec.first_port = first_port;
     let first_added_port =
         spec.first_port + u16::try_from(spec.nodes).expect("a testnet has few nodes");
     for (port, added) in (first_added_port..).zip(&mut changes.added) {

@@ -1,5 +1,9 @@
 //! `up`: creates or starts a testnet and verifies it with a put and a get. On failure, stops the
 //! nodes that it started.
+//!
+//! Commands may run concurrently. The state directory's lock serializes the registration of names
+//! and directories, a [`PortReservation`] protects each port until its node has bound it, and a
+//! second command for the same testnet waits for the testnet's lock.
 
 use std::{
     fs,
@@ -9,15 +13,18 @@ use std::{
 };
 
 use atoll_ring::ClusterId;
+use tokio::time::Instant;
 
 use crate::{
     claim::{ClaimError, claim},
     credentials::{self, TestnetCredentialsError},
     event::{EventSink, TestnetEvent},
     files::{self, FileError},
+    gateway::TestnetGateway,
     membership::{self, MembershipChanges},
     node::TestnetNode,
-    ports::{self, NoPorts},
+    poll,
+    ports::{self, NoPorts, PortReservation},
     smoke_check::{SmokeCheck, run_smoke_check},
     spec::{FILE, SpecError, SpecOverrides, TestnetSpec},
     start::{Launcher, StartError, check_formats, start_all},
@@ -111,7 +118,12 @@ pub async fn up(
     interrupted: impl Future<Output = ()>,
     on_event: EventSink<'_>,
 ) -> Result<UpResult, UpError> {
-    let (mut testnet, lock, is_new) = open_or_create(state_dir, overrides, on_event).await?;
+    let mut interrupted = std::pin::pin!(interrupted);
+    let LockedTestnet { mut testnet, lock, reservations } = tokio::select! { biased;
+        locked = wait_for_testnet(state_dir, launcher, overrides, on_event) => locked?,
+        () = &mut interrupted => return Err(UpError::Interrupted),
+    };
+    let is_new = reservations.is_some();
     check_formats(&testnet)?;
     let is_running = !is_new && testnet.is_running()?;
     if overrides.allow_faults && !testnet.spec().allow_faults {
@@ -129,7 +141,8 @@ pub async fn up(
         credentials::issue(&testnet)?;
     }
     let mut started = Vec::new();
-    let bring_up = bring_up(state_dir, &mut testnet, launcher, is_new, &mut started, on_event);
+    let bring_up =
+        bring_up(state_dir, &mut testnet, launcher, reservations, &mut started, on_event);
     let outcome = tokio::select! { biased;
         () = interrupted => Err(UpError::Interrupted),
         outcome = bring_up => outcome,
@@ -145,22 +158,61 @@ pub async fn up(
         }
     }
     let (was_up, smoke_check) = outcome?;
+    if !was_up {
+        // A gateway that outlived its nodes may belong to an earlier cluster in this directory.
+        TestnetGateway::for_testnet(&testnet).stop(launcher.stop_timeout).await?;
+    }
     state_dir.set_current(testnet.name())?;
     Ok(UpResult { testnet, was_up, smoke_check })
 }
 
-/// Opens and validates the named testnet, or creates its files. The flag is true if it is new.
-async fn open_or_create(
+/// A testnet that no other command can start, stop or remove.
+struct LockedTestnet {
+    testnet: Testnet,
+    lock: TestnetLock,
+    /// The ports of a testnet that has just been created; `None` if it already existed.
+    reservations: Option<Vec<PortReservation>>,
+}
+
+/// Calls [`open_or_create`] until no other command holds the testnet's lock. Each attempt starts
+/// from the beginning, because that command may create or remove the testnet.
+async fn wait_for_testnet(
     state_dir: &StateDir,
+    launcher: &Launcher,
     overrides: &SpecOverrides,
     on_event: EventSink<'_>,
-) -> Result<(Testnet, TestnetLock, bool), UpError> {
+) -> Result<LockedTestnet, UpError> {
+    let deadline = Instant::now() + launcher.lock_timeout();
+    let mut is_reported = false;
+    loop {
+        match open_or_create(state_dir, launcher, overrides, on_event).await {
+            Err(UpError::Open(TestnetOpenError::Busy { .. })) if Instant::now() < deadline => {}
+            outcome => return outcome,
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            on_event(TestnetEvent::WaitingForLock);
+        }
+        poll::pause().await;
+    }
+}
+
+/// Opens and validates the named testnet, or creates its files.
+async fn open_or_create(
+    state_dir: &StateDir,
+    launcher: &Launcher,
+    overrides: &SpecOverrides,
+    on_event: EventSink<'_>,
+) -> Result<LockedTestnet, UpError> {
     let name = overrides.name();
     let cluster = ClusterId(rand::random());
     if !state_dir.entry(name)?.join(FILE).exists() {
         // Validate first, so that invalid settings leave no empty directory.
         overrides.resolve(cluster)?;
     }
+    let state_path = state_dir.path();
+    fs::create_dir_all(state_path)
+        .map_err(FileError::context("create the directory", state_path))?;
+    let _registration = TestnetLock::acquire(state_path, launcher.lock_timeout()).await?;
     let dir = claim(state_dir, name, overrides.dir.as_deref())?;
     let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
     if let Some(spec) = TestnetSpec::load(&dir)? {
@@ -169,7 +221,7 @@ async fn open_or_create(
         if !testnet.spec().ephemeral || testnet.is_running()? {
             testnet.spec().check(overrides)?;
             credentials::create_cluster_files(&testnet)?;
-            return Ok((testnet, lock, false));
+            return Ok(LockedTestnet { testnet, lock, reservations: None });
         }
         // The foreground process of this ephemeral testnet was killed, so clean up now.
         for node in testnet.all_nodes() {
@@ -184,9 +236,11 @@ async fn open_or_create(
         on_event(TestnetEvent::Warning(warning));
     }
     let taken = ports_of_other_testnets(state_dir, name)?;
-    spec.first_port = ports::first_free(spec.base_port, spec.nodes, &taken, ports::is_unused)?;
+    let (first_port, reservations) =
+        ports::first_free(spec.base_port, spec.nodes, &taken, PortReservation::acquire)?;
+    spec.first_port = first_port;
     let testnet = create(Testnet::new(dir, spec), on_event)?;
-    Ok((testnet, lock, true))
+    Ok(LockedTestnet { testnet, lock, reservations: Some(reservations) })
 }
 
 fn create(testnet: Testnet, on_event: EventSink<'_>) -> Result<Testnet, UpError> {
@@ -202,15 +256,16 @@ fn create(testnet: Testnet, on_event: EventSink<'_>) -> Result<Testnet, UpError>
 }
 
 /// Starts the nodes and waits until they are ready. If a port of a new testnet has been taken in
-/// the meantime, retries with the next block.
+/// the meantime, retries with the next block. `reservations` is `None` for an existing testnet.
 async fn bring_up(
     state_dir: &StateDir,
     testnet: &mut Testnet,
     launcher: &Launcher,
-    is_new: bool,
+    mut reservations: Option<Vec<PortReservation>>,
     started: &mut Vec<TestnetNode>,
     on_event: EventSink<'_>,
 ) -> Result<(bool, Option<SmokeCheck>), UpError> {
+    let is_new = reservations.is_some();
     let mut retries_left = if is_new { MAX_PORT_RETRIES } else { 0 };
     loop {
         let failed = match start_all(testnet, launcher, testnet.nodes(), started, on_event).await {
@@ -230,7 +285,8 @@ async fn bring_up(
         }
         started.clear();
         on_event(TestnetEvent::PortTaken { port: node.address.port() });
-        *testnet = with_next_ports(state_dir, testnet, on_event)?;
+        (*testnet, *reservations.get_or_insert_default()) =
+            with_next_ports(state_dir, testnet, on_event)?;
     }
     match run_smoke_check(testnet).await {
         Ok(smoke_check) => Ok((false, Some(smoke_check))),
@@ -248,7 +304,7 @@ fn with_next_ports(
     state_dir: &StateDir,
     testnet: &Testnet,
     on_event: EventSink<'_>,
-) -> Result<Testnet, UpError> {
+) -> Result<(Testnet, Vec<PortReservation>), UpError> {
     for node in testnet.nodes() {
         files::remove(node.dir())?;
     }
@@ -257,8 +313,10 @@ fn with_next_ports(
     let taken = ports_of_other_testnets(state_dir, testnet.name())?;
     let stride = u16::try_from(ports::stride(spec.nodes)).expect("a small constant");
     let base_port = spec.first_port.saturating_add(stride);
-    spec.first_port = ports::first_free(base_port, spec.nodes, &taken, ports::is_unused)?;
-    create(Testnet::new(testnet.dir().to_owned(), spec), on_event)
+    let (first_port, reservations) =
+        ports::first_free(base_port, spec.nodes, &taken, PortReservation::acquire)?;
+    spec.first_port = first_port;
+    Ok((create(Testnet::new(testnet.dir().to_owned(), spec), on_event)?, reservations))
 }
 
 /// Deletes the files that a recreated testnet cannot reuse: the view contains the old ports, and

@@ -4,6 +4,7 @@
 //! ```text
 //! $ATOLL_HOME            default $XDG_STATE_HOME/atoll, else ~/.local/state/atoll
 //! ├── current            name of the testnet started last; `ATOLL_TESTNET` takes precedence
+//! ├── lock               held while a command registers a testnet
 //! └── testnets
 //!     ├── dev            a directory with all files of that testnet
 //!     └── big ─▶ /data   created with --dir: a symlink to its directory

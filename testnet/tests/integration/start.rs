@@ -12,7 +12,7 @@ use std::{
 
 use atoll_testnet::{
     Launcher, ProcessCondition, SpecOverrides, StartError, StateDir, Testnet, TestnetEvent,
-    TestnetOpenError, UpError, start, stop, up,
+    UpError, start, stop, up,
 };
 
 struct StartFixture {
@@ -241,12 +241,24 @@ async fn invalid_settings_leave_no_directory() {
 }
 
 #[tokio::test]
-async fn up_fails_immediately_while_testnet_is_locked() {
+async fn up_waits_until_another_command_releases_the_testnet() {
     let fixture = StartFixture::new();
     fixture.up("invalid-config", &overrides(21_901)).await;
-    let _lock = fixture.testnet().lock(Duration::ZERO).await.unwrap();
-    let error = fixture.up("invalid-config", &overrides(21_901)).await;
-    assert!(matches!(error, UpError::Open(TestnetOpenError::Busy { .. })), "{error}");
+    let mut lock = Some(fixture.testnet().lock(Duration::ZERO).await.unwrap());
+    let mut release = |event| drop(lock.take_if(|_| matches!(event, TestnetEvent::WaitingForLock)));
+    let (launcher, overrides) = (launcher("invalid-config"), overrides(21_901));
+    let outcome = up(&fixture.state_dir, &launcher, &overrides, pending(), &mut release).await;
+    assert!(matches!(outcome, Err(UpError::Start(_))), "{outcome:?}");
+    assert!(lock.is_none());
+}
+
+/// The fake nodes never bind their ports, like real nodes that are still starting.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn concurrent_commands_with_separate_state_directories_get_separate_ports() {
+    let (first, second, overrides) = (StartFixture::new(), StartFixture::new(), overrides(21_951));
+    tokio::join!(first.up("unresponsive", &overrides), second.up("unresponsive", &overrides));
+    assert_ne!(first.testnet().spec().first_port, second.testnet().spec().first_port);
 }
 
 #[tokio::test]

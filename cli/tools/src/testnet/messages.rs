@@ -12,6 +12,9 @@ pub fn print_event(event: TestnetEvent) {
 /// Formats an event as one line.
 pub fn format_event(event: &TestnetEvent) -> String {
     match event {
+        TestnetEvent::WaitingForLock => {
+            "waiting for another command that is starting or stopping this testnet".to_owned()
+        }
         TestnetEvent::Warning(warning) => format!("\x1b[33mwarning\x1b[0m: {warning}"),
         TestnetEvent::SmokeCheckFailed { reason } => {
             format!(

@@ -40,7 +40,7 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
         atoll_testnet::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event)
             .await?;
     let gateway = TestnetGateway::for_testnet(&up.testnet);
-    let opened = gateway.start(&up.testnet, &launcher, !up.was_up).await;
+    let opened = gateway.start(&up.testnet, &launcher).await;
     if let Err(error) = &opened {
         output::warn(format_args!(
             "the nodes are ready, but the HTTP gateway did not start: {error}"
