@@ -104,6 +104,7 @@ pub fn run(command: NodeCommand) -> ExitCode {
     // Every file that the node creates is private to its user.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     init_logging();
+    abort_on_panic();
     let mut config = match NodeConfig::load(&config) {
         Ok(config) => config,
         Err(error) => return report(EXIT_REFUSED, &error),
@@ -116,6 +117,16 @@ pub fn run(command: NodeCommand) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => report(exit_code(&error), &error),
     }
+}
+
+/// Makes a panic in any thread abort the process before it unwinds. A node that continued could
+/// acknowledge writes from state that was left half-updated.
+fn abort_on_panic() {
+    let print_message = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_message(panic);
+        std::process::abort();
+    }));
 }
 
 fn exit_code(error: &NodeRunError) -> u8 {
@@ -185,6 +196,23 @@ const DEFAULT_LOG_FILTER: &str = "info,openraft=error,openraft::replication=off"
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The test runs itself in a child process, which installs the hook.
+    #[test]
+    fn panic_in_any_thread_aborts_the_process() {
+        use std::os::unix::process::ExitStatusExt as _;
+        const IS_CHILD: &str = "ATOLL_TEST_IS_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            abort_on_panic();
+            let _ = std::thread::spawn(|| panic!("deliberate")).join();
+            return;
+        }
+        let dir = std::env::temp_dir(); // receives the core file, if there is one
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.arg("panic_in_any_thread").env(IS_CHILD, "1").current_dir(dir);
+        let signal = child.output().unwrap().status.signal();
+        assert_eq!(signal, Some(rustix::process::Signal::ABORT.as_raw()));
+    }
 
     #[test]
     fn default_log_filter_is_valid() {
