@@ -4,7 +4,9 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, View, ViewUpdate};
-use atoll_transport::{DialError, ExpectedPeer, Identity, Link, Peers, Quic, tls::IDLE_TIMEOUT};
+use atoll_transport::{
+    DialError, ExpectedPeer, Identity, Link, Peers, Quic, Renewal, tls::IDLE_TIMEOUT,
+};
 use atoll_wire::{
     BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
@@ -19,6 +21,9 @@ use crate::{
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
+///
+/// The client rereads the certificate, key and authority of its profile every two seconds, and
+/// moves its connections to a renewed certificate without interrupting requests.
 pub struct Client {
     quic: Quic,
     pub(crate) peers: Arc<Peers>,
@@ -34,6 +39,8 @@ pub struct Client {
     pub(crate) buckets: BucketCache,
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
+    /// The task that reloads the certificate. Dropping the set ends it.
+    renewal: Mutex<JoinSet<()>>,
 }
 
 impl Client {
@@ -106,6 +113,8 @@ impl Client {
                     let peers = Peers::new(quic.clone(), role_for(node_identity), node_identity);
                     peers.enforce_revocations(buckets.access());
                     let view = RwLock::new(Arc::new(view));
+                    let mut renewal = JoinSet::new();
+                    renewal.spawn(renew_certificate(quic.clone(), identity, peers.clone()));
                     let client = Client {
                         quic,
                         peers,
@@ -118,6 +127,7 @@ impl Client {
                         throttle: Throttle::default(),
                         buckets,
                         strong_context: Mutex::default(),
+                        renewal: Mutex::new(renewal),
                     };
                     client.update_peers(&client.view());
                     client.seeds.update(client.view()).await;
@@ -140,6 +150,7 @@ impl Client {
 
     /// Closes the connections to all nodes.
     pub async fn close(&self) {
+        self.renewal.lock().abort_all();
         self.peers.close();
         self.quic.close(CLOSE_GRACE).await;
     }
@@ -201,6 +212,11 @@ const VIEW_TIMEOUT_MS: u32 = 2000;
 
 /// The time for which a busy seed is retried. Many programs may start at the same moment.
 pub const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Reloads the client's certificate, and replaces the links after each renewal.
+async fn renew_certificate(quic: Quic, identity: Identity, peers: Arc<Peers>) {
+    Renewal::for_client(quic, &identity).run_with(|| peers.replace_links()).await;
+}
 
 /// Fetches the view and the bucket definitions from a seed, retrying while the seed is busy.
 async fn discover(

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::{ClientHello, ResolvesServerCert},
@@ -41,6 +41,8 @@ struct CertificateResolver {
     certificate: PathBuf,
     key: PathBuf,
     pair: RwLock<Arc<CertifiedKey>>,
+    /// The last reload error, which is logged once however many listeners share the certificate.
+    last_problem: Mutex<String>,
 }
 
 impl Https {
@@ -55,6 +57,7 @@ impl Https {
             certificate: certificate.into(),
             key: key.into(),
             pair,
+            last_problem: Mutex::default(),
         });
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
@@ -88,7 +91,6 @@ impl Https {
 
     /// Reloads the files every [`RELOAD_INTERVAL`] until the runtime shuts down.
     pub async fn watch_files(self) {
-        let mut last_problem = String::new();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let resolver = self.resolver.clone();
@@ -97,10 +99,11 @@ impl Https {
                 return; // The runtime is shutting down.
             };
             let problem = result.err().map(|error| error.to_string()).unwrap_or_default();
-            if !problem.is_empty() && problem != last_problem {
+            let mut last_problem = self.resolver.last_problem.lock();
+            if !problem.is_empty() && problem != *last_problem {
                 tracing::error!(problem, "cannot reload the certificate; keeping the previous one");
             }
-            last_problem = problem;
+            *last_problem = problem;
         }
     }
 }

@@ -10,7 +10,7 @@
 //! - [`peers`]: persistent connections with reconnection
 //! - [`tls`]: all QUIC and TLS settings, with their rationale
 //! - [`identity`], [`holder`], [`authority`]: certificates
-//! - [`renewal`]: certificate reloading on a running node
+//! - [`renewal`]: certificate reloading in a running node or client
 //! - [`https`]: TLS over TCP for the gateways
 //! - [`link_faults`]: network fault injection
 //!

@@ -6,7 +6,8 @@
 //!
 //! A link closes when one of its certificates expires. During the last [`REPLACE_BEFORE_EXPIRY`],
 //! the task dials a second link, which replaces the first if it expires later because either side
-//! was renewed. The old link closes after its pending requests complete.
+//! was renewed. [`Peers::replace_links`] replaces all links at once. The old link closes after its
+//! pending requests complete.
 //!
 //! A link to a peer with a revoked certificate is closed and stays down until the peer presents a
 //! valid one ([`Peers::enforce_revocations`]).
@@ -35,6 +36,8 @@ pub struct Peers {
     me: Option<NodeId>,
     slots: Mutex<BTreeMap<NodeId, PeerSlot>>,
     changed: Notify,
+    /// Signals that the existing links must be replaced.
+    outdated: watch::Sender<()>,
     /// The source of revocations. Set only on nodes.
     access: OnceLock<watch::Receiver<Arc<AccessControl>>>,
     weak_self: Weak<Peers>,
@@ -94,6 +97,7 @@ impl Peers {
             me,
             slots,
             changed: Notify::new(),
+            outdated: watch::Sender::new(()),
             access: OnceLock::new(),
             weak_self: weak_self.clone(),
         })
@@ -103,6 +107,12 @@ impl Peers {
     /// checked when they reconnect.
     pub fn enforce_revocations(&self, access: watch::Receiver<Arc<AccessControl>>) {
         let _ = self.access.set(access);
+    }
+
+    /// Replaces every link without interrupting its requests. After [`Quic::renew`], no link then
+    /// depends on the previous certificate, which can be revoked.
+    pub fn replace_links(&self) {
+        self.outdated.send_replace(());
     }
 
     /// Maintains connections to exactly these peers.
@@ -248,6 +258,7 @@ async fn maintain_link(
     loop {
         let Some(strong) = peers.upgrade() else { return };
         let (quic, role, me) = (strong.quic.clone(), strong.role, strong.me);
+        let mut outdated = strong.outdated.subscribe();
         drop(strong);
         let dial = || quic.dial(address, ExpectedPeer::Node(node), role, me);
         let reason = match dial_with_redial(dial, &dial_now).await {
@@ -276,6 +287,7 @@ async fn maintain_link(
                         // The next iteration reports the revocation.
                         () = wait_for_revocation(&link, access) => {}
                         replacement = dial_replacement(&link, &dial) => link = replacement,
+                        renewed = dial_when_outdated(&mut outdated, &dial) => link = renewed,
                     }
                 }
             }
@@ -329,6 +341,22 @@ async fn dial_replacement<D: Future<Output = Result<Link, DialError>>>(
         }
         // Neither side has been renewed yet. Retry at shorter intervals as the expiry approaches.
         tokio::time::sleep((remaining / 2).max(BACKOFF_MAX)).await;
+    }
+}
+
+/// Waits for [`Peers::replace_links`], then dials until it succeeds.
+async fn dial_when_outdated<D: Future<Output = Result<Link, DialError>>>(
+    outdated: &mut watch::Receiver<()>,
+    dial: impl Fn() -> D,
+) -> Arc<Link> {
+    if outdated.changed().await.is_err() {
+        return std::future::pending().await;
+    }
+    loop {
+        match dial().await {
+            Ok(link) => return Arc::new(link),
+            Err(_) => tokio::time::sleep(BACKOFF_MAX).await,
+        }
     }
 }
 

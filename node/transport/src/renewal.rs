@@ -1,6 +1,6 @@
-//! Certificate reloading on a running node.
+//! Certificate reloading in a running node or client.
 //!
-//! [`Renewal`] rereads the node's certificate and key every [`RELOAD_INTERVAL`]. If they have
+//! [`Renewal`] rereads the certificate and key every [`RELOAD_INTERVAL`]. If they have
 //! changed and peers would accept them, the endpoint uses them from the next handshake. This needs
 //! no signal and drops no connections. Files are compared by content, because a copy may preserve
 //! the modification time. An unusable pair is ignored, reported in the log and the node status, and
@@ -26,10 +26,11 @@ pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// The period before expiry during which the node and `atoll status` warn about a certificate.
 pub const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// Reloads the certificate of one node.
+/// Reloads the certificate of one node or client.
 pub struct Renewal {
     quic: Quic,
-    node: NodeId,
+    /// `None` for a client.
+    node: Option<NodeId>,
     files: IdentityFiles,
     active_fingerprint: blake3::Hash,
     last_warning_days: Option<u64>,
@@ -104,11 +105,21 @@ impl Renewal {
     /// Starts from the identity with which the endpoint was bound. An invalid certificate is only
     /// reported, because it can still be renewed.
     pub fn new(quic: Quic, identity: &Identity, node: NodeId) -> Self {
+        Self::for_holder(quic, identity, Some(node))
+    }
+
+    /// Like [`Renewal::new`], but for a client, which accepts a certificate with any name.
+    pub fn for_client(quic: Quic, identity: &Identity) -> Self {
+        Self::for_holder(quic, identity, None)
+    }
+
+    fn for_holder(quic: Quic, identity: &Identity, node: Option<NodeId>) -> Self {
         let files = identity.files().clone();
         let state = Arc::new(CertificateState::default());
         state.set_expiry(identity.expires());
         if let Err(error) = identity.check(SystemTime::now()) {
-            tracing::error!(%error, "this node's certificate is invalid; peers will reject it");
+            let holder = if node.is_some() { "node" } else { "client" };
+            tracing::error!(%error, "this {holder}'s certificate is invalid; peers will reject it");
             state.set_problem(error.to_string());
         }
         let active_fingerprint = identity.fingerprint();
@@ -121,20 +132,24 @@ impl Renewal {
     }
 
     /// Reloads the files every [`RELOAD_INTERVAL`] until the runtime shuts down.
-    pub async fn run(mut self) {
+    pub async fn run(self) {
+        self.run_with(|| {}).await;
+    }
+
+    /// Like [`Renewal::run`], and calls `on_renewed` whenever a new certificate becomes active.
+    pub async fn run_with(mut self, on_renewed: impl Fn()) {
         loop {
             self.warn_if_expiring();
             tokio::time::sleep(RELOAD_INTERVAL).await;
             // An unresponsive disk must not block the node.
-            let Ok(renewal) = tokio::task::spawn_blocking(move || {
-                self.reload();
-                self
-            })
-            .await
-            else {
+            let reloaded = tokio::task::spawn_blocking(move || (self.reload(), self));
+            let Ok((outcome, renewal)) = reloaded.await else {
                 return; // The runtime is shutting down.
             };
             self = renewal;
+            if matches!(outcome, ReloadOutcome::Renewed(_)) {
+                on_renewed();
+            }
         }
     }
 
@@ -169,8 +184,8 @@ impl Renewal {
             identity.check(SystemTime::now()).map_err(ReloadError::Identity)?;
             return Ok(None);
         }
-        if !identity.is_for_node(self.node) {
-            return Err(ReloadError::OtherNode(self.node));
+        if let Some(node) = self.node.filter(|node| !identity.is_for_node(*node)) {
+            return Err(ReloadError::OtherNode(node));
         }
         self.quic.renew(&identity).map_err(ReloadError::Identity)?;
         self.active_fingerprint = identity.fingerprint();
@@ -184,8 +199,11 @@ impl Renewal {
         let days = days_left(expires);
         if remaining < EXPIRY_WARNING_PERIOD && self.last_warning_days != Some(days) {
             self.last_warning_days = Some(days);
-            let node = self.node;
-            tracing::warn!(days, "certificate expires soon; run: atoll cluster renew DIR {node}");
+            let command = match self.node {
+                Some(node) => format!("atoll cluster renew DIR {node}"),
+                None => "atoll cluster client-cert".into(),
+            };
+            tracing::warn!(days, "certificate expires soon; run: {command}");
         }
     }
 }

@@ -179,11 +179,11 @@ impl Quic {
     /// reset tokens derived from them.
     ///
     /// # Errors
-    /// Fails without changing anything if peers would reject the identity or it has a different
-    /// authority.
+    /// Fails without changing anything if peers would reject the identity or if the endpoint
+    /// listens and the identity has a different authority.
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let files = identity.files();
-        if identity.authority != self.authority {
+        if self.listens && identity.authority != self.authority {
             let reason = "it differs from the authority that this process started with; changing \
                           the authority requires a restart";
             return Err(IdentityError::Unusable {
