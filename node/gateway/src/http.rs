@@ -7,6 +7,7 @@
 //! `listing.rs`, `events.rs` and others). `console.rs` serves the web console at `/ui/`, and
 //! `problem.rs` formats errors.
 
+mod buckets;
 mod cluster;
 mod conditions;
 mod console;
@@ -16,19 +17,25 @@ mod guard;
 mod health;
 mod keys;
 mod listing;
+mod locks;
+mod logs;
 mod many;
 mod metrics;
 mod openapi;
 mod operation;
 mod path;
+mod prepare;
 mod problem;
 mod query;
 mod request;
 mod resources;
+mod response;
 mod serve;
+mod starting;
 mod transaction;
 
 pub use gateway::HttpGateway;
 pub use metrics::metric_descriptions;
 pub use problem::{GATEWAY_PROBLEMS, status_for_code};
-pub use serve::serve;
+pub use serve::{serve, serve_socket};
+pub use starting::serve_starting;

@@ -1,19 +1,24 @@
-//! Accepts connections and limits what unauthenticated peers can consume.
+//! Accepts connections, and closes those that are dead, stalled or in the way of new ones.
 //!
-//! | resource | limit | when exceeded |
-//! |---|---|---|
-//! | connections | [`CONNECTIONS_MAX`] | rejected immediately (with TLS, closed) |
-//! | TLS handshake | 10 s; counts as a connection | connection closed |
-//! | client that does not read | 30 s | connection closed |
+//! | event | result |
+//! |---|---|
+//! | connection limit reached | another connection is closed; see `quota/connections.rs` |
+//! | TLS handshake incomplete after 10 s | connection closed |
+//! | client reads nothing for 30 s | connection closed |
+//! | client's host silent for 60 s | connection closed |
+//! | panic while serving | connection closed |
 
 use std::{
-    io::{self, Write as _},
+    io,
+    panic::AssertUnwindSafe,
     pin::{Pin, pin},
     task::{Context, Poll},
     time::Duration,
 };
 
 use atoll_transport::Https;
+use futures_util::FutureExt as _;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -22,8 +27,22 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-/// The maximum number of concurrent connections.
-pub const CONNECTIONS_MAX: usize = 2048;
+use crate::quota::{
+    Quotas,
+    connections::{ConnectionHandle, ConnectionSlot},
+};
+
+/// The length of the kernel's queue of connections that have not been accepted yet.
+const BACKLOG: i32 = 4096;
+
+/// TCP keepalive probes start after half of this time. A connection is closed when probes or data
+/// have not been acknowledged for this long.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The unsent bytes that the kernel may hold per connection. By default it takes megabytes, which
+/// would not be charged to a client that does not read.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// The timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,16 +62,16 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
 /// Runs `serve` for each connection until `stop` completes. It then stops accepting, sets `closing`
-/// and waits briefly for the connections to end. `rejection` is sent to clients that exceed the
-/// connection limit.
-pub async fn accept<Served: Future<Output = ()> + Send>(
+/// and waits briefly for the connections to end.
+pub(crate) async fn accept<Served: Future<Output = ()> + Send>(
     listener: TcpListener,
     tls: Option<Https>,
-    rejection: &[u8],
     closing: &watch::Sender<bool>,
     stop: impl Future<Output = ()>,
-    serve: impl FnOnce(Box<dyn Socket>) -> Served + Clone + Send + 'static,
+    serve: impl FnOnce(Box<dyn Socket>, ConnectionHandle) -> Served + Clone + Send + 'static,
 ) {
+    let quotas = Quotas::of_process();
+    let _ = SockRef::from(&listener).listen(BACKLOG); // a failure leaves the default
     let mut connections = JoinSet::new();
     let mut renewal = JoinSet::new(); // aborted when this function returns
     if let Some(tls) = &tls {
@@ -66,20 +85,17 @@ pub async fn accept<Served: Future<Output = ()> + Send>(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((socket, _)) if connections.len() >= CONNECTIONS_MAX => {
-                if tls.is_none() {
-                    // not `try_write`: the runtime does not know yet that a new socket is writable
-                    let _ = socket.into_std().and_then(|mut socket| socket.write_all(rejection));
+            Ok((socket, peer)) => {
+                if let Err(error) = configure(&socket) {
+                    tracing::debug!(%error, "cannot set the options of a connection");
                 }
-            }
-            Ok((socket, _)) => {
-                let _ = socket.set_nodelay(true); // a failure only costs latency
-                let (tls, serve) = (tls.clone(), serve.clone());
-                connections.spawn(async move {
+                let slot = quotas.admit(peer.ip()).await;
+                let (tls, serve, connection) = (tls.clone(), serve.clone(), slot.handle());
+                connections.spawn(supervise(slot, async move {
                     if let Some(socket) = handshake(tls, WriteTimeoutStream::new(socket)).await {
-                        serve(socket).await;
+                        serve(socket, connection).await;
                     }
-                });
+                }));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -91,6 +107,33 @@ pub async fn accept<Served: Future<Output = ()> + Send>(
     closing.send_replace(true);
     let _ =
         timeout(SHUTDOWN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
+}
+
+/// Runs the future that owns a connection until it completes or panics, or until the connection is
+/// evicted. Everything that the future has reserved is released when it is dropped.
+pub(crate) async fn supervise(mut slot: ConnectionSlot, served: impl Future<Output = ()>) {
+    let has_panicked = tokio::select! { biased;
+        () = slot.evicted() => false,
+        outcome = AssertUnwindSafe(served).catch_unwind() => outcome.is_err(),
+    };
+    if has_panicked {
+        slot.handle().quotas().record_panic("a connection");
+    }
+}
+
+/// Sets the TCP options of an accepted connection.
+fn configure(socket: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    socket.set_tcp_nodelay(true)?;
+    let keepalive = TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT / 2);
+    socket.set_tcp_keepalive(&keepalive.with_interval(DEAD_PEER_TIMEOUT / 6).with_retries(3))?;
+    #[cfg(target_os = "linux")]
+    {
+        // keepalive alone does not apply while data, such as a heartbeat, is unacknowledged
+        socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;
+        socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    }
+    Ok(())
 }
 
 /// Performs the TLS handshake, if TLS is enabled. Returns `None` on failure or timeout.

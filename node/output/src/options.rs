@@ -40,8 +40,20 @@ pub fn parse_flag(text: &str) -> Result<bool, String> {
     }
 }
 
+/// Parses a duration such as `200ms` or `1h 30m`. Use it for all durations from the network.
+///
+/// # Errors
+/// Fails if the text is malformed or has more than 16 digits.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    // humantime panics if the terms add up to exactly 2^64 seconds, which takes more digits
+    if text.bytes().filter(u8::is_ascii_digit).count() > 16 {
+        return Err("the duration has too many digits".into());
+    }
+    humantime::parse_duration(text).map_err(|error| error.to_string())
+}
+
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match parse_duration(text) {
         Ok(time) if time.is_zero() || time > Duration::from_secs(60) => {
             Err("must be greater than 0 and at most 60s".into())
         }
@@ -78,7 +90,7 @@ pub fn parse_ttl(text: &str) -> Result<Ttl, String> {
         "forever" => return Ok(Ttl::Forever),
         _ => {}
     }
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = parse_duration(text)?;
     match time {
         time if time.as_millis() == 0 => Err("the TTL must be greater than 0".into()),
         time if time > TTL_MAX => {

@@ -88,12 +88,9 @@ pub(crate) fn write_condition(
 }
 
 fn parse_if_match(tag: &str) -> Result<ChangeCondition, HttpProblem> {
-    if tag.starts_with("W/") {
-        let status = StatusCode::PRECONDITION_FAILED;
-        let detail = "a weak ETag never matches (RFC 9110, 13.1.1); remove the `W/` prefix to \
-                      match the revision";
-        return Err(HttpProblem::new(status, "condition not met", detail));
-    }
+    // RFC 9110 lets no weak tag match, but a revision is exact however the response was encoded,
+    // and a proxy that compresses a response weakens its tag.
+    let tag = tag.strip_prefix("W/").unwrap_or(tag);
     let revision = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
     match revision.map(str::parse) {
         Some(Ok(revision)) => Ok(ChangeCondition::Revision(revision)),
@@ -129,7 +126,7 @@ mod tests {
         check(&[], Ok(ChangeCondition::None));
         check(&[("if-match", "\"7\"")], Ok(ChangeCondition::Revision(7)));
         check(&[("if-none-match", "*")], Ok(ChangeCondition::Absent));
-        check(&[("if-match", "W/\"7\"")], Err(412));
+        check(&[("if-match", "W/\"7\"")], Ok(ChangeCondition::Revision(7)));
         check(&[("if-match", "*")], Err(400));
         check(&[("if-match", "7")], Err(400));
         check(&[("if-match", "\"7\", \"8\"")], Err(400));

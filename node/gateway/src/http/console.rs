@@ -13,12 +13,15 @@ pub(crate) mod live;
 
 use std::sync::Arc;
 
-use crate::tokens::SESSION_TTL;
+use crate::{
+    quota::connections::ConnectionHandle,
+    tokens::{SESSION_TTL, TokenGrant},
+};
 use atoll_output::{compact, object};
 use atoll_ring::NodeId;
 use atoll_wire::Right;
 use axum::{
-    Router,
+    Extension, Router,
     extract::{Path, RawQuery, State},
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Redirect, Response},
@@ -26,12 +29,8 @@ use axum::{
 };
 
 use crate::http::{
-    gateway::{HttpGateway, with_standard_headers},
-    guard,
-    keys::document,
-    problem::HttpProblem,
-    query::Query,
-    resources::RequiredAccess,
+    gateway::HttpGateway, guard, keys::document, problem::HttpProblem, query::Query,
+    request::RequestUsage, resources::RequiredAccess,
 };
 
 /// A static file: name, media type and content.
@@ -80,7 +79,7 @@ fn file((_, kind, text): &'static Asset) -> MethodRouter<Arc<HttpGateway>> {
             (header::CONTENT_TYPE, *kind),
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         ];
-        with_standard_headers((headers, *text).into_response())
+        (headers, *text)
     })
 }
 
@@ -92,20 +91,22 @@ async fn login(
     RawQuery(query): RawQuery,
 ) -> Response {
     if let Err(problem) = gateway.hosts.check(&headers) {
-        return with_standard_headers(problem.into_response());
+        return problem.into_response();
     }
     let mut response = Redirect::to("/ui/").into_response();
     let link = query.as_deref().and_then(|query| query.strip_prefix("link="));
     if let Some(session) = link.and_then(|link| gateway.tokens.redeem_link(link)) {
         let (name, max_age) = (guard::cookie_name(&headers), SESSION_TTL.as_secs());
-        let secure = if gateway.https.is_some() { "; Secure" } else { "" };
+        let is_proxied_tls =
+            headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        let secure = if gateway.https.is_some() || is_proxied_tls { "; Secure" } else { "" };
         let cookie = format!(
             "{name}={session}; Path=/; Max-Age={max_age}; HttpOnly; SameSite=Strict{secure}"
         );
         let cookie = HeaderValue::from_str(&cookie).expect("the cookie is printable ASCII");
         response.headers_mut().insert(header::SET_COOKIE, cookie);
     }
-    with_standard_headers(response)
+    response
 }
 
 /// Checks the host and origin of the request, and its session cookie or token.
@@ -113,16 +114,20 @@ fn authorize(
     gateway: &HttpGateway,
     headers: &HeaderMap,
     access: RequiredAccess,
-) -> Result<(), HttpProblem> {
+) -> Result<Option<Arc<TokenGrant>>, HttpProblem> {
     gateway.hosts.check(headers)?;
-    guard::authorize(&gateway.tokens, headers, access, "").map(drop)
+    guard::authorize(&gateway.tokens, headers, access, "")
 }
 
-async fn events(State(gateway): State<Arc<HttpGateway>>, headers: HeaderMap) -> Response {
-    with_standard_headers(match authorize(&gateway, &headers, RequiredAccess::Token) {
-        Ok(()) => live::follow(gateway, headers).unwrap_or_else(|problem| problem.into_response()),
-        Err(problem) => problem.into_response(),
-    })
+async fn events(
+    State(gateway): State<Arc<HttpGateway>>,
+    Extension(connection): Extension<ConnectionHandle>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
+    connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
+    let permit = RequestUsage::new(connection.account()).begin_stream()?;
+    Ok(live::follow(gateway, headers, permit))
 }
 
 async fn isolate(
@@ -132,9 +137,7 @@ async fn isolate(
 ) -> Response {
     match node.parse() {
         Ok(node) => set_isolated_node(&gateway, &headers, Some(node)).await,
-        Err(_) => with_standard_headers(
-            HttpProblem::bad_request("invalid node name; expected e.g. n3").into_response(),
-        ),
+        Err(_) => HttpProblem::bad_request("invalid node name; expected e.g. n3").into_response(),
     }
 }
 
@@ -153,7 +156,7 @@ async fn set_isolated_node(
         cut::set_isolated(&gateway.client, node).await?;
         Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated_nodes(&gateway.client).await }))
     };
-    with_standard_headers(changed.await.unwrap_or_else(|problem| problem.into_response()))
+    changed.await.into_response()
 }
 
 /// Measures how soon a read sees a write with the levels in the query.
@@ -168,7 +171,7 @@ async fn measure(
         let quorum = query.map_err(HttpProblem::bad_request)?.options.quorum;
         Ok::<_, HttpProblem>(document(&gateway.freshness.measure(&gateway.client, quorum).await?))
     };
-    with_standard_headers(measured.await.unwrap_or_else(|problem| problem.into_response()))
+    measured.await.into_response()
 }
 
 /// Builds the single-line status event that is sent to viewers.

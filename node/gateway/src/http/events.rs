@@ -14,31 +14,25 @@
 //! only the values that were overwritten in between. If that revision is no longer in the key's
 //! history, the stream carries a problem with the title `position lost` and then the current state.
 
-use std::{convert::Infallible, time::Duration};
-
 use atoll_client::{Kind, ReadReply, RequestError};
 use atoll_output::{compact, key::watch_event};
 use atoll_wire::{Right, limits::KEY_BYTES_MAX};
 use axum::{
-    body::Body,
     http::{HeaderName, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::stream;
-use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc},
-    time::{Instant, interval_at},
-};
+use tokio::time::{Instant, interval_at};
 
 use crate::http::{
     guard::header_text,
     problem::{HttpProblem, RequestKind},
     request::GatewayRequest,
+    response::{EVENT_STREAM, HEARTBEAT, PartSender, generate},
 };
+use crate::quota::Reservation;
 
-/// The interval of keep-alive comments. They stop proxies from closing idle connections and detect
-/// disconnected clients.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+/// The first event of a stream, which makes a browser reconnect after one second.
+pub(crate) const RECONNECT_DELAY_EVENT: &str = "retry: 1000\n\n";
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
@@ -54,40 +48,27 @@ pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProbl
             "the key must be 1 to {KEY_BYTES_MAX} bytes long"
         )));
     }
-    let last = header_text(&request.headers, &LAST_EVENT_ID)?.map(str::parse).transpose();
-    let last =
-        last.map_err(|_| HttpProblem::bad_request("`Last-Event-ID` must be a revision number"))?;
-    let since = last.or(request.query.since);
-    let permit = request.gateway.streams.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| HttpProblem::busy("too many open event streams"))?;
-    // buffer one event; a slow client then skips to the latest revision
-    let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(follow(request, since, sender, permit));
-    let events = stream::unfold(receiver, |mut receiver: mpsc::Receiver<String>| async move {
-        let event = receiver.recv().await?;
-        Some((Ok::<_, Infallible>(event), receiver))
-    });
-    let kind = [(header::CONTENT_TYPE, "text/event-stream")];
-    Ok((kind, Body::from_stream(events)).into_response())
+    let since = last_event_id(&request)?.or(request.query.since);
+    let permit = request.usage.begin_stream()?;
+    // a slow client skips to the latest revision
+    let events = generate(|sender| follow(request, since, sender, permit));
+    Ok(([(header::CONTENT_TYPE, EVENT_STREAM)], events).into_response())
 }
 
 /// Sends updates until the client disconnects, the gateway shuts down or the token becomes invalid.
 async fn follow(
     request: GatewayRequest,
     since: Option<u64>,
-    sender: mpsc::Sender<String>,
-    _permit: OwnedSemaphorePermit,
+    sender: PartSender,
+    _permit: Reservation,
 ) {
     let (gateway, mut closing) = (&request.gateway, request.gateway.closing.subscribe());
     let mut watch = gateway.client.watch(&request.target.key, since, &request.query.options);
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
-    let mut event = "retry: 1000\n\n".to_owned();
+    let mut event = RECONNECT_DELAY_EVENT.to_owned();
     loop {
-        if sender.send(event).await.is_err() {
-            return;
-        }
+        sender.send(event).await;
         event = tokio::select! { biased;
-            () = sender.closed() => return,
             _ = closing.wait_for(|is_closing| *is_closing) => return,
             _ = heartbeat.tick() => ":\n\n".to_owned(),
             // cancel-safe: a heartbeat does not lose an update
@@ -106,11 +87,18 @@ fn format_event(request: &GatewayRequest, found: Result<ReadReply, RequestError>
                 found.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.key(), &found)))
         }
-        Err(error) => {
-            format!(
-                "event: problem\ndata: {}\n\n",
-                HttpProblem::from_error(RequestKind::Read, &error).document()
-            )
-        }
+        Err(error) => problem_event(&HttpProblem::from_error(RequestKind::Read, &error)),
     }
+}
+
+/// Formats an event that reports an error. It has no ID, so the client keeps its position.
+pub(crate) fn problem_event(problem: &HttpProblem) -> String {
+    format!("event: problem\ndata: {}\n\n", problem.document())
+}
+
+/// Returns the position at which a client resumes a stream.
+pub(crate) fn last_event_id(request: &GatewayRequest) -> Result<Option<u64>, HttpProblem> {
+    let id = header_text(&request.headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty());
+    let id = id.map(str::parse).transpose();
+    id.map_err(|_| HttpProblem::bad_request("`Last-Event-ID` must be the `id` of an earlier event"))
 }

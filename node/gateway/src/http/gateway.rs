@@ -2,36 +2,35 @@
 
 use std::sync::Arc;
 
-use crate::tokens::{TokenFile, TokenStore, TokensError};
+use crate::quota::connections::ConnectionHandle;
+use crate::tokens::TokenStore;
 use atoll_client::Client;
 use atoll_transport::Https;
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::{Request as HttpRequest, State},
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
     routing::{MethodFilter, MethodRouter},
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::http::{
+    buckets,
     cluster::{self, StatusCache},
     console::{self, freshness::Freshness, live::StatusFeed},
     events,
     guard::{self, AllowedHosts},
-    health, keys, listing, many, metrics, openapi,
+    health, keys, listing, locks, logs, many, metrics, openapi,
     path::PathTarget,
+    prepare::{self, CounterSessionPool},
     problem::{HttpProblem, RequestKind},
     query::Query,
-    request::{BODIES_BYTES_MAX, GatewayRequest, RequestBody, drain, read_body},
+    request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
     resources::{Endpoint, Method, RESOURCES, Resource},
     transaction,
 };
-
-/// The maximum number of concurrent event streams. Each holds a long poll open at a node. A node
-/// handles 1024 concurrent requests per client, and some must remain for other requests.
-pub(crate) const STREAMS_MAX: usize = 1000;
 
 /// The HTTP gateway: the state shared by all requests.
 pub struct HttpGateway {
@@ -45,10 +44,8 @@ pub struct HttpGateway {
     /// The status events for console viewers.
     pub(crate) status_feed: StatusFeed,
     pub(crate) freshness: Freshness,
-    /// The memory budget for request bodies, in bytes.
-    body_budget: Arc<Semaphore>,
-    /// Permits for event streams.
-    pub(crate) streams: Arc<Semaphore>,
+    /// The sessions for prepared increments.
+    pub(crate) counter_sessions: CounterSessionPool,
     /// Set to true at shutdown, which ends all streams.
     pub(crate) closing: watch::Sender<bool>,
 }
@@ -56,27 +53,23 @@ pub struct HttpGateway {
 impl HttpGateway {
     /// Creates a gateway that serves the cluster of `client` to holders of `tokens`. `hosts` lists
     /// the host names that are accepted in addition to those in the certificate.
-    ///
-    /// # Errors
-    /// Fails if the token file cannot be loaded.
     pub fn new(
         client: Arc<Client>,
-        tokens: TokenFile,
+        tokens: TokenStore,
         hosts: Vec<String>,
         https: Option<Https>,
-    ) -> Result<Arc<Self>, TokensError> {
-        Ok(Arc::new(HttpGateway {
+    ) -> Arc<Self> {
+        Arc::new(HttpGateway {
             status_cache: StatusCache::new(client.clone()),
             status_feed: StatusFeed::new(),
             freshness: Freshness::default(),
+            counter_sessions: CounterSessionPool::default(),
             client,
-            tokens: TokenStore::open(tokens)?,
+            tokens,
             hosts: AllowedHosts::new(hosts, https.clone()),
             https,
-            body_budget: Arc::new(Semaphore::new(BODIES_BYTES_MAX)),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             closing: watch::Sender::new(false),
-        }))
+        })
     }
 
     /// Builds the router, which passes every resource to [`HttpGateway::handle`].
@@ -89,8 +82,10 @@ impl HttpGateway {
                 Method::Post => MethodFilter::POST,
                 Method::Delete => MethodFilter::DELETE,
             };
-            let handler = move |State(gateway): State<Arc<HttpGateway>>, request: HttpRequest| {
-                gateway.handle(resource, request)
+            let handler = move |State(gateway): State<Arc<HttpGateway>>,
+                                Extension(connection),
+                                request: HttpRequest| {
+                gateway.handle(resource, connection, request)
             };
             let handler = MethodRouter::new().on(method, handler);
             if let Some(before) = resource.path.strip_suffix("{key}") {
@@ -101,17 +96,12 @@ impl HttpGateway {
         }
         let not_found = || async {
             let detail = "no such resource; see /openapi.json for the available endpoints";
-            with_standard_headers(
-                HttpProblem::new(StatusCode::NOT_FOUND, "no such resource", detail).into_response(),
-            )
+            HttpProblem::new(StatusCode::NOT_FOUND, "no such resource", detail)
         };
         let method_not_allowed = || async {
             let detail = "method not allowed for this resource; the `Allow` header lists the \
                           supported methods";
-            let status = StatusCode::METHOD_NOT_ALLOWED;
-            with_standard_headers(
-                HttpProblem::new(status, "no such method", detail).into_response(),
-            )
+            HttpProblem::new(StatusCode::METHOD_NOT_ALLOWED, "no such method", detail)
         };
         router
             .merge(console::routes())
@@ -123,12 +113,13 @@ impl HttpGateway {
     async fn handle(
         self: Arc<Self>,
         resource: &'static Resource,
+        connection: ConnectionHandle,
         request: HttpRequest,
     ) -> Response {
         let (parts, mut body) = request.into_parts();
         // a client that waits for `100 Continue` has not sent a body that needs draining
         let is_body_sent = !parts.headers.contains_key(header::EXPECT);
-        with_standard_headers(match self.try_handle(resource, parts, &mut body).await {
+        match self.try_handle(resource, &connection, parts, &mut body).await {
             Ok(response) => response,
             Err(problem) => {
                 if is_body_sent {
@@ -136,7 +127,7 @@ impl HttpGateway {
                 }
                 problem.into_response()
             }
-        })
+        }
     }
 
     /// Authenticates the caller, resolves the target and parses the query before it reads the body
@@ -144,21 +135,29 @@ impl HttpGateway {
     async fn try_handle(
         self: Arc<Self>,
         resource: &'static Resource,
+        connection: &ConnectionHandle,
         mut parts: Parts,
         body: &mut Body,
     ) -> Result<Response, HttpProblem> {
         if let Some(authority) = parts.uri.authority() {
             // an absolute URL takes precedence over the Host header (RFC 9112, section 3.2.2)
             let host = HeaderValue::from_str(authority.as_str());
-            parts.headers.insert(header::HOST, host.expect("a URL authority is ASCII"));
+            let host = host.map_err(|_| HttpProblem::bad_request("invalid host in the URL"))?;
+            parts.headers.insert(header::HOST, host);
         }
         self.hosts.check(&parts.headers)?;
         let mut target =
             PathTarget::parse(resource.path, parts.uri.path()).map_err(HttpProblem::bad_request)?;
         let grant =
             guard::authorize(&self.tokens, &parts.headers, resource.access, &target.bucket)?;
+        connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
+        let usage = RequestUsage::new(connection.account());
+        if grant.is_some() {
+            usage.take_slot().await; // health checks must not wait; they use the cached status
+        }
         let bucket = match target.bucket.as_str() {
             "" => None,
+            _ if resource.endpoint == Endpoint::CreateBucket => None,
             name => {
                 let found = self.client.bucket_named(name).await;
                 let request_kind = match resource.method {
@@ -184,7 +183,12 @@ impl HttpGateway {
         }
         let headers = parts.headers;
         let body = match resource.body {
-            Some(kind) => read_body(&self.body_budget, kind, &headers, body).await?,
+            Some(kind) => {
+                usage.release_slot();
+                let body = read_body(&usage.account, kind, &headers, body).await?;
+                usage.take_slot().await;
+                body
+            }
             None => RequestBody::default(),
         };
         // The token may be revoked while the body arrives or while the cluster handles the request.
@@ -192,7 +196,16 @@ impl HttpGateway {
         let check =
             || guard::check_again(&gateway.tokens, token.as_deref(), resource.access, &name);
         check()?;
-        let request = GatewayRequest { gateway: self, target, bucket, query, headers, grant, body };
+        let request = GatewayRequest {
+            gateway: self,
+            target,
+            bucket,
+            query,
+            headers,
+            grant,
+            body,
+            usage: usage.clone(),
+        };
         let response = match resource.endpoint {
             Endpoint::Read => keys::read(&request).await,
             Endpoint::Put => keys::put(&request).await,
@@ -201,7 +214,19 @@ impl HttpGateway {
             Endpoint::Keys => listing::keys(request).await,
             Endpoint::Many => many::handle(request).await,
             Endpoint::Watch => events::watch(request).await,
+            Endpoint::LockAcquire => locks::acquire(request).await,
+            Endpoint::LockRenew => locks::renew(&request).await,
+            Endpoint::LockRelease => locks::release(&request).await,
+            Endpoint::LockShow => locks::show(&request).await,
+            Endpoint::LogAppend => logs::append(&request).await,
+            Endpoint::LogRead => logs::read(request).await,
+            Endpoint::LogTrim => logs::trim(&request).await,
             Endpoint::Transact => transaction::commit(&request).await,
+            Endpoint::Prepare => prepare::handle(&request).await,
+            Endpoint::ShowBucket => buckets::show(&request).await,
+            Endpoint::CreateBucket => buckets::create(&request).await,
+            Endpoint::AlterBucket => buckets::alter(&request).await,
+            Endpoint::DropBucket => buckets::remove(&request).await,
             Endpoint::Buckets => cluster::buckets(&request).await,
             Endpoint::Explain => cluster::explain(&request).await,
             Endpoint::Status => cluster::status(&request).await,
@@ -212,6 +237,7 @@ impl HttpGateway {
             Endpoint::Ready => health::ready(&request).await,
             Endpoint::OpenApi => Ok(openapi::handle()),
         };
+        usage.release_slot();
         match resource.method {
             Method::Get => check()?,
             Method::Put | Method::Post | Method::Delete => {

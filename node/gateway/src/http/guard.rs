@@ -3,6 +3,10 @@
 //! Any web page open in a local browser can reach a gateway on a loopback address, and can do so
 //! under the page's own host name (DNS rebinding). The gateway therefore rejects an unknown `Host`
 //! and any `Origin` other than its own. Local clients also need a token.
+//!
+//! A reverse proxy may replace the `Host` with the name of its upstream group, such as `atoll`. No
+//! site on the internet has a name without a dot, so these names are accepted. The `Origin` then
+//! differs from the `Host`, and the browser's `Sec-Fetch-Site` header or `--host` decides.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -15,7 +19,7 @@ use crate::http::{problem::HttpProblem, resources::RequiredAccess};
 
 /// The host names that the gateway accepts.
 pub(crate) struct AllowedHosts {
-    /// Names accepted in addition to `localhost` and loopback addresses.
+    /// The names given with `--host`, each with the port of its origin unless that is the default.
     extra_hosts: Vec<String>,
     /// The TLS certificate, whose names are also accepted.
     https: Option<Https>,
@@ -29,10 +33,8 @@ impl AllowedHosts {
     /// Rejects requests for an unknown host and cross-origin requests.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), HttpProblem> {
         let host = header_text(headers, &header::HOST)?.unwrap_or_default();
-        let authority = host.parse::<Authority>().ok();
-        let name = authority.as_ref().map_or(host, Authority::host);
-        let name = name.trim_start_matches('[').trim_end_matches(']');
-        if authority.is_none() || !self.is_allowed(name) {
+        let name = host_name(host).unwrap_or_default();
+        if !self.is_allowed(&name) {
             let detail = format!(
                 "host `{host}` is not allowed; to allow it, start the gateway with --host {name}"
             );
@@ -40,7 +42,10 @@ impl AllowedHosts {
         }
         let Some(origin) = header_text(headers, &header::ORIGIN)? else { return Ok(()) };
         let from = origin.split_once("://").map_or(origin, |(_, authority)| authority);
-        match from == host {
+        let is_own = from == host
+            || self.extra_hosts.iter().any(|other| other.eq_ignore_ascii_case(from))
+            || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+        match is_own {
             true => Ok(()),
             false => Err(forbidden(
                 "foreign origin",
@@ -51,11 +56,19 @@ impl AllowedHosts {
 
     fn is_allowed(&self, host: &str) -> bool {
         let address = host.parse::<IpAddr>();
-        host.eq_ignore_ascii_case("localhost")
+        let is_listed =
+            |other: &String| host_name(other).as_ref().unwrap_or(other).eq_ignore_ascii_case(host);
+        !host.is_empty() && !host.contains(['.', ':'])
             || address.is_ok_and(|address| address.is_loopback())
-            || self.extra_hosts.iter().any(|other| other.eq_ignore_ascii_case(host))
+            || self.extra_hosts.iter().any(is_listed)
             || self.https.as_ref().is_some_and(|https| https.is_valid_for(host))
     }
+}
+
+/// Returns the name or address in `host[:port]`.
+fn host_name(authority: &str) -> Option<String> {
+    let authority = authority.parse::<Authority>().ok()?;
+    Some(authority.host().trim_start_matches('[').trim_end_matches(']').to_owned())
 }
 
 /// Authenticates the caller and checks the required permission. Returns `None` if the resource is
@@ -168,7 +181,7 @@ mod tests {
 
     #[test]
     fn unknown_hosts_and_foreign_origins_are_rejected() {
-        let hosts = AllowedHosts::new(vec!["shop.example".into()], None);
+        let hosts = AllowedHosts::new(vec!["shop.example".into(), "b.example:8443".into()], None);
         let check = |host: &str, origin: Option<&str>, expected: bool| {
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, host.parse().expect("a header"));
@@ -183,6 +196,11 @@ mod tests {
         check("[::1]:7480", None, true);
         check("shop.example", Some("https://shop.example"), true);
         check("localhost:7480", Some("http://localhost:7480"), true);
+        check("atoll_upstream", None, true);
+        check("127.0.0.1:7480", Some("https://shop.example"), true);
+        check("b.example", Some("https://b.example:8443"), true);
+        check("shop.example", Some("https://shop.example:3000"), false);
+        check("[2001:db8::1]", None, false);
         check("evil.example:7480", None, false);
         check("127.0.0.1.evil.example", None, false);
         check("localhost@evil.example", None, false);

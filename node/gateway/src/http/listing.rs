@@ -24,13 +24,13 @@ use crate::http::{
     keys::document,
     problem::{HttpProblem, RequestKind},
     request::GatewayRequest,
+    response::NDJSON,
 };
+use crate::quota::Pool;
 
 /// The time limit for scanning until a page contains a key. Matching keys can be sparse, and an
 /// empty page carries only the next page token.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
-
-const NDJSON: &str = "application/x-ndjson";
 
 /// Handles a GET request for the keys of a bucket.
 pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProblem> {
@@ -75,6 +75,7 @@ fn stream_keys(request: GatewayRequest) -> Response {
     let first = ListCursor::From(request.query.page.clone());
     let lines = stream::unfold((request, first), |(request, cursor)| async move {
         let ListCursor::From(page) = cursor else { return None };
+        let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
         let (text, cursor) = match next_page(&request, page.as_ref()).await {
             _ if *request.gateway.closing.borrow() => (
                 HttpProblem::busy("the gateway is shutting down").document() + "\n",

@@ -8,23 +8,25 @@
 //! ```
 //!
 //! Each outcome is the document or problem that a single-key request would return. All writes
-//! complete before the response starts. Reads proceed as fast as the client consumes them, so the
-//! gateway never holds all values in memory.
+//! complete before the response starts. Reads proceed as fast as the client consumes them and as its
+//! share of memory allows, so the gateway never holds all values in memory.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::Operation;
 use atoll_output::name::ByteName;
 use atoll_wire::Right;
 use axum::{
-    body::Body,
+    Extension,
+    body::to_bytes,
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tokio::time::timeout;
 
 use crate::http::{
     keys,
@@ -32,7 +34,9 @@ use crate::http::{
     path::PathTarget,
     problem::HttpProblem,
     request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, RequestBody, SESSION},
+    response::{AlreadyCharged, PartSender, attach, generate, too_many_unread},
 };
+use crate::quota::Pool;
 
 /// The maximum number of reads and writes in a batch.
 pub(crate) const KEYS_MAX: usize = 256;
@@ -41,6 +45,12 @@ pub(crate) const KEYS_MAX: usize = 256;
 /// megabytes.
 const WRITE_CONCURRENCY: usize = 32;
 const READ_CONCURRENCY: usize = 8;
+
+/// The estimated size of the outcome of a write, which is reserved before anything is written.
+const WRITE_OUTCOME_BYTES: usize = 1 << 10;
+
+/// The time for which a read waits for memory before its outcome becomes a problem.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -64,24 +74,79 @@ pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProb
     if !change.is_empty() {
         request.check_right(Right::Write)?;
     }
-    let request = Arc::new(request);
-    let changes = stream::iter(change).map(|change| change.apply(request.clone()));
-    let changed: Vec<Response> = changes.buffered(WRITE_CONCURRENCY).collect().await;
-    let reads = stream::iter(get).map(move |JsonBytes(key)| {
-        let key_request = single_key_request(&request, key);
-        async move {
-            let found = keys::read(&key_request).await;
-            key_request.check_right(Right::Read).and(found).into_response()
-        }
+    request.usage.release_slot(); // each key takes its own
+    let account = &request.usage.account;
+    let estimate = account.reserve(Pool::ResponseBytes, change.len() * WRITE_OUTCOME_BYTES);
+    let estimate = estimate.map_err(|_| too_many_unread())?;
+    let changes = stream::iter(change).map(|change| change.apply(&request));
+    let changed: Vec<Bytes> = changes.buffered(WRITE_CONCURRENCY).then(body_of).collect().await;
+    let changed = changed.join(&b',');
+    let start = [br#"{"schema":"atoll.many/v1","changed":["#, &changed[..], br#"],"found":["#];
+    let start = Bytes::from(start.concat());
+    let start = attach(start.clone(), account.overdraw(Pool::ResponseBytes, start.len()));
+    drop(estimate);
+    let body = generate(|sender| async move {
+        sender.send(start).await;
+        let keys: Vec<Bytes> = get.into_iter().map(|JsonBytes(key)| key).collect();
+        send_reads(&request, &keys, &sender).await;
+        sender.send("]}\n").await;
     });
-    let text = |text: &'static str| stream::iter([Body::from(text)]);
-    let parts = text(r#"{"schema":"atoll.many/v1","changed":["#)
-        .chain(with_commas(stream::iter(changed)))
-        .chain(text(r#"],"found":["#))
-        .chain(with_commas(reads.buffered(READ_CONCURRENCY)))
-        .chain(text("]}\n"));
-    let body = Body::from_stream(parts.flat_map(Body::into_data_stream));
-    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    Ok((kind, Extension(AlreadyCharged), body).into_response())
+}
+
+/// Sends the outcomes of reading `keys`, separated by commas. Every value is charged as soon as it
+/// arrives, and no read is in progress while the client is being waited for.
+async fn send_reads(request: &GatewayRequest, keys: &[Bytes], sender: &PartSender) {
+    let account = &request.usage.account;
+    let mut sent = 0;
+    while sent < keys.len() {
+        let reads = keys[sent..].iter().take(READ_CONCURRENCY).map(|key| async move {
+            let outcome = read(request, key).await;
+            match account.reserve(Pool::ResponseBytes, outcome.len()) {
+                Ok(memory) => Ok(attach(outcome, memory)),
+                Err(_) => Err(outcome.len()),
+            }
+        });
+        let outcomes = futures_util::future::join_all(reads).await;
+        let missing = outcomes[0].as_ref().err().copied();
+        // outcomes after one that did not fit are dropped and read again
+        let mut outcomes: Vec<Bytes> = outcomes.into_iter().map_while(Result::ok).collect();
+        if let Some(bytes) = missing {
+            outcomes.push(read_when_room(request, &keys[sent], bytes).await);
+        }
+        for outcome in outcomes {
+            if sent > 0 {
+                sender.send(",").await;
+            }
+            sender.send(outcome).await;
+            sent += 1;
+        }
+    }
+}
+
+/// Waits until the client's share has room for an outcome of `bytes`, then reads the key.
+async fn read_when_room(request: &GatewayRequest, key: &Bytes, bytes: usize) -> Bytes {
+    // the receipt makes the size vary slightly
+    let room = request.usage.account.acquire(Pool::ResponseBytes, bytes + WRITE_OUTCOME_BYTES);
+    if let Ok(mut memory) = timeout(MEMORY_TIMEOUT, room).await {
+        let outcome = read(request, key).await;
+        if memory.resize(outcome.len()).is_ok() {
+            return attach(outcome, memory);
+        }
+    }
+    too_many_unread().document().into()
+}
+
+async fn read(request: &GatewayRequest, key: &Bytes) -> Bytes {
+    let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
+    let key_request = single_key_request(request, key.clone());
+    let found = keys::read(&key_request).await;
+    body_of(key_request.check_right(Right::Read).and(found).into_response()).await
+}
+
+async fn body_of(outcome: Response) -> Bytes {
+    to_bytes(outcome.into_body(), usize::MAX).await.expect("the body is in memory")
 }
 
 impl BatchRequest {
@@ -123,11 +188,12 @@ impl BatchRequest {
 }
 
 impl BatchWrite {
-    async fn apply(self, request: Arc<GatewayRequest>) -> Response {
+    async fn apply(self, request: &GatewayRequest) -> Response {
+        let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
         if let Err(denied) = request.check_right(Right::Write) {
             return denied.into_response();
         }
-        let mut key_request = single_key_request(&request, self.key);
+        let mut key_request = single_key_request(request, self.key);
         key_request.headers.extend(self.context.map(|context| (CONTEXT, context)));
         let outcome = match self.operation {
             Operation::Put { value, .. } => {
@@ -173,9 +239,6 @@ fn single_key_request(request: &GatewayRequest, key: Bytes) -> GatewayRequest {
         headers: HeaderMap::from_iter([json]),
         grant: request.grant.clone(),
         body: RequestBody::default(),
+        usage: request.usage.clone(),
     }
-}
-
-fn with_commas(outcomes: impl Stream<Item = Response>) -> impl Stream<Item = Body> {
-    outcomes.flat_map(|outcome| stream::iter([Body::from(","), outcome.into_body()])).skip(1)
 }

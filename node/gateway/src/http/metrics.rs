@@ -8,6 +8,8 @@
 //! that node, and fails if the node is unreachable. `/targets` provides service discovery for
 //! per-node scraping.
 
+mod own;
+
 use std::{fmt::Display, time::Duration};
 
 use atoll_client::{NodeId, NodeStatus};
@@ -250,7 +252,7 @@ const METRICS: &[Metric] = &[
 /// Returns the name, the Prometheus type and the help text of every metric.
 pub fn metric_descriptions() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let metrics = METRICS.iter().map(|metric| (metric.name, metric.kind.as_str(), metric.help));
-    [("atoll_up", "gauge", UP_HELP)].into_iter().chain(metrics)
+    [("atoll_up", "gauge", UP_HELP)].into_iter().chain(metrics).chain(own::descriptions())
 }
 
 const fn gauge(
@@ -329,7 +331,8 @@ pub(crate) async fn scrape(request: &GatewayRequest) -> Result<Response, HttpPro
         return Err(HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "node unreachable", detail));
     }
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    Ok((kind, text(&cluster, requested_node)).into_response())
+    let own = if requested_node.is_none() { own::text() } else { String::new() };
+    Ok((kind, text(&cluster, requested_node) + &own).into_response())
 }
 
 /// Renders the metrics of all responding nodes, or only those of `requested_node`.

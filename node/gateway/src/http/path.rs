@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The last form exists because URL parsers remove the path segments `.` and `..`, even if they are
-//! percent-encoded.
+//! percent-encoded. Proxies also reject `%00` and may merge adjacent slashes.
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
@@ -29,7 +29,7 @@ impl PathTarget {
     /// the path.
     ///
     /// # Errors
-    /// Fails if the bucket name is not valid UTF-8.
+    /// Fails if the bucket name is empty or not valid UTF-8.
     pub(crate) fn parse(template: &str, path: &str) -> Result<PathTarget, String> {
         let (mut target, mut rest) = (PathTarget::default(), path);
         for part in template.split('/') {
@@ -42,6 +42,9 @@ impl PathTarget {
                 let name = percent_decode_str(segment).decode_utf8();
                 target.bucket =
                     name.map_err(|_| "the bucket name must be valid UTF-8")?.into_owned();
+                if target.bucket.is_empty() {
+                    return Err("the bucket name in the path is empty".into());
+                }
             }
             rest = tail;
         }
@@ -51,9 +54,9 @@ impl PathTarget {
     /// Returns the URL path of the key, and a query string if one is needed.
     pub(crate) fn url(&self) -> (String, Option<String>) {
         let bucket = escaped(self.bucket.as_bytes());
-        let has_dot_segment =
-            self.key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
-        match has_dot_segment {
+        let is_fragile = self.key.contains(&0)
+            || self.key.split(|byte| *byte == b'/').any(|part| matches!(part, b"" | b"." | b".."));
+        match is_fragile {
             true => {
                 let key = BASE64URL_NOPAD.encode(&self.key);
                 (format!("/v1/buckets/{bucket}/keys/"), Some(format!("key64={key}")))
@@ -92,14 +95,26 @@ mod tests {
         };
         check(b"cart:7", "cart%3A7");
         check(b"a/b c", "a%2Fb%20c");
-        check(b"\xff\0%", "%FF%00%25");
+        check(b"\xff\x01%", "%FF%01%25");
+        check(b"\0", "?key64=AA");
+        check(b"a//b", "?key64=YS8vYg");
         check(b"a..b.", "a..b.");
         check(b"..", "?key64=Li4");
         check(b"a/./b", "?key64=YS8uL2I");
-        for byte in 0..=u8::MAX {
+        for byte in 1..=u8::MAX {
             let target =
-                PathTarget { bucket: "b".into(), key: Bytes::copy_from_slice(&[byte, b'x']) };
+                PathTarget { bucket: "b".into(), key: Bytes::copy_from_slice(&[b'x', byte, b'x']) };
             assert_eq!(PathTarget::parse(KEYS, &target.url().0), Ok(target));
+        }
+    }
+
+    /// An empty name would skip the lookup of the bucket and select the default one.
+    #[test]
+    fn empty_bucket_name_is_rejected_for_every_resource() {
+        for resource in crate::http::resources::RESOURCES {
+            let path = resource.path.replace("{bucket}", "").replace("{key}", "k");
+            let is_rejected = PathTarget::parse(resource.path, &path).is_err();
+            assert_eq!(is_rejected, resource.path.contains("{bucket}"), "{path}");
         }
     }
 

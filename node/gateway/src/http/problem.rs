@@ -32,11 +32,15 @@ pub const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (404, "no such resource"),
     (405, "no such method"),
     (408, "request timeout"),
+    (409, "lock held"),
+    (409, "lock lost"),
     (409, "no compare-and-set"),
+    (409, "not a lock"),
     (409, "wrong kind"),
     (412, "condition not met"),
     (413, "value too large"),
     (415, "unsupported encoding"),
+    (500, "gateway error"),
     (503, "busy"),
     (503, "not ready"),
     (503, "nothing measured"),
@@ -88,6 +92,19 @@ impl HttpProblem {
     /// Creates a 503 response for a request that was rejected because the gateway is overloaded.
     pub(crate) fn busy(detail: &str) -> Self {
         HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail).retry_after(1)
+    }
+
+    /// Creates the 503 response of a gateway that has not connected to its cluster yet.
+    pub(crate) fn waiting_for_cluster(is_read: bool) -> Self {
+        let detail = "the gateway is waiting for the cluster; its log names the cause";
+        let problem = HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", detail);
+        HttpProblem { effect: (!is_read).then_some(WriteEffect::NotApplied), ..problem }
+            .retry_after(1)
+    }
+
+    /// Returns true if the same request may succeed later without any action by the client.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS
     }
 
     /// Converts an error from the cluster or from the connection to it.

@@ -4,10 +4,12 @@
 //! parameter is rejected, because a misspelled `?stric` would otherwise weaken the request
 //! silently.
 
+use std::time::Duration;
+
 use atoll_client::{ChangeCondition, NodeId, Options, ReadRepairMode};
 use atoll_output::{
     key::parse_page,
-    options::{QUORUM, parse_fencing_token, parse_flag, parse_ttl, set_option},
+    options::{QUORUM, parse_duration, parse_fencing_token, parse_flag, parse_ttl, set_option},
 };
 use atoll_ring::Quorum;
 use bytes::Bytes;
@@ -49,6 +51,7 @@ const LEVEL_OR_ZERO: ParameterFormat =
 const NODE: ParameterFormat = ParameterFormat::Pattern("^n?0*[1-9][0-9]{0,8}$");
 const TIMEOUT: ParameterFormat =
     ParameterFormat::Pattern("^([1-9][0-9]{0,3}ms|[1-9]s|[1-5][0-9]s|60s)$");
+const WAIT: ParameterFormat = ParameterFormat::Pattern("^([0-9]{1,3}(ms|s)|[1-5]?[0-9]m|1h)$");
 const TTL: ParameterFormat =
     ParameterFormat::Pattern("^([1-9][0-9]{0,3}(s|m|h|days)|forever|bucket)$");
 
@@ -70,6 +73,15 @@ pub(crate) struct Query {
     pub(crate) limit: Option<usize>,
     /// The revision after which a watch resumes.
     pub(crate) since: Option<u64>,
+    /// The offset after which a log is read.
+    pub(crate) after: Option<u64>,
+    /// The offset before which a log is trimmed.
+    pub(crate) before: Option<u64>,
+    /// The time to wait for a lock.
+    pub(crate) wait: Duration,
+    /// The name under which a lock is held.
+    pub(crate) holder: Option<String>,
+    pub(crate) keep_place: bool,
     /// The node to report on.
     pub(crate) node: Option<NodeId>,
 }
@@ -142,9 +154,19 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
     parameter(
         "limit",
         ParameterFormat::Number(1, 1000),
-        "Maximum number of keys per page, from 1 to 1000.",
+        "Maximum number of keys or entries per page, from 1 to 1000.",
     ),
     parameter("since", NUMBER, "Return only revisions after this one."),
+    parameter("after", NUMBER, "Return the entries after this offset. Default: all entries."),
+    parameter("before", NUMBER, "Delete the entries before this offset."),
+    parameter("wait", WAIT, "Time to wait for the lock, at most 1h. Default: 0s."),
+    parameter("holder", ParameterFormat::Text, "Name of the lock's holder, at most 128 bytes."),
+    parameter(
+        "keep-place",
+        ParameterFormat::Flag,
+        "Keep the place in the lock's queue for 5 s after the response, for another request with \
+         the same `Idempotency-Key`.",
+    ),
     parameter("node", NODE, "Report only on this node, e.g. `n3`."),
 ];
 
@@ -229,6 +251,11 @@ impl Query {
                 self.limit = Some(limit);
             }
             "since" => self.since = Some(number(text)?),
+            "after" => self.after = Some(number(text)?),
+            "before" => self.before = Some(number(text)?),
+            "wait" => self.wait = parse_duration(text)?,
+            "holder" => self.holder = Some(text.to_owned()),
+            "keep-place" => self.keep_place = parse_flag(text)?,
             "node" => self.node = Some(read(text)?),
             // a test checks that every listed parameter is handled
             _ => return Err("unsupported parameter".into()),
@@ -267,7 +294,7 @@ mod tests {
                 (_, &NODE) => &["n3"],
                 (_, &TTL) => &["1h", "7days", "forever", "bucket"],
                 (_, &BASE64URL) => &["aGk"],
-                (_, &TIMEOUT) => &["200ms", "2s"],
+                (_, &TIMEOUT | &WAIT) => &["200ms", "2s"],
                 (_, &LEVEL) => &["1", "one", "quorum", "all"],
                 (_, &LEVEL_OR_ZERO) => &["0", "1", "quorum", "all"],
                 (_, ParameterFormat::Number(min, max)) => &[&min.to_string(), &max.to_string()],
@@ -293,6 +320,8 @@ mod tests {
         check("r=many", "`r`");
         check("r=3&n=2", "r");
         check("timeout=2h", "at most 60s");
+        check("timeout=18446744073709551615s+1000ms", "expected a duration");
+        check("ttl=18446744073709551615s+1000ms", "too many digits");
         check("limit=0", "from 1 to 1000");
         check("page=", "omit it");
         check("if-value=a&if-at-least=1", "one condition");

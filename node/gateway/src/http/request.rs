@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::tokens::TokenGrant;
+use crate::{
+    quota::{ClientAccount, Pool, Reservation},
+    tokens::TokenGrant,
+};
 use atoll_client::{ContextToken, NodeId, Options, bucket::Definition};
 use atoll_output::{
     name::ByteName,
@@ -14,11 +17,9 @@ use axum::{
     http::{HeaderMap, HeaderName, StatusCode, header},
 };
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
+use tokio::time::timeout;
 
 use crate::http::{
     gateway::HttpGateway,
@@ -32,8 +33,8 @@ use crate::http::{
 /// The timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum total size of the bodies of all requests in progress.
-pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
+/// The memory of one element of a parsed JSON list, which may take only three bytes in the body.
+const JSON_ELEMENT_BYTES: usize = 32;
 
 /// The size and time limits for draining the body of a rejected request.
 const DRAIN_BYTES_MAX: usize = 16 << 20;
@@ -62,13 +63,45 @@ pub(crate) struct GatewayRequest {
     /// The caller's grant, or `None` for public resources.
     pub(crate) grant: Option<Arc<TokenGrant>>,
     pub(crate) body: RequestBody,
+    pub(crate) usage: RequestUsage,
+}
+
+/// The account that pays for a request, and the slot that the request holds while its handler runs.
+#[derive(Clone)]
+pub(crate) struct RequestUsage {
+    pub(crate) account: ClientAccount,
+    slot: Arc<Mutex<Option<Reservation>>>,
+}
+
+impl RequestUsage {
+    pub(crate) fn new(account: ClientAccount) -> Self {
+        RequestUsage { account, slot: Arc::default() }
+    }
+
+    /// Waits until the client may send another request to the cluster, and holds that slot.
+    pub(crate) async fn take_slot(&self) {
+        let slot = self.account.acquire(Pool::Requests, 1).await;
+        *self.slot.lock() = Some(slot);
+    }
+
+    /// Releases the slot. A request must not hold it while it waits for its client.
+    pub(crate) fn release_slot(&self) {
+        self.slot.lock().take();
+    }
+
+    /// Exchanges the slot for the permit that an event stream or a long poll must hold.
+    pub(crate) fn begin_stream(&self) -> Result<Reservation, HttpProblem> {
+        self.release_slot();
+        let permit = self.account.reserve(Pool::Streams, 1);
+        permit.map_err(|_| HttpProblem::busy("too many open event streams and waiting requests"))
+    }
 }
 
 /// A request body and its share of the memory budget. Empty if the resource takes no body.
 #[derive(Default)]
 pub(crate) struct RequestBody {
     pub(crate) bytes: Bytes,
-    _permit: Option<OwnedSemaphorePermit>,
+    _memory: Option<Reservation>,
 }
 
 /// The `Atoll-Context` header of a write.
@@ -194,16 +227,16 @@ pub(crate) async fn drain(body: &mut Body) {
     let _ = timeout(DRAIN_TIMEOUT, drained).await;
 }
 
-/// Reads a request body, subject to its size limit, the timeout and the shared memory budget.
+/// Reads a request body, subject to its size limit, the timeout and the client's share of memory.
 pub(crate) async fn read_body(
-    budget: &Arc<Semaphore>,
+    account: &ClientAccount,
     kind: resources::BodyKind,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<RequestBody, HttpProblem> {
     let bytes_max = match kind {
         resources::BodyKind::Value => VALUE_BYTES_MAX,
-        resources::BodyKind::Operation => OPERATION_BYTES_MAX,
+        resources::BodyKind::Operation | resources::BodyKind::Bucket => OPERATION_BYTES_MAX,
         resources::BodyKind::Transaction | resources::BodyKind::Many => TRANSACTION_BYTES_MAX,
     };
     if headers.contains_key(header::CONTENT_RANGE) {
@@ -212,9 +245,12 @@ pub(crate) async fn read_body(
         ));
     }
     let encoding = header_text(headers, &header::CONTENT_ENCODING)?;
-    if encoding.is_some_and(|encoding| !encoding.eq_ignore_ascii_case("identity")) {
+    let framing = header_text(headers, &header::TRANSFER_ENCODING)?;
+    if encoding.is_some_and(|encoding| !encoding.eq_ignore_ascii_case("identity"))
+        || framing.is_some_and(|framing| !framing.eq_ignore_ascii_case("chunked"))
+    {
         let detail =
-            "Content-Encoding is not supported; values are stored and returned exactly as sent";
+            "compressed bodies are not supported; values are stored and returned exactly as sent";
         return Err(HttpProblem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "unsupported encoding",
@@ -230,18 +266,43 @@ pub(crate) async fn read_body(
     if announced.is_some_and(|bytes| bytes > bytes_max) {
         return Err(too_large());
     }
-    let expected =
-        u32::try_from(announced.unwrap_or(bytes_max)).expect("the body limit fits in u32");
-    let permit = budget.clone().try_acquire_many_owned(expected);
-    let permit =
-        permit.map_err(|_| HttpProblem::busy("the gateway's buffer for request bodies is full"))?;
-    match timeout(BODY_TIMEOUT, Limited::new(&mut *body, bytes_max).collect()).await {
-        Ok(Ok(body)) => Ok(RequestBody { bytes: body.to_bytes(), _permit: Some(permit) }),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            drain(body).await;
-            Err(too_large())
+    let no_room = |_| HttpProblem::busy("too many bytes of request bodies are in progress");
+    let mut memory = account.empty(Pool::RequestBytes);
+    let collect = async {
+        // copy the frames, because even a tiny one keeps a whole read buffer allocated
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let frame =
+                frame.map_err(|_| HttpProblem::bad_request("the request body is incomplete"))?;
+            let Some(data) = frame.data_ref() else { continue };
+            let length = bytes.len() + data.len();
+            if length > bytes_max {
+                return Err(too_large());
+            }
+            if length > bytes.capacity() {
+                let capacity = (2 * bytes.len()).min(announced.unwrap_or(bytes_max)).max(length);
+                memory.resize(capacity).map_err(no_room)?;
+                bytes.reserve_exact(capacity - bytes.len());
+            }
+            bytes.extend_from_slice(data);
         }
-        Ok(Err(_)) => Err(HttpProblem::bad_request("the request body is incomplete")),
+        Ok(bytes)
+    };
+    match timeout(BODY_TIMEOUT, collect).await {
+        Ok(Ok(bytes)) => {
+            if kind != resources::BodyKind::Value {
+                // the parsed document is held as well
+                let elements = bytes.iter().filter(|byte| **byte == b',').count();
+                let parsed = bytes.len() + JSON_ELEMENT_BYTES * elements.min(bytes.len() / 3);
+                memory.resize(bytes.capacity() + parsed).map_err(no_room)?;
+            }
+            Ok(RequestBody { bytes: bytes.into(), _memory: Some(memory) })
+        }
+        Ok(Err(problem)) => {
+            drop(memory);
+            drain(body).await; // the client is sending, even if it waited for `100 Continue`
+            Err(problem)
+        }
         Err(_) => {
             let seconds = BODY_TIMEOUT.as_secs();
             let detail = format!(

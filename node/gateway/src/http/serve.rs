@@ -1,18 +1,27 @@
 //! Serves HTTP connections and limits what unauthenticated peers can consume.
 //!
-//! | resource | limit | when exceeded |
-//! |---|---|---|
-//! | request head | [`HEAD_BYTES_MAX`], within [`HEAD_TIMEOUT`] | 431, connection closed |
-//! | idle connection | [`HEAD_TIMEOUT`] | connection closed |
+//! | event | result |
+//! |---|---|
+//! | request head larger than [`HEAD_BYTES_MAX`] | 431, connection closed |
+//! | no complete request head within [`HEAD_TIMEOUT`] | connection closed |
+//! | panic in a handler | 500, connection closed |
 //!
-//! Connections are limited in [`crate::listener`], bodies in `request.rs` and event streams in
-//! `gateway.rs`.
+//! Connections are limited in [`crate::listener`], request bodies in `request.rs` and responses in
+//! `response.rs`.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
-use axum::Router;
-use futures_util::future::BoxFuture;
-use hyper::server::conn::http1;
+use axum::{
+    Router,
+    http::{HeaderValue, Request, StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use hyper::{
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
@@ -20,20 +29,19 @@ use hyper_util::{
 use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
-    http::HttpGateway,
+    http::{HttpGateway, gateway::with_standard_headers, problem::HttpProblem, response},
     listener::{Socket, accept},
+    quota::{Quotas, connections::ConnectionHandle},
 };
 
 /// The maximum size of a request head. A 1 KiB key triples in size when escaped, and a context may
 /// be 8 KiB.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// The timeout for receiving a request head, measured from the end of the previous request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The response sent when the connection limit is reached.
-const TOO_MANY_CONNECTIONS: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+/// The timeout for receiving a request head, measured from the end of the previous response. It
+/// exceeds the 60 s for which proxies and load balancers reuse an idle connection, so that they
+/// never send a request on a connection that is being closed.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Serves requests until `stop` completes. It then stops accepting connections, ends event streams
 /// and waits briefly for requests in progress.
@@ -47,24 +55,37 @@ pub fn serve(
 ) -> BoxFuture<'_, ()> {
     let router = gateway.clone().router();
     let closing = gateway.closing.subscribe();
-    let serve = move |socket| serve_connection(socket, router, closing);
+    let serve = move |socket, connection| serve_connection(socket, connection, router, closing);
+    Box::pin(
+        async move { accept(listener, gateway.https.clone(), &gateway.closing, stop, serve).await },
+    )
+}
+
+/// Serves one connection that was not accepted by a listener, e.g. an in-memory one.
+pub fn serve_socket(gateway: Arc<HttpGateway>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        accept(listener, gateway.https.clone(), TOO_MANY_CONNECTIONS, &gateway.closing, stop, serve)
-            .await
+        let slot = Quotas::of_process().admit([127, 0, 0, 1].into()).await;
+        let closing = gateway.closing.subscribe();
+        serve_connection(socket, slot.handle(), gateway.router(), closing).await;
     })
 }
 
 /// Serves all requests on one connection.
 async fn serve_connection(
     socket: Box<dyn Socket>,
+    connection: ConnectionHandle,
     router: Router,
     mut closing: watch::Receiver<bool>,
 ) {
+    let service = service_fn(move |request| {
+        respond(router.clone(), connection.clone(), request).map(Ok::<_, Infallible>)
+    });
     let connection_future = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router));
+        .writev(true) // hyper must hold the charged bytes of a response, not a copy
+        .serve_connection(TokioIo::new(socket), service);
     let mut connection_future = pin!(connection_future);
     // disconnects and protocol errors affect only this client
     tokio::select! { biased;
@@ -73,3 +94,29 @@ async fn serve_connection(
     }
     let _ = connection_future.await;
 }
+
+/// Passes a request to the router, and charges the response to the client.
+async fn respond(
+    router: Router,
+    connection: ConnectionHandle,
+    mut request: Request<Incoming>,
+) -> Response {
+    let (busy, is_read) = (connection.busy(), request.method().is_safe());
+    request.extensions_mut().insert(connection.clone());
+    let routed = async { TowerToHyperService::new(router).call(request).await };
+    let response = match AssertUnwindSafe(routed).catch_unwind().await {
+        Ok(Ok(response)) => response,
+        Err(_) => {
+            connection.quotas().record_panic("an HTTP request");
+            let detail = "the gateway failed to handle the request; its log has the details";
+            let problem =
+                HttpProblem::new(StatusCode::INTERNAL_SERVER_ERROR, "gateway error", detail)
+                    .with_header(header::CONNECTION, HeaderValue::from_static("close"));
+            if is_read { problem } else { problem.with_unknown_effect() }.into_response()
+        }
+    };
+    with_standard_headers(response::charge(response, connection.account(), is_read, busy))
+}
+
+#[cfg(test)]
+mod tests;

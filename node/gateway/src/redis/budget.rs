@@ -1,76 +1,63 @@
-//! The memory budget that all connections of a gateway share.
+//! Charges the memory of Redis connections and commands to their client; see [`crate::quota`].
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
-use crate::redis::error::{RedisError, RedisResult};
-
-/// The maximum total size of buffers, queued commands and loaded values in the gateway.
-const GATEWAY_BYTES_MAX: usize = 512 << 20;
+use crate::{
+    quota::{FREE_BYTES, Pool, Reservation, connections::ConnectionHandle},
+    redis::error::{RedisError, RedisResult},
+};
 
 /// The maximum size that one connection buffers or one command loads.
 pub(crate) const RESERVATION_BYTES_MAX: usize = 64 << 20;
 
-/// The allowance that is not charged to the budget, so that small commands still run when large
-/// ones have exhausted it.
-const FREE_BYTES: usize = 64 << 10;
-
-#[derive(Default)]
-pub(crate) struct MemoryBudget {
-    used: AtomicUsize,
+/// Memory that is charged to the current client of a connection, and released on drop.
+pub(crate) struct MemoryReservation {
+    connection: ConnectionHandle,
+    charged: Option<Reservation>,
 }
 
-/// A share of the budget, which is released on drop.
-pub(crate) struct MemoryReservation<'a> {
-    budget: &'a MemoryBudget,
-    charged: usize,
-}
-
-impl MemoryBudget {
-    pub(crate) fn reserve(&self) -> MemoryReservation<'_> {
-        MemoryReservation { budget: self, charged: 0 }
+impl MemoryReservation {
+    pub(crate) fn new(connection: &ConnectionHandle) -> Self {
+        MemoryReservation { connection: connection.clone(), charged: None }
     }
-}
 
-impl MemoryReservation<'_> {
-    /// Sets the reserved size. Shrinking never fails.
+    /// Sets the reserved size. Shrinking never fails, unless the connection's client has changed.
     pub(crate) fn resize(&mut self, bytes: usize) -> RedisResult<()> {
         if bytes > RESERVATION_BYTES_MAX {
             return Err(RedisError::too_large());
         }
-        let charged = bytes.saturating_sub(FREE_BYTES);
-        let fits =
-            |used| Some(used - self.charged + charged).filter(|used| *used <= GATEWAY_BYTES_MAX);
-        if self.budget.used.fetch_update(Relaxed, Relaxed, fits).is_err() {
-            return Err(RedisError::new("OOM the gateway's memory budget is exhausted; try again"));
+        if bytes <= FREE_BYTES {
+            self.charged = None;
+            return Ok(());
         }
-        self.charged = charged;
-        Ok(())
-    }
-}
-
-impl Drop for MemoryReservation<'_> {
-    fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.charged, Relaxed);
+        let account = self.connection.account();
+        let outcome = match &mut self.charged {
+            Some(charged) if charged.belongs_to(&account) => charged.resize(bytes),
+            other => account.reserve(Pool::RedisBytes, bytes).map(|new| *other = Some(new)),
+        };
+        outcome.map_err(|_| {
+            RedisError::new("OOM the token's share of the gateway's memory is exhausted; try again")
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quota::Quotas;
 
-    #[test]
-    fn exhausted_budget_rejects_large_reservations_until_one_is_released() {
-        let budget = MemoryBudget::default();
-        assert!(budget.reserve().resize(RESERVATION_BYTES_MAX + 1).is_err());
-        let mut reservations: Vec<_> = (0..8).map(|_| budget.reserve()).collect();
-        assert!(
-            reservations
-                .iter_mut()
-                .all(|reservation| reservation.resize(RESERVATION_BYTES_MAX).is_ok())
-        );
-        assert!(budget.reserve().resize(1 << 20).is_err());
-        assert!(budget.reserve().resize(FREE_BYTES).is_ok());
-        reservations.pop();
-        assert!(budget.reserve().resize(RESERVATION_BYTES_MAX).is_ok());
+    #[tokio::test]
+    async fn exhausted_share_rejects_only_large_reservations_of_that_token() {
+        let slot = Quotas::new(1).admit([127, 0, 0, 1].into()).await;
+        let connection = slot.handle();
+        let reserve = |bytes| {
+            let mut memory = MemoryReservation::new(&connection);
+            memory.resize(bytes).ok().map(|()| memory)
+        };
+        connection.identify(Some("heavy"));
+        assert!(reserve(RESERVATION_BYTES_MAX + 1).is_none());
+        let mut held: Vec<_> = std::iter::from_fn(|| reserve(8 << 20)).collect();
+        assert_eq!(held.len(), 51);
+        assert!(reserve(FREE_BYTES).is_some());
+        connection.identify(Some("light"));
+        assert!(held[0].resize(RESERVATION_BYTES_MAX).is_ok(), "the charge moves with AUTH");
     }
 }

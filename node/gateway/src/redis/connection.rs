@@ -9,7 +9,7 @@
 
 use std::{io, time::Duration};
 
-use crate::listener::Socket;
+use crate::{listener::Socket, quota::connections::ConnectionHandle};
 use bytes::BytesMut;
 use futures_util::future::join_all;
 use tokio::{
@@ -52,19 +52,23 @@ struct RedisConnection<'a> {
     output: BytesMut,
     /// The peak size of `output` since it was last empty. A partial send frees no memory.
     output_peak: usize,
-    memory: MemoryReservation<'a>,
+    memory: MemoryReservation,
 }
 
 /// Serves a connection until either side ends it.
-pub(crate) async fn serve(gateway: &RedisGateway, socket: Box<dyn Socket>) -> io::Result<()> {
+pub(crate) async fn serve(
+    gateway: &RedisGateway,
+    socket: Box<dyn Socket>,
+    handle: ConnectionHandle,
+) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(socket);
     let mut connection = RedisConnection {
-        session: RedisSession::new(gateway),
+        session: RedisSession::new(gateway, handle.clone()),
         parser: RespParser::default(),
         input: BytesMut::new(),
         output: BytesMut::new(),
         output_peak: 0,
-        memory: gateway.budget.reserve(),
+        memory: MemoryReservation::new(&handle),
     };
     let mut closing = gateway.closing.subscribe();
     let mut auth_deadline = Instant::now() + AUTH_TIMEOUT;

@@ -15,7 +15,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
     listener::accept,
-    redis::{budget::MemoryBudget, connection, error::RedisError, store::strong::Latches},
+    redis::{connection, error::RedisError, store::strong::Latches},
     tokens::TokenStore,
 };
 
@@ -30,7 +30,6 @@ pub struct RedisGateway {
     pub(crate) databases: Vec<String>,
     /// The first database that was strong at startup. Error messages suggest it.
     first_strong: Option<usize>,
-    pub(crate) budget: MemoryBudget,
     pub(crate) latches: Latches,
     pub(crate) started: Instant,
     pub(crate) connections_total: AtomicUsize,
@@ -60,7 +59,6 @@ impl RedisGateway {
             tokens,
             databases,
             first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
-            budget: MemoryBudget::default(),
             latches: Latches::new(),
             started: Instant::now(),
             connections_total: AtomicUsize::new(0),
@@ -97,12 +95,11 @@ pub fn serve(
     stop: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, ()> {
     let shared = gateway.clone();
-    let serve = move |socket| async move {
+    let serve = move |socket, handle| async move {
         // a broken socket concerns only its client
-        let _ = connection::serve(&shared, socket).await;
+        let _ = connection::serve(&shared, socket, handle).await;
     };
-    let rejection = b"-ERR max number of clients reached\r\n";
-    Box::pin(async move { accept(listener, tls, rejection, &gateway.closing, stop, serve).await })
+    Box::pin(async move { accept(listener, tls, &gateway.closing, stop, serve).await })
 }
 
 async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {

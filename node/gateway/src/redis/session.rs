@@ -7,7 +7,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::tokens::TokenGrant;
+use crate::{
+    quota::{Pool, connections::ConnectionHandle},
+    tokens::TokenGrant,
+};
 use atoll_client::{Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
@@ -30,6 +33,7 @@ const QUEUED_MAX: usize = 1000;
 
 pub(crate) struct RedisSession<'a> {
     pub(crate) gateway: &'a RedisGateway,
+    pub(crate) connection: ConnectionHandle,
     pub(crate) id: usize,
     pub(crate) protocol: RespVersion,
     /// The token, and its grant as of the last command.
@@ -66,13 +70,22 @@ pub(crate) struct QueuedTransaction {
 }
 
 impl<'a> RedisSession<'a> {
-    pub(crate) fn new(gateway: &'a RedisGateway) -> Self {
-        RedisSession::with_id(gateway, gateway.connections_total.fetch_add(1, Relaxed) + 1)
+    pub(crate) fn new(gateway: &'a RedisGateway, connection: ConnectionHandle) -> Self {
+        RedisSession::with_id(
+            gateway,
+            connection,
+            gateway.connections_total.fetch_add(1, Relaxed) + 1,
+        )
     }
 
-    pub(crate) fn with_id(gateway: &'a RedisGateway, id: usize) -> Self {
+    pub(crate) fn with_id(
+        gateway: &'a RedisGateway,
+        connection: ConnectionHandle,
+        id: usize,
+    ) -> Self {
         RedisSession {
             gateway,
+            connection,
             id,
             protocol: RespVersion::Resp2,
             login: None,
@@ -92,10 +105,15 @@ impl<'a> RedisSession<'a> {
         self.sequence += 1;
         self.gateway.commands_total.fetch_add(1, Relaxed);
         // look the token up for every command, so that revocation affects open connections
+        // keep the login, because clients do not authenticate again on an open connection
+        if self.login.is_some() && self.gateway.tokens.is_unavailable() {
+            return Err(RedisError::new("LOADING the gateway cannot load its token file"));
+        }
         self.login = self
             .login
             .take()
             .and_then(|(token, _)| self.gateway.tokens.find(&token).map(|grant| (token, grant)));
+        self.connection.identify(self.login.as_ref().map(|(_, grant)| grant.name.as_str()));
         let mut options = self.options.clone();
         if argv[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
             argv = apply_leading_options(&mut options, &argv[1..])?.to_vec();
@@ -125,6 +143,8 @@ impl<'a> RedisSession<'a> {
         right: Option<Right>,
         work: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
+        let _busy = self.connection.busy();
+        let _slot = self.connection.account().acquire(Pool::Requests, 1).await;
         self.recheck_permission(right)?;
         let outcome = work.await;
         match self.recheck_permission(right) {
@@ -237,6 +257,7 @@ impl<'a> RedisSession<'a> {
         }
         Ok(DatabaseHandle {
             gateway,
+            connection: &self.connection,
             bucket,
             kind: definition.kind,
             options,

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
+use crate::quota::connections::ConnectionHandle;
 use crate::redis::{
     RedisGateway,
     budget::MemoryReservation,
@@ -36,6 +37,8 @@ const FAN_OUT_MAX: usize = 16;
 /// A database, together with the options of the current command.
 pub(crate) struct DatabaseHandle<'a> {
     pub(crate) gateway: &'a RedisGateway,
+    /// The connection whose client is charged for loaded values.
+    pub(crate) connection: &'a ConnectionHandle,
     pub(crate) bucket: BucketId,
     pub(crate) kind: Kind,
     pub(crate) options: Options,
@@ -48,7 +51,7 @@ pub(crate) struct DatabaseHandle<'a> {
 pub(crate) struct LoadedKeys<'a> {
     pub(crate) keys: KeySet<'a>,
     reads: BTreeMap<Bytes, ReadReply>,
-    _memory: MemoryReservation<'a>,
+    _memory: MemoryReservation,
 }
 
 impl<'a> DatabaseHandle<'a> {
@@ -64,7 +67,7 @@ impl<'a> DatabaseHandle<'a> {
     pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> RedisResult<LoadedKeys<'a>> {
         let now_ms = now_ms();
         let (mut slots, mut reads) = (BTreeMap::new(), BTreeMap::new());
-        let (mut memory, mut bytes) = (self.gateway.budget.reserve(), 0);
+        let (mut memory, mut bytes) = (MemoryReservation::new(self.connection), 0);
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
             let replies = try_join_all(names.iter().map(|name| self.read(name))).await?;
             for (&name, read) in names.iter().zip(replies) {

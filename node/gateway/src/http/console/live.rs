@@ -2,14 +2,14 @@
 //!
 //! The nodes are polled only while there is a viewer.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -17,7 +17,10 @@ use tokio::{
 };
 
 use super::status_event;
-use crate::http::{gateway::HttpGateway, guard, problem::HttpProblem, resources::RequiredAccess};
+use crate::{
+    http::{gateway::HttpGateway, guard, resources::RequiredAccess, response::EVENT_STREAM},
+    quota::{Quotas, Reservation},
+};
 
 /// The status events shared by all viewers.
 pub(crate) struct StatusFeed {
@@ -38,9 +41,8 @@ impl StatusFeed {
 pub(crate) fn follow(
     gateway: Arc<HttpGateway>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
-    let permit = gateway.streams.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| HttpProblem::busy("too many open event streams"))?;
+    permit: Reservation,
+) -> Response {
     let updates = subscribe(&gateway);
     let closing = gateway.closing.subscribe();
     let viewer = (gateway, headers, updates, closing, permit);
@@ -54,7 +56,7 @@ pub(crate) fn follow(
         let event = format!("data: {}\n\n", &**updates.borrow_and_update());
         Some((Ok::<_, Infallible>(event), viewer))
     });
-    Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(events)).into_response())
+    ([(header::CONTENT_TYPE, EVENT_STREAM)], Body::from_stream(events)).into_response()
 }
 
 /// Subscribes to the latest and all future events. The first subscriber starts the polling task.
@@ -76,9 +78,13 @@ async fn poll_status(gateway: Arc<HttpGateway>) {
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        let event = status_event(&gateway).await;
+        // the task is shared, so it must survive a panic
+        match AssertUnwindSafe(status_event(&gateway)).catch_unwind().await {
+            Ok(event) => drop(gateway.status_feed.last.send(event.into())),
+            Err(_) => Quotas::of_process().record_panic("the console's status feed"),
+        }
         let mut is_polling = gateway.status_feed.is_polling.lock();
-        if gateway.status_feed.last.send(event.into()).is_err() {
+        if gateway.status_feed.last.is_closed() {
             *is_polling = false;
             return;
         }

@@ -27,6 +27,7 @@ pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
         .ok_or(RedisError::new("WRONGPASS invalid username-password pair or user is disabled."))?;
     session.options = parse_options(&grant.options)
         .map_err(|reason| format!("ERR invalid default options in the token: {reason}"))?;
+    session.connection.identify(Some(&grant.name));
     session.login = Some((token.to_owned(), grant));
     Ok(RespReply::OK)
 }
@@ -119,7 +120,7 @@ pub(super) fn unwatch(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResul
 }
 
 pub(super) fn reset(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
-    *session = RedisSession::with_id(session.gateway, session.id);
+    *session = RedisSession::with_id(session.gateway, session.connection.clone(), session.id);
     Ok(RespReply::Status("RESET"))
 }
 

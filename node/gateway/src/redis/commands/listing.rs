@@ -10,6 +10,7 @@ use rand::seq::IndexedRandom as _;
 use super::CommandCall;
 use crate::redis::{
     arguments::{integer, keyword},
+    budget::MemoryReservation,
     error::{RedisError, RedisResult},
     glob::Glob,
     reply::RespReply,
@@ -57,7 +58,7 @@ impl ListingCommand {
             ListingCommand::Keys => {
                 scan.pattern = Glob::new(&args[0])?;
                 let (mut keys, mut bytes, mut memory) =
-                    (Vec::new(), 0, store.gateway.budget.reserve());
+                    (Vec::new(), 0, MemoryReservation::new(store.connection));
                 while let Some(page) = scan.next_live(store).await? {
                     bytes +=
                         page.iter().map(|key| key.len() + size_of::<RespReply>()).sum::<usize>();

@@ -4,7 +4,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::listener::CONNECTIONS_MAX;
 use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use bytes::Bytes;
 
@@ -42,7 +41,7 @@ pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
     let all = format!(
         "# Server\nredis_version:{REDIS_VERSION}\natoll_version:{version}\nredis_mode:standalone\n\
          arch_bits:{bits}\nprocess_id:{pid}\nuptime_in_seconds:{uptime}\n\n\
-         # Clients\nconnected_clients:{clients}\nblocked_clients:0\nmaxclients:{CONNECTIONS_MAX}\n\n\
+         # Clients\nconnected_clients:{clients}\nblocked_clients:0\nmaxclients:{limit}\n\n\
          # Memory\n{memory}maxmemory:0\nmaxmemory_policy:noeviction\n\n\
          # Persistence\nloading:0\n\n\
          # Stats\ntotal_connections_received:{connections}\ntotal_commands_processed:{commands}\n\
@@ -52,6 +51,7 @@ pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
          # Keyspace\n",
         version = env!("CARGO_PKG_VERSION"),
         memory = resident_bytes().map_or(String::new(), |bytes| format!("used_memory:{bytes}\n")),
+        limit = session.connection.quotas().connections.limit,
         bits = usize::BITS,
         pid = std::process::id(),
         uptime = gateway.started.elapsed().as_secs(),
@@ -88,7 +88,7 @@ pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
     let settings = [
         ("appendonly", RespReply::text("yes")),
         ("databases", RespReply::text(session.gateway.databases.len())),
-        ("maxclients", RespReply::text(CONNECTIONS_MAX)),
+        ("maxclients", RespReply::text(session.connection.quotas().connections.limit)),
         ("maxmemory", RespReply::text(0)),
         ("maxmemory-policy", RespReply::text("noeviction")),
         ("proto-max-bulk-len", RespReply::text(VALUE_BYTES_MAX)),
