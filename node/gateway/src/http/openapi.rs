@@ -11,6 +11,7 @@ use axum::{
 use serde_json::{Map, Value, json};
 
 use crate::http::{
+    buckets,
     many::KEYS_MAX,
     problem::{GATEWAY_PROBLEMS, PROBLEM_JSON, status_for_code},
     query::{PARAMETERS, ParameterFormat, QueryParameter},
@@ -94,6 +95,9 @@ fn operation(resource: &Resource, key: KeyLocation) -> Value {
             }
             parameter["required"] = json!(true);
         }
+        if name == "before" {
+            parameter["required"] = json!(true);
+        }
         parameters.push(parameter);
     }
     parameters.extend(resource.headers.iter().map(|HeaderSpec { name, pattern, description }| {
@@ -160,6 +164,7 @@ fn request_body(body: BodyKind) -> Value {
     let schema = match body {
         BodyKind::Value => return json!({BYTES: {"schema": any_bytes()}}),
         BodyKind::Operation => "#/components/schemas/Operation",
+        BodyKind::Bucket => "#/components/schemas/BucketSettings",
         BodyKind::Many => "#/components/schemas/Batch",
         BodyKind::Transaction => "#/components/schemas/Transaction",
     };
@@ -191,6 +196,7 @@ fn schemas() -> Value {
         },
         "Operation": exactly_one_of(operations(), &[]),
         "Field": exactly_one_of(field_operations(), &["field", "kind"]),
+        "BucketSettings": buckets::settings_schema(),
         "Batch": batch(&bytes),
         "Transaction": {
             "type": "object",

@@ -40,7 +40,19 @@ pub(crate) enum Endpoint {
     Keys,
     Many,
     Watch,
+    LogAppend,
+    LogRead,
+    LogTrim,
+    LockAcquire,
+    LockRenew,
+    LockRelease,
+    LockShow,
     Transact,
+    Prepare,
+    ShowBucket,
+    CreateBucket,
+    AlterBucket,
+    DropBucket,
     Buckets,
     Explain,
     Status,
@@ -79,6 +91,8 @@ pub(crate) enum BodyKind {
     Operation,
     /// Several changes in JSON.
     Transaction,
+    /// The settings of a bucket in JSON.
+    Bucket,
     /// Reads and changes of many keys in JSON.
     Many,
 }
@@ -139,6 +153,18 @@ const WRITE_HEADERS: &[HeaderSpec] =
     &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
 const KEY: &[&str] = &["key64"];
 const CONDITIONS: &[&str] = &["token", "if-value", "if-at-least"];
+
+const LOCK_RENEWAL: Resource = Resource {
+    method: Method::Put,
+    path: "/v1/buckets/{bucket}/locks/{key}",
+    endpoint: Endpoint::LockRenew,
+    access: RequiredAccess::Right(Right::Write),
+    parameter_groups: &[KEY, &["timeout", "token"]],
+    headers: &[],
+    body: None,
+    description: "Renew the lock that is held with `token`",
+    responses: &[ResponseSpec(200, JSON, "The lock is held, with the fencing token in `token`")],
+};
 
 pub(crate) const RESOURCES: &[Resource] = &[
     Resource {
@@ -236,6 +262,68 @@ pub(crate) const RESOURCES: &[Resource] = &[
     },
     Resource {
         method: Method::Post,
+        path: "/v1/buckets/{bucket}/logs/{key}",
+        endpoint: Endpoint::LogAppend,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[KEY, &["timeout"]],
+        headers: &[IDEMPOTENCY],
+        body: Some(BodyKind::Value),
+        description: "Append an entry to a log",
+        responses: &[ResponseSpec(200, JSON, "The entry was appended; `number` is its offset")],
+    },
+    Resource {
+        method: Method::Get,
+        path: "/v1/buckets/{bucket}/logs/{key}",
+        endpoint: Endpoint::LogRead,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[KEY, &["after", "limit", "timeout"]],
+        headers: &[HeaderSpec {
+            name: "Last-Event-ID",
+            pattern: "^[0-9]{1,19}$",
+            description: "Same as `after`. Browsers send it when they reconnect.",
+        }],
+        body: None,
+        description: "Read a page of a log, or follow it with `Accept: text/event-stream`",
+        responses: &[ResponseSpec(200, JSON, "A page, or a stream with one event per entry")],
+    },
+    Resource {
+        method: Method::Delete,
+        path: "/v1/buckets/{bucket}/logs/{key}",
+        endpoint: Endpoint::LogTrim,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[KEY, &["before", "timeout"]],
+        headers: &[],
+        body: None,
+        description: "Delete the oldest entries of a log",
+        responses: &[ResponseSpec(200, JSON, "The entries were deleted")],
+    },
+    Resource {
+        method: Method::Post,
+        endpoint: Endpoint::LockAcquire,
+        parameter_groups: &[KEY, &["timeout", "ttl", "wait", "holder", "keep-place"]],
+        headers: &[IDEMPOTENCY],
+        description: "Acquire a lock, with a `ttl` from 1s to 1 day (default: 15s)",
+        ..LOCK_RENEWAL
+    },
+    LOCK_RENEWAL,
+    Resource {
+        method: Method::Delete,
+        endpoint: Endpoint::LockRelease,
+        description: "Release the lock that is held with `token`",
+        responses: &[ResponseSpec(204, "", "The lock was released")],
+        ..LOCK_RENEWAL
+    },
+    Resource {
+        method: Method::Get,
+        endpoint: Endpoint::LockShow,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[KEY, &["timeout"]],
+        description: "Show the holder and the waiters of a lock",
+        responses: &[ResponseSpec(200, JSON, "The lock; `holder` is null if it is free")],
+        ..LOCK_RENEWAL
+    },
+    Resource {
+        method: Method::Post,
         path: "/v1/buckets/{bucket}/tx",
         endpoint: Endpoint::Transact,
         access: RequiredAccess::Right(Right::Write),
@@ -250,12 +338,45 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/many",
         endpoint: Endpoint::Many,
         access: RequiredAccess::Right(Right::Read), // changes also require the write permission
-        parameter_groups: &[QUORUM],
+        parameter_groups: &[QUORUM, &["repair", "ttl"]],
         headers: &[],
         body: Some(BodyKind::Many),
         description: "Write and read up to 256 keys independently",
         responses: &[ResponseSpec(200, JSON, "A document or a problem for each key")],
     },
+    Resource {
+        method: Method::Post,
+        path: "/v1/buckets/{bucket}/prepare/{key}",
+        endpoint: Endpoint::Prepare,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[KEY],
+        headers: &[],
+        body: Some(BodyKind::Operation),
+        description: "Make the increments of an operation idempotent, without applying it",
+        responses: &[ResponseSpec(200, JSON, "The `operation` to send, and its `bucket`")],
+    },
+    Resource {
+        access: RequiredAccess::Right(Right::Read),
+        responses: &[ResponseSpec(200, JSON, "The definition of the bucket")],
+        ..bucket_resource(Method::Get, Endpoint::ShowBucket, "Show a bucket")
+    },
+    Resource {
+        body: Some(BodyKind::Bucket),
+        responses: &[
+            ResponseSpec(200, JSON, "An identical bucket exists"),
+            ResponseSpec(201, JSON, "The bucket was created"),
+        ],
+        ..bucket_resource(Method::Put, Endpoint::CreateBucket, "Create a bucket")
+    },
+    Resource {
+        body: Some(BodyKind::Bucket),
+        ..bucket_resource(Method::Post, Endpoint::AlterBucket, "Change the properties of a bucket")
+    },
+    bucket_resource(
+        Method::Delete,
+        Endpoint::DropBucket,
+        "Permanently drop a bucket, given as `NAME@ID`, and all its data",
+    ),
     cluster_resource("/v1/buckets", Endpoint::Buckets, "List the buckets that the token may read"),
     Resource {
         access: RequiredAccess::Right(Right::Read),
@@ -302,6 +423,19 @@ pub(crate) const RESOURCES: &[Resource] = &[
         ..cluster_resource("/openapi.json", Endpoint::OpenApi, "Get this OpenAPI document")
     },
 ];
+
+/// Defines a resource that manages the bucket in its path.
+const fn bucket_resource(
+    method: Method,
+    endpoint: Endpoint,
+    description: &'static str,
+) -> Resource {
+    Resource {
+        method,
+        access: RequiredAccess::Right(Right::Manage),
+        ..cluster_resource("/v1/buckets/{bucket}", endpoint, description)
+    }
+}
 
 /// Defines a GET resource that returns cluster information.
 const fn cluster_resource(

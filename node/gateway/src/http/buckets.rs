@@ -1,0 +1,244 @@
+//! Bucket management: create, show, alter and drop, with the options of `atoll bucket`.
+//!
+//! ```text
+//!   PUT    /v1/buckets/carts             {"kind": "register", "n": 2, "properties": {"ttl": "1h"}}
+//!   GET    /v1/buckets/carts
+//!   POST   /v1/buckets/carts             {"properties": {"w": "all", "ttl": null}}
+//!   DELETE /v1/buckets/carts@5f0c21aa
+//! ```
+//!
+//! A drop must name the bucket's ID. This takes the place of the command's confirmation prompt: a
+//! URL that has lost its `/keys/…` part drops nothing, and a retry cannot drop a newer bucket with
+//! the same name.
+
+use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
+
+use atoll_client::{
+    BucketChangeReply, BucketId, Kind, NodeId, Options, ReadRepairMode, RequestError,
+    bucket::{BucketProperty, BucketSpec, Properties, PropertyUpdate},
+};
+use atoll_output::{
+    buckets::{self, BucketDocument},
+    object,
+    options::parse_flag,
+};
+use axum::{http::StatusCode, response::Response};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::http::{
+    keys::document,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
+};
+
+/// The timeout of a request to a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of a request that creates or alters a bucket.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BucketSettings {
+    kind: Option<String>,
+    n: Option<u8>,
+    #[serde(default)]
+    properties: BTreeMap<String, Value>,
+}
+
+/// Handles GET: returns the bucket's current definition.
+pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let (_, bucket) = resolve(request, RequestKind::Read).await?;
+    Ok(document(&object! { schema: "atoll.bucket/v1", ..bucket }))
+}
+
+/// Handles PUT: creates the bucket, unless an identical one exists.
+pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let spec = parse_creation(&request.target.bucket, &request.body.bytes);
+    let spec = spec.map_err(HttpProblem::bad_request)?;
+    let name = &request.target.bucket;
+    let reply = request.gateway.client.create_bucket(spec, &options()).await;
+    let is_new = reply.as_ref().is_ok_and(|reply| reply.changed);
+    let mut response = change_response(name, reply)?;
+    if is_new {
+        *response.status_mut() = StatusCode::CREATED;
+    }
+    Ok(response)
+}
+
+/// Handles POST: sets properties, and resets those that are `null`.
+pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let update = parse_alteration(&request.body.bytes).map_err(HttpProblem::bad_request)?;
+    let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
+    change_response(&bucket.name, request.gateway.client.alter_bucket(id, update, &options()).await)
+}
+
+/// Handles DELETE: permanently drops the bucket and its data.
+pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
+    let name = &bucket.name;
+    if !request.target.bucket.contains('@') {
+        return Err(HttpProblem::bad_request(format!(
+            "dropping `{name}` permanently deletes all its data; to confirm, name the bucket with \
+             its ID: `{name}@{}`",
+            buckets::short_id(id)
+        )));
+    }
+    change_response(name, request.gateway.client.drop_bucket(id, &options()).await)
+}
+
+fn options() -> Options {
+    Options { timeout: Some(NODE_TIMEOUT), ..Options::default() }
+}
+
+/// Resolves the name in the path at a node, because the cached definitions may be a minute old.
+async fn resolve(
+    request: &GatewayRequest,
+    request_kind: RequestKind,
+) -> Result<(BucketId, BucketDocument), HttpProblem> {
+    let problem = |error: RequestError| HttpProblem::from_error(request_kind, &error);
+    let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await.map_err(problem)?;
+    let (id, entry) =
+        registry.resolve(&request.target.bucket).map_err(|error| problem(error.into()))?;
+    Ok((id, buckets::document(&registry, id, entry)))
+}
+
+fn change_response(
+    name: &str,
+    reply: Result<BucketChangeReply, RequestError>,
+) -> Result<Response, HttpProblem> {
+    let reply = reply.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))?;
+    let names = |nodes: &[u32]| -> Vec<String> {
+        nodes.iter().map(|node| NodeId(*node).to_string()).collect()
+    };
+    Ok(document(&object! {
+        schema: "atoll.bucket-change/v1",
+        name,
+        id: reply.bucket.to_string(),
+        changed: reply.changed,
+        known_on: names(&reply.acknowledged),
+        missing: names(&reply.missing),
+    }))
+}
+
+fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {
+    serde_json::from_slice(json).map_err(|error| {
+        format!(
+            "invalid bucket settings; expected an object such as {{\"kind\": \"lww\", \
+             \"properties\": {{\"ttl\": \"1h\"}}}}: {error}"
+        )
+    })
+}
+
+fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
+    let BucketSettings { kind, n, properties } = parse_settings(json)?;
+    let kind = parse(&kind.ok_or("a new bucket requires a `kind`")?)?;
+    Ok(BucketSpec { name: name.to_owned(), kind, n, properties: parse_update(properties)?.set })
+}
+
+fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
+    let BucketSettings { kind, n, properties } = parse_settings(json)?;
+    if kind.is_some() || n.is_some() {
+        return Err("cannot change the kind or N of a bucket after it has been created; create a \
+                    new bucket and copy the data"
+            .into());
+    }
+    if properties.is_empty() {
+        return Err("no `properties` to alter were specified".into());
+    }
+    parse_update(properties)
+}
+
+fn parse_update(properties: BTreeMap<String, Value>) -> Result<PropertyUpdate, String> {
+    let mut update = PropertyUpdate::default();
+    for (name, value) in properties {
+        let property = BucketProperty::ALL.into_iter().find(|property| property.as_str() == name);
+        let property = property.ok_or_else(|| {
+            let all = BucketProperty::ALL.map(BucketProperty::as_str).join(", ");
+            format!("unknown property `{name}`; expected one of {all}")
+        })?;
+        let text = match value {
+            Value::Null => {
+                update.unset.push(property);
+                continue;
+            }
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+        set(&mut update.set, property, &text).map_err(|reason| format!("`{name}`: {reason}"))?;
+    }
+    Ok(update)
+}
+
+/// Sets a property from its text in a bucket document. The cluster checks the range of the value.
+fn set(properties: &mut Properties, property: BucketProperty, text: &str) -> Result<(), String> {
+    let ms = || {
+        let time = atoll_output::options::parse_duration(text)
+            .map_err(|_| "expected a duration, e.g. 2s")?;
+        Ok::<_, String>(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    };
+    match property {
+        BucketProperty::R => properties.r = Some(parse(text)?),
+        BucketProperty::W => properties.w = Some(parse(text)?),
+        BucketProperty::Pr => properties.pr = Some(parse(text)?),
+        BucketProperty::Pw => properties.pw = Some(parse(text)?),
+        BucketProperty::Dw => properties.dw = Some(parse(text)?),
+        BucketProperty::Sloppy => properties.sloppy = Some(parse_flag(text)?),
+        BucketProperty::Repair => {
+            let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == text);
+            properties.repair = Some(mode.ok_or("expected async, blocking or none")?);
+        }
+        BucketProperty::Timeout => {
+            properties.timeout_ms = Some(u32::try_from(ms()?).unwrap_or(u32::MAX));
+        }
+        BucketProperty::Ttl => properties.ttl_ms = Some(ms()?),
+        BucketProperty::ValueBytesMax => properties.value_bytes_max = Some(parse(text)?),
+        BucketProperty::ElementsMax => properties.elements_max = Some(parse(text)?),
+    }
+    Ok(())
+}
+
+fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// Returns the JSON schema of the body of a request that creates or alters a bucket.
+pub(crate) fn settings_schema() -> Value {
+    json!({
+        "type": "object",
+        "additionalProperties": false,
+        "properties": {
+            "kind": {"type": "string", "enum": Kind::ALL.map(Kind::as_str)},
+            "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
+            "properties": {
+                "type": "object",
+                "propertyNames": {"enum": BucketProperty::ALL.map(BucketProperty::as_str)},
+                "description": "Values as in a bucket document; `null` resets a property",
+            },
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_are_rejected_with_a_reason() {
+        let create = |json: &str, reason: &str| {
+            let error = parse_creation("a", json.as_bytes()).expect_err(json);
+            assert!(error.contains(reason), "{json}: {error}");
+        };
+        create("{}", "requires a `kind`");
+        create(r#"{"kind": "list"}"#, "list");
+        create(r#"{"kind": "lww", "ttl": "1h"}"#, "unknown field `ttl`");
+        create(r#"{"kind": "lww", "properties": {"tll": "1h"}}"#, "unknown property `tll`");
+        create(r#"{"kind": "lww", "properties": {"ttl": 60}}"#, "`ttl`: expected a duration");
+        create(r#"{"kind": "set", "properties": {"elements-max": 70000}}"#, "`elements-max`");
+        let alter = |json: &str, reason: &str| {
+            let error = parse_alteration(json.as_bytes()).expect_err(json);
+            assert!(error.contains(reason), "{json}: {error}");
+        };
+        alter("{}", "no `properties`");
+        alter(r#"{"n": 2, "properties": {"w": 1}}"#, "cannot change the kind or N");
+    }
+}
