@@ -1,0 +1,384 @@
+"""The keys of a bucket: values of all kinds, batches, transactions, watches, locks and logs."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from . import _batches
+from ._encoding import (
+    Data,
+    Document,
+    Duration,
+    bucket_path,
+    duration_text,
+    from_json,
+    integer,
+    key_url,
+    to_bytes,
+    to_json,
+    with_query,
+)
+from ._transport import Response, Transport
+from .changes import Batch, MapUpdate, Transaction, only_increments
+from .errors import UNKNOWN, AtollError, BucketNotFoundError, InvalidRequestError
+from .locks import Lock
+from .logs import Log
+from .streams import EventStream
+from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
+
+_Key = TypeVar("_Key", bound=Data)
+
+_QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via")
+_OPTIONS = (*_QUORUM, "repair", "trace", "ttl", "token")
+_OPTIONS_BY_METHOD = {
+    "GET": (*_QUORUM, "token", "trace", "repair"),
+    "PUT": (*_QUORUM, "token", "trace", "ttl"),
+    "POST": (*_QUORUM, "token", "trace"),
+    "DELETE": (*_QUORUM, "token", "trace"),
+}
+
+_TOO_MANY_SESSIONS = 20
+
+# The number of attempts to return a counter session to its gateway through a load balancer.
+_RELEASE_ATTEMPTS = 16
+
+
+class Bucket:
+    """A bucket with a fixed set of request options. Create one with `Atoll.bucket`.
+
+    A method for another kind of bucket raises `WrongKindError`.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        name: str,
+        options: Mapping[str, Any],
+        session_tokens: dict[bytes, str] | None = None,
+    ) -> None:
+        for option in options.keys() - _OPTIONS:
+            raise TypeError(f"unknown option `{option}`; expected one of {', '.join(_OPTIONS)}")
+        self._transport, self.name, self._path = transport, name, bucket_path(name)
+        self._options = {
+            option: duration_text(value) if option in ("timeout", "ttl") else value
+            for option, value in options.items()
+            if value is not None
+        }
+        self._session_tokens = session_tokens
+
+    def __repr__(self) -> str:
+        return f"<Bucket {self.name!r} at {self._transport.url}>"
+
+    def with_options(self, **options: object) -> Bucket:
+        """Returns the same bucket with further options, e.g. `token=lease.token` for fencing."""
+        merged = {**self._options, **options}
+        return Bucket(self._transport, self.name, merged, self._session_tokens)
+
+    def session(self) -> Bucket:
+        """Returns the same bucket with session guarantees, for use by one thread at a time.
+
+        Each read reflects the session's earlier reads and writes of that key. The session stores a
+        small token for every key that it accesses, and does not support batches.
+        """
+        return Bucket(self._transport, self.name, self._options, {})
+
+    def read(self, key: Data) -> Reading:
+        """Reads a key of any kind."""
+        return Reading(self._request("GET", key).document)
+
+    def get(self, key: Data) -> GetResult:
+        """Reads all values of a register, an `lww` value or a strong key."""
+        return self.read(key).get()
+
+    def put(
+        self,
+        key: Data,
+        value: Data,
+        previous: GetResult | None = None,
+        *,
+        ttl: Duration | str | None = None,
+        if_absent: bool = False,
+        if_revision: int | None = None,
+        if_value: Data | None = None,
+    ) -> int | None:
+        """Writes a value that replaces the values in `previous`, or by default the current values.
+
+        For a strong key, returns the new revision. There, `previous` and the conditions make the
+        write a compare-and-set, which can raise `ConditionFailedError`.
+        """
+        headers = _write_headers(previous, if_revision)
+        if if_absent:
+            headers["If-None-Match"] = "*"
+        query = _value_condition(if_value)
+        if ttl is not None:
+            query["ttl"] = duration_text(ttl)
+        response = self._request("PUT", key, to_bytes(value), headers, query)
+        return optional_int(response.document, "revision")
+
+    def delete(
+        self,
+        key: Data,
+        previous: GetResult | None = None,
+        *,
+        if_revision: int | None = None,
+        if_value: Data | None = None,
+    ) -> None:
+        """Deletes the values in `previous`, or by default the current value, if there is any."""
+        headers, query = _write_headers(previous, if_revision), _value_condition(if_value)
+        if headers.get("Atoll-Context") == "none" and if_revision is None and not query:
+            return  # the read observed nothing, but the gateway would delete the current values
+        try:
+            self._request("DELETE", key, b"", headers, query)
+        except AtollError as error:
+            if error.code != _batches.NOTHING_TO_DELETE:
+                raise
+
+    def count(self, key: Data) -> int:
+        """Returns the value of a counter or of a strong integer, which is 0 if there is none."""
+        return self.read(key).count()
+
+    def increment(self, key: Data, by: int = 1, *, if_at_least: int | None = None) -> int:
+        """Adds to a counter or a strong integer exactly once, and returns the new value.
+
+        For a counter, that value is one replica's and may lack concurrent increments.
+        """
+        query = {} if if_at_least is None else {"if-at-least": integer(if_at_least)}
+        document = self._count_once(key, {"increment": integer(by)}, query)
+        if "sum" in document or "after" in document:
+            return int(document["sum"] if "sum" in document else document["after"]["value"])
+        try:  # a gateway that is short of memory omits the new value
+            return self.count(key)
+        except AtollError as error:
+            error.effect = UNKNOWN
+            raise
+
+    def members(self, key: Data) -> set[bytes]:
+        """Returns the elements of a set."""
+        return self.read(key).members()
+
+    def add(self, key: Data, *elements: Data) -> None:
+        """Adds elements to a set."""
+        self._request("POST", key, {"add": [to_json(element) for element in elements]})
+
+    def remove(self, key: Data, *elements: Data) -> None:
+        """Removes elements from a set. A concurrent addition of the same element wins."""
+        self._request("POST", key, {"remove": [to_json(element) for element in elements]})
+
+    def is_enabled(self, key: Data) -> bool:
+        """Returns the state of a flag."""
+        return self.read(key).is_enabled()
+
+    def enable(self, key: Data) -> None:
+        """Turns a flag on."""
+        self._request("POST", key, {"enable": True})
+
+    def disable(self, key: Data) -> None:
+        """Turns a flag off. A concurrent `enable` wins."""
+        self._request("POST", key, {"enable": False})
+
+    def maximum(self, key: Data) -> int | None:
+        """Returns the value of a maximum, or None if there is none."""
+        return self.read(key).maximum()
+
+    def raise_to(self, key: Data, number: int) -> None:
+        """Raises a maximum to at least `number`."""
+        self._request("POST", key, {"raise": integer(number)})
+
+    def get_map(self, key: Data) -> MapValue:
+        """Returns the fields of a map."""
+        return self.read(key).get_map()
+
+    def update(self, key: Data, update: MapUpdate) -> None:
+        """Applies changes to the fields of a map. Increments count exactly once."""
+        operation = {"update": list(update._fields)}
+        if only_increments(operation):
+            self._count_once(key, operation, {})
+        else:
+            self._request("POST", key, operation, _write_headers(None, None))
+
+    def keys(self, prefix: Data = b"") -> Iterator[bytes]:
+        """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
+        query = {**self._select(_QUORUM), "prefix": to_bytes(prefix)}
+        while True:
+            path = with_query(f"{self._path}/keys", query)
+            document = self._transport.request("GET", path, "atoll.keys/").document
+            yield from map(from_json, document["keys"])
+            query["page"] = document["next"]
+            if query["page"] is None:
+                return
+
+    def read_many(self, keys: Iterable[_Key]) -> dict[_Key, Reading]:
+        """Reads any number of keys of any kind. The result is not a snapshot."""
+        unique = list(dict.fromkeys(_collection(keys)))
+        documents = _batches.read(self._transport, self._batch_path(), list(unique))
+        return dict(zip(unique, map(Reading, documents)))
+
+    def get_many(self, keys: Iterable[_Key]) -> dict[_Key, GetResult]:
+        """Reads any number of registers, `lww` values or strong keys."""
+        return {key: reading.get() for key, reading in self.read_many(keys).items()}
+
+    def put_many(self, values: Mapping[_Key, Data]) -> None:
+        """Writes any number of values as a `Batch`."""
+        with self.batch() as batch:
+            for key, value in values.items():
+                batch.put(key, value)
+
+    def delete_many(self, keys: Iterable[Data]) -> None:
+        """Deletes any number of keys as a `Batch`."""
+        with self.batch() as batch:
+            for key in _collection(keys):
+                batch.delete(key)
+
+    def batch(self) -> Batch:
+        """Starts a batch of independent writes."""
+        path = self._batch_path()
+        return Batch(functools.partial(_batches.write, self._transport, path, self._is_strong))
+
+    def transaction(self, *, idempotency_key: str | None = None) -> Transaction:
+        """Starts a transaction in a strong bucket.
+
+        Args:
+            idempotency_key: An ID that also deduplicates across processes. Default: a new UUID.
+        """
+        path = with_query(f"{self._path}/tx", self._select(("timeout", "token")))
+        return Transaction(self._transport, path, idempotency_key)
+
+    def watch(
+        self, key: Data, since: int | None = None, *, timeout: Duration | None = None
+    ) -> EventStream[WatchEvent]:
+        """Yields the current state of a strong key and then its changes.
+
+        The latest state is always delivered, but intermediate states may be skipped. After
+        `PositionLostError`, the next event is the current state.
+
+        Args:
+            since: Yield only states after this revision.
+            timeout: The longest wait for an event, after which `AtollTimeoutError` is raised.
+        """
+        path = key_url(self.name, "watch", key, {})
+        return EventStream(self._transport, path, since, timeout, _event, restarts_if_lost=True)
+
+    def lock(
+        self,
+        name: Data,
+        *,
+        ttl: Duration = 15,
+        wait: Duration | None = None,
+        holder: str | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lock:
+        """Returns a lock in a strong bucket, without acquiring it.
+
+        Args:
+            ttl: The time after which the lock of a dead holder expires, from 1 second to 1 day.
+            wait: The longest wait for a held lock. 0 fails at once, and None waits indefinitely.
+            holder: The name that other clients see. Default: the host name and process ID.
+            on_lost: Called in the renewal thread if the lease is lost.
+        """
+        return Lock(self._transport, self.name, name, ttl, wait, holder, on_lost)
+
+    def log(self, name: Data) -> Log:
+        """Returns a log in a strong bucket."""
+        return Log(self._transport, self.name, name, self._options.get("timeout"))
+
+    def _count_once(self, key: Data, operation: Document, query: Document) -> Document:
+        """Applies an operation with increments, using sessions that the gateway lends."""
+        prefer = {"Prefer": "return=representation"} if "increment" in operation else {}
+        path = key_url(self.name, "prepare", key, {})
+        for _ in range(2):
+            prepared = self._transport.request(
+                "POST", path, "atoll.prepared/", operation, is_write=False
+            ).document
+            bucket, counted = prepared["bucket"], prepared["operation"]
+            is_strong = prepared["kind"] == "strong"
+            headers = {**_write_headers(None, None), **({} if is_strong else prefer)}
+            try:
+                response = self._request("POST", key, counted, headers, query, bucket)
+            except BucketNotFoundError as error:  # the bucket may have been created again
+                if error.maybe_applied:
+                    raise
+                continue
+            except AtollError as error:
+                if error.code != _TOO_MANY_SESSIONS or error.maybe_applied:
+                    raise
+                break
+            if not is_strong and not response.headers["Atoll-Prepared"]:
+                self._release_sessions(key, bucket, counted)
+            return response.document
+        # A plain increment needs no session, but cannot be repeated after an unknown outcome.
+        return self._request("POST", key, operation, prefer, query, is_idempotent=False).document
+
+    def _release_sessions(self, key: Data, bucket: str, operation: Document) -> None:
+        """Repeats acknowledged increments until they reach the gateway that prepared them."""
+        path = key_url(bucket, "keys", key, self._select(_QUORUM))
+        body, timeout = only_increments(operation) or {}, min(self._transport.timeout, 1.0)
+        with contextlib.suppress(AtollError):
+            for _ in range(_RELEASE_ATTEMPTS):
+                response = self._transport.request("POST", path, "atoll.", body, timeout=timeout)
+                if response.headers["Atoll-Prepared"]:
+                    return
+
+    def _is_strong(self) -> bool:
+        document = self._transport.request("GET", self._path, "atoll.bucket/").document
+        return bool(document["kind"] == "strong")
+
+    def _select(self, names: Iterable[str]) -> Document:
+        return {name: self._options[name] for name in names if name in self._options}
+
+    def _batch_path(self) -> str:
+        if self._session_tokens is not None:
+            raise InvalidRequestError("a session does not support batches; use the bucket itself")
+        # The gateway rejects a fencing token here. Omitting it would bypass the fence.
+        return with_query(f"{self._path}/many", self._select((*_QUORUM, "ttl", "repair", "token")))
+
+    def _request(
+        self,
+        method: str,
+        key: Data,
+        body: bytes | Document = b"",
+        headers: dict[str, str] | None = None,
+        query: Document | None = None,
+        bucket: str | None = None,
+        is_idempotent: bool = True,
+    ) -> Response:
+        query = {**self._select(_OPTIONS_BY_METHOD[method]), **(query or {})}
+        path, headers = key_url(bucket or self.name, "keys", key, query), dict(headers or {})
+        if self._session_tokens is not None:
+            headers["Atoll-Session"] = self._session_tokens.get(to_bytes(key), "new")
+        schema = {"GET": "get", "PUT": "put", "POST": "change", "DELETE": "del"}[method]
+        response = self._transport.request(
+            method, path, f"atoll.{schema}/", body, headers, is_idempotent=is_idempotent
+        )
+        if self._session_tokens is not None and response.headers["Atoll-Session"]:
+            self._session_tokens[to_bytes(key)] = response.headers["Atoll-Session"]
+        return response
+
+
+def _write_headers(previous: GetResult | None, if_revision: int | None) -> dict[str, str]:
+    headers = {"Idempotency-Key": uuid.uuid4().hex}
+    if previous is not None and previous.revision is None:
+        headers["Atoll-Context"] = previous.context or "none"
+    elif previous is not None and if_revision is None:
+        if_revision = previous.revision
+    if if_revision is not None:
+        headers["If-Match"] = f'"{integer(if_revision)}"'
+    return headers
+
+
+def _value_condition(if_value: Data | None) -> Document:
+    return {} if if_value is None else {"if-value": to_bytes(if_value)}
+
+
+def _collection(keys: Iterable[_Key]) -> Iterable[_Key]:
+    if isinstance(keys, (str, bytes)):
+        raise TypeError("expected a collection of keys, not a single key")
+    return keys
+
+
+def _event(document: Document) -> WatchEvent:
+    value = None if document["deleted"] else from_json(document)
+    return WatchEvent(int(document["revision"]), int(document["after"]), value)

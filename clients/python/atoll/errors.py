@@ -1,0 +1,196 @@
+"""The exceptions of the client, and the classification of the gateway's problem documents."""
+
+from __future__ import annotations
+
+from typing import Any
+
+NOT_APPLIED = "not applied"
+UNKNOWN = "unknown"
+
+
+class AtollError(Exception):
+    """The base class of all errors of the client.
+
+    Attributes:
+        effect: `not applied`, `applied on N` or `unknown`. It covers all attempts of a write.
+        status: The HTTP status, or None if there was no error response.
+        document: The gateway's problem details (RFC 9457), or an empty dictionary.
+        transient: True if the cause may go away without any change by the caller.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        effect: str = NOT_APPLIED,
+        status: int | None = None,
+        document: dict[str, Any] | None = None,
+        transient: bool = False,
+    ) -> None:
+        super().__init__(message)
+        self.effect, self.status, self.transient = effect, status, transient
+        self.document = document or {}
+
+    @property
+    def code(self) -> int | None:
+        """The cluster's numeric error code, if any."""
+        code: int | None = self.document.get("code")
+        return code
+
+    @property
+    def maybe_applied(self) -> bool:
+        """True if the write has taken effect, or may still take effect, despite this error."""
+        return self.effect != NOT_APPLIED
+
+    def __str__(self) -> str:
+        return super().__str__() + (f" (effect: {self.effect})" if self.maybe_applied else "")
+
+
+class ConfigurationError(AtollError, ValueError):
+    """The URL, the token, the CA file or the environment is invalid."""
+
+
+class AtollConnectionError(AtollError, ConnectionError):
+    """The connection to the gateway could not be established or was lost."""
+
+
+class AtollTimeoutError(AtollConnectionError, TimeoutError):
+    """No complete response arrived in time."""
+
+
+class TlsError(AtollConnectionError):
+    """The TLS handshake failed, for example because the certificate is not trusted."""
+
+
+class ProxyError(AtollError):
+    """The response did not come from an Atoll gateway, or was damaged on its way."""
+
+
+class UnavailableError(AtollError):
+    """The gateway or the cluster is overloaded, or too few nodes are reachable."""
+
+
+class InvalidRequestError(AtollError):
+    """The request has an invalid argument."""
+
+
+class TooLargeError(InvalidRequestError):
+    """The value or the request exceeds a size limit."""
+
+
+class WrongKindError(InvalidRequestError):
+    """The method does not apply to the kind of the bucket."""
+
+
+class AuthenticationError(AtollError):
+    """The API token is unknown, expired or revoked."""
+
+
+class PermissionDeniedError(AtollError):
+    """The API token or the gateway's certificate lacks the required right."""
+
+
+class BucketNotFoundError(AtollError):
+    """The bucket does not exist or was dropped."""
+
+
+class ConflictError(AtollError):
+    """The request conflicts with the stored data."""
+
+
+class BucketExistsError(ConflictError):
+    """A bucket with this name and a different definition exists."""
+
+
+class ConditionFailedError(ConflictError):
+    """A condition of a strong write or of a transaction is not met."""
+
+
+class NotANumberError(ConflictError):
+    """The strong key does not contain an integer, or the sum would overflow 64 bits."""
+
+
+class StaleTokenError(ConflictError):
+    """The key has seen a greater fencing token, so the lock has had a later holder."""
+
+
+class SiblingsError(ConflictError):
+    """A single value was requested, but the key has several concurrently written values."""
+
+
+class LockHeldError(ConflictError):
+    """The lock did not become free within the waiting time."""
+
+
+class LockLostError(ConflictError):
+    """The lease of a lock ended before it was released."""
+
+
+class PositionLostError(AtollError):
+    """The revision or log offset is not in the history of the key or log."""
+
+
+class PositionTrimmedError(AtollError):
+    """Log entries after the offset were trimmed before they were read."""
+
+
+class BatchError(AtollError):
+    """Some writes of a batch failed. All writes that `failures` does not list succeeded.
+
+    Attributes:
+        failures: The key and the error of each failed write. Each error has its own `effect`.
+    """
+
+    failures: list[tuple[str | bytes, AtollError]]
+
+
+_BY_TITLE: dict[str, type[AtollError]] = {
+    "bucket dropped": BucketNotFoundError,
+    "bucket exists": BucketExistsError,
+    "lock held": LockHeldError,
+    "lock lost": LockLostError,
+    "maximum cannot decrease": WrongKindError,
+    "no compare-and-set": WrongKindError,
+    "not a number": NotANumberError,
+    "position lost": PositionLostError,
+    "position trimmed": PositionTrimmedError,
+    "token too old": StaleTokenError,
+    "unknown bucket": BucketNotFoundError,
+    "wrong kind": WrongKindError,
+    "wrong value kind": WrongKindError,
+}
+
+_BY_STATUS: dict[int, type[AtollError]] = {
+    400: InvalidRequestError,
+    401: AuthenticationError,
+    403: PermissionDeniedError,
+    409: ConflictError,
+    412: ConditionFailedError,
+    413: TooLargeError,
+    422: InvalidRequestError,
+    **dict.fromkeys((408, 429, 502, 503, 504), UnavailableError),
+}
+
+
+def is_problem(document: Any) -> bool:
+    """Returns true if a JSON value is a problem document of an Atoll gateway."""
+    return (
+        isinstance(document, dict)
+        and str(document.get("type")).startswith("urn:atoll:")
+        and isinstance(document.get("status"), int)
+    )
+
+
+def from_problem(document: dict[str, Any]) -> AtollError:
+    """Converts a problem document of the gateway into the matching exception."""
+    status, title = document["status"], str(document.get("title"))
+    error_type = _BY_TITLE.get(title) or _BY_STATUS.get(status, AtollError)
+    # A problem without an effect is a rejection by the gateway, unless the gateway itself failed.
+    effect = document.get("effect", UNKNOWN if status in (500, 502, 504) else NOT_APPLIED)
+    return error_type(
+        f"{title}: {document.get('detail')}",
+        effect=effect,
+        status=status,
+        document=document,
+        transient=error_type is UnavailableError or title == "transaction aborted",
+    )

@@ -1,0 +1,385 @@
+"""Tests the client against a temporary testnet: python3 -m unittest discover -s tests
+
+Set ATOLL to the path of the `atoll` executable. The default is target/release/atoll.
+ATOLL_CLIENTS sets the number of short-lived clients that increment one counter.
+"""
+
+import itertools
+import json
+import os
+import pickle
+import re
+import subprocess
+import tempfile
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest import mock
+
+from support import Exchange, Server, exit_code, fork
+
+import atoll
+from atoll import Atoll, AtollError, MapUpdate, SiblingsError
+
+ROOT = Path(__file__).resolve().parents[3]
+EXECUTABLE = os.environ.get("ATOLL", str(ROOT / "target/release/atoll"))
+SHORT_LIVED_CLIENTS = int(os.environ.get("ATOLL_CLIENTS", 40))
+
+
+class ClientTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        state_dir = tempfile.TemporaryDirectory()
+        cls.addClassCleanup(state_dir.cleanup)
+        cls.environment = {**os.environ, "ATOLL_HOME": state_dir.name}
+        for name in ("ATOLL_CLUSTER", "ATOLL_TESTNET"):
+            cls.environment.pop(name, None)
+        cls.addClassCleanup(cls.run_atoll, "testnet", "down")
+        cls.run_atoll("testnet", "up", "--nodes", "3", "--base-port", "18000", "--allow-faults")
+        lines = cls.run_atoll("testnet", "env").splitlines()
+        variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
+        for name in ("ATOLL_HTTP", "ATOLL_CURL"):
+            os.environ[name] = variables[name].strip("'")
+        cls.atoll = Atoll.from_environment(timeout=60)  # a busy disk can stall for seconds
+        cls.addClassCleanup(cls.atoll.close)
+        cls.url = os.environ["ATOLL_HTTP"]
+        cls.token = cls.create_token("admin", "--allow", "manage")
+        cls.admin = Atoll(cls.url, cls.token, 60)
+        for kind in ("counter", "set", "flag", "max", "map", "strong"):
+            cls.admin.create_bucket(kind, kind, timeout=10)
+
+    @classmethod
+    def create_token(cls, name: str, *options: str) -> str:
+        return cls.run_atoll("serve", "token", "create", name, *options).strip()
+
+    def through_proxy(self, script) -> tuple[Atoll, Server]:
+        proxy = Server(self, script)
+        return Atoll(proxy.url, self.token, 60), proxy
+
+    def losing_responses(self) -> Atoll:
+        """Returns a client that loses the response to every other request."""
+        losses = itertools.cycle((True, False))
+        return self.through_proxy(lambda ex: ex.forward(self.url, loses_response=next(losses)))[0]
+
+    @classmethod
+    def run_atoll(cls, *arguments: str) -> str:
+        command = [EXECUTABLE, *arguments]
+        result = subprocess.run(command, env=cls.environment, capture_output=True, text=True)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
+
+    def test_binary_keys_round_trip_and_put_resolves_siblings(self) -> None:
+        bucket = self.atoll.bucket("default")
+        for key in ("cart", "..", b"\xff\x00/", "ä b"):
+            self.assertEqual(bucket.get(key).values, [])
+            bucket.put(key, bytes(range(256)))
+            bucket.put(key, "text")
+            self.assertEqual(bucket.get(key).value, b"text")
+        absent = bucket.get("missing")
+        bucket.put("both", "apples", absent)
+        bucket.put("both", "pears", absent)
+        both = bucket.get("both")
+        self.assertEqual(sorted(both.values), [b"apples", b"pears"])
+        with self.assertRaises(SiblingsError):
+            _ = both.value
+        bucket.put("both", b"+".join(sorted(both.values)), both)
+        self.assertEqual(bucket.get("both").value, b"apples+pears")
+        bucket.delete("both")
+        self.assertIsNone(bucket.get("both").value)
+        self.assertIn(b"cart", set(bucket.keys("c")))
+
+    def test_set_supports_add_and_remove_but_rejects_put(self) -> None:
+        tags = self.atoll.bucket("set")
+        tags.add("photo", "sea", b"\xff")
+        tags.remove("photo", "sea")
+        self.assertEqual(tags.members("photo"), {b"\xff"})
+        with self.assertRaises(AtollError) as raised:
+            tags.put("photo", "plain value")
+        self.assertEqual((raised.exception.status, raised.exception.effect), (409, "not applied"))
+
+    def test_strong_put_with_stale_previous_fails(self) -> None:
+        bookings = self.atoll.bucket("strong")
+        free = bookings.get("12A")
+        bookings.put("12A", "ann", free)
+        with self.assertRaises(AtollError) as raised:
+            bookings.put("12A", "ben", free)
+        self.assertEqual((raised.exception.status, bookings.get("12A").value), (412, b"ann"))
+
+    def test_strong_key_is_writable_after_many_writes_and_a_restart(self) -> None:
+        """A strong key retains only 64 operation IDs."""
+        bank = self.atoll.bucket("strong")
+        for number in range(70):
+            bank.put("ann", str(number))
+        self.run_atoll("testnet", "restart", "all")
+        bank.put("ann", "100")
+        bank.increment("ann", 5)
+        self.assertEqual(bank.count("ann"), 105)
+
+    def test_session_reads_its_own_writes(self) -> None:
+        """Without a session, R = W = 1 allows a read from an owner that lacks the write."""
+        bucket = self.atoll.bucket("default", r=1, w=1).session()
+        for number in range(50):
+            bucket.put("own", str(number))
+            self.assertEqual(bucket.get("own").value, str(number).encode())
+
+    def test_increments_count_once_during_a_partition(self) -> None:
+        """Four threads increment a counter while a node is isolated and then reconnected."""
+        counters = self.atoll.bucket("counter", timeout="300ms")
+
+        def increment() -> None:
+            for _ in range(50):
+                counters.increment("visits")
+
+        threads = [threading.Thread(target=increment) for _ in range(4)]
+        for thread in threads:
+            thread.start()
+        self.run_atoll("testnet", "fault", "add", "isolate", "n1")
+        self.run_atoll("testnet", "heal")
+        for thread in threads:
+            thread.join()
+        self.assertEqual(self.atoll.bucket("counter", r="all").count("visits"), 200)
+
+    def test_forked_children_count_every_increment(self) -> None:
+        visits = self.atoll.bucket("counter", r="all")
+        self.assertEqual(visits.increment("forked"), 1)
+        children = [fork(lambda: [visits.increment("forked") for _ in range(10)]) for _ in range(4)]
+        self.assertEqual(list(map(exit_code, children)), [0] * 4)
+        self.assertEqual(visits.count("forked"), 41)
+
+    def test_short_lived_clients_share_a_few_counter_sessions(self) -> None:
+        """Four clients run at a time, behind a proxy that alternates between two gateways."""
+        command = [EXECUTABLE, "serve", "--http", "127.0.0.1:0"]
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        second = subprocess.Popen(command, env=self.environment, **output)
+        self.addCleanup(second.communicate)
+        self.addCleanup(second.kill)
+        urls = (re.search(r"http://[0-9.:]+", line) for line in second.stdout)
+        gateways = itertools.cycle((self.url, next(filter(None, urls))[0]))
+        _, proxy = self.through_proxy(lambda exchange: exchange.forward(next(gateways)))
+
+        def run_client(_number: int) -> None:
+            with Atoll(proxy.url, self.token, 60) as client:
+                client.bucket("counter").increment("cron")
+
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(run_client, range(SHORT_LIVED_CLIENTS)))
+        self.assertEqual(self.atoll.bucket("counter", r="all").count("cron"), SHORT_LIVED_CLIENTS)
+        writes = [json.loads(body) for _, path, body, _ in proxy.requests if "/keys/" in path]
+        sessions = {write["increment"]["session"] for write in writes}
+        self.assertLessEqual(len(sessions), 12 + SHORT_LIVED_CLIENTS // 100)
+
+    def test_counter_without_room_for_a_session_gets_a_plain_increment(self) -> None:
+        def script(exchange: Exchange) -> None:
+            if b"session" not in exchange.body:
+                return exchange.forward(self.url)
+            full = {"type": "urn:atoll:too-many-sessions", "status": 409, "code": 20}
+            exchange.reply(409, json.dumps(full).encode())
+
+        self.assertEqual(self.through_proxy(script)[0].bucket("counter").increment("full", 3), 3)
+
+    def test_writes_apply_once_if_responses_are_lost(self) -> None:
+        client = self.losing_responses()
+        bank = client.bucket("strong")
+        client.bucket("counter").increment("lossy", 5)
+        client.bucket("map").update("lossy", MapUpdate().increment("n", 5).put("name", "Ann"))
+        bank.put("lossy", "1", if_absent=True)
+        self.assertEqual(bank.increment("lossy", 2), 3)
+        self.assertEqual(bank.transaction().increment("lossy", 2).commit()["lossy"].sum, 5)
+        bank.log("lossy-log").append("once")
+        with bank.lock("lossy-lock", wait=0):
+            pass
+        self.assertEqual(client.bucket("counter", r="all").count("lossy"), 5)
+        self.assertEqual(client.bucket("map", r="all").get_map("lossy").count("n"), 5)
+        self.assertEqual([entry.value for entry in bank.log("lossy-log").read()], [b"once"])
+
+    def test_batch_repeats_only_idempotent_writes_after_a_lost_response(self) -> None:
+        losses = []
+        client, _ = self.through_proxy(
+            lambda exchange: exchange.forward(self.url, loses_response=losses and losses.pop())
+        )
+        losses.append(True)
+        client.bucket("set").batch().add("batched", "a").execute()
+        for name in ("counter", "strong"):
+            losses.append(True)
+            with self.assertRaises(atoll.BatchError) as raised:
+                client.bucket(name).batch().increment("batched").execute()
+            [(key, error)] = raised.exception.failures
+            self.assertEqual((key, error.effect), ("batched", "unknown"))
+            self.assertEqual(client.bucket(name).count("batched"), 1)
+
+    def test_batches_are_split_and_report_failed_keys(self) -> None:
+        bucket = self.admin.create_bucket("small", "lww", n=1, value_bytes_max=3, timeout=10)
+        values = {f"k{number}": str(number).encode() for number in range(260)}
+        bucket.with_options(ttl=3600).put_many(values)
+        self.assertEqual({key: one.value for key, one in bucket.get_many(values).items()}, values)
+        with self.assertRaises(atoll.BatchError) as raised, bucket.batch() as batch:
+            batch.put("k0", "old").put("k1", "too long").put("k0", "new").delete("missing")
+        [(key, error)] = raised.exception.failures
+        self.assertEqual((key, type(error)), ("k1", atoll.TooLargeError))
+        bucket.delete_many(["k2"])
+        found = bucket.get_many(["k0", "k2"])
+        self.assertEqual((found["k0"].value, found["k2"].value), (b"new", None))
+
+    def test_delete_removes_only_observed_values(self) -> None:
+        bucket = self.atoll.bucket("default")
+        absent = bucket.get("late")
+        bucket.delete("late")
+        bucket.put("late", "value", ttl=3600)
+        bucket.delete("late", absent)
+        self.assertEqual(bucket.get("late").value, b"value")
+
+    def test_flags_maxima_and_nested_maps_round_trip(self) -> None:
+        flags, scores, profiles = map(self.atoll.bucket, ("flag", "max", "map"))
+        flags.disable("dark")
+        flags.enable("dark")
+        self.assertEqual((flags.is_enabled("dark"), flags.is_enabled("other")), (True, False))
+        scores.raise_to("ann", 2**60)
+        scores.raise_to("ann", 17)
+        self.assertEqual((scores.maximum("ann"), scores.maximum("ben")), (2**60, None))
+        inner = MapUpdate().increment("visits", 10).enable("on").raise_to("best", 7)
+        update = MapUpdate().increment("visits").add("tags", b"\xff").update("inner", inner)
+        profiles.update("ann", update.put("name", "Ann"))
+        profiles.update("ann", update)
+        ann = profiles.get_map("ann")
+        self.assertEqual((ann.count("visits"), ann.get("name").value), (2, b"Ann"))
+        nested = ann.get_map("inner")
+        self.assertEqual((nested.count("visits"), nested.maximum("best")), (20, 7))
+        self.assertEqual((nested.is_enabled("on"), ann.members("tags")), (True, {b"\xff"}))
+        profiles.update("ann", MapUpdate().drop("tags", "set"))
+        self.assertNotIn((b"tags", "set"), profiles.get_map("ann").fields)
+
+    def test_methods_for_another_kind_raise_wrong_kind_error(self) -> None:
+        methods = {
+            "default strong": [lambda b: b.get("k"), lambda b: b.put("k", "1")],
+            "counter strong": [lambda b: b.count("k"), lambda b: b.increment("k")],
+            "set": [lambda b: b.members("k"), lambda b: b.add("k", "a")],
+            "flag": [lambda b: b.is_enabled("k"), lambda b: b.enable("k")],
+            "max": [lambda b: b.maximum("k"), lambda b: b.raise_to("k", 1)],
+            "map": [lambda b: b.get_map("k"), lambda b: b.update("k", MapUpdate().increment("n"))],
+            "strong": [
+                lambda b: b.put("k", "v", if_absent=True),
+                lambda b: b.transaction().delete("k").commit(),
+                lambda b: next(b.watch("k")),
+                lambda b: b.lock("k").acquire(),
+                lambda b: b.log("k").append("v"),
+            ],
+        }
+        for name in ("default", "counter", "set", "flag", "max", "map", "strong"):
+            for suitable, calls in methods.items():
+                for index, call in enumerate(calls if name not in suitable.split() else []):
+                    with self.subTest(bucket=name, suitable=suitable, index=index):
+                        self.assertRaises(atoll.WrongKindError, call, self.atoll.bucket(name))
+
+    def test_transaction_changes_all_keys_or_none(self) -> None:
+        bank = self.atoll.bucket("strong")
+        bank.put("payer", "100")
+        with bank.transaction() as transaction:
+            transaction.increment("payer", -70, if_at_least=70).put("payee", "x", if_absent=True)
+        self.assertEqual(transaction.results["payer"].sum, 30)
+        with self.assertRaises(atoll.ConditionFailedError), bank.transaction() as transaction:
+            transaction.delete("payee").check("payer", if_at_least=70)
+        with self.assertRaises(ZeroDivisionError), bank.transaction() as transaction:
+            transaction.delete("payee").put("payer", str(1 // 0))
+        self.assertEqual((bank.count("payer"), bank.get("payee").value), (30, b"x"))
+        self.assertRaises(atoll.NotANumberError, bank.count, "payee")
+
+    def test_watch_resumes_after_each_disconnection(self) -> None:
+        bank = self.atoll.bucket("strong")
+        client, proxy = self.through_proxy(lambda exchange: exchange.forward(self.url))
+        with client.bucket("strong").watch("color", timeout=60) as events:
+            self.assertIsNone(next(events).value)
+            for value in (b"red", b"\xff", b""):
+                revision = bank.put("color", value)
+                event = next(events)
+                self.assertEqual((event.revision, event.value), (revision, value))
+        self.assertEqual((len(proxy.requests), list(events)), (4, []))
+        self.assertRaises(atoll.AtollTimeoutError, next, bank.watch("color", revision, timeout=0.1))
+        idle = bank.watch("color", revision)
+        threading.Timer(0.1, idle.close).start()
+        self.assertEqual(list(idle), [])
+
+    def test_log_is_read_followed_and_trimmed(self) -> None:
+        log = self.atoll.bucket("strong").log("orders")
+        entries = [atoll.LogEntry(log.append(value), value) for value in (b"a", b"\xff", b"c")]
+        self.assertEqual(list(log.read()), entries)
+        client, _ = self.through_proxy(lambda exchange: exchange.forward(self.url))
+        with client.bucket("strong").log("orders").follow(entries[0].offset, timeout=60) as stream:
+            self.assertEqual([next(stream), next(stream)], entries[1:])
+        log.trim(entries[2].offset)
+        self.assertEqual(list(log.read()), entries[2:])
+        self.assertRaises(atoll.PositionTrimmedError, list, log.read(entries[0].offset))
+        self.assertRaises(atoll.PositionLostError, next, log.follow(1000))
+
+    def test_lock_excludes_threads_and_fences_earlier_holders(self) -> None:
+        bank = self.atoll.bucket("strong")
+        lock = bank.lock("mutex", holder="me")
+
+        def add_one(_number: int) -> int:
+            with lock as lease:
+                fenced = bank.with_options(token=lease.token)
+                fenced.put("guarded", str(fenced.count("guarded") + 1))
+                return lease.token
+
+        with mock.patch("atoll.locks._POLL_SECONDS", 0.05), ThreadPoolExecutor(3) as threads:
+            tokens = list(threads.map(add_one, range(6)))
+        self.assertEqual((bank.count("guarded"), len(set(tokens)), lock.holder()), (6, 6, None))
+        stale = bank.with_options(token=min(tokens))
+        self.assertRaises(atoll.StaleTokenError, stale.put, "guarded", "0")
+
+    def test_forked_child_neither_holds_nor_releases_the_lock(self) -> None:
+        lock = self.atoll.bucket("strong").lock("inherited", wait=0, holder="parent")
+
+        def child() -> None:
+            self.assertRaises(atoll.LockLostError, lease.check)
+            lock.__exit__(None)
+            self.assertRaises(atoll.LockHeldError, lock.acquire)
+
+        with lock as lease:
+            self.assertEqual((exit_code(fork(child)), lock.holder()), (0, "parent"))
+            self.assertRaises(atoll.LockHeldError, pickle.loads(pickle.dumps(lock)).acquire)
+            self.assertRaises(RuntimeError, lock.acquire)
+
+    def test_lease_is_renewed_and_its_loss_is_reported(self) -> None:
+        renewed, lost = threading.Event(), threading.Event()
+
+        def script(exchange: Exchange) -> None:
+            if renewed.is_set():
+                return exchange.hang_up()
+            exchange.forward(self.url)
+            if exchange.command == "PUT":
+                renewed.set()
+
+        bank = self.through_proxy(script)[0].bucket("strong")
+        with self.assertRaises(atoll.LockLostError):
+            with bank.lock("cut", ttl=2, on_lost=lost.set) as lease:
+                self.assertTrue(renewed.wait(60) and lease.wait_lost(60) and lost.wait(60))
+
+    def test_bucket_is_created_altered_dropped_and_created_again(self) -> None:
+        self.assertRaises(atoll.PermissionDeniedError, self.atoll.create_bucket, "shop a", "set")
+        token = self.create_token("shop", "--allow", "manage", "--buckets", "shop*")
+        shop = Atoll(self.url, token, 60)
+        self.assertRaises(atoll.PermissionDeniedError, shop.drop_bucket, "set")
+        self.assertRaises(atoll.PermissionDeniedError, shop.alter_bucket, "set", w=1)
+        foreign = f"/v1/buckets/shop@{self.admin.bucket_info('set').id}"
+        self.assertRaises(atoll.BucketNotFoundError, shop.request, "DELETE", foreign)
+        for _ in range(2):
+            hits = shop.create_bucket("shop a", "counter", n=2, w="all", strict=True)
+        self.assertRaises(atoll.BucketExistsError, shop.create_bucket, "shop a", "set")
+        self.assertRaises(atoll.InvalidRequestError, shop.alter_bucket, "shop a", ttl=60)
+        self.assertRaises(atoll.InvalidRequestError, shop.alter_bucket, "shop a", n=3, w=1)
+        self.assertTrue(shop.alter_bucket("shop a", w=None, timeout=10).changed)
+        [info] = shop.buckets()
+        self.assertEqual((info.n, info.properties), (2, {"sloppy": "false", "timeout": "10s"}))
+        self.assertRaises(atoll.InvalidRequestError, shop.request, "DELETE", "/v1/buckets/shop%20a")
+        self.assertEqual(hits.increment("k", 5), 5)
+        # The gateway does not learn of these changes until a request fails.
+        self.run_atoll("bucket", "drop", "shop a", "--yes")
+        self.run_atoll("bucket", "create", "shop a", "--kind", "counter", "--timeout", "10s")
+        self.assertEqual(hits.increment("k"), 1)
+        self.losing_responses().drop_bucket("shop a")
+        self.assertRaises(atoll.BucketNotFoundError, hits.count, "k")
+
+
+if __name__ == "__main__":
+    unittest.main()

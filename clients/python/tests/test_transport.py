@@ -1,0 +1,213 @@
+"""Tests of errors, retries and connections against scripted servers, without a cluster."""
+
+from __future__ import annotations
+
+import base64
+import copy
+import json
+import os
+import pickle
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import tempfile
+import threading
+import unittest
+import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+from support import Exchange, Server, exit_code, fork
+
+import atoll
+from atoll import Atoll
+
+HTML, JSON = {"Content-Type": "text/html"}, {"Content-Type": "application/json"}
+
+
+def echo_document(exchange: Exchange) -> bytes:
+    """Returns the response to a read in which the value is the key."""
+    key64 = urllib.parse.parse_qs(urllib.parse.urlsplit(exchange.path).query)["key64"][0]
+    value = {"base64": base64.b64encode(base64.urlsafe_b64decode(key64 + "==")).decode()}
+    return json.dumps({"schema": "atoll.get/v1", "kind": "register", "values": [value]}).encode()
+
+
+def echo(exchange: Exchange) -> None:
+    exchange.reply(200, echo_document(exchange), JSON)
+
+
+def problem(exchange: Exchange, status: int, title: str, **fields: object) -> None:
+    document = {"type": "urn:atoll:test", "status": status, "title": title, **fields}
+    exchange.reply(status, json.dumps(document).encode())
+
+
+class ErrorTest(unittest.TestCase):
+    def test_responses_of_a_proxy_raise_proxy_error_with_the_effect(self) -> None:
+        for status, body, headers, effect in [
+            (502, b"<h1>Bad Gateway</h1>", HTML, "unknown"),
+            (504, b"", {}, "unknown"),
+            (500, b"[1]", JSON, "unknown"),
+            (413, b"<h1>Too Large</h1>", HTML, "not applied"),
+            (404, b"<h1>Not Found</h1>", HTML, "not applied"),
+            (404, b'{"title": "no value", "status": 404, "code": 23}', JSON, "not applied"),
+            (302, b"", {"Location": "/login"}, "unknown"),
+            (200, b"<h1>Please log in</h1>", HTML, "unknown"),
+            (200, b'{"ok": true}', JSON, "unknown"),
+            (200, b'{"schema": "atoll.', JSON, "unknown"),
+            (200, b"", {}, "unknown"),
+        ]:
+            with self.subTest(status=status, body=body):
+                server = Server(self, lambda exchange: exchange.reply(status, body, headers))
+                bucket = Atoll(server.url, "token", 60).bucket("b")
+                with mock.patch("atoll._transport.Backoff.sleep", return_value=False):
+                    for call, expected in [
+                        (lambda: bucket.get("k"), "not applied"),
+                        (lambda: bucket.get_many(["k"]), "not applied"),
+                        (lambda: bucket.increment("k"), "not applied"),
+                        (lambda: next(bucket.keys()), "not applied"),
+                        (lambda: bucket.put("k", "v"), effect),
+                        (lambda: bucket.delete("k"), effect),
+                    ]:
+                        with self.assertRaises(atoll.ProxyError) as raised:
+                            call()
+                        error = raised.exception
+                        self.assertEqual((error.status, error.effect), (status, expected))
+
+    def test_retries_keep_the_operation_id_and_remember_an_unknown_effect(self) -> None:
+        ids = []
+        steps = [
+            lambda exchange: problem(exchange, 503, "busy"),
+            lambda cut: (cut.reply(200, b"{", {"Content-Length": "9"}), cut.hang_up()),
+            lambda exchange: exchange.reply(502, b"<h1>Bad Gateway</h1>", HTML),
+            lambda exchange: problem(exchange, 401, "unknown token"),
+        ]
+
+        def script(exchange: Exchange) -> None:
+            ids.append(exchange.headers["Idempotency-Key"])
+            steps.pop(0)(exchange)
+
+        with self.assertRaises(atoll.AuthenticationError) as raised:
+            Atoll(Server(self, script).url, "token", 60).bucket("b").put("k", "v")
+        self.assertEqual((raised.exception.effect, len(ids), len(set(ids))), ("unknown", 4, 1))
+
+    def test_raw_write_without_an_operation_id_is_not_repeated(self) -> None:
+        server = Server(self, Exchange.hang_up)
+        with self.assertRaises(atoll.AtollConnectionError) as raised:
+            Atoll(server.url, "token", 60).request("POST", "/v1/x", {}, b'{"increment": 1}')
+        self.assertEqual((raised.exception.maybe_applied, len(server.requests)), (True, 1))
+
+    def test_refused_connection_means_not_applied_and_the_error_can_be_pickled(self) -> None:
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            client = Atoll(f"http://127.0.0.1:{unused.getsockname()[1]}", "token", 0.1)
+            with self.assertRaises(atoll.AtollConnectionError) as raised:
+                client.bucket("b").put("k", "v")
+        error = pickle.loads(pickle.dumps(raised.exception))
+        self.assertIsInstance(error, ConnectionError)
+        self.assertEqual((error.effect, error.transient), ("not applied", True))
+        self.assertEqual(str(error), str(raised.exception))
+
+    def test_endless_response_times_out(self) -> None:
+        def drip(exchange: Exchange) -> None:
+            exchange.reply(200, b"", {"Content-Length": str(10**7)})
+            while not threading.Event().wait(0.01):
+                exchange.wfile.write(b" ")
+
+        with self.assertRaises(atoll.AtollTimeoutError):
+            Atoll(Server(self, drip).url, "token", 0.2).bucket("b").get("k")
+
+    def test_invalid_arguments_are_rejected_before_sending(self) -> None:
+        for url, token in [("localhost:1", "t"), ("http://h:x", "t"), ("http://h", "a\r\nb: c")]:
+            self.assertRaises(atoll.ConfigurationError, Atoll, url, token)
+        with mock.patch.dict(os.environ, clear=True):
+            self.assertRaises(atoll.ConfigurationError, Atoll.from_environment)
+        client = Atoll("http://127.0.0.1:1", "token")
+        self.assertRaises(TypeError, client.bucket, "b", stric=True)
+        self.assertRaises(TypeError, client.bucket("b").put, "k", 5)
+        self.assertRaises(TypeError, client.bucket("b").increment, "k", 1.5)
+        self.assertRaises(TypeError, client.bucket("b").delete_many, "key")
+        self.assertRaises(ValueError, client.request, "GET", "/", {"A": "b\r\nC: d"})
+
+    @unittest.skipUnless(shutil.which("openssl"), "needs openssl")
+    def test_untrusted_certificate_raises_tls_error(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            command = (
+                "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key "
+                "-out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+            )
+            subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(f"{directory}/cert", f"{directory}/key")
+            server = Server(self, echo, tls)
+            self.assertRaises(atoll.TlsError, Atoll(server.url, "token").bucket("b").get, "k")
+            bucket = Atoll(server.url, "token", tls=f"{directory}/cert").bucket("b")
+        self.assertEqual(bucket.get("a").value, b"a")
+        self.assertEqual(exit_code(fork(lambda: bucket.get("child"))), 0)
+        self.assertEqual(bucket.get("b").value, b"b")
+        self.assertEqual(server.requests[0][3], server.requests[2][3], "the connection is reused")
+
+
+class ConnectionTest(unittest.TestCase):
+    def test_threads_get_their_own_responses_from_a_bounded_pool(self) -> None:
+        server = Server(self, echo)
+        bucket = Atoll(f"{server.url}/atoll/", "token", 60, max_connections=3).bucket("b")
+        keys = [str(number).encode() for number in range(200)]
+        with ThreadPoolExecutor(20) as threads:
+            self.assertEqual(list(threads.map(lambda key: bucket.get(key).value, keys)), keys)
+        self.assertLessEqual(len({address for *_, address in server.requests}), 3)
+        self.assertTrue(server.requests[0][1].startswith("/atoll/v1/buckets/b/keys/"))
+
+    def test_connection_closed_while_idle_is_not_used_for_a_write(self) -> None:
+        closed = threading.Event()
+        server = Server(self, lambda ex: (ex.reply(200, b"ok"), ex.hang_up(), closed.set()))
+        client = Atoll(server.url, "token")
+        client.request("GET", "/")
+        closed.wait()
+        self.assertEqual(client.request("POST", "/")[1], b"ok")
+
+    def test_interrupted_response_is_not_delivered_to_the_next_request(self) -> None:
+        for interruption in (KeyboardInterrupt, TimeoutError):
+            interrupted = threading.Event()
+
+            def interrupt(*_arguments: object) -> None:
+                if not interrupted.is_set():
+                    interrupted.set()
+                    raise interruption
+
+            def script(exchange: Exchange) -> None:
+                while not interrupted.wait(0.05):
+                    signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+                echo(exchange)
+
+            self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, interrupt))
+            bucket = Atoll(Server(self, script).url, "token", max_connections=1).bucket("b")
+            self.assertRaises(interruption, bucket.get, "first")
+            self.assertEqual(bucket.get("second").value, b"second")
+
+    def test_child_and_copies_work_while_another_thread_occupies_the_pool(self) -> None:
+        arrived, proceed = threading.Event(), threading.Event()
+
+        def script(exchange: Exchange) -> None:
+            if not arrived.is_set():
+                arrived.set()
+                proceed.wait()
+            echo(exchange)
+
+        bucket = Atoll(Server(self, script).url, "token", 60, max_connections=1).bucket("b")
+        with ThreadPoolExecutor(1) as threads:
+            slow = threads.submit(bucket.get, "slow")
+            arrived.wait()
+            try:
+                child = fork(lambda: self.assertEqual(bucket.get("child").value, b"child"))
+                self.assertEqual(exit_code(child), 0)
+                for other in (copy.deepcopy(bucket), pickle.loads(pickle.dumps(bucket))):
+                    self.assertEqual(other.get("copy").value, b"copy")
+            finally:
+                proceed.set()
+            self.assertEqual(slow.result().value, b"slow")
+
+
+if __name__ == "__main__":
+    unittest.main()
