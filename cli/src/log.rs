@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use atoll_client::{Client, Log, LogEntry, Options, RequestError};
-use atoll_output::reading::bytes_fields;
+use atoll_output::{options::parse_operation, reading::bytes_fields};
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{Args, Subcommand};
 
@@ -35,6 +35,10 @@ pub enum LogCommand {
         selector: LogSelector,
         /// Entry to append, or - to read it from stdin
         value: String,
+        /// Operation ID for idempotent retries, up to 32 hex digits. Attempts with the same ID
+        /// append one entry
+        #[arg(long, value_name = "HEX", value_parser = parse_operation)]
+        operation: Option<u128>,
     },
     /// Print the existing entries
     Read {
@@ -96,7 +100,9 @@ pub async fn run(
     | LogCommand::Trim { selector, .. }) = &command;
     let log = open(&client, selector).await?;
     let result = match &command {
-        LogCommand::Append { value, .. } => append(&log, value, format).await,
+        LogCommand::Append { value, operation, .. } => {
+            append(&log, value, *operation, format).await
+        }
         LogCommand::Read { range, .. } => read(&log, range, format).await,
         LogCommand::Follow { range, .. } => follow(&log, range, format).await,
         LogCommand::Trim { before, .. } => log
@@ -117,7 +123,12 @@ async fn open<'a>(client: &'a Client, selector: &LogSelector) -> CliResult<Log<'
     }
 }
 
-async fn append(log: &Log<'_>, value: &str, format: OutputFormat) -> CliResult<()> {
+async fn append(
+    log: &Log<'_>,
+    value: &str,
+    operation: Option<u128>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let mut bytes = Vec::new();
     match value {
         "-" => {
@@ -128,7 +139,10 @@ async fn append(log: &Log<'_>, value: &str, format: OutputFormat) -> CliResult<(
         }
         value => bytes.extend_from_slice(value.as_bytes()),
     }
-    let appended = log.append(bytes).await;
+    let appended = match operation {
+        Some(operation_id) => log.append_once(bytes, operation_id).await,
+        None => log.append(bytes).await,
+    };
     let number = appended.map_err(|error| receipt::failure(RequestClass::StrongWrite, &error))?;
     let document = object! { schema: "atoll.log-append/v1", number };
     output::print_result(format, &document, number, format!("appended as entry {number}"));
@@ -141,10 +155,6 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
     let last = log.read(after, 0).await.map_err(strong_read_error)?.last;
     while remaining > 0 && after < last && stdio::is_open() {
         let page = log.read(after, page_size(remaining)).await.map_err(strong_read_error)?;
-        if page.entries.is_empty() && page.after < last {
-            // a writer has reserved a number and may have crashed
-            log.wait_or_skip(&page).await.map_err(strong_read_error)?;
-        }
         page.entries.iter().for_each(|entry| show(entry, format));
         (after, remaining) = (page.after, remaining - page.entries.len() as u64);
     }

@@ -1,12 +1,12 @@
 //! `atoll watch`: streams the changes of strong keys.
 
-use std::process::Stdio;
+use std::{future::pending, process::Stdio};
 
 use atoll_client::{Options, ReadReply, ReadValue, Watch};
 use atoll_output::key;
 use clap::Args as ClapArgs;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::{io::AsyncWriteExt as _, process::Command};
+use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
 use crate::{
     exit::{CliError, CliResult, Exit},
@@ -16,6 +16,7 @@ use crate::{
     receipt::{self, RequestClass},
     request::connect,
     shell, stdio,
+    supervisor::Supervisor,
 };
 
 /// Watch strong keys for changes.
@@ -29,11 +30,13 @@ Examples:
   atoll watch colour --bucket settings                       run until Ctrl-C
   atoll watch colour size --bucket settings -o json          print one JSON line per change
   atoll watch colour --bucket settings --since 1042          start after revision 1042
+  atoll watch a b --bucket settings --since a=7 --since b=9  resume several keys
   atoll watch colour --bucket settings --exec 'cat > colour.txt; ./reload'
   atoll watch go --bucket settings --since 0 --count 1       wait for the key's first value
 
 The --exec command receives the value on stdin, and ATOLL_KEY, ATOLL_REVISION and ATOLL_DELETED
-(1 or 0) in its environment. The next change is processed after the command exits.")]
+(1 or 0) in its environment. The next change is processed when the command's whole process group has
+exited. A signal is forwarded to that group and ends the watch, with exit code 128 + N.")]
 pub struct WatchKeysArgs {
     /// Keys to watch, at most 100
     #[arg(required = true, num_args = 1..=100, value_name = "KEY")]
@@ -43,10 +46,11 @@ pub struct WatchKeysArgs {
     #[arg(long, value_name = "NAME")]
     bucket: String,
 
-    /// Start after this revision; 0 starts with the first value. Revisions are per key, and the
-    /// command exits with 15 if the key has not reached this one
-    #[arg(long, value_name = "REVISION")]
-    since: Option<u64>,
+    /// Resume a key after this revision; may be repeated. Revisions are per key, so with several
+    /// keys, name the key; 0 waits for a first value. Exits with 15 if the key has not reached the
+    /// revision [default: print the current value first]
+    #[arg(long, value_name = "[KEY=]REVISION", value_parser = parse_since)]
+    since: Vec<(Option<ByteName>, u64)>,
 
     /// Stop after N values
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -63,12 +67,7 @@ pub async fn run(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    if args.keys.len() > 1 && args.since.is_some_and(|revision| revision > 0) {
-        return Err(CliError::refused(
-            "--since takes a revision of one key, but several keys were given",
-        )
-        .hint("run one watch per key, or omit --since to get the current values first"));
-    }
+    let positions = start_positions(&args.keys, &args.since)?;
     let client = connect(cluster).await?;
     let options = Options { bucket: Some(args.bucket), ..Options::default() };
     let read_error = |error| receipt::failure(RequestClass::StrongRead, &error);
@@ -81,8 +80,13 @@ pub async fn run(
     let mut pending_watches: FuturesUnordered<_> = args
         .keys
         .iter()
-        .map(|key| next_update(key, client.watch(key.as_bytes(), args.since, &options), true))
+        .zip(positions)
+        .map(|(key, since)| next_update(key, client.watch(key.as_bytes(), since, &options), true))
         .collect();
+    let mut exec = match &args.exec {
+        Some(command) => Some((command, Supervisor::install()?.exit_on_signal_between_jobs()?)),
+        None => None,
+    };
     let mut remaining = args.count;
     loop {
         let update = tokio::select! { biased;
@@ -97,8 +101,10 @@ pub async fn run(
                 }
                 show(key, read_reply, format);
                 // do not run the command for a key that was never written
-                if let Some(command) = args.exec.as_ref().filter(|_| revisions(read_reply).0 > 0) {
-                    execute(command, cluster, key, read_reply).await?;
+                if let Some((command, supervisor)) = &mut exec
+                    && revisions(read_reply).0 > 0
+                {
+                    execute(supervisor, command, cluster, key, read_reply).await?;
                 }
                 remaining = remaining.map(|remaining| remaining - 1);
             }
@@ -123,6 +129,38 @@ pub async fn run(
     drop(pending_watches);
     client.close().await;
     Ok(())
+}
+
+fn parse_since(text: &str) -> Result<(Option<ByteName>, u64), String> {
+    let (key, revision) = text.rsplit_once('=').map_or((None, text), |(key, at)| (Some(key), at));
+    let key = key.map(|key| ByteName::parse(key.as_bytes())).transpose()?;
+    Ok((key, revision.parse().map_err(|_| format!("`{revision}` is not a revision number"))?))
+}
+
+/// Returns the revision after which each key is watched, or `None` to print its current value.
+fn start_positions(
+    keys: &[ByteName],
+    since: &[(Option<ByteName>, u64)],
+) -> CliResult<Vec<Option<u64>>> {
+    for (index, (key, _)) in since.iter().enumerate() {
+        if let Some(key) = key.as_ref().filter(|key| !keys.contains(key)) {
+            return Err(CliError::refused(format!("--since names `{key}`, which is not watched")));
+        }
+        if since[..index].iter().any(|(earlier, _)| earlier == key) {
+            return Err(CliError::refused("--since gives two revisions for the same key")
+                .hint("pass --since KEY=REVISION once for each key"));
+        }
+    }
+    let find = |key| since.iter().find(|(named, _)| named.as_ref() == key).map(|(_, at)| *at);
+    let mut unnamed = find(None);
+    // A later change of another key may have a lower revision, and would be missed.
+    if unnamed.take_if(|revision| *revision > 0 && keys.len() > 1).is_some() {
+        output::warn(
+            "one revision cannot resume several keys, so their current values are printed first; \
+             pass --since KEY=REVISION for each key to avoid that",
+        );
+    }
+    Ok(keys.iter().map(|key| find(Some(key)).or(unnamed)).collect())
 }
 
 /// Waits for the next state of a key, and returns it with the arguments for the next call.
@@ -160,31 +198,40 @@ fn revisions(read_reply: &ReadReply) -> (u64, u64) {
         .map_or((0, 0), |consensus| (consensus.revision, consensus.previous_revision.unwrap_or(0)))
 }
 
+/// Runs the command for one value, until its whole process group has exited.
 async fn execute(
+    supervisor: &mut Supervisor,
     command: &str,
     cluster: Option<&str>,
     key: &ByteName,
     read_reply: &ReadReply,
 ) -> CliResult<()> {
     let ReadValue::Strong { revision, value } = &read_reply.value else { return Ok(()) };
-    let failed = |error| CliError::new(Exit::Other, format!("cannot run `{command}`: {error}"));
-    let mut child = Command::new("sh")
-        .args(["-c", command])
-        .envs(shell::child_env(cluster))
-        .env("ATOLL_KEY", key.to_string())
-        .env("ATOLL_REVISION", revision.to_string())
-        .env("ATOLL_DELETED", if value.is_none() { "1" } else { "0" })
-        .stdin(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    let mut input = child.stdin.take().expect("stdin is piped");
-    // the command does not have to read its input
-    let _ = input.write_all(value.as_deref().unwrap_or_default()).await;
-    drop(input);
-    let status = child.wait().await.map_err(failed)?;
-    if !status.success() {
+    let mut job = supervisor.start(&["sh", "-c", command], |command| {
+        command
+            .envs(shell::child_env(cluster))
+            .env("ATOLL_KEY", key.to_string())
+            .env("ATOLL_REVISION", revision.to_string())
+            .env("ATOLL_DELETED", if value.is_none() { "1" } else { "0" })
+            .stdin(Stdio::piped())
+    })?;
+    let input = ChildStdin::from_std(job.stdin.take().expect("stdin is piped"));
+    let mut input =
+        input.map_err(|error| CliError::new(Exit::Other, format!("cannot use a pipe: {error}")))?;
+    let write = async move {
+        // the command does not have to read its input
+        let _ = input.write_all(value.as_deref().unwrap_or_default()).await;
+        drop(input);
+        pending().await
+    };
+    let code = tokio::select! {
+        code = job.run_to_end() => code,
+        never = write => never,
+    };
+    supervisor.exit_if_interrupted();
+    if code != 0 {
         output::warn(format_args!(
-            "`{command}` failed ({status}); it will run again for the next value"
+            "`{command}` failed with exit code {code}; it will run again for the next value"
         ));
     }
     Ok(())

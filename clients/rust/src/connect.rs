@@ -17,7 +17,8 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     ConnectCause, ConnectError, Profile, buckets::BucketCache, in_flight::InFlight,
-    retries::RetryBudget, seeds::SeedUpdater, strong::step_of, throttle::Throttle,
+    log::AppendGroups, retries::RetryBudget, seeds::SeedUpdater, strong::step_of,
+    throttle::Throttle,
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
@@ -37,6 +38,7 @@ pub struct Client {
     pub(crate) retries: RetryBudget,
     pub(crate) throttle: Throttle,
     pub(crate) buckets: BucketCache,
+    pub(crate) append_groups: AppendGroups,
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
     /// The task that reloads the certificate. Dropping the set ends it.
@@ -126,6 +128,7 @@ impl Client {
                         retries: RetryBudget::default(),
                         throttle: Throttle::default(),
                         buckets,
+                        append_groups: AppendGroups::default(),
                         strong_context: Mutex::default(),
                         renewal: Mutex::new(renewal),
                     };

@@ -1,13 +1,16 @@
 //! Totally ordered, append-only logs with resumable readers.
 //!
-//! A log is built from strong keys. Allocated offsets and written entries are never rolled back, so
-//! all readers see the same entries at the same offsets.
+//! A log is built from strong keys. Writers decide every offset (`log/append.rs`) before the *high
+//! watermark* passes it, and readers stop at that watermark, as in Kafka. All readers therefore see
+//! the same entries at the same offsets, and they never write or wait for a writer.
 //!
 //! ```text
 //!   NAME/last     the last offset that was allocated
+//!   NAME/high     the high watermark, negated
 //!   NAME/first    the offset before which entries were trimmed
 //!   NAME/gaps     ranges of offsets that were skipped, one `FROM TO` per line
 //!   NAME/12       an entry; deleted if it was trimmed or its writer never wrote it
+//!   NAME/op-ID    the offset that the append with this operation ID has written
 //! ```
 //!
 //! An offset is never used for two entries. After an event that may have lost entries, the
@@ -15,26 +18,26 @@
 //! finds `NAME/last` below that minimum, moves it above, and records the gap. A reader whose
 //! position is inside a gap has seen entries that are lost, and gets [`ErrorCode::PositionLost`].
 
-use std::{fmt::Display, ops::RangeInclusive, time::Duration};
+use std::{fmt::Display, ops::RangeInclusive};
 
-use atoll_antientropy::{Increment, Operation};
 use bytes::Bytes;
-use tokio::time::timeout;
 
+pub(crate) use self::append::AppendGroups;
 use self::layout::{Gap, Layout};
-use crate::{
-    ChangeCondition, Client, ErrorCode, Options, ReadReply, ReadValue, RequestError,
-    bucket::MinRevision, strong::step_of,
-};
+use crate::{Client, ErrorCode, Options, ReadReply, ReadValue, RequestError};
 
+mod append;
 mod layout;
 
-/// The time that readers wait for entries whose offsets were allocated. After that they skip the
-/// entries, and the writers allocate new offsets.
-const MISSING_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The number of entries that are read or deleted in one batch.
+/// The number of entries that are checked or deleted in one batch.
 const BATCH_SIZE: u64 = 100;
+
+/// The total size of the values after which a page ends.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The minimum and maximum number of entries that a reader requests at once. It requests the
+/// minimum until it has seen small entries, which bounds its memory.
+const READ_BATCH_SIZES: (usize, usize) = (4, 32);
 
 /// A handle to a log; see [`Client::log`].
 pub struct Log<'a> {
@@ -60,8 +63,8 @@ pub struct LogPage {
     /// The position from which to continue reading. Every entry up to this offset was returned or
     /// permanently skipped.
     pub after: u64,
-    /// The last allocated offset. If it exceeds `after`, more entries exist or are about to be
-    /// written.
+    /// The high watermark: the last offset that can be read. If it exceeds `after`, the log
+    /// continues after this page.
     pub last: u64,
 }
 
@@ -84,90 +87,13 @@ impl Client {
     /// # }
     /// ```
     pub fn log(&self, name: &str, options: &Options) -> Log<'_> {
-        Log { client: self, name: name.to_owned(), options: options.clone() }
+        // An append makes several writes, which cannot share an operation ID or a condition.
+        let options = Options { operation: None, only_if: Default::default(), ..options.clone() };
+        Log { client: self, name: name.to_owned(), options }
     }
 }
 
 impl Log<'_> {
-    /// Appends an entry and returns its offset.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. If the error's effect is unknown, the entry may have been appended or
-    /// may still appear.
-    pub async fn append(&self, value: impl Into<Bytes>) -> Result<u64, RequestError> {
-        let value = value.into();
-        loop {
-            let next = Operation::Increment(Increment::Once(1));
-            let options = self.only_if(ChangeCondition::AtLeastMinRevision);
-            let allocated = match self.client.change(&self.key("last"), &next, None, &options).await
-            {
-                Err(error) if error.revision().is_some() => {
-                    self.skip_to_min_revision().await?;
-                    continue;
-                }
-                allocated => allocated?,
-            };
-            let sum = allocated.receipt.consensus.and_then(|consensus| consensus.sum);
-            let offset =
-                sum.and_then(|sum| u64::try_from(sum).ok()).ok_or_else(invalid_log_error)?;
-            let options = self.only_if(ChangeCondition::UnusedSince(offset));
-            match self.client.put(&self.key(offset), value.clone(), None, &options).await {
-                Ok(_) => return Ok(offset),
-                // The minimum revision was raised after the offset was allocated.
-                Err(error) if error.revision() == Some(0) => self.seal_offset(offset).await?,
-                // This writer was so slow that readers have skipped the offset.
-                Err(error) if error.revision().is_some() => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Moves `NAME/last` above the minimum revision and records the gap, unless another writer
-    /// does.
-    async fn skip_to_min_revision(&self) -> Result<(), RequestError> {
-        // The rejected increment took a step above the minimum revision, and this read reports that
-        // step.
-        let last = self.client.read(&self.key("last"), &self.options).await?;
-        let step = last.context.as_ref().and_then(|context| step_of(context.as_bytes()));
-        let (last_revision, last) = parse_number(&last)?;
-        let (layout, [_, gaps_revision]) = self.layout_with(last).await?;
-        // Writers that were rejected at the same time must not each add a gap.
-        let check =
-            self.client.transaction().check(&self.key("last"), ChangeCondition::AtLeastMinRevision);
-        match check.commit(&self.options).await {
-            Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
-            done => return done.map(drop),
-        }
-        // If `NAME/last` has lost changes, entries beyond it may have survived.
-        let mut from = layout.last;
-        while let Some((offset, _)) = self
-            .entries(from + 1..=from + BATCH_SIZE)
-            .await?
-            .into_iter()
-            .rfind(|(_, (_, value))| value.is_some())
-        {
-            from = offset;
-        }
-        let to = from.max(step.unwrap_or(0));
-        let mut gaps = layout.gaps;
-        gaps.retain(|gap| gap.to > layout.trimmed);
-        gaps.push(Gap { from, to });
-        let jump = self
-            .client
-            .transaction()
-            .put(&self.key("last"), to.to_string())
-            .only_if(ChangeCondition::Revision(last_revision))
-            .put(&self.key("gaps"), Gap::encode(&gaps))
-            .only_if(ChangeCondition::Revision(gaps_revision));
-        match jump.commit(&self.options).await {
-            Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => Ok(()),
-            Err(error) => Err(error),
-            // Wake the readers that are watching the next entry, which will now never be written.
-            Ok(_) if from < to => self.seal_offset(from + 1).await,
-            Ok(_) => Ok(()),
-        }
-    }
-
     /// Returns the position before the oldest entry that was not trimmed.
     ///
     /// # Errors
@@ -185,7 +111,8 @@ impl Log<'_> {
         Ok(self.layout().await?.0.nearest(after))
     }
 
-    /// Returns up to `max` entries that follow the offset `after`, in order.
+    /// Returns up to `max` entries that follow the offset `after`, in order. A page also ends
+    /// after about 1 MiB. It is empty only at the end of the log, or if `max` is 0.
     ///
     /// # Errors
     /// See [`RequestError`]. Returns [`ErrorCode::PositionTrimmed`] if entries after `after` were
@@ -193,19 +120,48 @@ impl Log<'_> {
     /// does not help in either case; see [`Log::resume_point`].
     pub async fn read(&self, after: u64, max: usize) -> Result<LogPage, RequestError> {
         let (layout, _) = self.layout().await?;
+        self.read_page(&layout, after, max).await
+    }
+
+    async fn read_page(
+        &self,
+        layout: &Layout,
+        after: u64,
+        max: usize,
+    ) -> Result<LogPage, RequestError> {
         layout.check(&self.name, after)?;
         let mut page =
             LogPage { entries: Vec::new(), after: layout.skip_gaps(after), last: layout.last };
-        let mut has_skipped = false;
-        'read: while page.after < page.last && page.entries.len() < max {
-            for (offset, entry) in self.entries(layout.next(page.after, BATCH_SIZE)).await? {
-                match entry {
-                    (0, _) => break 'read, // The offset is allocated, but not written yet.
-                    (_, Some(_)) if page.entries.len() == max => break 'read,
-                    (_, Some(value)) => page.entries.push(LogEntry { number: offset, value }),
-                    (_, None) => has_skipped = true,
+        let (mut bytes, mut has_skipped, mut never_written) = (0, false, 0);
+        let (min_batch, max_batch) = READ_BATCH_SIZES;
+        let mut batch = min_batch;
+        'read: while page.after < page.last && page.entries.len() < max && bytes < PAGE_BYTES {
+            let mut largest = 1;
+            for (offset, entry) in self.entries(layout.next(page.after, batch as u64)).await? {
+                // Below the watermark, an offset has no revision only if its entry was lost.
+                never_written = if entry.0 == 0 { never_written + 1 } else { 0 };
+                match entry.1 {
+                    Some(_) if page.entries.len() == max || bytes >= PAGE_BYTES => break 'read,
+                    Some(value) => {
+                        (bytes, largest) = (bytes + value.len(), largest.max(value.len()));
+                        page.entries.push(LogEntry { number: offset, value });
+                    }
+                    None => has_skipped = true,
                 }
                 page.after = layout.skip_gaps(offset);
+            }
+            batch = (PAGE_BYTES / largest).clamp(min_batch, max_batch);
+            if layout.is_unrecorded_gap(page.after, never_written) {
+                if !page.entries.is_empty() {
+                    break;
+                }
+                let detail = format!(
+                    "cannot read the log `{}` after offset {after}: the record of which offset \
+                     follows it was lost. Resume after offset {}",
+                    self.name,
+                    layout.segment_end(page.after)
+                );
+                return Err(RequestError::refused(ErrorCode::PositionLost, detail));
             }
         }
         // A deleted entry may be the work of a trim that began after the layout was read.
@@ -215,62 +171,29 @@ impl Log<'_> {
         Ok(page)
     }
 
-    /// Like [`Log::read`], but waits until at least one entry is available. If several writers have
-    /// allocated offsets and stalled, they share a single timeout.
+    /// Like [`Log::read`], but waits until at least one entry is available. This is cancel safe.
     ///
     /// # Errors
-    /// See [`RequestError`]. It is safe to retry.
-    pub async fn wait(&self, after: u64, max: usize) -> Result<LogPage, RequestError> {
-        let mut from = after;
+    /// See [`Log::read`]. It is safe to retry.
+    pub async fn wait(&self, mut after: u64, max: usize) -> Result<LogPage, RequestError> {
+        let mut watermarks = self.client.watch(&self.key("high"), None, &self.options);
         loop {
-            let page = self.read(from, max).await?;
+            let high = match watermarks.next().await {
+                // The watermark was rolled back. The next one shows whether `after` is still valid.
+                Err(error) if error.code() == Some(ErrorCode::PositionLost) => continue,
+                reply => parse_number(&reply?, -1)?.1,
+            };
+            // A watch may lag behind a watermark that this reader has seen.
+            let layout = match high < after {
+                true => self.layout().await?.0,
+                false => self.layout_with(high).await?.0,
+            };
+            let page = self.read_page(&layout, after, max.max(1)).await?;
             if !page.entries.is_empty() {
                 return Ok(page);
             }
-            from = page.after;
-            self.wait_or_skip(&page).await?;
+            after = page.after;
         }
-    }
-
-    /// Waits for the entry that follows `page`. If it does not appear in time, permanently skips
-    /// all missing entries up to the last allocated offset.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. It is safe to retry.
-    pub async fn wait_or_skip(&self, page: &LogPage) -> Result<(), RequestError> {
-        let next = self.key(page.after.saturating_add(1));
-        let mut watch = self.client.watch(&next, Some(0), &self.options);
-        let arrival = async { while watch.next().await.is_err() {} };
-        if timeout(MISSING_ENTRY_TIMEOUT, arrival).await.is_ok() {
-            return Ok(());
-        }
-        let mut after = page.after;
-        if after >= page.last {
-            return Ok(());
-        }
-        let (layout, _) = self.layout().await?;
-        layout.check(&self.name, after)?;
-        let last = page.last.min(layout.last);
-        while layout.skip_gaps(after) < last {
-            let offsets = layout.next(after, BATCH_SIZE);
-            let end = last.min(*offsets.end());
-            let mut missing = self.entries(*offsets.start()..=end).await?;
-            missing.retain(|(_, (revision, _))| *revision == 0);
-            // `NAME/gaps` has lost the record of a gap, which is too wide to close entry by entry.
-            if missing.len() as u64 == BATCH_SIZE && last - end > MinRevision::GAP / 2 {
-                let detail = format!(
-                    "cannot read the log `{}` after offset {after}: the record of which offset \
-                     follows it was lost. Resume after offset {last}",
-                    self.name
-                );
-                return Err(RequestError::refused(ErrorCode::PositionLost, detail));
-            }
-            for (offset, _) in missing {
-                self.seal_offset(offset).await?;
-            }
-            after = end;
-        }
-        Ok(())
     }
 
     /// Deletes all entries before the offset `before`.
@@ -309,21 +232,26 @@ impl Log<'_> {
         futures_util::future::try_join_all(deletes).await.map(drop)
     }
 
-    /// Reads the entries in a range, each with its offset.
+    /// Reads the entries at the given offsets, each with its offset.
     async fn entries(
         &self,
-        offsets: RangeInclusive<u64>,
+        offsets: impl IntoIterator<Item = u64>,
     ) -> Result<Vec<(u64, RevisionedValue)>, RequestError> {
-        let keys: Vec<Bytes> = offsets.clone().map(|offset| self.key(offset)).collect();
-        let found = self.client.read_many(&keys, &self.options).await;
-        offsets.zip(found).map(|(offset, found)| Ok((offset, revisioned_value(&found?)?))).collect()
+        let offsets = Vec::from_iter(offsets);
+        let keys: Vec<Bytes> = offsets.iter().map(|offset| self.key(offset)).collect();
+        let found = offsets.into_iter().zip(self.client.read_many(&keys, &self.options).await);
+        found.map(|(offset, found)| Ok((offset, revisioned_value(&found?)?))).collect()
     }
 
-    /// Reads the layout. Also returns the revisions of `NAME/first` and `NAME/gaps`.
+    async fn high_watermark(&self) -> Result<u64, RequestError> {
+        Ok(parse_number(&self.client.read(&self.key("high"), &self.options).await?, -1)?.1)
+    }
+
+    /// Reads the layout up to the high watermark. Also returns the revisions of `NAME/first` and
+    /// `NAME/gaps`.
     async fn layout(&self) -> Result<(Layout, [u64; 2]), RequestError> {
-        // `NAME/last` is read first, so that the result includes all gaps below it.
-        let (_, last) = parse_number(&self.client.read(&self.key("last"), &self.options).await?)?;
-        self.layout_with(last).await
+        // The watermark is read first, so that the result includes all gaps below it.
+        self.layout_with(self.high_watermark().await?).await
     }
 
     async fn layout_with(&self, last: u64) -> Result<(Layout, [u64; 2]), RequestError> {
@@ -331,22 +259,9 @@ impl Log<'_> {
         let found = self.client.read_many(&keys, &self.options).await;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let ((first_revision, first), (gaps_revision, gaps)) =
-            (parse_number(&found[0])?, revisioned_value(&found[1])?);
+            (parse_number(&found[0], 1)?, revisioned_value(&found[1])?);
         let gaps = Gap::decode(&gaps.unwrap_or_default()).ok_or_else(invalid_log_error)?;
         Ok((Layout::new(first, last, gaps), [first_revision, gaps_revision]))
-    }
-
-    /// Prevents an offset from being written. An entry that was already written is unaffected.
-    async fn seal_offset(&self, offset: u64) -> Result<(), RequestError> {
-        let options = self.only_if(ChangeCondition::Revision(0));
-        match self.client.delete(&self.key(offset), None, &options).await {
-            Err(error) if error.revision().is_none() => Err(error),
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    fn only_if(&self, only_if: ChangeCondition) -> Options {
-        Options { only_if, ..self.options.clone() }
     }
 
     fn key(&self, suffix: impl Display) -> Bytes {
@@ -357,12 +272,17 @@ impl Log<'_> {
 /// The revision and the value of a strong key.
 type RevisionedValue = (u64, Option<Bytes>);
 
-/// Returns the revision of a strong key and its value as a number; no value is 0.
-fn parse_number(reply: &ReadReply) -> Result<(u64, u64), RequestError> {
+/// Returns the revision of a strong key and its value times `sign`; no value is 0.
+fn parse_number(reply: &ReadReply, sign: i64) -> Result<(u64, u64), RequestError> {
     let (revision, value) = revisioned_value(reply)?;
     let Some(value) = value else { return Ok((revision, 0)) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<i64>().ok());
-    Ok((revision, number.and_then(|number| number.try_into().ok()).ok_or_else(invalid_log_error)?))
+    Ok((
+        revision,
+        number
+            .and_then(|number| number.checked_mul(sign)?.try_into().ok())
+            .ok_or_else(invalid_log_error)?,
+    ))
 }
 
 fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> {
@@ -374,6 +294,6 @@ fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> 
 
 fn invalid_log_error() -> RequestError {
     RequestError::Limit(
-        "NAME/last, NAME/first or NAME/gaps holds a value that the log did not write".into(),
+        "a key of the log, such as NAME/last, holds a value that the log did not write".into(),
     )
 }

@@ -2,7 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use crate::{ErrorCode, RequestError};
+use super::BATCH_SIZE;
+use crate::{ErrorCode, RequestError, bucket::MinRevision};
 
 /// A jump of the offsets: the entry after `from` is `to + 1`. The offsets in between may have been
 /// issued in a history that is lost.
@@ -33,19 +34,18 @@ impl Gap {
 pub(super) struct Layout {
     /// The last offset that was trimmed, or 0.
     pub(super) trimmed: u64,
-    /// The last offset that was allocated.
+    /// The last offset of interest. For a reader, this is the high watermark.
     pub(super) last: u64,
-    /// In ascending order.
+    /// In ascending order. They may lie beyond `last`.
     pub(super) gaps: Vec<Gap>,
 }
 
 impl Layout {
-    /// Builds a layout from the values of the three keys. A `last` that is behind the other two was
-    /// read earlier, or has lost changes.
+    /// Builds a layout from the values of the three keys. A `last` that is behind `first` was read
+    /// earlier, or has lost changes.
     pub(super) fn new(first: u64, last: u64, gaps: Vec<Gap>) -> Layout {
         let trimmed = first.saturating_sub(1);
-        let last = last.max(trimmed).max(gaps.last().map_or(0, |gap| gap.to));
-        Layout { trimmed, last, gaps }
+        Layout { trimmed, last: last.max(trimmed), gaps }
     }
 
     /// Returns the valid position from which a reader at `after` gets every retained entry that it
@@ -79,15 +79,26 @@ impl Layout {
     /// Moves a position over the gaps that follow it directly.
     pub(super) fn skip_gaps(&self, after: u64) -> u64 {
         let skip = |at, gap: &Gap| if (gap.from..gap.to).contains(&at) { gap.to } else { at };
-        self.gaps.iter().fold(after, skip)
+        self.gaps.iter().filter(|gap| gap.to <= self.last).fold(after, skip)
     }
 
     /// Returns up to `count` consecutive offsets that follow a position; none at the end of the
     /// log.
     pub(super) fn next(&self, after: u64, count: u64) -> RangeInclusive<u64> {
         let after = self.skip_gaps(after);
-        let gap = self.gaps.iter().find(|gap| gap.from > after);
-        after + 1..=gap.map_or(self.last, |gap| gap.from).min(after + count)
+        after + 1..=self.segment_end(after).min(after + count)
+    }
+
+    /// Returns the last offset before the next gap or the end of the log.
+    pub(super) fn segment_end(&self, after: u64) -> u64 {
+        let gap = self.gaps.iter().find(|gap| gap.from >= after && gap.to > after);
+        gap.map_or(self.last, |gap| gap.from).min(self.last)
+    }
+
+    /// Returns true if a run of `unwritten` offsets that ends at `after` begins a gap whose record
+    /// was lost. Such a gap is too wide to cross entry by entry.
+    pub(super) fn is_unrecorded_gap(&self, after: u64, unwritten: u64) -> bool {
+        unwritten >= BATCH_SIZE && self.segment_end(after) - after > MinRevision::GAP / 2
     }
 }
 
@@ -117,6 +128,14 @@ mod tests {
         for behind in [0, 3, 8, 200] {
             assert_eq!(check(202, behind), (Some(ErrorCode::PositionTrimmed), 201));
         }
+    }
+
+    #[test]
+    fn gap_beyond_the_high_watermark_is_not_crossed() {
+        let layout = |last| Layout::new(0, last, Gap::decode(b"3 100\n").unwrap());
+        assert_eq!((layout(2).next(0, 9), layout(2).nearest(50)), (1..=2, 2));
+        assert!(layout(3).next(3, 9).is_empty() && layout(3).skip_gaps(3) == 3);
+        assert_eq!(layout(101).next(3, 9), 101..=101);
     }
 
     #[test]

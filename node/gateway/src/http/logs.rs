@@ -1,0 +1,156 @@
+//! Appends to, reads, follows and trims logs.
+//!
+//! A follower receives server-sent events, as in `events.rs`. The event ID is the entry's offset,
+//! so a client that reconnects with `Last-Event-ID` receives every entry exactly once.
+
+use std::time::Duration;
+
+use atoll_client::{Kind, Log, LogEntry, RequestError};
+use atoll_output::{compact, object, reading::bytes_fields};
+use atoll_wire::Right;
+use axum::{
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use tokio::time::{sleep, timeout};
+
+use crate::http::{
+    events::{RECONNECT_DELAY_EVENT, last_event_id, problem_event},
+    keys::document,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
+    response::{EVENT_STREAM, HEARTBEAT, PartSender, generate},
+};
+use crate::quota::Reservation;
+
+/// The default number of entries in a page.
+const PAGE_ENTRIES: usize = 100;
+
+/// The delay before a follower reads again after a temporary error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Handles the POST request that appends an entry.
+pub(crate) async fn append(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let (log, value) = (open(request)?, request.body.bytes.clone());
+    let appended = match request.options()?.operation {
+        Some(operation_id) => log.append_once(value, operation_id).await,
+        None => log.append(value).await,
+    };
+    let number = appended.map_err(write_problem)?;
+    Ok(document(&object! { schema: "atoll.log-append/v1", number }))
+}
+
+/// Handles the DELETE request that trims a log.
+pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let log = open(request)?;
+    let before = request.query.before.ok_or_else(|| {
+        HttpProblem::bad_request("`before` is required: the offset of the first entry to keep")
+    })?;
+    log.trim(before).await.map_err(write_problem)?;
+    Ok(document(&object! { schema: "atoll.log-trim/v1", before }))
+}
+
+/// Handles the GET request for a page or an event stream.
+pub(crate) async fn read(request: GatewayRequest) -> Result<Response, HttpProblem> {
+    let (log, is_stream) = (open(&request)?, request.accepts(EVENT_STREAM));
+    let after = last_event_id(&request)?.or(request.query.after);
+    // a follower only validates its position here
+    let limit = if is_stream { 0 } else { request.query.limit.unwrap_or(PAGE_ENTRIES) };
+    let page = async { log.read(position(&log, after).await?, limit).await }.await;
+    match page.map_err(read_problem) {
+        Ok(page) if !is_stream => {
+            let entries = page.entries.iter().map(|LogEntry { number, value }| {
+                let value = bytes_fields(value);
+                object! { number, ..value }
+            });
+            let (entries, after, last) = (entries.collect::<Vec<_>>(), page.after, page.last);
+            Ok(document(&object! { schema: "atoll.log-page/v1", entries, after, last }))
+        }
+        Ok(page) => follow(request, Some(page.after)),
+        // a browser does not reconnect after an error status
+        Err(problem) if is_stream && problem.is_temporary() => follow(request, after),
+        Err(problem) => Err(problem),
+    }
+}
+
+fn follow(request: GatewayRequest, after: Option<u64>) -> Result<Response, HttpProblem> {
+    let permit = request.usage.begin_stream()?;
+    let events = generate(|sender| send_entries(request, after, sender, permit));
+    Ok(([(header::CONTENT_TYPE, EVENT_STREAM)], events).into_response())
+}
+
+/// Sends entries until the client disconnects, the gateway shuts down, the token becomes invalid or
+/// a permanent error occurs.
+async fn send_entries(
+    request: GatewayRequest,
+    mut after: Option<u64>,
+    sender: PartSender,
+    _permit: Reservation,
+) {
+    let Ok(log) = open(&request) else { return };
+    let limit = request.query.limit.unwrap_or(PAGE_ENTRIES);
+    let mut closing = request.gateway.closing.subscribe();
+    sender.send(RECONNECT_DELAY_EVENT).await;
+    loop {
+        let page = async {
+            let start = position(&log, after).await?;
+            log.wait(*after.insert(start), limit).await
+        };
+        // the timeout lets an idle stream check its token
+        let page = tokio::select! { biased;
+            _ = closing.wait_for(|is_closing| *is_closing) => return,
+            page = timeout(HEARTBEAT, page) => page.ok(),
+        };
+        if request.check_right(Right::Read).is_err() {
+            return;
+        }
+        match page.map(|page| page.map_err(read_problem)) {
+            None => {}
+            Some(Ok(page)) => {
+                after = Some(page.after);
+                let events: String = page.entries.into_iter().map(entry_event).collect();
+                sender.send(events).await;
+            }
+            Some(Err(problem)) => {
+                sender.send(problem_event(&problem)).await;
+                if !problem.is_temporary() {
+                    return;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+fn entry_event(LogEntry { number, value }: LogEntry) -> String {
+    let value = bytes_fields(&value);
+    let entry = object! { schema: "atoll.log-entry/v1", number, ..value };
+    format!("id: {number}\ndata: {}\n\n", compact(&entry))
+}
+
+/// Returns the given position, or else the one before the oldest entry.
+async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError> {
+    match after {
+        Some(after) => Ok(after),
+        None => log.start().await,
+    }
+}
+
+fn open(request: &GatewayRequest) -> Result<Log<'_>, HttpProblem> {
+    if request.bucket().kind != Kind::Strong {
+        let detail = "logs require a strong bucket";
+        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
+    }
+    let name = std::str::from_utf8(&request.target.key).ok().filter(|name| !name.is_empty());
+    let name =
+        name.ok_or_else(|| HttpProblem::bad_request("the log name must be nonempty UTF-8 text"))?;
+    Ok(request.gateway.client.log(name, &request.query.options))
+}
+
+fn read_problem(error: RequestError) -> HttpProblem {
+    HttpProblem::from_error(RequestKind::Read, &error)
+}
+
+fn write_problem(error: RequestError) -> HttpProblem {
+    HttpProblem::from_error(RequestKind::Write, &error)
+}
