@@ -8,22 +8,28 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_gateway::tokens::{self, TokenFile, TokenGrant, TokenStore, TokensError};
+use atoll_client::RequestError;
+use atoll_gateway::{
+    http::{self, HttpGateway},
+    redis::{self, RedisGateway},
+    tokens::{self, TokenFile, TokenGrant, TokenStore, TokensError},
+};
 use atoll_transport::Https;
 use atoll_wire::{BucketPattern, Right};
 use clap::{
     Args as ClapArgs, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser,
 };
-use futures_util::{FutureExt as _, future::join_all};
-use tokio::net::TcpListener;
+use futures_util::FutureExt as _;
+use tokio::{net::TcpListener, task::JoinSet};
 
+use self::startup::{RejectClients, StartupProgress, WaitingListener, stop_signal};
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    interrupt::Interrupt,
     output::{self, OutputFormat, cells, object},
-    request::{connect_as, profile},
 };
+
+mod startup;
 
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
@@ -32,8 +38,9 @@ const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 /// The HTTP gateway serves keys, buckets and cluster status as JSON or raw bytes, Prometheus
 /// metrics at /metrics and an OpenAPI description at /openapi.json. The Redis gateway (--redis)
 /// supports strings, counters, sets, hashes and sorted sets; see docs/develop/redis.md. Clients
-/// authenticate with an API token. On Ctrl-C or SIGTERM, requests in progress are allowed to
-/// finish.
+/// authenticate with an API token. The gateways wait for a cluster that is not up yet, and reload
+/// certificates and tokens when their files change. On Ctrl-C or SIGTERM, requests in progress are
+/// allowed to finish.
 #[derive(ClapArgs)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -67,7 +74,7 @@ pub struct ServeArgs {
 
     /// Comma-separated buckets to serve as Redis databases 0, 1, ...; the bucket `redis` is created
     /// if it does not exist
-    #[arg(long, value_name = "BUCKETS", value_delimiter = ',', requires = "redis", default_value = atoll_gateway::redis::DEFAULT_DATABASE)]
+    #[arg(long, value_name = "BUCKETS", value_delimiter = ',', requires = "redis", default_value = redis::DEFAULT_DATABASE)]
     databases: Vec<String>,
 
     /// TLS 1.3 certificate chain (PEM); reloaded when the file changes
@@ -107,8 +114,8 @@ Examples:
         /// Token name
         name: String,
 
-        /// Permission on the buckets; write includes read, and manage also allows FLUSHDB and
-        /// ATOLL.PURGE
+        /// Permission on the buckets; write includes read, and manage also allows creating,
+        /// altering and dropping buckets, FLUSHDB and ATOLL.PURGE
         #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = right_parser())]
         allow: Right,
 
@@ -166,56 +173,59 @@ pub async fn run(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -
 }
 
 async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let stop = stop_signal()?.shared();
     let tls = args.cert.zip(args.key).map(|(cert, key)| Https::load(&cert, &key));
     let tls = tls.transpose().map_err(CliError::refused)?;
     let http = args.http.or(args.redis.is_none().then_some(HTTP_DEFAULT));
     let (http, url) = listen("http", http, tls.is_some()).await?.unzip();
     let (redis, redis_url) = listen("redis", args.redis, tls.is_some()).await?.unzip();
-    atolld::init_logging();
-    let stop = Interrupt::install()?.wait().shared();
-    let profile = profile(cluster)?;
-    let tokens = token_file(args.tokens, cluster)?;
-    let has_tokens = !tokens.load().map_err(token_file_error)?.is_empty();
-    let client = Arc::new(connect_as(&profile).await?);
-
-    let mut gateways = Vec::new();
-    if let Some(listener) = http {
-        let gateway = atoll_gateway::http::HttpGateway::new(
-            client.clone(),
-            tokens.clone(),
-            args.host,
-            tls.clone(),
-        );
-        gateways.push(atoll_gateway::http::serve(
-            gateway.map_err(token_file_error)?,
-            listener,
-            stop.clone().boxed(),
-        ));
-    }
-    if let Some(listener) = redis {
-        let tokens = TokenStore::open(tokens.clone()).map_err(token_file_error)?;
-        let gateway =
-            atoll_gateway::redis::RedisGateway::new(client.clone(), tokens, args.databases).await;
-        gateways.push(atoll_gateway::redis::serve(
-            gateway.map_err(read_error)?,
-            listener,
-            tls,
-            stop.boxed(),
-        ));
-    }
     let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
-    let document =
-        object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis_url, tokens: tokens.path() };
-    output::print_result(
-        format,
-        &document,
-        urls.join("\t"),
-        format_args!("serving {}", urls.join(" and ")),
-    );
-    if !has_tokens {
-        output::warn("no tokens exist yet; create one with `atoll serve token create NAME`");
+    atolld::init_logging();
+    let file = token_file(args.tokens, cluster)?;
+    let has_tokens = !file.load().map_err(token_file_error)?.is_empty();
+    let tokens = TokenStore::open(file.clone()).map_err(token_file_error)?;
+
+    let waiting =
+        |listener, reject: RejectClients| WaitingListener::start(listener, tls.clone(), reject);
+    let http = http.map(|listener| waiting(listener, http::serve_starting)).transpose()?;
+    let redis = redis.map(|listener| waiting(listener, redis::serve_loading)).transpose()?;
+    let mut progress = StartupProgress::new(urls.join(" and "));
+    let client = tokio::select! { biased;
+        () = stop.clone() => return Ok(()),
+        client = progress.connect(cluster) => Arc::new(client?),
+    };
+
+    let mut gateways = JoinSet::new();
+    if let Some(listener) = http {
+        let gateway = HttpGateway::new(client.clone(), tokens.clone(), args.host, tls.clone());
+        gateways.spawn(http::serve(gateway, listener.into_listener(), stop.clone().boxed()));
     }
-    join_all(gateways).await;
+    let start_redis = async {
+        let Some(listener) = redis else { return Ok(()) };
+        let gateway = loop {
+            match RedisGateway::new(client.clone(), tokens.clone(), args.databases.clone()).await {
+                Ok(gateway) => break gateway,
+                Err(wrong_kind @ RequestError::Limit(_)) => return Err(read_error(wrong_kind)),
+                Err(error) => progress.wait(read_error(error)).await,
+            }
+        };
+        gateways.spawn(redis::serve(gateway, listener.into_listener(), tls, stop.clone().boxed()));
+        Ok(())
+    };
+    let has_started = tokio::select! { biased;
+        () = stop.clone() => false,
+        started = start_redis => started.map(|()| true)?,
+    };
+    if has_started {
+        let document =
+            object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis_url, tokens: file.path() };
+        let summary = format!("serving {}", urls.join(" and "));
+        output::print_result(format, &document, urls.join("\t"), summary);
+        if !has_tokens {
+            output::warn("no tokens exist yet; create one with `atoll serve token create NAME`");
+        }
+    }
+    gateways.join_all().await;
     client.close().await;
     Ok(())
 }
@@ -254,7 +264,7 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: OutputFormat) -> 
     match command {
         TokenCommand::Create { name, allow, buckets, lifetime, default_options, location } => {
             let default_options = default_options.unwrap_or_default();
-            atoll_gateway::redis::parse_options(&default_options)
+            redis::parse_options(&default_options)
                 .map_err(|reason| CliError::refused(format!("--use: {reason}")))?;
             let file = token_file(location.tokens, cluster)?;
             let names = buckets.split(',').map(str::trim).filter(|name| !name.is_empty());

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 
 use crate::testnet::{ProcessTestnet, until};
 
+mod lifecycle;
+mod logs;
+
 /// The address of a testnet's HTTP gateway and a token for it.
 pub struct HttpTestClient {
     address: String,

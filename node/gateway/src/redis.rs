@@ -20,6 +20,7 @@ mod error;
 mod gateway;
 mod glob;
 mod keys;
+mod loading;
 mod protocol;
 mod reply;
 mod session;
@@ -27,3 +28,4 @@ mod store;
 
 pub use arguments::parse_options;
 pub use gateway::{DEFAULT_DATABASE, RedisGateway, serve};
+pub use loading::serve_loading;

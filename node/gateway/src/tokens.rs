@@ -18,19 +18,20 @@
 //! gateway's certificate, so a token can never exceed the permissions of that certificate.
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use atoll_pki::files::{self, FileError};
 use atoll_wire::{BucketPattern, Right};
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+pub use self::store::TokenStore;
+
+mod store;
 
 /// The interval between checks of the token file for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(100);
@@ -151,13 +152,22 @@ impl TokenFile {
     /// # Errors
     /// See [`TokensError`].
     pub fn load(&self) -> Result<Vec<TokenGrant>, TokensError> {
-        let Some(text) = files::read(&self.path)? else { return Ok(Vec::new()) };
+        self.read()?.map_or(Ok(Vec::new()), |text| self.parse(&text))
+    }
+
+    /// Returns the text of the file, or `None` if it does not exist.
+    fn read(&self) -> Result<Option<String>, TokensError> {
+        let Some(text) = files::read(&self.path)? else { return Ok(None) };
         let metadata = fs::metadata(&self.path).map_err(FileError::context("read", &self.path))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(TokensError::InsecurePermissions { path: self.path.clone(), mode });
         }
-        let contents: TokenFileContents = toml::from_str(&text).map_err(|reason| {
+        Ok(Some(text))
+    }
+
+    fn parse(&self, text: &str) -> Result<Vec<TokenGrant>, TokensError> {
+        let contents: TokenFileContents = toml::from_str(text).map_err(|reason| {
             let path = self.path.clone();
             TokensError::Malformed { path, reason: reason.message().to_owned() }
         })?;
@@ -197,6 +207,7 @@ impl TokenFile {
             });
             Ok(())
         })?;
+        std::thread::sleep(RELOAD_INTERVAL); // a running gateway then accepts the token
         Ok(token)
     }
 
@@ -288,88 +299,6 @@ fn hash_of(token: &str) -> String {
     HEXLOWER.encode(blake3::hash(token.as_bytes()).as_bytes())
 }
 
-/// A gateway's cached view of the token file.
-pub struct TokenStore {
-    file: TokenFile,
-    cache: Mutex<TokenCache>,
-}
-
-struct TokenCache {
-    checked_at: Instant,
-    /// The inode, size and modification time of the file, which is always replaced atomically.
-    stamp: Option<(u64, u64, SystemTime)>,
-    grants: BTreeMap<String, Arc<TokenGrant>>,
-}
-
-impl TokenStore {
-    /// Loads the tokens from `file`.
-    ///
-    /// # Errors
-    /// See [`TokensError`].
-    pub fn open(file: TokenFile) -> Result<Self, TokensError> {
-        let stamp = file_stamp(file.path());
-        let grants = by_hash(file.load()?);
-        let cache = Mutex::new(TokenCache { checked_at: Instant::now(), stamp, grants });
-        Ok(TokenStore { file, cache })
-    }
-
-    /// Returns the current grant of a token, or `None` if the token is not valid.
-    pub fn find(&self, token: &str) -> Option<Arc<TokenGrant>> {
-        // the lookup uses the hash, so its timing reveals nothing about the token
-        self.find_hash(&hash_of(token))
-    }
-
-    /// Returns the current state of a grant that was looked up earlier, or `None` if its token is
-    /// no longer valid.
-    pub(crate) fn revalidate(&self, earlier: &TokenGrant) -> Option<Arc<TokenGrant>> {
-        self.find_hash(&earlier.hash)
-    }
-
-    fn find_hash(&self, hash: &str) -> Option<Arc<TokenGrant>> {
-        let mut cache = self.cache.lock();
-        if cache.checked_at.elapsed() >= RELOAD_INTERVAL {
-            cache.reload(&self.file);
-        }
-        let grant = cache.grants.get(hash);
-        grant.filter(|grant| !grant.is_expired() && !grant.link).cloned()
-    }
-
-    /// Exchanges a console login link for a session token. Returns `None` if the link is not valid.
-    pub fn redeem_link(&self, link: &str) -> Option<String> {
-        let token = self.file.redeem_link(link).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot update the token file; rejecting the console login");
-            None
-        });
-        self.cache.lock().reload(&self.file);
-        token
-    }
-}
-
-impl TokenCache {
-    fn reload(&mut self, file: &TokenFile) {
-        self.checked_at = Instant::now();
-        let stamp = file_stamp(file.path());
-        if stamp.is_some() && stamp == self.stamp {
-            return;
-        }
-        self.stamp = stamp;
-        // fail closed: the unreadable file may contain a revocation
-        let grants = file.load().inspect_err(|error| {
-            tracing::warn!(%error, "cannot read the token file; rejecting all tokens");
-        });
-        self.grants = by_hash(grants.unwrap_or_default());
-    }
-}
-
-fn by_hash(grants: Vec<TokenGrant>) -> BTreeMap<String, Arc<TokenGrant>> {
-    grants.into_iter().map(|grant| (grant.hash.clone(), Arc::new(grant))).collect()
-}
-
-fn file_stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
-    let metadata = fs::metadata(path).ok()?;
-    Some((metadata.ino(), metadata.len(), metadata.modified().ok()?))
-}
-
 /// Serializes a [`Right`] by its name.
 mod right {
     use atoll_wire::Right;
@@ -427,11 +356,6 @@ mod tests {
         TokenFile::at(dir.path().join(TOKEN_FILE_NAME))
     }
 
-    /// Reloads the file without waiting for the reload interval.
-    fn reload_now(tokens: &TokenStore) {
-        tokens.cache.lock().reload(&tokens.file);
-    }
-
     #[test]
     fn token_is_valid_from_creation_to_revocation_and_never_stored() {
         let dir = tempfile::tempdir().expect("temporary directory");
@@ -442,7 +366,7 @@ mod tests {
             .expect("created");
         assert!(!fs::read_to_string(file.path()).expect("a file").contains(&token));
 
-        reload_now(&tokens);
+        tokens.reload();
         let grant = tokens.find(&token).expect("the token is valid");
         assert!(grant.allows(Right::Write, "carts") && grant.allows(Right::Read, "o-1"));
         assert!(!grant.allows(Right::Read, "other") && !grant.allows(Right::Manage, "carts"));
@@ -482,6 +406,29 @@ mod tests {
         assert_eq!(file.load().expect("a file").len(), 1);
     }
 
+    #[test]
+    fn changes_that_keep_the_size_and_modification_time_are_reloaded() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = file(&dir);
+        let token = file.create("a", Right::Read, patterns(&["x"]), None, "").expect("created");
+        let tokens = TokenStore::open(file.clone()).expect("a file");
+        let allows = |bucket| {
+            tokens.reload();
+            tokens.find(&token).is_some_and(|grant| grant.allows(Right::Read, bucket))
+        };
+        let text = fs::read_to_string(file.path()).expect("a file");
+        let handle = File::open(file.path()).expect("a file");
+        let modified = handle.metadata().and_then(|file| file.modified()).expect("a time");
+        fs::write(file.path(), text.replace("\"x\"", "\"y\"")).expect("writable");
+        handle.set_modified(modified).expect("the test owns the file");
+        assert!(allows("y") && !allows("x"));
+
+        for (mode, is_usable) in [(0o644, false), (0o600, true)] {
+            handle.set_permissions(fs::Permissions::from_mode(mode)).expect("the owner");
+            assert_eq!((allows("y"), tokens.is_unavailable()), (is_usable, !is_usable));
+        }
+    }
+
     /// The gateway fails closed, because the file may have been changed to revoke a token.
     #[test]
     fn malformed_or_world_readable_file_rejects_all_tokens() {
@@ -492,7 +439,7 @@ mod tests {
         assert!(tokens.find(&token).is_some());
 
         files::write(file.path(), "token = 1", files::SECRET).expect("writable");
-        reload_now(&tokens);
+        tokens.reload();
         assert!(tokens.find(&token).is_none());
         assert!(matches!(file.load(), Err(TokensError::Malformed { .. })));
 

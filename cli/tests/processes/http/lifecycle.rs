@@ -1,0 +1,113 @@
+//! A gateway that starts before its cluster, and whose files change while it runs.
+
+use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Child};
+
+use super::*;
+
+/// A gateway that is killed if the test fails.
+struct GatewayProcess {
+    child: Child,
+    log: PathBuf,
+}
+
+impl GatewayProcess {
+    fn start(testnet: &ProcessTestnet, name: &str, arguments: &[&str]) -> GatewayProcess {
+        let log = testnet.dir().join(name);
+        let file = fs::File::create(&log).expect("writable");
+        let mut command = testnet.command(&[&["serve"], arguments].concat());
+        command.stdout(file.try_clone().expect("a file")).stderr(file);
+        GatewayProcess { child: command.spawn().expect("the program runs"), log }
+    }
+
+    fn count_in_log(&self, text: &str) -> usize {
+        fs::read_to_string(&self.log).expect("text").matches(text).count()
+    }
+
+    fn until_logged(&self, text: &str) {
+        until(&format!("the gateway logs `{text}`"), || self.count_in_log(text) > 0);
+    }
+
+    fn signal(&self, name: &str) {
+        let sent = Command::new("kill").args([name, &self.child.id().to_string()]).status();
+        assert!(sent.expect("kill runs").success());
+    }
+}
+
+impl Drop for GatewayProcess {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// Returns a function that sends a command on one connection and returns the first line of its
+/// reply, or `None` if the connection was closed.
+fn redis(address: &str) -> impl FnMut(&str) -> Option<String> + use<> {
+    let mut socket = TcpStream::connect(address).expect("the gateway listens");
+    let mut lines = BufReader::new(socket.try_clone().expect("a socket")).lines();
+    move |command| {
+        socket.write_all(format!("{command}\r\n").as_bytes()).ok()?;
+        lines.next()?.ok()
+    }
+}
+
+#[test]
+fn gateway_waits_for_its_cluster_and_reloads_its_files() {
+    let (http, resp, other) = ("127.0.0.1:25340", "127.0.0.1:25341", "127.0.0.1:25342");
+    let testnet = ProcessTestnet::up_with_partitions(1, 25_320, 8);
+    let path = |name: &str| testnet.dir().join(name).to_str().expect("UTF-8").to_owned();
+    for out in ["old", "new"] {
+        testnet.ok(&["cluster", "client-cert", &path(""), "--name", out, "--out", &path(out)]);
+    }
+    symlink("old", path("current")).expect("writable");
+    let (profile, tokens) = (path("current/profile.toml"), path("tokens.toml"));
+    let token = testnet.ok(&["serve", "token", "create", "app", "--tokens", &tokens]);
+    let client = HttpTestClient { address: http.into(), token: token.trim().into() };
+    testnet.ok(&["testnet", "down"]);
+
+    let mut stopped = GatewayProcess::start(&testnet, "stopped.log", &["--http", other]);
+    let listen = ["--http", http, "--redis", resp, "--databases", "late"];
+    let arguments = [&listen[..], &["--cluster", &profile, "--tokens", &tokens]].concat();
+    let gateway = GatewayProcess::start(&testnet, "gateway.log", &arguments);
+    until("they listen", || [other, resp].iter().all(|at| TcpStream::connect(at).is_ok()));
+    client.get("/livez").assert_status(200);
+    client.get("/readyz").assert_problem(503, "not ready");
+    let rejected = client.put(&format!("{KEYS}a"), b"b").assert_problem(503, "not ready");
+    assert_eq!(rejected.header("retry-after"), "1");
+    let events = [("Accept", "text/event-stream")];
+    let stream = client.request("GET", "/v1/buckets/late/watch/a", &events, b"");
+    assert!(stream.assert_status(200).body.starts_with(b"retry: 1000\n\nevent: problem\n"));
+    stopped.signal("-TERM");
+    assert!(stopped.child.wait().expect("a child").success());
+    gateway.signal("-HUP");
+
+    testnet.ok(&["testnet", "up"]);
+    let can_write = || client.put(&format!("{KEYS}a"), b"b").status == 200;
+    until("HTTP is served", can_write);
+    gateway.until_logged("`late`");
+    let mut early = redis(resp);
+    assert!(early("PING").expect("a reply").starts_with("-LOADING"));
+    testnet.create_bucket("late", "strong");
+    gateway.until_logged("serving");
+    until("the unauthenticated connection is closed", || early("PING").is_none());
+    let mut connection = redis(resp);
+    assert_eq!(connection(&format!("AUTH {}", client.token)).as_deref(), Some("+OK"));
+
+    // Only the mode changes, so the file keeps its size and modification time.
+    let chmod = |mode| fs::set_permissions(&tokens, fs::Permissions::from_mode(mode));
+    chmod(0o644).expect("the test owns the file");
+    until("tokens are rejected", || client.get("/v1/ring").status == 401);
+    assert!(connection("PING").expect("a reply").starts_with("-LOADING"));
+    chmod(0o600).expect("the test owns the file");
+    until("tokens are accepted again", can_write);
+    assert_eq!(connection("PING").as_deref(), Some("+PONG"));
+    assert_eq!(gateway.count_in_log("cannot load the token file"), 1);
+
+    // The certificate arrives before its key, and then Kubernetes swaps the directory.
+    fs::copy(path("new/user.pem"), path("old/user.pem")).expect("writable");
+    gateway.until_logged("is not the key of");
+    symlink("new", path("next")).expect("writable");
+    fs::rename(path("next"), path("current")).expect("the same directory");
+    gateway.until_logged("certificate renewed");
+    testnet.ok(&["cluster", "revoke", "old"]);
+    until("the gateway uses the new certificate", can_write);
+}
