@@ -70,10 +70,14 @@ class Connection:
     def exchange(self, method: str, request: bytes) -> http.client.HTTPResponse:
         """Sends a request and reads the head of its response."""
         # A server may reject a large request and close the connection before it has read all of it.
+        is_sent = False
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
             self.timed_socket().sendall(request)
+            is_sent = True
         response = http.client.HTTPResponse(self, method=method)  # type: ignore[arg-type]
         response.begin()
+        # After an interim status, the final response is still on its way.
+        response.will_close = response.will_close or not is_sent or response.status < 200
         return response
 
     def is_reusable(self) -> bool:

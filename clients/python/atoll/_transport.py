@@ -213,8 +213,7 @@ class Transport:
                 pool.close()  # the idle connections are probably broken too
                 raise self.network_error("no complete response from", error, UNKNOWN) from error
             raise
-        # After an error, the peer may not have read the whole request.
-        if response.will_close or not 200 <= response.status < 400:
+        if response.will_close:
             connection.close()
         else:
             pool.give_back(connection)
