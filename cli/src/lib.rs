@@ -50,6 +50,7 @@ pub mod shell;
 mod siblings;
 mod status;
 mod steps;
+mod supervisor;
 mod tx;
 mod watch;
 
@@ -185,6 +186,9 @@ exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testne
 
 /// Runs the `atoll` command with the arguments of this process.
 pub fn main() -> ExitCode {
+    if let Some(code) = supervisor::run_helper() {
+        return code;
+    }
     // The tools parse their own arguments, including requests for help.
     match program::requested_command().as_deref() {
         Some("testnet" | "bench" | "tune") => program::exec_tools().report(),

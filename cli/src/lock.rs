@@ -1,47 +1,44 @@
 //! `atoll lock`: runs a command under a distributed lock.
 
-use std::{io::IsTerminal as _, process::ExitStatus, time::Duration};
+use std::{ffi::OsString, time::Duration};
 
-use atoll_client::{Client, Lock, LockError, LockHolder, Options};
+use atoll_client::{Client, Lock, LockError, LockRequest, LockStatus, Options};
 use clap::{Args as ClapArgs, Subcommand};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::{
-    process::{Child, Command},
-    signal::{self, unix::SignalKind},
-    time::{Instant, sleep_until, timeout_at},
-};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
     exit::{CliError, CliResult, Exit},
-    interrupt::Interrupt,
     name::ByteName,
     output::{self, OutputFormat, object},
     receipt::{self, RequestClass},
     request::connect,
     shell,
+    supervisor::{JobDeadline, JobEvent, SupervisedJob, Supervisor},
 };
 
 /// Run a command while holding a distributed lock.
 ///
-/// A lock is a lease stored in a key of a strong bucket. It is renewed while the command runs and
-/// released when the command exits. If the holder crashes, a waiting client acquires the lock after
-/// observing it unchanged for one TTL.
+/// A lock is a lease stored in a key of a strong bucket. It is renewed until every process in the
+/// command's process group has exited, and then released. Signals are forwarded to that group. If
+/// the holder crashes, the lock expires after its TTL. Waiting clients are served in order.
 ///
-/// A paused holder may continue to act after its lease has expired. To guard against this, pass
-/// ATOLL_LOCK_TOKEN, a fencing token that increases with each holder, to the protected resource,
-/// and have it reject older tokens (see --fencing-token).
+/// A holder whose machine is paused may continue to act after its lease has expired. To guard
+/// against this, pass ATOLL_LOCK_TOKEN, a fencing token that increases with each holder, to the
+/// protected resource, and have it reject older tokens (see --fencing-token).
 #[derive(ClapArgs)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(after_help = "\
 Examples:
-  atoll lock nightly --bucket locks -- ./backup.sh           fail if a live client holds the lock
+  atoll lock nightly --bucket locks -- ./backup.sh           fail at once if the lock is held
   atoll lock nightly --bucket locks --wait -- ./backup.sh    wait for the lock
   atoll lock nightly --bucket locks --wait 5m --ttl 30s -- ./backup.sh
-  atoll lock show nightly --bucket locks                     show the holder
+  atoll lock show nightly --bucket locks                     show the holder and the waiters
   atoll lock break nightly --bucket locks                    force the release of the lock
 
-Exits with the exit code of the command, with 8 if another client holds the lock, or with 14 if the
-lock was lost or could not be renewed and the command was terminated.")]
+Exits with the exit code of the command, with 128 + N after signal N, with 126 if the command cannot
+be executed and with 127 if it is not found. Exits with 8 if another client holds the lock or is
+ahead in the queue, and with 14 if the lock was lost and the command was terminated.")]
 pub struct LockArgs {
     #[command(subcommand)]
     command: Option<LockCommand>,
@@ -58,18 +55,18 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = humantime::parse_duration)]
     ttl: Duration,
 
-    /// Wait for the lock for up to TIME, or indefinitely if TIME is omitted
+    /// Wait for the lock for up to TIME, or indefinitely if TIME is omitted [default: do not wait]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, num_args = 0..=1)]
     wait: Option<Option<Duration>>,
 
     /// Command to run, after `--`
     #[arg(last = true, required = true, value_name = "COMMAND")]
-    run: Vec<String>,
+    run: Vec<OsString>,
 }
 
 #[derive(Subcommand)]
 enum LockCommand {
-    /// Show the holder of a lock; exit with 3 if it is free
+    /// Show the holder and the waiters of a lock; exit with 3 if it is free
     Show(LockSelector),
     /// Force the release of a lock
     Break(LockSelector),
@@ -96,168 +93,175 @@ pub async fn run(args: LockArgs, cluster: Option<&str>, format: OutputFormat) ->
 }
 
 async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
-    if !(TTL_MIN..=TTL_MAX).contains(&args.ttl) {
+    if !LockRequest::TTL_RANGE.contains(&args.ttl) {
         return Err(CliError::refused("--ttl must be between 1 second and 1 day")
             .hint("the default is --ttl 15s"));
     }
     let (Some(key), Some(bucket)) = (args.key, args.bucket) else {
         unreachable!("clap requires the key and the bucket")
     };
-    let mut interrupt = Interrupt::install()?;
-    let mut signals = ForwardedSignals::install()?;
-    let client = connect(cluster).await?;
     let options = Options { bucket: Some(bucket), ..Options::default() };
-    require_strong_bucket(&client, &options).await?;
-    let deadline = Instant::now()
-        + match args.wait {
-            None => Duration::ZERO,
-            Some(time) => time.unwrap_or(WAIT_MAX).min(WAIT_MAX),
-        };
+    let wait = args.wait.map_or(Duration::ZERO, |time| time.unwrap_or(WAIT_MAX).min(WAIT_MAX));
     let name = format!("{} (process {})", hostname(), std::process::id());
-    let lock = client.lock(key.as_bytes(), &name, args.ttl, deadline, &options);
-    let lock = tokio::select! {
-        lock = lock => lock.map_err(|error| lock_error(&key, error))?,
-        () = interrupt.next() => return Err(CliError::silent(Exit::Interrupted)),
-    };
-    // On a terminal the child stays in the foreground process group, so that it can read input and
-    // receive Ctrl-C. Otherwise it gets its own group, so that it can be terminated together with
-    // its descendants.
-    let has_own_group = !std::io::stdin().is_terminal();
-    let mut command = Command::new(&args.run[0]);
-    command
-        .args(&args.run[1..])
-        .env("ATOLL_LOCK_TOKEN", lock.token().to_string())
-        .env("ATOLL_LOCK_KEY", key.to_string())
-        .envs(shell::child_env(cluster))
-        .kill_on_drop(true);
-    if has_own_group {
-        command.process_group(0);
-    }
-    let exit_result = match command.spawn() {
-        Ok(child) => {
-            while_held(lock, ChildProcess::new(child, has_own_group), args.ttl, &mut signals).await
-        }
-        Err(error) => {
-            drop(lock.release().await);
-            Err(CliError::refused(format!("cannot run `{}`: {error}", args.run[0])))
+    let request = LockRequest::new(name, args.ttl, Instant::now() + wait);
+    let give_up_at = Instant::now() + (wait + WAIT_OVERRUN).max(WAIT_MIN);
+    let mut supervisor = Supervisor::install()?;
+    let cancelled = async |supervisor: &mut Supervisor| {
+        tokio::select! {
+            () = supervisor.interrupted() => {}
+            () = sleep_until(give_up_at), if !wait.is_zero() => {}
         }
     };
-    client.close().await;
-    let status = exit_result?;
-    match status.code() {
-        Some(0) => Ok(()),
-        code => std::process::exit(code.unwrap_or(Exit::Interrupted as i32)),
-    }
-}
-
-/// Renews the lock until the command exits. If no renewal succeeds within two thirds of the TTL,
-/// measured from when the last successful one was sent, the command is terminated before another
-/// client can acquire the lock.
-async fn while_held(
-    mut lock: Lock<'_>,
-    mut process: ChildProcess,
-    ttl: Duration,
-    signals: &mut ForwardedSignals,
-) -> CliResult<ExitStatus> {
-    let wait_error =
-        |error| CliError::new(Exit::Other, format!("cannot wait for the command: {error}"));
-    let mut renew_at = lock.holds_until() - ttl / 3 * 2;
-    let (reason, hint) = loop {
-        let renewal_deadline = lock.holds_until() - ttl / 3;
-        tokio::select! { biased;
-            status = process.child.wait() => {
-                let status = status.map_err(wait_error)?;
-                if !lock.release().await.unwrap_or(false) {
-                    output::warn("the lock could not be released or was no longer held; it will \
-                                  expire after its TTL");
+    let not_acquired = |supervisor: &Supervisor, error| {
+        supervisor.exit_if_interrupted();
+        lock_error(&key, error)
+    };
+    let client = tokio::select! {
+        client = connect_to_bucket(cluster, &options) => client?,
+        () = cancelled(&mut supervisor) => {
+            return Err(not_acquired(&supervisor, LockError::Cancelled));
+        }
+    };
+    let cancel = cancelled(&mut supervisor);
+    let result = match client.acquire_lock(key.as_bytes(), &request, &options, cancel).await {
+        Ok(lock) => {
+            let job = supervisor.start(&args.run, |command| {
+                command.env("ATOLL_LOCK_TOKEN", lock.token().to_string());
+                command.env("ATOLL_LOCK_KEY", key.to_string()).envs(shell::child_env(cluster))
+            });
+            let lease = HeldLease::new(&client, &key, &options, &lock);
+            match job {
+                Ok(job) => lease.run(job).await,
+                Err(error) => {
+                    lease.release().await;
+                    Err(error)
                 }
-                return Ok(status);
             }
-            () = sleep_until(renewal_deadline) => {
-                break ("could not be renewed", "use a longer --ttl to tolerate longer outages");
-            }
-            // keep the lock until the command exits, however long that takes
-            signal = signals.next() => process.send_signal(signal),
-            renewed = async {
-                sleep_until(renew_at).await;
-                lock.renew().await
-            } => match renewed {
-                Ok(true) => renew_at = lock.holds_until() - ttl / 3 * 2,
-                Ok(false) => break ("was lost", "it was released with `atoll lock break`, or this \
-                     process did not renew it in time"),
-                Err(_) => renew_at = Instant::now() + RENEW_RETRY_DELAY,
-            },
         }
+        Err(error) => Err(not_acquired(&supervisor, error)),
     };
-    process.terminate(lock.holds_until()).await.map_err(wait_error)?;
-    let message = format!("the lock {reason}, so the command was terminated");
-    Err(CliError::new(Exit::LockLost, message).hint(hint))
+    let _ = timeout(CLOSE_TIMEOUT, client.close()).await;
+    supervisor.exit(result?)
 }
 
-/// The command that runs under the lock.
-struct ChildProcess {
-    child: Child,
-    /// The child's own process group, if it has one. The group may outlive the child.
-    group: Option<Pid>,
+/// The lease of a lock that this process holds. In fractions of the TTL from its start:
+///
+/// ```text
+///   1/3   renew, with another concurrent attempt every 1/9 in case a node does not respond
+///   2/3   send SIGTERM to the job
+///   3/4   the watchdog sends SIGTERM, if this process has been stopped
+///   9/10  send SIGKILL at the latest
+///   1     another client may acquire the lock
+/// ```
+struct HeldLease<'a> {
+    client: &'a Client,
+    key: &'a ByteName,
+    options: &'a Options,
+    token: u64,
+    ttl: Duration,
+    /// The time at which the last successful renewal was started.
+    start: Instant,
 }
 
-impl ChildProcess {
-    fn new(child: Child, has_own_group: bool) -> ChildProcess {
-        let group = pid(&child).filter(|_| has_own_group);
-        ChildProcess { child, group }
-    }
-
-    /// Sends a signal to the child and, if possible, to its descendants.
-    fn send_signal(&self, signal: Signal) {
-        let _ignored = match (self.group, pid(&self.child)) {
-            (Some(group), _) => kill_process_group(group, signal),
-            (None, Some(child)) if signal != Signal::INT => kill_process(child, signal),
-            (None, _) => Ok(()), // the terminal delivers Ctrl-C to the child directly
-        };
-    }
-
-    /// Terminates the child before the lease expires: SIGTERM, a short grace period, then SIGKILL.
-    async fn terminate(mut self, before: Instant) -> std::io::Result<()> {
-        self.send_signal(Signal::TERM);
-        let until = before.min(Instant::now() + GRACE_PERIOD);
-        let exit_result = timeout_at(until, self.child.wait()).await;
-        self.send_signal(Signal::KILL);
-        match exit_result {
-            Ok(exit_result) => exit_result.map(drop),
-            Err(_) => self.child.wait().await.map(drop),
+impl<'a> HeldLease<'a> {
+    fn new(client: &'a Client, key: &'a ByteName, options: &'a Options, lock: &Lock<'_>) -> Self {
+        let ttl = lock.holder().ttl;
+        HeldLease {
+            client,
+            key,
+            options,
+            token: lock.token(),
+            ttl,
+            start: lock.holds_until() - ttl,
         }
     }
-}
 
-/// Returns the process ID, or `None` if the child has exited.
-fn pid(child: &Child) -> Option<Pid> {
-    child.id().and_then(|id| Pid::from_raw(id.cast_signed()))
-}
-
-/// The signals that are forwarded to the child.
-struct ForwardedSignals([(Signal, signal::unix::Signal); 3]);
-
-impl ForwardedSignals {
-    fn install() -> CliResult<ForwardedSignals> {
-        let failed =
-            |error| CliError::new(Exit::Other, format!("cannot listen for signals: {error}"));
-        let listen = |forwarded, kind: SignalKind| -> CliResult<_> {
-            Ok((forwarded, signal::unix::signal(kind).map_err(failed)?))
-        };
-        Ok(ForwardedSignals([
-            listen(Signal::INT, SignalKind::interrupt())?,
-            listen(Signal::TERM, SignalKind::terminate())?,
-            listen(Signal::HUP, SignalKind::hangup())?,
-        ]))
+    fn at(&self, numerator: u32, denominator: u32) -> Instant {
+        self.start + self.ttl * numerator / denominator
     }
 
-    async fn next(&mut self) -> Signal {
-        let [interrupt, terminate, hangup] = &mut self.0;
-        tokio::select! { biased;
-            _ = interrupt.1.recv() => interrupt.0,
-            _ = terminate.1.recv() => terminate.0,
-            _ = hangup.1.recv() => hangup.0,
+    /// Renews the lease until the job has ended, releases the lock and returns the job's exit code.
+    async fn run(mut self, mut job: SupervisedJob<'_>) -> CliResult<i32> {
+        let HeldLease { client, key, options, token, ttl, .. } = self;
+        let renew = |started_at: Instant| async move {
+            (started_at, client.renew_lock(key.as_bytes(), token, options).await)
+        };
+        let mut renewals = FuturesUnordered::new();
+        let mut renew_at = self.at(1, 3);
+        // A paused job does no harm, so it may wait for a renewal even if the lease has expired.
+        let mut give_up_at = Instant::now() + ttl;
+        let (reason, hint) = loop {
+            if Instant::now() < self.at(1, 2) || give_up_at <= self.at(2, 3) {
+                give_up_at = self.at(2, 3);
+                let (terminate_at, kill_at) = (self.at(3, 4), self.at(9, 10));
+                job.run_until(Some(JobDeadline { terminate_at, kill_at }));
+            }
+            let event = tokio::select! { biased;
+                () = sleep_until(give_up_at) => None,
+                event = job.next() => Some(event),
+                Some((started_at, renewed)) = renewals.next() => {
+                    match renewed {
+                        Ok(Some(_)) => {
+                            self.start = started_at;
+                            renew_at = self.at(1, 3);
+                            renewals.clear();
+                        }
+                        Ok(None) => break ("was lost", "it was released with `atoll lock break`, \
+                            or it expired while this process was suspended"),
+                        Err(_) => renew_at = renew_at.min(Instant::now() + RETRY_DELAY),
+                    }
+                    continue;
+                }
+                () = sleep_until(renew_at) => {
+                    renewals.push(renew(Instant::now()));
+                    renew_at = Instant::now() + ttl / 9;
+                    continue;
+                }
+            };
+            match event {
+                Some(JobEvent::Paused) => give_up_at = Instant::now() + ttl,
+                // After the deadline, it may be the watchdog that ended the job.
+                Some(JobEvent::Ended(code)) if Instant::now() < give_up_at => {
+                    drop((job, renewals));
+                    if !self.release().await {
+                        output::warn(
+                            "the lock was no longer held, or could not be released and will \
+                             expire after its TTL",
+                        );
+                    }
+                    return Ok(code);
+                }
+                _ => {
+                    break (
+                        "could not be renewed",
+                        "use a longer --ttl to tolerate longer outages",
+                    );
+                }
+            }
+        };
+        drop(renewals);
+        if job.terminate(self.at(9, 10)).await {
+            let _ = timeout(CLOSE_TIMEOUT, self.release()).await;
         }
+        let message = format!("the lock {reason}, so the command was terminated");
+        Err(CliError::new(Exit::LockLost, message).hint(hint))
+    }
+
+    /// Releases the lock, retrying for a limited time. Returns false if that failed or the lock had
+    /// been lost.
+    async fn release(&self) -> bool {
+        let attempts = async {
+            let mut is_retry = false;
+            loop {
+                match self.client.release_lock(self.key.as_bytes(), self.token, self.options).await
+                {
+                    Ok(was_held) => return was_held || is_retry,
+                    Err(_) => is_retry = true,
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        timeout(RELEASE_TIMEOUT.min(self.ttl), attempts).await.unwrap_or(false)
     }
 }
 
@@ -266,35 +270,27 @@ async fn show(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let client = connect(cluster).await?;
     let options = Options { bucket: Some(selector.bucket), ..Options::default() };
-    require_strong_bucket(&client, &options).await?;
-    let holder = client.lock_holder(selector.key.as_bytes(), &options).await;
+    let client = connect_to_bucket(cluster, &options).await?;
+    let status = client.lock_status(selector.key.as_bytes(), &options).await;
     client.close().await;
     let key = selector.key;
-    let Some(LockHolder { name, token, ttl, .. }) =
-        holder.map_err(|error| lock_error(&key, error))?
+    let LockStatus { holder: Some(holder), remaining, waiters } =
+        status.map_err(|error| lock_error(&key, error))?
     else {
         return Err(CliError::new(Exit::NotFound, format!("lock `{key}` is not held")));
     };
-    let document = object! {
-        schema: "atoll.lock/v1",
-        key: &key,
-        holder: &name,
-        token: token.to_string(), // many JSON parsers would round the number
-        ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-    };
-    let summary = format!(
-        "`{key}` is held by {name} with fencing token {token}; it expires if it is not renewed for \
-         {}",
-        humantime::format_duration(ttl)
+    let document = atoll_output::lock::state(&key, Some(&holder), remaining, Some(&waiters));
+    let (name, token) = (&holder.name, holder.token);
+    let mut summary = format!(
+        "`{key}` is held by {name} with fencing token {token}; it expires in {} unless it is renewed",
+        humantime::format_duration(remaining)
     );
-    output::print_result(
-        format,
-        &document,
-        format_args!("{name}\t{token}\t{}", ttl.as_millis()),
-        summary,
-    );
+    if !waiters.is_empty() {
+        summary += &format!("; waiting: {}", waiters.join(", "));
+    }
+    let plain = format!("{name}\t{token}\t{}", holder.ttl.as_millis());
+    output::print_result(format, &document, plain, summary);
     Ok(())
 }
 
@@ -303,9 +299,8 @@ async fn break_lock(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let client = connect(cluster).await?;
     let options = Options { bucket: Some(selector.bucket), ..Options::default() };
-    require_strong_bucket(&client, &options).await?;
+    let client = connect_to_bucket(cluster, &options).await?;
     let key = selector.key;
     let broken = client.break_lock(key.as_bytes(), &options).await;
     client.close().await;
@@ -322,10 +317,12 @@ async fn break_lock(
     Ok(())
 }
 
-async fn require_strong_bucket(client: &Client, options: &Options) -> CliResult<()> {
+/// Connects to the cluster and checks that the bucket is strong.
+async fn connect_to_bucket(cluster: Option<&str>, options: &Options) -> CliResult<Client> {
+    let client = connect(cluster).await?;
     let is_strong = client.is_strong(options).await;
     match is_strong.map_err(|error| receipt::failure(RequestClass::StrongRead, &error))? {
-        true => Ok(()),
+        true => Ok(client),
         false => Err(CliError::refused("locks require a strong bucket")
             .hint("atoll bucket create locks --kind strong")),
     }
@@ -336,10 +333,15 @@ fn lock_error(key: &ByteName, error: LockError) -> CliError {
         LockError::Held(holder) => {
             let message =
                 format!("`{key}` is held by {} with fencing token {}", holder.name, holder.token);
-            CliError::new(Exit::Conflict, message).hint(format!(
-                "use a longer --wait; if the holder has crashed, run `atoll lock break {key} \
-                 --bucket NAME`"
-            ))
+            CliError::new(Exit::Conflict, message).hint(WAIT_HINT)
+        }
+        LockError::Reserved(name) => {
+            let message = format!("`{key}` is reserved for {name}, which started waiting earlier");
+            CliError::new(Exit::Conflict, message).hint(WAIT_HINT)
+        }
+        LockError::Cancelled => {
+            let message = format!("cannot lock `{key}`: the cluster did not respond within --wait");
+            CliError::new(Exit::Timeout, message).hint("check the cluster with `atoll status`")
         }
         LockError::NotALock { revision } => {
             let message =
@@ -356,14 +358,21 @@ fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// With a shorter TTL, a slow disk could cause locks to be lost.
-const TTL_MIN: Duration = Duration::from_secs(1);
-const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const WAIT_HINT: &str = "use --wait, or a longer --wait; the lock of a crashed holder expires after \
+                         its TTL";
 
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// The delay before a failed renewal is retried.
-const RENEW_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The time after the end of `--wait` at which an attempt in progress is cancelled.
+const WAIT_OVERRUN: Duration = Duration::from_millis(500);
 
-/// The time between SIGTERM and SIGKILL.
-const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The time that connecting and the first attempt may take, however short `--wait` is.
+const WAIT_MIN: Duration = Duration::from_secs(2);
+
+/// The delay before a failed renewal or release is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time allowed for optional cleanup, which must not delay the exit during an outage.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);

@@ -5,6 +5,8 @@ use std::{
     process::{Child, Stdio},
 };
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::testnet::{ProcessTestnet, until};
 
 fn with_locks(base_port: u16) -> ProcessTestnet {
@@ -59,7 +61,7 @@ fn lock_provides_mutual_exclusion_and_increasing_tokens() {
     );
 }
 
-/// The next holder gets a greater token. Also checks that a client without `--wait` is rejected,
+/// The next holder gets a greater token without waiting. Also checks that a client without `--wait` is rejected,
 /// and that breaking a lock terminates its command.
 #[test]
 fn lock_of_a_killed_holder_expires_after_its_ttl() {
@@ -73,9 +75,9 @@ fn lock_of_a_killed_holder_expires_after_its_ttl() {
     first.kill().expect("the process is running");
     first.wait().expect("the command can be awaited");
 
-    let wait =
-        ["lock", "a", "--bucket", "locks", "--wait", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
-    let next: u64 = testnet.ok(&wait).trim().parse().expect("a number");
+    until("the lock has expired", || holder(&testnet, "a").is_none());
+    let echo = ["lock", "a", "--bucket", "locks", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
+    let next: u64 = testnet.ok(&echo).trim().parse().expect("a number");
     assert!(next > token);
     assert_eq!(testnet.run(&["lock", "show", "a", "--bucket", "locks"]).code, 3);
     let own_code = ["lock", "a", "--bucket", "locks", "--", "sh", "-c", "exit 42"];
@@ -85,6 +87,57 @@ fn lock_of_a_killed_holder_expires_after_its_ttl() {
     until("the lock is held", || holder(&testnet, "a").is_some());
     testnet.ok(&["lock", "break", "a", "--bucket", "locks"]);
     assert_eq!(broken.wait().expect("the command can be awaited").code(), Some(14));
+}
+
+/// Also checks the exit codes for a signal and for a command that cannot be executed.
+#[test]
+fn lock_is_held_until_the_process_group_has_ended() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("group-locks", "strong");
+    let lock = |command: &[&'static str]| {
+        [&["lock", "a", "--bucket", "group-locks", "--"], command].concat()
+    };
+    let worker = "(trap '' TERM; echo started; read -r _); true";
+    let mut command = testnet.command(&lock(&["sh", "-c", worker]));
+    let mut first = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
+    first.stdout.as_mut().expect("piped").read_exact(&mut [0; 8]).expect("the worker starts");
+    kill_process(Pid::from_child(&first), Signal::TERM).expect("the process is running");
+    assert_eq!(testnet.run(&lock(&["true"])).code, 8);
+    // `wait` closes the worker's input
+    assert_eq!(first.wait().expect("the command can be awaited").code(), Some(143));
+    assert_eq!(testnet.run(&lock(&["/no/such/program"])).code, 127);
+    assert_eq!(testnet.run(&lock(&["/dev/null"])).code, 126);
+}
+
+/// The second of four waiters is cancelled.
+#[test]
+fn waiters_are_served_in_order() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("queue-locks", "strong");
+    let lock =
+        |script| ["lock", "a", "--bucket", "queue-locks", "--wait", "--", "sh", "-c", script];
+    let until_waiting = |count| {
+        until("the queue has the expected length", || {
+            let shown =
+                testnet.run(&["lock", "show", "a", "--bucket", "queue-locks", "-o", "json"]);
+            let document = serde_json::from_str::<serde_json::Value>(&shown.stdout);
+            document.is_ok_and(|lock| lock["waiters"].as_array().map(Vec::len) == Some(count))
+        });
+    };
+    let mut first = testnet.command(&lock("cat")).stdin(Stdio::piped()).spawn().expect("it runs");
+    until_waiting(0);
+    let mut waiters = Vec::new();
+    for count in 1..=4 {
+        waiters.push(start(testnet, &lock("printf $ATOLL_LOCK_TOKEN")));
+        until_waiting(count);
+    }
+    let mut cancelled = waiters.remove(1);
+    kill_process(Pid::from_child(&cancelled), Signal::TERM).expect("the process is running");
+    assert_eq!(cancelled.wait().expect("the command can be awaited").code(), Some(143));
+    assert!(first.wait().expect("the command can be awaited").success());
+    let tokens: Vec<String> = waiters.iter_mut().map(read_stdout).collect();
+    assert!(tokens.is_sorted_by(|previous, next| previous < next), "{tokens:?}");
+    assert!(waiters.iter_mut().all(|waiter| waiter.wait().is_ok_and(|status| status.success())));
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub use atoll_wire::bucket;
 pub use connect::Client;
 pub use error::{ConnectCause, ConnectError, RequestError};
 pub use keys::KeysPage;
-pub use lock::{Lock, LockError, LockHolder};
+pub use lock::{Lock, LockError, LockHolder, LockRequest, LockStatus};
 pub use log::{Log, LogEntry, LogPage};
 pub use many::KeyChange;
 pub use options::{Options, TIMEOUT, Ttl};

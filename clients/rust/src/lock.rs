@@ -1,31 +1,31 @@
-//! Distributed locks. A lock is a strong key whose value contains the holder and the lease duration
-//! (TTL).
+//! Distributed locks. A lock is a strong key whose value is the lease of its holder.
 //!
-//! **Locks do not depend on any node's clock.** A client that wants a held lock watches it. If the
-//! key does not change for one TTL, measured by that client from when it first saw this revision,
-//! the client takes the lock with a write that is conditional on the revision. Only one of several
-//! contenders succeeds.
+//! A lease expires if it is not renewed for its TTL, as measured by the monotonic clock of a node
+//! (`lease.rs`). The next client then takes the lock with a write that is conditional on the key's
+//! revision, so only one of several contenders succeeds. Waiting clients take turns (`acquire.rs`)
+//! in the order of a queue that is stored in a second key (`queue.rs`).
 //!
-//! A paused holder may therefore wrongly assume that it still holds the lock. Safety comes from the
+//! A paused holder may wrongly assume that it still holds the lock. Safety comes from the
 //! **fencing token**, which is derived from the revision at which the lock was acquired and its
 //! [`LockNumber`], and increases with each holder. Every operation under the lock carries the
 //! token, and a resource that has seen a higher token rejects the operation. (See Lamport's
 //! tickets, and Kleppmann, "How to do distributed locking", 2016.)
 
-use std::time::Duration;
+mod acquire;
+mod lease;
+mod queue;
+
+use std::{future::pending, ops::RangeInclusive, time::Duration};
 
 use atoll_antientropy::Operation;
 use atoll_paxos::LockNumber;
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use futures_util::future::try_join;
+use tokio::time::Instant;
 
-use crate::{
-    ChangeCondition, Client, ErrorCode, Options, ReadReply, ReadValue, RequestError, WriteEffect,
-};
-
-/// The delay after an attempt that failed because the owners could not reach consensus.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+use crate::{ChangeCondition, Client, NodeId, Options, ReadValue, RequestError, Ttl};
+use lease::{LockLease, Uptimes};
 
 /// The holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,34 +36,55 @@ pub struct LockHolder {
     pub token: u64,
     /// The lease duration, counted from the last renewal.
     pub ttl: Duration,
-    /// A random ID for this acquisition of the lock.
-    id: u64,
+}
+
+/// The state of a lock; see [`Client::lock_status`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockStatus {
+    /// The holder, or `None` if the lock is free or its lease has expired.
+    pub holder: Option<LockHolder>,
+    /// The time until the lease expires unless it is renewed; zero if there is no holder.
+    pub remaining: Duration,
+    /// The names of the waiting clients, in the order in which they will be served.
+    pub waiters: Vec<String>,
+}
+
+/// The parameters of [`Client::acquire_lock`].
+#[derive(Clone, Debug)]
+pub struct LockRequest {
+    /// The name shown to other clients: at most 128 bytes, without control characters.
+    pub name: String,
+    /// The lease duration.
+    pub ttl: Duration,
+    /// The time at which to stop waiting. If it has passed, the client makes one attempt.
+    pub deadline: Instant,
+    /// An ID that is unique to this acquisition. A request that repeats it takes over the lock or
+    /// the place in the queue of the earlier request. Default: a random ID.
+    pub id: Option<u128>,
+    /// If true, the place in the queue is kept for at least five seconds after the deadline, for
+    /// another request with the same `id`.
+    pub keep_place: bool,
+}
+
+impl LockRequest {
+    /// The TTLs that the command line and the gateway accept. With a shorter one, a slow disk could
+    /// cause locks to be lost.
+    pub const TTL_RANGE: RangeInclusive<Duration> =
+        Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
+
+    /// Creates a request with a random ID that leaves the queue at `deadline`.
+    pub fn new(name: impl Into<String>, ttl: Duration, deadline: Instant) -> LockRequest {
+        LockRequest { name: name.into(), ttl, deadline, id: None, keep_place: false }
+    }
 }
 
 /// A held lock. The holder must call [`Lock::renew`] periodically and [`Lock::release`] when done.
 /// If it is dropped without being released, the lock expires after its TTL.
 pub struct Lock<'a> {
-    client: &'a Client,
-    key: Bytes,
-    options: Options,
-    number: LockNumber,
+    key: LockKey<'a>,
     holder: LockHolder,
-    revision: u64,
-    /// The time at which the last acknowledged renewal was sent.
-    confirmed_at: Instant,
-    /// The time at which the first later, unacknowledged renewal was sent.
-    first_unconfirmed_at: Option<Instant>,
-}
-
-/// A lock that another client holds, as last observed.
-struct ObservedLock {
-    revision: u64,
-    holder: LockHolder,
-    /// The time at which the lock expires unless it is renewed.
-    expires_at: Instant,
-    /// True if the lock has changed since this client started waiting, which shows that its holder
-    /// is alive.
-    was_renewed: bool,
+    /// A time no later than the start of the current lease.
+    renewed_at: Instant,
 }
 
 /// An error from a lock operation.
@@ -72,6 +93,12 @@ pub enum LockError {
     /// Another client holds the lock.
     #[error("the lock is held by {}, with fencing token {}", .0.name, .0.token)]
     Held(LockHolder),
+    /// The lock is free, but it is the turn of the waiting client with this name.
+    #[error("the lock is reserved for {0}, which started waiting earlier")]
+    Reserved(String),
+    /// The caller cancelled the acquisition.
+    #[error("the wait for the lock was cancelled")]
+    Cancelled,
     /// The key's value is not a lock.
     #[error("the key's value at revision {revision} is not a lock")]
     NotALock {
@@ -84,8 +111,8 @@ pub enum LockError {
 }
 
 impl Client {
-    /// Acquires a lock, which is a key in a strong bucket. If another client holds it, waits until
-    /// `deadline`, but at least until the holder either renews the lock or lets its TTL expire.
+    /// Acquires a lock, which is a key in a strong bucket. If another client holds it or is waiting
+    /// for it, waits in a first-in, first-out queue until `deadline`.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -105,7 +132,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`LockError`]. If a reply is lost, the client retries until it knows the outcome.
+    /// See [`LockError`]. Temporary failures are retried until the deadline.
     pub async fn lock(
         &self,
         key: &[u8],
@@ -114,72 +141,50 @@ impl Client {
         deadline: Instant,
         options: &Options,
     ) -> Result<Lock<'_>, LockError> {
-        let mut watch = self.watch(key, None, options);
-        let mut lock = Lock {
-            client: self,
-            key: Bytes::copy_from_slice(key),
-            options: options.clone(),
-            number: lock_number(key, options),
-            holder: LockHolder { name: name.to_owned(), token: 0, ttl, id: rand::random() },
-            revision: 0,
-            confirmed_at: Instant::now(),
-            first_unconfirmed_at: None,
-        };
-        let mut observed: Option<ObservedLock> = None;
-        loop {
-            let state = match &observed {
-                None => Some(watch.next().await),
-                Some(ObservedLock { expires_at, was_renewed, .. }) => {
-                    let until = if *was_renewed { deadline.min(*expires_at) } else { *expires_at };
-                    timeout_at(until, watch.next()).await.ok()
-                }
-            };
-            let is_late = Instant::now() >= deadline;
-            let free_revision = match (state, observed.take()) {
-                (Some(Ok(reply)), previous) => match LockHolder::from_reply(&reply, lock.number)? {
-                    (revision, None) => revision,
-                    // Our own attempt succeeded, but its reply was lost.
-                    (revision, Some(holder)) if holder.id == lock.holder.id => {
-                        lock.confirm_at(revision);
-                        return lock.into_acquired();
-                    }
-                    (_, Some(holder)) if previous.is_some() && is_late => {
-                        return Err(LockError::Held(holder));
-                    }
-                    (revision, Some(holder)) => {
-                        let expires_at = Instant::now() + holder.ttl;
-                        observed = Some(ObservedLock {
-                            revision,
-                            holder,
-                            expires_at,
-                            was_renewed: previous.is_some(),
-                        });
-                        continue;
-                    }
-                },
-                (Some(Err(error)), _) if is_late || is_permanent(&error) => {
-                    return Err(lock.abandon(error).await);
-                }
-                (Some(Err(_)), previous) => {
-                    observed = previous;
-                    continue; // Keep watching.
-                }
-                (None, Some(previous)) if Instant::now() >= previous.expires_at => {
-                    previous.revision
-                }
-                (None, Some(ObservedLock { holder, .. })) => return Err(LockError::Held(holder)),
-                (None, None) => continue,
-            };
-            match lock.put(free_revision).await {
-                Ok(true) => return lock.into_acquired(),
-                Ok(false) => {} // Another client acquired it first.
-                Err(error) if is_late || is_permanent(&error) => {
-                    return Err(lock.abandon(error).await);
-                }
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-            watch = self.watch(key, None, options);
-        }
+        self.acquire_lock(key, &LockRequest::new(name, ttl, deadline), options, pending()).await
+    }
+
+    /// Like [`Client::lock`], but leaves the queue and fails with [`LockError::Cancelled`] when
+    /// `cancel` completes. If the future is dropped instead, its place expires within seconds.
+    ///
+    /// # Errors
+    /// See [`LockError`]. After a failure, a request with an explicit ID may hold the lock until
+    /// its TTL has passed; repeat the request to find out.
+    pub async fn acquire_lock(
+        &self,
+        key: &[u8],
+        request: &LockRequest,
+        options: &Options,
+        cancel: impl Future<Output = ()>,
+    ) -> Result<Lock<'_>, LockError> {
+        acquire::acquire(LockKey::new(self, key, options), request, cancel).await
+    }
+
+    /// Renews the lease of the holder with this fencing token, for its TTL from the start of the
+    /// call. Returns `None` if the lock was released or another client has taken it.
+    ///
+    /// # Errors
+    /// The renewal may or may not have been applied. It is safe to retry, even concurrently.
+    pub async fn renew_lock(
+        &self,
+        key: &[u8],
+        token: u64,
+        options: &Options,
+    ) -> Result<Option<LockHolder>, RequestError> {
+        LockKey::new(self, key, options).renew(token).await
+    }
+
+    /// Releases a lock if its holder has this fencing token, and returns false otherwise.
+    ///
+    /// # Errors
+    /// The lock may still be held, in which case it expires after its TTL. It is safe to retry.
+    pub async fn release_lock(
+        &self,
+        key: &[u8],
+        token: u64,
+        options: &Options,
+    ) -> Result<bool, RequestError> {
+        LockKey::new(self, key, options).release_if(|lease| lease.number == token).await
     }
 
     /// Forcibly releases a lock and returns its holder, or `None` if the lock was free.
@@ -192,42 +197,36 @@ impl Client {
         key: &[u8],
         options: &Options,
     ) -> Result<Option<LockHolder>, LockError> {
-        let mut target_id = None;
-        loop {
-            let (revision, holder) =
-                LockHolder::from_reply(&self.read(key, options).await?, lock_number(key, options))?;
-            let Some(holder) = holder else { return Ok(None) };
-            if *target_id.get_or_insert(holder.id) != holder.id {
-                return Err(LockError::Held(holder));
-            }
-            match self.clear(key, revision, options).await {
-                Ok(()) => return Ok(Some(holder)),
-                Err(error) if is_revision_mismatch(&error) => {} // The lock was renewed.
-                Err(error) => return Err(error.into()),
-            }
+        let key = LockKey::new(self, key, options);
+        let Some(target) = key.read().await?.lease else { return Ok(None) };
+        if key.release_if(|lease| lease.number == target.number).await? {
+            return Ok(Some(target.holder()));
         }
+        key.read().await?.lease.map_or(Ok(None), |next| Err(LockError::Held(next.holder())))
     }
 
-    async fn clear(
-        &self,
-        key: &[u8],
-        revision: u64,
-        options: &Options,
-    ) -> Result<(), RequestError> {
-        let options = Options { only_if: ChangeCondition::Revision(revision), ..options.clone() };
-        self.change(key, &Operation::Clear, None, &options).await.map(drop)
-    }
-
-    /// Returns the holder of a lock, or `None` if the lock is free.
+    /// Returns the holder and the waiters of a lock. This needs only read permission.
     ///
     /// # Errors
     /// See [`LockError`].
-    pub async fn lock_holder(
+    pub async fn lock_status(
         &self,
         key: &[u8],
         options: &Options,
-    ) -> Result<Option<LockHolder>, LockError> {
-        Ok(LockHolder::from_reply(&self.read(key, options).await?, lock_number(key, options))?.1)
+    ) -> Result<LockStatus, LockError> {
+        let key = LockKey::new(self, key, options);
+        let (record, mut queue) = key.read_with_queue().await?;
+        let now = Uptimes::read(self, &record.owners).await;
+        queue.remove_expired(&now);
+        let lease = record.lease.filter(|lease| !lease.remaining(&now).is_zero());
+        if let Some(lease) = &lease {
+            queue.remove(lease.id);
+        }
+        Ok(LockStatus {
+            remaining: lease.as_ref().map_or(Duration::ZERO, |lease| lease.remaining(&now)),
+            holder: lease.as_ref().map(LockLease::holder),
+            waiters: queue.waiters.into_iter().map(|waiter| waiter.name).collect(),
+        })
     }
 }
 
@@ -237,177 +236,150 @@ impl Lock<'_> {
         self.holder.token
     }
 
-    /// Returns the time, on the local clock, before which no other client will take over the lock.
-    pub fn holds_until(&self) -> Instant {
-        self.confirmed_at + self.holder.ttl
+    /// Returns the holder as other clients see it.
+    pub fn holder(&self) -> &LockHolder {
+        &self.holder
     }
 
-    /// Renews the lease. Returns false if another client has taken the lock.
+    /// Returns the time, on the local clock, before which no other client will take over the lock.
+    pub fn holds_until(&self) -> Instant {
+        self.renewed_at + self.holder.ttl
+    }
+
+    /// Renews the lease. Returns false if another client has taken the lock. This is cancel safe.
     ///
     /// # Errors
     /// The renewal may or may not have been applied. It is safe to retry.
     pub async fn renew(&mut self) -> Result<bool, RequestError> {
-        self.put(self.revision).await
+        let started_at = Instant::now();
+        let is_held = self.key.renew(self.holder.token).await?.is_some();
+        if is_held {
+            self.renewed_at = started_at;
+        }
+        Ok(is_held)
     }
 
     /// Releases the lock. Returns false if another client had already taken it.
     ///
     /// # Errors
     /// The lock may still be held, in which case it expires after its TTL.
-    pub async fn release(mut self) -> Result<bool, RequestError> {
-        loop {
-            match self.client.clear(&self.key, self.revision, &self.options).await {
-                Ok(()) => return Ok(true),
-                Err(error) if is_revision_mismatch(&error) => {}
-                Err(error) => return Err(error),
-            }
-            // An abandoned renewal may have been applied.
-            match LockHolder::from_reply(
-                &self.client.read(&self.key, &self.options).await?,
-                self.number,
-            ) {
-                Ok((revision, Some(holder)))
-                    if holder.id == self.holder.id && revision != self.revision =>
-                {
-                    self.revision = revision;
-                }
-                Ok(_) | Err(_) => return Ok(false),
-            }
-        }
-    }
-
-    /// Writes this holder if the key is at `revision`. Returns true if this client holds the lock
-    /// afterwards.
-    async fn put(&mut self, revision: u64) -> Result<bool, RequestError> {
-        let sent = Instant::now();
-        self.first_unconfirmed_at.get_or_insert(sent);
-        let value = self.holder.encode();
-        let put = self.client.compare_and_set(&self.key, revision, value, &self.options).await;
-        let error = match put {
-            Ok(stored) => {
-                self.revision = stored.receipt.consensus.map_or(0, |consensus| consensus.revision);
-                (self.confirmed_at, self.first_unconfirmed_at) = (sent, None);
-                return Ok(true);
-            }
-            Err(error) => error,
-        };
-        if error.effect() == WriteEffect::NotApplied && !is_revision_mismatch(&error) {
-            return Err(error);
-        }
-        // The reply to this or an earlier write may have been lost. Read the key to find the
-        // current holder and revision.
-        let reply = self.client.read(&self.key, &self.options).await?;
-        match LockHolder::from_reply(&reply, self.number) {
-            Ok((current_revision, Some(holder))) if holder.id == self.holder.id => {
-                if current_revision == revision {
-                    return Err(error); // No write was applied.
-                }
-                self.confirm_at(current_revision);
-                Ok(true)
-            }
-            Ok(_) | Err(_) => Ok(false),
-        }
-    }
-
-    /// Records that an unacknowledged write was applied at `revision`. Conservatively assumes that
-    /// it was the earliest one.
-    fn confirm_at(&mut self, revision: u64) {
-        self.revision = revision;
-        self.confirmed_at = self.first_unconfirmed_at.take().unwrap_or(self.confirmed_at);
-    }
-
-    /// Completes the acquisition by computing the fencing token.
-    fn into_acquired(mut self) -> Result<Self, LockError> {
-        let Some(token) = self.number.token(self.revision) else {
-            let reason = "the revision of the lock is too large for a 64-bit fencing token";
-            return Err(RequestError::Limit(reason.into()).into());
-        };
-        self.holder.token = token;
-        Ok(self)
-    }
-
-    /// Gives up the acquisition, releasing the lock if an unacknowledged write may have acquired
-    /// it.
-    async fn abandon(self, error: RequestError) -> LockError {
-        if self.first_unconfirmed_at.is_some() {
-            drop(self.release().await);
-        }
-        error.into()
+    pub async fn release(self) -> Result<bool, RequestError> {
+        self.key.release_if(|lease| lease.number == self.holder.token).await
     }
 }
 
-impl LockHolder {
-    /// Encodes the holder as the key's value: `lock TOKEN TTL_MS ID NAME`. The first value has
-    /// token 0, because the token is derived from that value's revision.
-    fn encode(&self) -> String {
-        format!("lock {} {} {:016x} {}", self.token, self.ttl.as_millis(), self.id, self.name)
+/// The location of a lock and its queue.
+#[derive(Clone)]
+struct LockKey<'a> {
+    client: &'a Client,
+    key: Bytes,
+    options: Options,
+    number: LockNumber,
+}
+
+/// The state of a lock's key.
+struct LockRecord {
+    revision: u64,
+    /// The last holder's lease, which may have expired. Its number is the fencing token.
+    lease: Option<LockLease>,
+    /// The owners of the key, whose clocks measure the leases.
+    owners: Vec<NodeId>,
+}
+
+/// The prefix of a lock's value, which is followed by the lease.
+const PREFIX: &str = "lock ";
+
+impl<'a> LockKey<'a> {
+    fn new(client: &'a Client, key: &[u8], options: &Options) -> LockKey<'a> {
+        // The number is the same whether the bucket is given as `name` or as `name@id`.
+        let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+        let bucket = bucket.split_once('@').map_or(bucket, |(name, _)| name);
+        LockKey {
+            client,
+            key: Bytes::copy_from_slice(key),
+            // These options describe a single write, but a lock makes many.
+            options: Options { operation: None, token: 0, ttl: Ttl::default(), ..options.clone() },
+            number: LockNumber::for_key(bucket, key),
+        }
     }
 
-    /// Returns the revision of a lock and its holder.
-    fn from_reply(
-        reply: &ReadReply,
-        number: LockNumber,
-    ) -> Result<(u64, Option<LockHolder>), LockError> {
-        let ReadValue::Strong { revision, value } = &reply.value else {
+    async fn read(&self) -> Result<LockRecord, LockError> {
+        let reply = self.client.read(&self.key, &self.options).await?;
+        let ReadValue::Strong { revision, value } = reply.value else {
             return Err(LockError::NotALock { revision: 0 });
         };
-        let revision = *revision;
-        let Some(value) = value else { return Ok((revision, None)) };
-        let holder = std::str::from_utf8(value)
-            .ok()
-            .and_then(|text| LockHolder::decode(text, number.token(revision)?));
-        match holder {
-            Some(holder) => Ok((revision, Some(holder))),
-            None => Err(LockError::NotALock { revision }),
+        let decode = |value: Bytes| {
+            let lease = LockLease::decode(str::from_utf8(&value).ok()?.strip_prefix(PREFIX)?)?;
+            // The first value has token 0, because the token is derived from its revision.
+            let number =
+                if lease.number == 0 { self.number.token(revision)? } else { lease.number };
+            Some(LockLease { number, ..lease })
+        };
+        let lease = value.map(|value| decode(value).ok_or(LockError::NotALock { revision }));
+        let owners = reply.receipt.replicas.iter().map(|report| NodeId(report.node)).collect();
+        Ok(LockRecord { revision, lease: lease.transpose()?, owners })
+    }
+
+    async fn read_with_queue(&self) -> Result<(LockRecord, queue::LockQueue), LockError> {
+        try_join(self.read(), async { Ok(self.read_queue().await?) }).await
+    }
+
+    /// Reads the key, and returns its state if its lease satisfies `is_own`.
+    async fn read_if(
+        &self,
+        is_own: impl Fn(&LockLease) -> bool,
+    ) -> Result<Option<LockRecord>, RequestError> {
+        match self.read().await {
+            Ok(record) => Ok(record.lease.as_ref().is_some_and(is_own).then_some(record)),
+            Err(LockError::Request(error)) => Err(error),
+            Err(_) => Ok(None),
         }
     }
 
-    fn decode(text: &str, first_token: u64) -> Option<LockHolder> {
-        let mut fields = text.strip_prefix("lock ")?.splitn(4, ' ');
-        let token = fields.next()?.parse().ok()?;
-        let ttl = Duration::from_millis(fields.next()?.parse().ok()?);
-        let id = u64::from_str_radix(fields.next()?, 16).ok()?;
-        let token = if token == 0 { first_token } else { token };
-        Some(LockHolder { name: fields.next()?.to_owned(), token, ttl, id })
+    /// Stores a lease if the key is at `revision`, and returns the new revision.
+    async fn write(&self, revision: u64, lease: &LockLease) -> Result<Option<u64>, RequestError> {
+        self.replace(&self.key, revision, Some(format!("{PREFIX}{lease}"))).await
     }
-}
 
-/// Returns the number of a lock, which is the same whether its bucket is given as `name` or as
-/// `name@id`.
-fn lock_number(key: &[u8], options: &Options) -> LockNumber {
-    let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-    LockNumber::for_key(bucket.split_once('@').map_or(bucket, |(name, _)| name), key)
-}
-
-fn is_revision_mismatch(error: &RequestError) -> bool {
-    error.revision().is_some()
-}
-
-/// Returns true if a retry cannot succeed.
-fn is_permanent(error: &RequestError) -> bool {
-    match error {
-        RequestError::Bucket(_) | RequestError::Limit(_) | RequestError::Quorum(_) => true,
-        _ if error.is_access_denied() => true,
-        RequestError::Failed(failure) => matches!(
-            failure.code,
-            ErrorCode::WrongKind | ErrorCode::KeyLength | ErrorCode::BucketDropped
-        ),
-        _ => false,
+    /// Writes or deletes a key. Returns its new revision, or `None` if it was not at `revision`.
+    async fn replace(
+        &self,
+        key: &[u8],
+        revision: u64,
+        value: Option<String>,
+    ) -> Result<Option<u64>, RequestError> {
+        let operation = match value {
+            Some(value) => Operation::Put { value: value.into(), expires_ms: None },
+            None => Operation::Clear,
+        };
+        let only_if = ChangeCondition::Revision(revision);
+        let options = Options { only_if, ..self.options.clone() };
+        match self.client.change(key, &operation, None, &options).await {
+            Ok(reply) => Ok(Some(reply.receipt.consensus.map_or(0, |result| result.revision))),
+            Err(error) if error.revision().is_some() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    async fn renew(&self, token: u64) -> Result<Option<LockHolder>, RequestError> {
+        loop {
+            let record = self.read_if(|lease| lease.number == token).await?;
+            let Some(LockRecord { revision, lease: Some(lease), owners }) = record else {
+                return Ok(None);
+            };
+            let lease = LockLease { start: Uptimes::read(self.client, &owners).await, ..lease };
+            if self.write(revision, &lease).await?.is_some() {
+                return Ok(Some(lease.holder()));
+            }
+        }
+    }
 
-    /// The name may contain spaces. The first value gets the token derived from its own revision.
-    #[test]
-    fn holder_round_trips_through_encoding() {
-        let ttl = Duration::from_secs(15);
-        let holder = LockHolder { name: "ann at host 7".into(), token: 0, ttl, id: 0xab };
-        let first = LockHolder::decode(&holder.encode(), 12).unwrap();
-        assert_eq!(first, LockHolder { token: 12, ..holder });
-        assert_eq!(LockHolder::decode(&first.encode(), 17), Some(first));
-        assert_eq!(LockHolder::decode("12 15000", 17), None);
+    async fn release_if(&self, is_own: impl Fn(&LockLease) -> bool) -> Result<bool, RequestError> {
+        while let Some(record) = self.read_if(&is_own).await? {
+            if self.replace(&self.key, record.revision, None).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

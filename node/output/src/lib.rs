@@ -18,6 +18,7 @@ pub mod expiry;
 pub mod explain;
 mod json;
 pub mod key;
+pub mod lock;
 pub mod moves;
 pub mod name;
 mod object;

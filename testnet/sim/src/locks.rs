@@ -1,5 +1,5 @@
-//! Clients that work under a lock, as `atoll_client::StrongClient::lock` does. The lock is a strong
-//! key, and a client takes it over after seeing it unchanged for its TTL.
+//! Clients that work under a lock, a simplified form of `atoll_client::Client::lock`. The lock is a
+//! strong key, and a client takes it over after seeing it unchanged for its TTL.
 //!
 //! Some clients pause past the TTL and then continue as if they still held the lock. Only the
 //! fencing token prevents their writes.
