@@ -434,7 +434,9 @@ fn invalid_requests_return_problem_documents() {
 #[test]
 fn openapi_document_matches_the_routes_and_parameters() {
     let testnet = ProcessTestnet::shared(1);
-    let gateway = HttpTestClient::for_testnet(testnet);
+    let token = testnet.ok(&["serve", "token", "create", "openapi", "--allow", "manage"]);
+    let token = token.trim().to_owned();
+    let gateway = HttpTestClient { token, ..HttpTestClient::for_testnet(testnet) };
     let description = gateway.get("/openapi.json").assert_status(200).json();
     let paths = description["paths"].as_object().expect("paths");
     assert!(paths.len() > 10, "{paths:?}");
