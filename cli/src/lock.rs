@@ -283,7 +283,7 @@ async fn show(
     let document = atoll_output::lock::state(&key, Some(&holder), remaining, Some(&waiters));
     let (name, token) = (&holder.name, holder.token);
     let mut summary = format!(
-        "`{key}` is held by {name} with fencing token {token}; it expires in {} unless it is renewed",
+        "`{key}` is held by {name} with fencing token {token}; it expires in {} unless renewed",
         humantime::format_duration(remaining)
     );
     if !waiters.is_empty() {
@@ -307,7 +307,12 @@ async fn break_lock(
     let Some(holder) = broken.map_err(|error| lock_error(&key, error))? else {
         return Err(CliError::new(Exit::NotFound, format!("lock `{key}` is not held")));
     };
-    let document = object! { schema: "atoll.lock-break/v1", key: &key, holder: &holder.name, token: holder.token.to_string() };
+    let document = object! {
+        schema: "atoll.lock-break/v1",
+        key: &key,
+        holder: &holder.name,
+        token: holder.token.to_string(),
+    };
     let summary = format!(
         "released the lock held by {}, which will notice at its next renewal; until then it uses \
          fencing token {}",
@@ -358,8 +363,7 @@ fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-const WAIT_HINT: &str = "use --wait, or a longer --wait; the lock of a crashed holder expires after \
-                         its TTL";
+const WAIT_HINT: &str = "use --wait, or a longer one; a crashed holder's lock expires by itself";
 
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 

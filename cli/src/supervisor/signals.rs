@@ -96,7 +96,7 @@ impl SignalListener {
         Ok(listener)
     }
 
-    /// Makes the terminating signals end the process while no job is running, even if it is blocked.
+    /// Makes the terminating signals end the process between jobs, even if it is blocked.
     pub(super) fn exit_while_idle(&self) -> io::Result<()> {
         for (event, _) in &self.listeners {
             let CaughtSignal::Terminating(signal) = *event else { continue };
