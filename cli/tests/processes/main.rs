@@ -18,6 +18,7 @@ mod explain;
 mod failing_disk;
 mod faults;
 mod files;
+mod gateway_limits;
 mod growth;
 mod growth_under_kills;
 mod history_check;

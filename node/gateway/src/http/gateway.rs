@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::quota::connections::ConnectionHandle;
+use crate::quota::{Pool, connections::ConnectionHandle};
 use crate::tokens::TokenStore;
 use atoll_client::Client;
 use atoll_transport::Https;
@@ -28,7 +28,8 @@ use crate::http::{
     problem::{HttpProblem, RequestKind},
     query::Query,
     request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
-    resources::{Endpoint, Method, RESOURCES, Resource},
+    resources::{BodyKind, Endpoint, Method, RESOURCES, Resource},
+    response::too_many_unread,
     transaction,
 };
 
@@ -186,6 +187,11 @@ impl HttpGateway {
             Some(kind) => {
                 usage.release_slot();
                 let body = read_body(&usage.account, kind, &headers, body).await?;
+                if kind != BodyKind::Value {
+                    // the response may quote the document, and cannot be refused afterwards
+                    let room = usage.account.reserve(Pool::ResponseBytes, body.bytes.len());
+                    room.map_err(|_| too_many_unread())?;
+                }
                 usage.take_slot().await;
                 body
             }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each outcome is the document or problem that a single-key request would return. All writes
-//! complete before the response starts. Reads proceed as fast as the client consumes them and as its
-//! share of memory allows, so the gateway never holds all values in memory.
+//! complete before the response starts. Reads proceed as fast as the client consumes them and as
+//! its share of memory allows, so the gateway never holds all values in memory.
 
 use std::{collections::BTreeSet, time::Duration};
 

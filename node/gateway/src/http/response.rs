@@ -20,7 +20,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::{HeaderName, HeaderValue, header},
+    http::{HeaderMap, HeaderName, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
@@ -30,7 +30,10 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{
-    http::problem::HttpProblem,
+    http::{
+        problem::HttpProblem,
+        request::{CONTEXT, SESSION},
+    },
     quota::{ClientAccount, Pool, Reservation, connections::BusyGuard},
 };
 
@@ -43,6 +46,10 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(15);
 /// Makes nginx pass a response on as it arrives.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
+/// The size of response headers that fits in nginx's default buffer of 4 KiB, with a margin for the
+/// status line and the headers that hyper adds.
+const PROXY_HEADER_BYTES_MAX: usize = 3900;
+
 /// A response extension which states that the handler has charged the body.
 #[derive(Clone, Copy)]
 pub(crate) struct AlreadyCharged;
@@ -53,6 +60,22 @@ pub(crate) fn too_many_unread() -> HttpProblem {
         "too many bytes of responses are waiting to be read; read them or send fewer concurrent \
          requests",
     )
+}
+
+/// Removes redundant headers until a default nginx accepts the response. It would otherwise answer
+/// 502, even for a write that succeeded.
+pub(crate) fn fit_headers_to_proxy(headers: &mut HeaderMap) {
+    let is_too_large = |headers: &HeaderMap| {
+        let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
+        lines.sum::<usize>() > PROXY_HEADER_BYTES_MAX
+    };
+    if is_too_large(headers) {
+        headers.remove("server-timing");
+    }
+    // a session token is also a valid context, and the document of a write contains its context
+    if is_too_large(headers) && headers.contains_key(SESSION) {
+        headers.remove(CONTEXT);
+    }
 }
 
 /// Returns the same bytes, which hold `reservation` until their last reference is dropped.
@@ -175,8 +198,8 @@ impl PartSender {
     }
 }
 
-/// Returns a body whose parts are sent by a future. The future runs in the connection's task, pauses
-/// while the client does not read and is dropped with the connection.
+/// Returns a body whose parts are sent by a future. The future runs in the connection's task,
+/// pauses while the client does not read and is dropped with the connection.
 pub(crate) fn generate<Producer: Future<Output = ()> + Send + 'static>(
     produce: impl FnOnce(PartSender) -> Producer,
 ) -> Body {

@@ -13,7 +13,7 @@ use std::{convert::Infallible, panic::AssertUnwindSafe, pin::pin, sync::Arc, tim
 
 use axum::{
     Router,
-    http::{HeaderValue, Request, StatusCode, header},
+    http::{HeaderValue, Request, StatusCode, Version, header},
     response::{IntoResponse as _, Response},
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -90,8 +90,9 @@ async fn serve_connection(
     // disconnects and protocol errors affect only this client
     tokio::select! { biased;
         _ = connection_future.as_mut() => return,
-        _ = closing.wait_for(|is_closing| *is_closing) => connection_future.as_mut().graceful_shutdown(),
+        _ = closing.wait_for(|is_closing| *is_closing) => {}
     }
+    connection_future.as_mut().graceful_shutdown();
     let _ = connection_future.await;
 }
 
@@ -102,6 +103,7 @@ async fn respond(
     mut request: Request<Incoming>,
 ) -> Response {
     let (busy, is_read) = (connection.busy(), request.method().is_safe());
+    let is_proxied = request.version() == Version::HTTP_10; // the default of nginx
     request.extensions_mut().insert(connection.clone());
     let routed = async { TowerToHyperService::new(router).call(request).await };
     let response = match AssertUnwindSafe(routed).catch_unwind().await {
@@ -115,7 +117,12 @@ async fn respond(
             if is_read { problem } else { problem.with_unknown_effect() }.into_response()
         }
     };
-    with_standard_headers(response::charge(response, connection.account(), is_read, busy))
+    let mut response =
+        with_standard_headers(response::charge(response, connection.account(), is_read, busy));
+    if is_proxied {
+        response::fit_headers_to_proxy(response.headers_mut());
+    }
+    response
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 //!    authenticate. Without this condition, newcomers would evict each other.
 //! 2. Otherwise the longest-idle connection of the token with the most connections, or the one with
 //!    its oldest request if none is idle.
+//!
+//! The first rule also applies when [`UNAUTHENTICATED_MAX`] is reached.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -27,6 +29,9 @@ use super::{ClientAccount, ClientId, Quotas};
 
 /// The maximum number of connections. It bounds the memory of their fixed buffers.
 const CONNECTIONS_MAX: u64 = 8192;
+
+/// The maximum number of connections without a token. Each may buffer a request head.
+const UNAUTHENTICATED_MAX: usize = 2048;
 
 /// The file descriptors that are kept for the cluster, the listeners and reloading files.
 const RESERVED_DESCRIPTORS: u64 = 64;
@@ -65,6 +70,8 @@ struct ConnectionIndex {
     entries: HashMap<u64, ConnectionEntry>,
     /// The connections of each client, in the order in which they are evicted.
     by_client: BTreeMap<ClientId, BTreeSet<EvictionRank>>,
+    /// The number of connections whose client is an address.
+    unauthenticated: usize,
     evictions: u64,
 }
 
@@ -114,6 +121,9 @@ impl Quotas {
         };
         let (client, (alive, evicted)) = (ClientId::from_address(address), oneshot::channel());
         let mut index = table.index.lock();
+        if index.unauthenticated >= UNAUTHENTICATED_MAX {
+            index.evict(table.limit);
+        }
         index.next_id += 1;
         let (id, since) = (index.next_id, Instant::now());
         index.insert(
@@ -142,6 +152,7 @@ impl ConnectionTable {
 
 impl ConnectionIndex {
     fn insert(&mut self, id: u64, entry: ConnectionEntry) {
+        self.unauthenticated += usize::from(matches!(entry.client, ClientId::Address(_)));
         let ranks = self.by_client.entry(entry.client.clone()).or_default();
         ranks.insert((entry.requests > 0, entry.since, id));
         self.entries.insert(id, entry);
@@ -149,6 +160,7 @@ impl ConnectionIndex {
 
     fn remove(&mut self, id: u64) -> Option<ConnectionEntry> {
         let entry = self.entries.remove(&id)?;
+        self.unauthenticated -= usize::from(matches!(entry.client, ClientId::Address(_)));
         let ranks = self.by_client.get_mut(&entry.client)?;
         ranks.remove(&(entry.requests > 0, entry.since, id));
         if ranks.is_empty() {
@@ -168,7 +180,7 @@ impl ConnectionIndex {
             let firsts = group(is_token).filter_map(|ranks| Some((ranks.len(), *ranks.first()?)));
             firsts.min_by_key(|(count, rank)| (std::cmp::Reverse(*count), *rank)).map(|pair| pair.1)
         };
-        let is_flooded = group(false).map(BTreeSet::len).sum::<usize>() > limit / 8;
+        let is_flooded = self.unauthenticated > limit / 8;
         let victim = match candidate(false) {
             Some(rank @ (_, since, _)) if is_flooded || since.elapsed() >= LOGIN_GRACE => {
                 Some(rank)
@@ -284,6 +296,18 @@ mod tests {
         assert_eq!(quotas.connections.statistics(), (16, 86));
         slots.clear();
         assert!(quotas.connections.index.lock().by_client.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unauthenticated_connections_have_a_lower_limit() {
+        let (quotas, slots) = (Quotas::new(8192), &mut Vec::new());
+        for token in [Some("shop"), None] {
+            for _ in 0..=UNAUTHENTICATED_MAX {
+                open(&quotas, slots, 1, token).await;
+            }
+        }
+        assert_eq!(quotas.connections.statistics(), (2 * UNAUTHENTICATED_MAX + 1, 1));
+        assert!(slots[UNAUTHENTICATED_MAX + 1].evicted().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
