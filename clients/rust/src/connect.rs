@@ -4,7 +4,9 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, View, ViewUpdate};
-use atoll_transport::{DialError, ExpectedPeer, Identity, Link, Peers, Quic, tls::IDLE_TIMEOUT};
+use atoll_transport::{
+    DialError, ExpectedPeer, Identity, Link, Peers, Quic, Renewal, tls::IDLE_TIMEOUT,
+};
 use atoll_wire::{
     BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
@@ -15,10 +17,14 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     ConnectCause, ConnectError, Profile, buckets::BucketCache, in_flight::InFlight,
-    retries::RetryBudget, seeds::SeedUpdater, strong::step_of, throttle::Throttle,
+    log::AppendGroups, retries::RetryBudget, seeds::SeedUpdater, strong::step_of,
+    throttle::Throttle,
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
+///
+/// The client rereads the certificate, key and authority of its profile every two seconds, and
+/// moves its connections to a renewed certificate without interrupting requests.
 pub struct Client {
     quic: Quic,
     pub(crate) peers: Arc<Peers>,
@@ -33,8 +39,11 @@ pub struct Client {
     pub(crate) throttle: Throttle,
     pub(crate) contention: crate::contention::ContentionTracker,
     pub(crate) buckets: BucketCache,
+    pub(crate) append_groups: AppendGroups,
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
+    /// The task that reloads the certificate. Dropping the set ends it.
+    renewal: Mutex<JoinSet<()>>,
 }
 
 impl Client {
@@ -107,6 +116,8 @@ impl Client {
                     let peers = Peers::new(quic.clone(), role_for(node_identity), node_identity);
                     peers.enforce_revocations(buckets.access());
                     let view = RwLock::new(Arc::new(view));
+                    let mut renewal = JoinSet::new();
+                    renewal.spawn(renew_certificate(quic.clone(), identity, peers.clone()));
                     let client = Client {
                         quic,
                         peers,
@@ -119,7 +130,9 @@ impl Client {
                         throttle: Throttle::default(),
                         contention: Default::default(),
                         buckets,
+                        append_groups: AppendGroups::default(),
                         strong_context: Mutex::default(),
+                        renewal: Mutex::new(renewal),
                     };
                     client.update_peers(&client.view());
                     client.seeds.update(client.view()).await;
@@ -142,6 +155,7 @@ impl Client {
 
     /// Closes the connections to all nodes.
     pub async fn close(&self) {
+        self.renewal.lock().abort_all();
         self.peers.close();
         self.quic.close(CLOSE_GRACE).await;
     }
@@ -208,6 +222,11 @@ const VIEW_TIMEOUT_MS: u32 = 2000;
 
 /// The time for which a busy seed is retried. Many programs may start at the same moment.
 pub const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Reloads the client's certificate, and replaces the links after each renewal.
+async fn renew_certificate(quic: Quic, identity: Identity, peers: Arc<Peers>) {
+    Renewal::for_client(quic, &identity).run_with(|| peers.replace_links()).await;
+}
 
 /// Fetches the view and the bucket definitions from a seed, retrying while the seed is busy.
 async fn discover(
