@@ -2,9 +2,10 @@
 //! the manual.
 //!
 //! ```text
-//!  connection.rs   buffers and pipelining; protocol.rs reads commands, reply.rs writes replies
+//!  connection.rs   pipelining and buffers; protocol.rs reads commands, reply.rs writes replies
 //!  session.rs      authentication, selected database, quorum options and MULTI
 //!  commands.rs     the table of all commands; commands/ implements them
+//!  scripting.rs    Lua scripts
 //!  keys.rs         the keys of one command, in memory
 //!  store.rs        loads those keys and stores their edits (CRDT operations or compare-and-set)
 //! ```
@@ -22,6 +23,7 @@ mod glob;
 mod keys;
 mod protocol;
 mod reply;
+mod scripting;
 mod session;
 mod store;
 

@@ -4,17 +4,16 @@
 //! A command's function receives the arguments after its name. Their number has been checked
 //! against the table, so it may index them.
 
+mod bitmaps;
 mod client;
 mod collections;
 mod expiry;
 mod listing;
-mod locks;
 mod server;
+mod set_algebra;
 mod sorted_sets;
 mod strings;
 mod table;
-
-use std::{iter::StepBy, slice::Iter};
 
 use atoll_client::Options;
 use atoll_wire::Right;
@@ -25,6 +24,7 @@ use crate::redis::{
     error::{RedisError, RedisResult},
     keys::KeySet,
     reply::RespReply,
+    scripting::ScriptCall,
     session::RedisSession,
 };
 use listing::ListingCommand;
@@ -70,6 +70,9 @@ pub(crate) enum KeyPositions {
     EveryOther,
     /// The argument at this index is the number of keys that follow it.
     Counted(usize),
+    /// A destination key, the number of source keys, and the source keys.
+    FirstAndCounted,
+    NoKeys,
 }
 
 #[derive(Clone, Copy)]
@@ -87,6 +90,8 @@ pub(crate) struct CommandCall {
     pub(crate) options: Options,
     /// The sequence number within the connection.
     pub(crate) sequence: u64,
+    /// Set when a script command is admitted.
+    pub(crate) script: Option<Box<ScriptCall>>,
 }
 
 impl CommandSpec {
@@ -124,36 +129,50 @@ impl CommandCall {
         if argv.len() < min || (command.arity > 0 && argv.len() > min) {
             return Err(RedisError::arity(command.name));
         }
-        Ok(CommandCall { command, argv, options, sequence })
+        Ok(CommandCall { command, argv, options, sequence, script: None })
     }
 
     pub(crate) fn arguments(&self) -> &[Bytes] {
         &self.argv[1..]
     }
 
-    pub(crate) fn keys(&self) -> StepBy<Iter<'_, Bytes>> {
+    pub(crate) fn keys(&self) -> std::vec::IntoIter<&Bytes> {
         let arguments = self.arguments();
-        let CommandAction::Data(_, positions, _) = self.command.action else {
-            return [].iter().step_by(1);
+        let counted = |index: usize| counted_keys(&arguments[index..]).unwrap_or_default().0;
+        let keys = match self.command.action {
+            CommandAction::Data(_, positions, _) => match positions {
+                KeyPositions::NoKeys => Vec::new(),
+                KeyPositions::First => vec![&arguments[0]],
+                KeyPositions::FirstTwo => vec![&arguments[0], &arguments[1]],
+                KeyPositions::All => arguments.iter().collect(),
+                KeyPositions::EveryOther => arguments.iter().step_by(2).collect(),
+                KeyPositions::Counted(index) => counted(index).iter().collect(),
+                KeyPositions::FirstAndCounted => arguments[..1].iter().chain(counted(1)).collect(),
+            },
+            _ => Vec::new(),
         };
-        let (keys, step) = match positions {
-            KeyPositions::First => (&arguments[..1], 1),
-            KeyPositions::FirstTwo => (&arguments[..2], 1),
-            KeyPositions::All => (arguments, 1),
-            KeyPositions::EveryOther => (arguments, 2),
-            KeyPositions::Counted(index) => {
-                (counted_keys(&arguments[index..]).unwrap_or_default().0, 1)
-            }
-        };
-        keys.iter().step_by(step)
+        keys.into_iter()
     }
 
     pub(crate) fn is_data_command(&self) -> bool {
         matches!(self.command.action, CommandAction::Data(..))
     }
 
+    /// Returns true if the command runs a script.
+    pub(crate) fn is_evaluation(&self) -> bool {
+        self.command.name.starts_with("EVAL")
+    }
+
+    /// Returns the permission that this call needs. A script that cannot write needs only to read.
+    pub(crate) fn right(&self) -> Option<Right> {
+        match &self.script {
+            Some(script) if !script.may_write() => Some(Right::Read),
+            _ => self.command.right(),
+        }
+    }
+
     pub(crate) fn writes(&self) -> bool {
-        self.command.right() > Some(Right::Read)
+        self.right() > Some(Right::Read)
     }
 
     /// Returns the key and the amount if this is a well-formed increment of a string.
@@ -164,6 +183,15 @@ impl CommandCall {
             ("INCRBY", [key, by]) => Some((key, integer(by).ok()?)),
             ("DECRBY", [key, by]) => Some((key, strings::negated(by).ok()?)),
             _ => None,
+        }
+    }
+
+    /// Like [`CommandCall::run`], but also runs scripts, whose edits must be committed even if
+    /// they fail.
+    pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
+        match &self.script {
+            Some(script) => Box::pin(script.execute(keys)).await,
+            None => self.run(keys),
         }
     }
 

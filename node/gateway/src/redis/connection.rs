@@ -1,192 +1,219 @@
-//! Connection buffering and pipelining.
+//! Runs the commands of a connection and returns each reply as soon as it and all earlier ones are
+//! complete.
 //!
-//! Pipelined commands run in batches. A batch is a sequence of data commands in which no command
-//! writes a key that another one uses. They run concurrently and their replies are sent in order.
-//! Every other command runs alone.
-//!
-//! Many clients send a whole pipeline before they read a reply. To avoid a deadlock, the gateway
-//! keeps reading while replies are pending, up to its memory budget.
+//! Pipelined data commands run in batches. Within a batch, the commands that name the same keys
+//! form a lane and run in order. Lanes run concurrently, and no lane writes a key that another one
+//! uses. Every other command runs alone.
 
-use std::{io, time::Duration};
+mod stream;
 
-use crate::listener::Socket;
-use bytes::BytesMut;
-use futures_util::future::join_all;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    time::{Instant, sleep_until, timeout},
+    task::consume_budget,
+    time::{Instant, sleep_until},
 };
 
-use crate::redis::{
-    RedisGateway,
-    budget::MemoryReservation,
-    commands::CommandCall,
-    error::{RedisError, RedisResult},
-    protocol::RespParser,
-    reply::RespReply,
-    session::RedisSession,
+use crate::{
+    listener::Socket,
+    redis::{
+        RedisGateway, commands::CommandCall, error::RedisResult, protocol::RespParser,
+        reply::RespReply, session::RedisSession,
+    },
 };
+use stream::ClientStream;
 
-/// The maximum number of keys in a batch of several commands.
+/// The maximum number of commands in a batch. It bounds the work done for a client that has gone.
+const BATCH_COMMANDS_MAX: usize = 256;
+
+/// The maximum number of keys in a batch of several lanes.
 const BATCH_KEYS_MAX: usize = 32;
 
-/// No new command starts while this many bytes of replies are pending. A few kilobytes of GETs can
-/// produce more output than the budget allows.
-const OUTPUT_PAUSE_BYTES: usize = 16 << 20;
+/// A lane pauses while this many bytes of its replies wait for the replies of other lanes.
+const LANE_REPLY_BYTES_MAX: usize = 64 << 10;
 
-/// The buffer size of each socket read.
-const READ_BYTES: usize = 16 << 10;
-
-/// The time and buffer limits of a connection without a valid token.
+/// The time limit of a connection without a valid token.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
-const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
-
-/// The time for which input is discarded after the last reply. Closing a socket with unread input
-/// would discard that reply.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct RedisConnection<'a> {
     session: RedisSession<'a>,
     parser: RespParser,
-    input: BytesMut,
-    output: BytesMut,
-    /// The peak size of `output` since it was last empty. A partial send frees no memory.
-    output_peak: usize,
-    memory: MemoryReservation<'a>,
+    stream: ClientStream<'a>,
+}
+
+#[derive(Default)]
+struct CommandBatch {
+    lanes: Vec<CommandLane>,
+    /// The lane of each command, in request order.
+    order: Vec<usize>,
+    /// The total size of the arguments.
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct CommandLane {
+    keys: BTreeSet<Bytes>,
+    writes: bool,
+    calls: Vec<Arc<CommandCall>>,
+}
+
+/// The progress of a [`CommandLane`].
+#[derive(Default)]
+struct LaneProgress {
+    is_running: bool,
+    /// The number of commands that have run.
+    completed: usize,
+    /// The last replies, which have not been passed to the stream yet.
+    replies: VecDeque<RespReply>,
 }
 
 /// Serves a connection until either side ends it.
 pub(crate) async fn serve(gateway: &RedisGateway, socket: Box<dyn Socket>) -> io::Result<()> {
-    let (mut reader, mut writer) = tokio::io::split(socket);
     let mut connection = RedisConnection {
         session: RedisSession::new(gateway),
         parser: RespParser::default(),
-        input: BytesMut::new(),
-        output: BytesMut::new(),
-        output_peak: 0,
-        memory: gateway.budget.reserve(),
+        stream: ClientStream::new(socket, gateway.budget.reserve()),
     };
     let mut closing = gateway.closing.subscribe();
     let mut auth_deadline = Instant::now() + AUTH_TIMEOUT;
-    let mut is_flushed = true;
-    while !connection.session.has_quit {
+    while connection.is_open() && !connection.stream.is_at_end() {
         let is_unauthenticated = connection.session.login.is_none();
-        connection.input.reserve(READ_BYTES);
-        let mut limited = (&mut reader).take(READ_BYTES as u64);
-        let mut received = tokio::select! { biased;
+        tokio::select! { biased;
             _ = closing.changed() => break,
             () = sleep_until(auth_deadline), if is_unauthenticated => return Ok(()),
-            sent = send(&mut writer, &mut connection.output), if !is_flushed => sent.map(|()| None)?,
-            read = limited.read_buf(&mut connection.input) => Some(read?),
-        };
+            () = connection.stream.transfer(true) => {}
+        }
         if !is_unauthenticated {
             auth_deadline = Instant::now() + AUTH_TIMEOUT;
         }
-        if received == Some(0) && !is_flushed {
-            // the client has closed its side, but buffered commands may still be pending
-            received = send(&mut writer, &mut connection.output).await.map(|()| None)?;
-        }
-        let outcome = match received {
-            Some(0) => break,
-            Some(_) => connection.process_input().await,
-            None if connection.input.is_empty() => connection.release_buffers(),
-            None => match connection.release_buffers() {
-                Ok(()) => connection.process_input().await,
-                failed => failed,
-            },
-        };
-        is_flushed = received.is_none() && connection.output.is_empty();
-        if let Err(fatal) = outcome {
-            RespReply::Error(fatal).encode(connection.session.protocol, &mut connection.output);
-            break;
+        if let Err(fatal) = connection.process_input().await {
+            return connection.stream.close(Some(fatal)).await;
         }
     }
-    send(&mut writer, &mut connection.output).await?;
-    writer.shutdown().await?;
-    timeout(LINGER_TIMEOUT, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await?.map(drop)
-}
-
-/// Writes and flushes `output`. Cancel-safe: unwritten bytes remain in `output`.
-async fn send(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
-    writer.write_all_buf(output).await?;
-    writer.flush().await
+    connection.stream.close(None).await
 }
 
 impl RedisConnection<'_> {
-    /// Runs the complete commands in the input until [`OUTPUT_PAUSE_BYTES`] of replies are pending.
-    /// An error closes the connection.
+    fn is_open(&self) -> bool {
+        !self.session.has_quit && !self.stream.is_gone() && !*self.session.gateway.closing.borrow()
+    }
+
+    /// Runs all complete commands in the input. An error closes the connection.
     async fn process_input(&mut self) -> RedisResult<()> {
-        let mut batch = Vec::new();
-        while !self.session.has_quit
-            && !*self.session.gateway.closing.borrow()
-            && self.output.len() < OUTPUT_PAUSE_BYTES
-        {
-            let argv = match self.parser.next(&mut self.input) {
+        let mut batch = CommandBatch::default();
+        while self.is_open() {
+            let argv = match self.parser.next(&mut self.stream.input) {
                 Ok(Some(argv)) => argv,
-                Ok(None) => break,
+                Ok(None) if batch.order.is_empty() => break,
+                Ok(None) => {
+                    self.run_batch(&mut batch).await?;
+                    continue; // more input may have arrived
+                }
                 Err(malformed) => return self.run_batch(&mut batch).await.and(Err(malformed)),
             };
             match self.session.admit(argv) {
                 Ok(call) if call.is_data_command() && self.session.multi.is_none() => {
-                    if !fits_in_batch(&batch, &call) {
+                    let keys = call.keys().cloned().collect();
+                    if !batch.accepts(&keys, call.writes()) {
                         self.run_batch(&mut batch).await?;
                     }
-                    batch.push(call);
+                    batch.push(keys, call);
                 }
                 other => {
                     self.run_batch(&mut batch).await?;
-                    let reply = Box::pin(self.session.run_alone(other)).await;
-                    self.push(&reply.into())?;
+                    if self.stream.is_gone() {
+                        break;
+                    }
+                    let run = Box::pin(self.session.run_alone(other));
+                    let reply = self.stream.transfer_during(run).await;
+                    self.stream.track(&self.session, self.parser.bytes);
+                    self.stream.push(&reply.into(), false)?;
+                    self.stream.wait_for_capacity().await?;
                 }
             }
+            consume_budget().await;
         }
         self.run_batch(&mut batch).await?;
-        self.update_reservation(0)
+        self.stream.track(&self.session, self.parser.bytes);
+        self.stream.update_reservation(0)
     }
 
-    async fn run_batch(&mut self, batch: &mut Vec<CommandCall>) -> RedisResult<()> {
-        let replies =
-            join_all(batch.drain(..).map(|call| self.session.run_data_command(call))).await;
-        replies.into_iter().try_for_each(|reply| self.push(&reply.into()))
-    }
-
-    fn push(&mut self, reply: &RespReply) -> RedisResult<()> {
-        // the command has run, and so have the others of its batch
-        self.update_reservation(reply.bytes()).map_err(|error| RedisError::uncertain(error.0))?;
-        reply.encode(self.session.protocol, &mut self.output);
-        Ok(())
-    }
-
-    /// Frees large buffers. They never shrink, so an idle connection would otherwise keep the
-    /// memory of its largest command.
-    fn release_buffers(&mut self) -> RedisResult<()> {
-        self.output_peak = 0;
-        for buffer in [&mut self.input, &mut self.output] {
-            if buffer.len() <= READ_BYTES && buffer.try_reclaim(4 * READ_BYTES) {
-                *buffer = BytesMut::from(&buffer[..]);
+    /// Runs and empties a batch. If the client goes away, no further command starts.
+    async fn run_batch(&mut self, batch: &mut CommandBatch) -> RedisResult<()> {
+        let CommandBatch { lanes, order, bytes } = std::mem::take(batch);
+        let RedisConnection { session, parser, stream } = self;
+        stream.track(session, parser.bytes + bytes);
+        let (session, lanes) = (&*session, &lanes);
+        let mut progress: Vec<_> = lanes.iter().map(|_| LaneProgress::default()).collect();
+        let mut running = FuturesUnordered::new();
+        for next in order {
+            while progress[next].replies.is_empty() && !stream.is_gone() {
+                for (index, lane) in progress.iter_mut().enumerate() {
+                    let calls = &lanes[index].calls[lane.completed..];
+                    if !lane.is_running && !calls.is_empty() && !lane.is_full() {
+                        lane.is_running = true;
+                        running.push(async move { (index, session.run_leading(calls).await) });
+                    }
+                }
+                let (index, replies) =
+                    stream.transfer_during(running.next()).await.expect("lane `next` is running");
+                progress[index].complete(replies);
+            }
+            let lane = &mut progress[next];
+            let position = lane.completed - lane.replies.len();
+            let Some(reply) = lane.replies.pop_front() else { break };
+            stream.push(&reply, lanes[next].calls[position].is_evaluation())?;
+            if stream.is_full() {
+                // commands in progress must not time out while the client is slow to read
+                while let Some((index, replies)) = stream.transfer_during(running.next()).await {
+                    progress[index].complete(replies);
+                }
+                stream.wait_for_capacity().await?;
             }
         }
-        self.update_reservation(0)
-    }
-
-    /// Reserves the connection's current memory usage plus `extra` bytes.
-    fn update_reservation(&mut self, extra: usize) -> RedisResult<()> {
-        self.output_peak = self.output_peak.max(self.output.len() + extra);
-        let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let bytes = self.input.len() + self.parser.bytes + queued + self.output_peak;
-        if self.session.login.is_none() && bytes > UNAUTHENTICATED_BYTES_MAX {
-            return Err(RedisError::NO_AUTH);
-        }
-        self.memory.resize(bytes)
+        // a command that writes several keys separately must not stop halfway
+        while running.next().await.is_some() {}
+        Ok(())
     }
 }
 
-/// Returns true if a command may run concurrently with a batch.
-fn fits_in_batch(batch: &[CommandCall], call: &CommandCall) -> bool {
-    let keys: usize = batch.iter().chain([call]).map(|call| call.keys().len().max(1)).sum();
-    let conflicts = |other: &CommandCall| {
-        (call.writes() || other.writes())
-            && call.keys().any(|key| other.keys().any(|other_key| other_key == key))
-    };
-    keys <= BATCH_KEYS_MAX && !batch.iter().any(conflicts)
+impl CommandBatch {
+    /// Returns true if a command with these keys may join the batch.
+    fn accepts(&self, keys: &BTreeSet<Bytes>, writes: bool) -> bool {
+        let others = || self.lanes.iter().filter(|lane| lane.keys != *keys);
+        let total = keys.len() + others().map(|lane| lane.keys.len()).sum::<usize>();
+        let conflicts =
+            |lane: &CommandLane| (writes || lane.writes) && !lane.keys.is_disjoint(keys);
+        self.order.len() < BATCH_COMMANDS_MAX && total <= BATCH_KEYS_MAX && !others().any(conflicts)
+    }
+
+    fn push(&mut self, keys: BTreeSet<Bytes>, call: CommandCall) {
+        let index = self.lanes.iter().position(|lane| lane.keys == keys).unwrap_or_else(|| {
+            self.lanes.push(CommandLane { keys, ..CommandLane::default() });
+            self.lanes.len() - 1
+        });
+        self.bytes += call.arguments().iter().map(Bytes::len).sum::<usize>();
+        self.lanes[index].writes |= call.writes();
+        self.lanes[index].calls.push(Arc::new(call));
+        self.order.push(index);
+    }
+}
+
+impl LaneProgress {
+    fn complete(&mut self, replies: Vec<RedisResult<RespReply>>) {
+        self.is_running = false;
+        self.completed += replies.len();
+        self.replies.extend(replies.into_iter().map(RespReply::from));
+    }
+
+    fn is_full(&self) -> bool {
+        self.replies.iter().map(RespReply::bytes).sum::<usize>() > LANE_REPLY_BYTES_MAX
+    }
 }

@@ -49,6 +49,20 @@ impl RedisError {
             .into()
     }
 
+    /// Returns true if the command changed nothing and may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.0.starts_with("TRYAGAIN ") || self.0.starts_with("OOM ")
+    }
+
+    pub(crate) fn is_uncertain(&self) -> bool {
+        self.0.starts_with("UNCERTAIN ")
+    }
+
+    /// Returns true for [`super::RedisGateway::strong_required_error`].
+    pub(crate) fn is_strong_required(&self) -> bool {
+        self.0.starts_with("ERR ATOLL ") && self.0.contains("requires a strong bucket")
+    }
+
     pub(crate) fn from_write(error: RequestError) -> RedisError {
         match error.effect() {
             WriteEffect::NotApplied => RedisError::from_read(error),

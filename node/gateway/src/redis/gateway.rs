@@ -1,7 +1,7 @@
 //! The shared state of the Redis gateway.
 
 use std::{
-    sync::{Arc, atomic::AtomicUsize},
+    sync::{Arc, Weak, atomic::AtomicUsize},
     time::Instant,
 };
 
@@ -10,28 +10,38 @@ use atoll_client::{
     bucket::{BucketSpec, Properties, ResolveBucketError},
 };
 use atoll_transport::Https;
-use futures_util::future::BoxFuture;
-use tokio::{net::TcpListener, sync::watch};
+use futures_util::future::{BoxFuture, join, join_all};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use crate::{
     listener::accept,
-    redis::{budget::MemoryBudget, connection, error::RedisError, store::strong::Latches},
+    redis::{
+        budget::MemoryBudget,
+        connection,
+        error::RedisError,
+        scripting::ScriptEngine,
+        store::{clock, purge::purge_continuously, strong::queue::StrongQueues},
+    },
     tokens::TokenStore,
 };
 
-/// The default bucket for database 0. It is created if it does not exist.
+/// The default bucket for database 0. It is created as a strong bucket if it does not exist.
 pub const DEFAULT_DATABASE: &str = "redis";
 
 /// The Redis gateway: the state shared by all connections.
 pub struct RedisGateway {
+    this: Weak<RedisGateway>,
     pub(crate) client: Arc<Client>,
     pub(crate) tokens: TokenStore,
     /// The bucket names, indexed by database number.
     pub(crate) databases: Vec<String>,
     /// The first database that was strong at startup. Error messages suggest it.
     first_strong: Option<usize>,
+    /// The largest N among the databases at startup.
+    pub(crate) replicas_max: u8,
     pub(crate) budget: MemoryBudget,
-    pub(crate) latches: Latches,
+    pub(crate) queues: StrongQueues,
+    pub(crate) scripts: ScriptEngine,
     pub(crate) started: Instant,
     pub(crate) connections_total: AtomicUsize,
     pub(crate) commands_total: AtomicUsize,
@@ -51,22 +61,38 @@ impl RedisGateway {
         databases: Vec<String>,
     ) -> Result<Arc<RedisGateway>, RequestError> {
         assert!(!databases.is_empty(), "at least one database is required");
-        let mut kinds = Vec::new();
+        let (mut kinds, mut replicas_max) = (Vec::new(), 0);
         for name in &databases {
             kinds.push(open_database(&client, name).await?);
+            replicas_max = client.bucket_named(name).await?.1.n.max(replicas_max);
         }
-        Ok(Arc::new(RedisGateway {
+        clock::ensure_recent(&client).await;
+        Ok(Arc::new_cyclic(|this| RedisGateway {
+            this: this.clone(),
             client,
             tokens,
             databases,
             first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
+            replicas_max,
             budget: MemoryBudget::default(),
-            latches: Latches::new(),
+            queues: StrongQueues::default(),
+            scripts: ScriptEngine::default(),
             started: Instant::now(),
             connections_total: AtomicUsize::new(0),
             commands_total: AtomicUsize::new(0),
             closing: watch::Sender::new(false),
         }))
+    }
+
+    /// Returns a reference for a task that serves several connections.
+    pub(crate) fn shared(&self) -> Arc<RedisGateway> {
+        self.this.upgrade().expect("the gateway exists only in an Arc")
+    }
+
+    /// Synchronizes the clock and purges expired keys. Never returns.
+    async fn maintain(&self) {
+        let purges = self.databases.iter().map(|name| purge_continuously(self, name));
+        join(clock::follow(&self.client), join_all(purges)).await;
     }
 
     /// Returns the error for a command that requires a strong bucket.
@@ -78,11 +104,7 @@ impl RedisGateway {
             None => "add a strong bucket (`atoll bucket create NAME --kind strong`) to --databases"
                 .into(),
         };
-        let limit = match command {
-            "EVAL" | "EVALSHA" => " supports only the standard lock scripts, not Lua, and",
-            _ => "",
-        };
-        RedisError::unsupported(format_args!("{command}{limit} requires a strong bucket: {remedy}"))
+        RedisError::unsupported(format_args!("{command} requires a strong bucket: {remedy}"))
     }
 }
 
@@ -102,7 +124,11 @@ pub fn serve(
         let _ = connection::serve(&shared, socket).await;
     };
     let rejection = b"-ERR max number of clients reached\r\n";
-    Box::pin(async move { accept(listener, tls, rejection, &gateway.closing, stop, serve).await })
+    Box::pin(async move {
+        let (mut maintenance, maintained) = (JoinSet::new(), gateway.clone()); // aborted on drop
+        maintenance.spawn(async move { maintained.maintain().await });
+        accept(listener, tls, rejection, &gateway.closing, stop, serve).await;
+    })
 }
 
 async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
@@ -115,8 +141,16 @@ async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError
             if name == DEFAULT_DATABASE =>
         {
             let (name, properties) = (name.to_owned(), Properties::default());
-            let creation = BucketSpec { name, kind: Kind::Map, n: None, properties };
-            client.create_bucket(creation, &Options::default()).await.map(|_| Kind::Map)
+            let creation = BucketSpec { name, kind: Kind::Strong, n: None, properties };
+            client.create_bucket(creation, &Options::default()).await.map(|_| Kind::Strong)
+        }
+        Ok(kind) if name == DEFAULT_DATABASE && kind != Kind::Strong => {
+            tracing::warn!(
+                "bucket `{name}` has the kind `{kind}`, not `strong`: scripts, MULTI and SET NX \
+                 are rejected, and libraries that fall back to GET and SET can lose updates; \
+                 name a strong bucket in --databases"
+            );
+            Ok(kind)
         }
         other => other,
     }

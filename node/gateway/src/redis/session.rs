@@ -2,7 +2,11 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -14,19 +18,17 @@ use bytes::Bytes;
 
 use crate::redis::{
     RedisGateway,
-    arguments::apply_leading_options,
+    arguments::{apply_leading_options, integer},
     commands::{CommandAction, CommandCall, TransactionCommand},
     error::{RedisError, RedisResult},
     reply::{RespReply, RespVersion},
+    scripting::ConnectionScripts,
     store::{
         DatabaseHandle,
         history::ConnectionHistory,
-        strong::{KeyVersions, check_key_count},
+        strong::{COMMAND_TIMEOUT, KeyVersions, check_key_count},
     },
 };
-
-/// The maximum number of commands between MULTI and EXEC.
-const QUEUED_MAX: usize = 1000;
 
 pub(crate) struct RedisSession<'a> {
     pub(crate) gateway: &'a RedisGateway,
@@ -42,6 +44,9 @@ pub(crate) struct RedisSession<'a> {
     pub(crate) watched: KeyVersions,
     pub(crate) history: Mutex<ConnectionHistory>,
     pub(crate) has_quit: bool,
+    /// Becomes true when the client has gone, so that its waiting commands are dropped.
+    pub(crate) is_abandoned: Arc<AtomicBool>,
+    scripts: ConnectionScripts,
     sequence: u64,
 }
 
@@ -56,7 +61,11 @@ pub(crate) struct ClientLabels {
 /// The commands queued since MULTI.
 #[derive(Default)]
 pub(crate) struct QueuedTransaction {
-    calls: Vec<CommandCall>,
+    calls: Vec<Arc<CommandCall>>,
+    /// The database after the queued SELECT commands.
+    selected: usize,
+    /// The database of the watched keys and the queued data commands, if there are any.
+    target: Option<usize>,
     pub(crate) bytes: usize,
     /// A command could not be queued, so EXEC will fail.
     is_aborted: bool,
@@ -83,6 +92,8 @@ impl<'a> RedisSession<'a> {
             watched: KeyVersions::new(),
             history: Mutex::default(),
             has_quit: false,
+            is_abandoned: Arc::default(),
+            scripts: ConnectionScripts::default(),
             sequence: 0,
         }
     }
@@ -100,23 +111,39 @@ impl<'a> RedisSession<'a> {
         if argv[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
             argv = apply_leading_options(&mut options, &argv[1..])?.to_vec();
         }
-        let call = CommandCall::new(argv, options, self.sequence)?;
+        let mut call = CommandCall::new(argv, options, self.sequence)?;
         if matches!(call.command.action, CommandAction::Unauthenticated(_)) {
             return Ok(call);
         }
         let (_, grant) = self.login.as_ref().ok_or(RedisError::NO_AUTH)?;
-        let bucket = &self.gateway.databases[self.database];
-        match call.command.right().filter(|right| !grant.allows(*right, bucket)) {
+        let database = self.multi.as_ref().map_or(self.database, |multi| multi.selected);
+        let bucket = &self.gateway.databases[database];
+        if grant.allows(Right::Read, bucket) {
+            let is_queued = self.multi.is_some();
+            self.gateway.scripts.admit(&mut call, grant, bucket, &mut self.scripts, is_queued);
+        }
+        match call.right().filter(|right| !grant.allows(*right, bucket)) {
             None => Ok(call),
             Some(right) => Err(not_permitted(grant, right, bucket)),
         }
     }
 
-    pub(crate) async fn run_data_command(&self, call: CommandCall) -> RedisResult<RespReply> {
-        self.while_permitted(call.command.right(), async {
-            self.store(&call).await?.run(&call).await
-        })
-        .await
+    /// Runs one or more of the first `calls`, which are data commands that name the same keys, and
+    /// returns their replies.
+    pub(crate) async fn run_leading(
+        &self,
+        calls: &[Arc<CommandCall>],
+    ) -> Vec<RedisResult<RespReply>> {
+        // a script may be slow, so it must not delay the replies to ordinary commands before it
+        let class = |call: &CommandCall| {
+            (call.is_evaluation(), call.options.quorum, call.options.via, call.options.timeout)
+        };
+        let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
+        let calls = &calls[..alike];
+        let right = calls.iter().filter_map(|call| call.right()).max();
+        let run = async { self.store(&calls[0]).await?.run_leading(calls).await };
+        let outcome = self.while_permitted(right, run).await;
+        outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())
     }
 
     /// Checks the token before and after `work`, since it may be revoked while a command waits.
@@ -151,11 +178,18 @@ impl<'a> RedisSession<'a> {
         &mut self,
         admitted: RedisResult<CommandCall>,
     ) -> RedisResult<RespReply> {
+        if admitted.as_ref().err() == Some(&RedisError::arity("EXEC")) {
+            (self.multi, self.watched) = (None, KeyVersions::new());
+            return Err(RedisError::new(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for \
+                 'exec' command",
+            ));
+        }
         if let Some(multi) = &mut self.multi
             && !admitted.as_ref().is_ok_and(|call| call.command.is_never_queued())
         {
             return admitted
-                .and_then(|call| multi.queue(call))
+                .and_then(|call| multi.queue(call, self.gateway.databases.len()))
                 .inspect_err(|_| multi.is_aborted = true);
         }
         let call = admitted?;
@@ -164,10 +198,12 @@ impl<'a> RedisSession<'a> {
                 run(self, call.arguments())
             }
             CommandAction::Stateless(run) => run(call.arguments()),
-            CommandAction::Data(..) => self.run_data_command(call).await,
+            CommandAction::Data(..) => {
+                self.run_leading(&[Arc::new(call)]).await.pop().expect("at least one command runs")
+            }
             CommandAction::Listing(listing) => {
                 let run = async { listing.run(&self.store(&call).await?, call.arguments()).await };
-                self.while_permitted(call.command.right(), run).await
+                self.while_permitted(call.right(), run).await
             }
             CommandAction::Transaction(step) => self.transaction(step, &call).await,
         }
@@ -193,6 +229,8 @@ impl<'a> RedisSession<'a> {
                 let outcome = self.strong_store(call).await.map(|_| RespReply::OK);
                 self.multi = Some(QueuedTransaction {
                     is_rejected: outcome.is_err(),
+                    selected: self.database,
+                    target: (!self.watched.is_empty()).then_some(self.database),
                     ..QueuedTransaction::default()
                 });
                 outcome
@@ -216,13 +254,32 @@ impl<'a> RedisSession<'a> {
                 let multi = multi.ok_or(RedisError::new(
                     "EXECABORT Transaction discarded because of previous errors.",
                 ))?;
-                let right = multi.calls.iter().filter_map(|call| call.command.right()).max();
-                let run =
-                    async { self.strong_store(call).await?.transact(&multi.calls, &watched).await };
-                let replies = self.while_permitted(right, run).await?;
-                Ok(replies.map_or(RespReply::NullArray, RespReply::array))
+                self.execute(multi, watched, call).await
             }
         }
+    }
+
+    /// Runs the data commands of a transaction and then, if it has committed, its other commands.
+    async fn execute(
+        &mut self,
+        multi: QueuedTransaction,
+        watched: KeyVersions,
+        exec: &CommandCall,
+    ) -> RedisResult<RespReply> {
+        let mut stored = multi.calls.clone();
+        stored.retain(|call| !matches!(call.command.action, CommandAction::Session(_)));
+        let right = stored.iter().filter_map(|call| call.right()).max();
+        let selected = self.database;
+        self.database = multi.target.unwrap_or(selected);
+        let run = async { self.strong_store(exec).await?.transact(&stored, watched).await };
+        let outcome = self.while_permitted(right, run).await;
+        self.database = selected;
+        let Some(replies) = outcome? else { return Ok(RespReply::NullArray) };
+        let mut replies = replies.into_iter();
+        Ok(RespReply::array(multi.calls.iter().map(|call| match call.command.action {
+            CommandAction::Session(run) => run(self, call.arguments()),
+            _ => replies.next().expect("one reply per command"),
+        })))
     }
 
     async fn store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
@@ -234,6 +291,9 @@ impl<'a> RedisSession<'a> {
         if definition.kind == Kind::Strong {
             // strong buckets always use a majority, and the token's options apply to all databases
             options.quorum = QuorumRequest::default();
+            let configured =
+                Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
+            options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));
         }
         Ok(DatabaseHandle {
             gateway,
@@ -242,6 +302,8 @@ impl<'a> RedisSession<'a> {
             options,
             history,
             sequence: call.sequence,
+            is_abandoned: &self.is_abandoned,
+            started: None,
         })
     }
 
@@ -252,23 +314,28 @@ impl<'a> RedisSession<'a> {
 }
 
 impl QueuedTransaction {
-    fn queue(&mut self, call: CommandCall) -> RedisResult<RespReply> {
+    fn queue(&mut self, call: CommandCall, databases: usize) -> RedisResult<RespReply> {
         if self.is_rejected {
             return Err(RedisError::unsupported(
                 "MULTI was rejected, so commands are ignored until EXEC or DISCARD",
             ));
         }
-        if !matches!(call.command.action, CommandAction::Data(..) | CommandAction::Stateless(_)) {
-            return Err(RedisError::new("ERR Command not allowed inside a transaction"));
-        }
-        if self.calls.len() == QUEUED_MAX {
-            return Err(RedisError::unsupported(format!(
-                "a transaction can have at most {QUEUED_MAX} commands"
-            )));
+        match call.command.action {
+            CommandAction::Data(..)
+                if *self.target.get_or_insert(self.selected) != self.selected =>
+            {
+                return Err(RedisError::unsupported("a transaction can use only one database"));
+            }
+            CommandAction::Session(_) if call.command.name == "SELECT" => {
+                let index = integer(&call.arguments()[0]).ok().filter(|index| *index < databases);
+                self.selected = index.unwrap_or(self.selected);
+            }
+            CommandAction::Data(..) | CommandAction::Stateless(_) | CommandAction::Session(_) => {}
+            _ => return Err(RedisError::new("ERR Command not allowed inside a transaction")),
         }
         self.bytes += size_of::<CommandCall>() + size_of_val(call.arguments());
         self.bytes += call.arguments().iter().map(Bytes::len).sum::<usize>();
-        self.calls.push(call);
+        self.calls.push(Arc::new(call));
         Ok(RespReply::Status("QUEUED"))
     }
 }

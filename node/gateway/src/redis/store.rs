@@ -4,21 +4,23 @@
 //! Reading is the same for all buckets and is implemented here. Writing is in [`merging`] and
 //! [`strong`].
 
+pub(crate) mod clock;
 pub(crate) mod history;
 mod layout;
 mod merging;
-mod purge;
+pub(crate) mod purge;
 pub(crate) mod strong;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{SystemTime, UNIX_EPOCH},
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use atoll_client::{BucketId, Kind, Options, ReadReply};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::redis::{
     RedisGateway,
@@ -28,10 +30,14 @@ use crate::redis::{
     keys::{KeySet, KeySlot},
     reply::RespReply,
 };
+pub(crate) use clock::now_ms;
 use history::ConnectionHistory;
 
 /// The maximum number of concurrent requests of one command.
 const FAN_OUT_MAX: usize = 16;
+
+/// The maximum number of pipelined reads that share one request outside a strong bucket.
+const SHARED_READS_MAX: usize = 32;
 
 /// A database, together with the options of the current command.
 pub(crate) struct DatabaseHandle<'a> {
@@ -42,6 +48,10 @@ pub(crate) struct DatabaseHandle<'a> {
     pub(crate) history: &'a Mutex<ConnectionHistory>,
     /// The command's sequence number within its connection.
     pub(crate) sequence: u64,
+    /// Becomes true when the client has gone.
+    pub(crate) is_abandoned: &'a Arc<AtomicBool>,
+    /// The start of the command's time limit. If `None`, each read has a time limit of its own.
+    pub(crate) started: Option<Instant>,
 }
 
 /// The keys of a command and the reads that loaded them.
@@ -53,20 +63,43 @@ pub(crate) struct LoadedKeys<'a> {
 
 impl<'a> DatabaseHandle<'a> {
     /// Runs a data command.
-    pub(crate) async fn run(&self, call: &CommandCall) -> RedisResult<RespReply> {
-        if self.kind != Kind::Strong {
-            return self.merge(call).await;
-        }
-        let replies = Box::pin(self.transact(std::slice::from_ref(call), &BTreeMap::new())).await?;
-        replies.and_then(|mut replies| replies.pop()).expect("nothing is watched")
+    pub(crate) async fn run(&self, call: CommandCall) -> RedisResult<RespReply> {
+        self.run_leading(&[Arc::new(call)]).await?.pop().expect("at least one command runs")
     }
 
+    /// Runs the first of `calls`, which all name the same keys, and as many of the next ones as can
+    /// share its requests. Returns their replies, or an error that concerns all of `calls`.
+    pub(crate) async fn run_leading(
+        &self,
+        calls: &[Arc<CommandCall>],
+    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
+        if self.kind == Kind::Strong {
+            return self.run_leading_strong(calls).await;
+        }
+        if calls[0].writes() {
+            return Ok(vec![Box::pin(self.merge(&calls[0])).await]);
+        }
+        let mut loaded = self.load(calls[0].keys().collect()).await?;
+        let reads = calls.iter().take(SHARED_READS_MAX).take_while(|call| !call.writes());
+        Ok(reads.map(|call| call.run(&mut loaded.keys)).collect())
+    }
+
+    /// Reads the keys. In a strong bucket, this deletes the values that have expired.
     pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> RedisResult<LoadedKeys<'a>> {
+        clock::ensure_recent(&self.gateway.client).await;
         let now_ms = now_ms();
         let (mut slots, mut reads) = (BTreeMap::new(), BTreeMap::new());
         let (mut memory, mut bytes) = (self.gateway.budget.reserve(), 0);
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
-            let replies = try_join_all(names.iter().map(|name| self.read(name))).await?;
+            let replies = names.iter().map(|name| async move {
+                if self.kind != Kind::Strong {
+                    return self.read(name).await;
+                }
+                let read = self.read_unexpired(name, now_ms).await?;
+                self.history.lock().record_read(self.sequence, &read.receipt);
+                Ok(read)
+            });
+            let replies = try_join_all(replies).await?;
             for (&name, read) in names.iter().zip(replies) {
                 // an expired value takes memory too
                 let stored = KeySlot { entry: layout::entry_from_read(&read), edit: None };
@@ -84,6 +117,13 @@ impl<'a> DatabaseHandle<'a> {
         })
     }
 
+    /// Returns about `count` stored keys from `cursor` on, and the next cursor or 0 at the end.
+    pub(crate) async fn list(&self, cursor: u64, count: usize) -> RedisResult<(Vec<Bytes>, u64)> {
+        let client = &self.gateway.client;
+        self.retrying(|options| async move { client.keys_from(cursor, count, &options).await })
+            .await
+    }
+
     async fn read(&self, key: &Bytes) -> RedisResult<ReadReply> {
         let last_write = self.history.lock().last_write(self.bucket, key);
         let read = match last_write {
@@ -96,10 +136,4 @@ impl<'a> DatabaseHandle<'a> {
         self.history.lock().record_read(self.sequence, &read.receipt);
         Ok(read)
     }
-}
-
-/// Returns the gateway's clock as a Unix timestamp in milliseconds.
-pub(crate) fn now_ms() -> i64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }

@@ -12,6 +12,7 @@ use crate::redis::{
     arguments::{integer, keyword},
     error::{RedisError, RedisResult},
     glob::Glob,
+    keys::CollectionType,
     reply::RespReply,
     store::{DatabaseHandle, now_ms},
 };
@@ -35,7 +36,9 @@ pub(super) struct KeyScan<'a> {
     cursor: Option<u64>,
     count: usize,
     pub(super) pattern: Glob<'a>,
-    pub(super) type_name: Option<String>,
+    type_name: Option<String>,
+    /// HSCAN returns only the names of the fields.
+    pub(super) omits_values: bool,
 }
 
 impl ListingCommand {
@@ -47,7 +50,7 @@ impl ListingCommand {
         let mut scan = KeyScan { count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) };
         match self {
             ListingCommand::Scan => {
-                scan = KeyScan::parse(args)?;
+                scan = KeyScan::parse(args, None)?;
                 let page = scan.next_live(store).await?.unwrap_or_default();
                 Ok(RespReply::array([
                     RespReply::text(scan.cursor.unwrap_or(0)),
@@ -100,13 +103,14 @@ async fn flush(
     mut scan: KeyScan<'_>,
     args: &[Bytes],
 ) -> RedisResult<RespReply> {
-    if !args.iter().all(|mode| matches!(keyword(mode).as_str(), "SYNC" | "ASYNC")) {
+    if args.len() > 1 || !args.iter().all(|mode| matches!(keyword(mode).as_str(), "SYNC" | "ASYNC"))
+    {
         return Err(RedisError::SYNTAX);
     }
     while let Some(page) = scan.next_stored(store).await? {
         for keys in page.chunks(CHUNK_KEYS) {
             let argv = [&[Bytes::from("DEL")], keys].concat();
-            store.run(&CommandCall::new(argv, store.options.clone(), store.sequence)?).await?;
+            store.run(CommandCall::new(argv, store.options.clone(), store.sequence)?).await?;
         }
     }
     Ok(RespReply::OK)
@@ -121,27 +125,51 @@ async fn purge(
     let (cutoff_ms, mut deleted) = (now_ms() - i64::from(seconds) * 1000, 0);
     while let Some(page) = scan.next_stored(store).await? {
         for keys in page.chunks(CHUNK_KEYS) {
-            deleted += store.purge(keys, cutoff_ms).await?;
+            deleted += store.purge(keys, cutoff_ms).await?.deleted;
         }
     }
     Ok(deleted.into())
 }
 
+/// Parses a cursor. Unlike other integers, it may have leading spaces, zeros and a plus sign.
+pub(super) fn parse_cursor(arg: &[u8]) -> RedisResult<u64> {
+    let number = str::from_utf8(arg.trim_ascii_start()).ok().and_then(|text| text.parse().ok());
+    let cursor = number.and_then(|number: i128| number.try_into().ok());
+    cursor.ok_or(RedisError::new("ERR invalid cursor"))
+}
+
 impl<'a> KeyScan<'a> {
     fn starting_at(cursor: u64) -> Self {
-        KeyScan { cursor: Some(cursor), count: 10, pattern: Glob::ALL, type_name: None }
+        KeyScan {
+            cursor: Some(cursor),
+            count: 10,
+            pattern: Glob::ALL,
+            type_name: None,
+            omits_values: false,
+        }
     }
 
-    /// `cursor [MATCH pattern] [COUNT count] [TYPE type]`
-    pub(super) fn parse(args: &'a [Bytes]) -> RedisResult<Self> {
-        let mut scan = KeyScan::starting_at(
-            integer(&args[0]).map_err(|_| RedisError::new("ERR invalid cursor"))?,
-        );
-        for option in args[1..].chunks(2) {
-            match (keyword(&option[0]).as_str(), option.get(1)) {
-                ("MATCH", Some(pattern)) => scan.pattern = Glob::new(pattern)?,
-                ("COUNT", Some(count)) => scan.count = integer(count)?,
-                ("TYPE", Some(name)) => scan.type_name = Some(keyword(name).to_lowercase()),
+    /// Parses `cursor [MATCH pattern] [COUNT count]`, with `[TYPE type]` for the keys of a database
+    /// and `[NOVALUES]` for a `collection` that is a hash.
+    pub(super) fn parse(
+        args: &'a [Bytes],
+        collection: Option<CollectionType>,
+    ) -> RedisResult<Self> {
+        let mut scan = KeyScan::starting_at(parse_cursor(&args[0])?);
+        let mut argv = args[1..].iter();
+        while let Some(option) = argv.next() {
+            let mut value = || argv.next().ok_or(RedisError::SYNTAX);
+            match (keyword(option).as_str(), collection) {
+                ("MATCH", _) => scan.pattern = Glob::new(value()?)?,
+                ("COUNT", _) => match integer::<i64>(value()?)? {
+                    count @ 1.. => scan.count = count as usize,
+                    _ => return Err(RedisError::SYNTAX),
+                },
+                ("TYPE", None) => scan.type_name = Some(keyword(value()?).to_lowercase()),
+                ("NOVALUES", Some(CollectionType::Hash)) => scan.omits_values = true,
+                ("NOVALUES", _) => {
+                    return Err(RedisError::new("ERR NOVALUES option can only be used in HSCAN"));
+                }
                 _ => return Err(RedisError::SYNTAX),
             }
         }
@@ -151,8 +179,7 @@ impl<'a> KeyScan<'a> {
     /// Returns the next page of keys that match the pattern, including expired ones.
     async fn next_stored(&mut self, store: &DatabaseHandle<'_>) -> RedisResult<Option<Vec<Bytes>>> {
         let Some(cursor) = self.cursor else { return Ok(None) };
-        let page = store.gateway.client.keys_from(cursor, self.count, &store.options).await;
-        let (mut keys, next) = page.map_err(RedisError::from_read)?;
+        let (mut keys, next) = store.list(cursor, self.count).await?;
         self.cursor = (next != 0).then_some(next);
         keys.retain(|key| self.pattern.matches(key));
         Ok(Some(keys))

@@ -68,6 +68,16 @@ impl ConnectionHistory {
         );
     }
 
+    /// Records the requests of a round that several connections may have shared.
+    pub(super) fn record_round(&mut self, sequence: u64, round: &ConnectionHistory) {
+        if let Some((_, is_write, receipt)) = &round.last {
+            self.record_receipt(sequence, *is_write, receipt);
+        }
+        if let Some(copies) = round.copies {
+            self.record_copies(copies);
+        }
+    }
+
     pub(super) fn record_copies(&mut self, copies: usize) {
         let earlier = self.copies.filter(|_| !self.has_waited);
         (self.copies, self.has_waited) = (Some(copies.min(earlier.unwrap_or(copies))), false);

@@ -55,6 +55,11 @@ pub(super) fn entry_from_read(read: &ReadReply) -> Option<RedisEntry> {
     entry_from_value(&read.value)
 }
 
+/// Returns true if a read found a value that had expired by `unix_ms`.
+pub(super) fn has_expired(read: &ReadReply, unix_ms: i64) -> bool {
+    entry_from_read(read).and_then(|entry| entry.expires_ms).is_some_and(|end| end <= unix_ms)
+}
+
 pub(super) fn entry_from_value(read_value: &ReadValue) -> Option<RedisEntry> {
     let without_expiry = |value| RedisEntry { value, expires_ms: None };
     let string = |sibling: &Sibling| RedisEntry {

@@ -49,7 +49,7 @@ impl DatabaseHandle<'_> {
         }
         let mut loaded = self.load(call.keys().collect()).await?;
         let existed: Vec<bool> = loaded.keys.slots.values().map(KeySlot::exists).collect();
-        let reply = call.run(&mut loaded.keys)?;
+        let reply = call.execute(&mut loaded.keys).await?;
         let mut writes = Vec::new();
         for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed.iter().copied()) {
             writes.extend(KeyWrite::plan(

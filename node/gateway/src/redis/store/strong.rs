@@ -1,161 +1,163 @@
 //! Commands on strong buckets, using optimistic concurrency control.
 //!
-//! The keys are read, the commands run in memory, and the new values are committed on the condition
-//! that every key is still at the revision that was read. On conflict the transaction is retried. A
-//! single command is a transaction of one.
+//! Commands wait in the [`queue`] of their keys and run in a [`round`], which is repeated after a
+//! conflict or a failure that changed nothing. Commands with too many keys are [`split`] first.
+//!
+//! A read that finds an expired value deletes it by compare-and-set before any command sees the key
+//! as missing. Expiry is thus a write like any other, and clocks decide only when it happens.
 //!
 //! A string without expiry is stored unchanged, so other clients of the bucket can share it. Any
 //! other value is stored as [`MAGIC`] followed by the [`RedisEntry`] in postcard.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher as _, RandomState},
-    time::Duration,
-};
+mod latches;
+pub(crate) mod queue;
+mod round;
+mod split;
 
-use atoll_client::{ChangeCondition, ErrorCode, Operation, Options, ReadReply, RequestError};
-use atoll_wire::limits::TRANSACTION_KEYS_MAX;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use atoll_client::{
+    ChangeCondition, ErrorCode, Kind, Operation, Options, ReadReply, ReadValue, RequestError,
+};
+use atoll_wire::limits::{TIMEOUT_MS_MAX, TRANSACTION_KEYS_MAX};
 use bytes::Bytes;
-use tokio::{
-    sync::{Mutex, MutexGuard},
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep};
 
-use super::{DatabaseHandle, LoadedKeys};
+use super::{DatabaseHandle, LoadedKeys, layout};
 use crate::redis::{
-    budget::RESERVATION_BYTES_MAX,
     commands::CommandCall,
     error::{RedisError, RedisResult},
     keys::{RedisEntry, RedisValue},
     reply::RespReply,
 };
+use queue::StrongJob;
 
 /// The prefix of encoded entries, which is not valid UTF-8. The last byte is the format version.
 const MAGIC: &[u8] = b"\xffresp\x01";
 
-/// The time limit for acquiring latches and retrying after conflicts.
-const CONTENTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default time limit of a command. Several client libraries send a command again after five
+/// seconds without a reply, which would apply it twice.
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// The maximum backoff after a conflict.
-const BACKOFF_MAX: Duration = Duration::from_millis(10);
+/// The timeout of the first attempt at a read. It doubles with each attempt.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The number of latches, large enough that unrelated keys rarely share one.
-const LATCHES: usize = 4096;
-
-const CONTENDED: RedisError =
-    RedisError::new("TRYAGAIN too many concurrent writes to these keys; nothing was changed");
-
-/// The revision and existence of each key. Expiry removes a key without creating a revision.
-pub(crate) type KeyVersions = BTreeMap<Bytes, (u64, bool)>;
+/// The revision of each key.
+pub(crate) type KeyVersions = BTreeMap<Bytes, u64>;
 
 impl DatabaseHandle<'_> {
-    /// Runs the commands atomically. Returns `None`, without any effect, if a watched key has
-    /// changed.
+    /// Runs the commands atomically, or in [groups](split) if they are too large for that and no
+    /// key is watched. Returns `None`, without any effect, if a watched key has changed.
     pub(crate) async fn transact(
         &self,
-        calls: &[CommandCall],
-        watched: &KeyVersions,
+        calls: &[Arc<CommandCall>],
+        watched: KeyVersions,
     ) -> RedisResult<Option<Vec<RedisResult<RespReply>>>> {
-        let names: BTreeSet<&Bytes> =
-            calls.iter().flat_map(CommandCall::keys).chain(watched.keys()).collect();
-        check_key_count(names.len())?;
-        let deadline = Instant::now() + CONTENTION_TIMEOUT;
-        let _latches = if names.len() > 1 || calls.iter().any(CommandCall::writes) {
-            timeout_at(deadline, self.gateway.latches.acquire(&names))
-                .await
-                .map_err(|_| CONTENDED)?
-        } else {
-            Vec::new()
-        };
-        while Instant::now() < deadline {
-            let mut loaded = self.load(names.clone()).await?;
-            let versions = loaded.versions();
-            if watched.iter().any(|(key, version)| versions[key] != *version) {
-                return Ok(None);
-            }
-            let (mut replies, mut bytes) = (Vec::new(), 0);
-            for call in calls {
-                let reply = call.run(&mut loaded.keys);
-                bytes += reply.as_ref().map_or(0, RespReply::bytes);
-                if bytes > RESERVATION_BYTES_MAX / 2 {
-                    // fail before the commit, and leave capacity for other replies
-                    return Err(RedisError::too_large());
-                }
-                replies.push(reply);
-                // yield to other connections during a long transaction
-                tokio::task::consume_budget().await;
-            }
-            if self.commit(&loaded, &versions).await? {
-                return Ok(Some(replies));
-            }
-            sleep(BACKOFF_MAX.mul_f64(rand::random())).await;
+        if watched.is_empty() && split::is_required(calls) {
+            return Box::pin(self.run_split(calls)).await.map(Some);
         }
-        Err(CONTENDED)
+        let (calls, is_abandoned) = (calls.to_vec(), self.is_abandoned.clone());
+        self.submit(StrongJob { calls, is_atomic: true, watched, is_abandoned }).await
     }
 
-    /// Commits the edits. Returns false if a key has changed since it was read.
-    async fn commit(&self, loaded: &LoadedKeys<'_>, versions: &KeyVersions) -> RedisResult<bool> {
-        let changes = loaded.changes();
-        let unchanged = |key: &Bytes| ChangeCondition::Revision(versions[key].0);
-        let outcome = match (changes.first_key_value(), versions.len()) {
-            (None, 0 | 1) => return Ok(true),
-            // two identical reads prove a consistent snapshot at some instant between them
-            (None, _) => {
-                return Ok(self.load(versions.keys().collect()).await?.versions() == *versions);
-            }
-            (Some((key, operation)), 1) => {
-                let options = Options { only_if: unchanged(key), ..self.options.clone() };
-                let written = self.gateway.client.change(key, operation, None, &options).await;
-                written.map(|written| {
-                    self.history.lock().record_write(self.sequence, &written.receipt)
-                })
-            }
-            (Some((first, _)), _) => {
-                let mut transaction = self.gateway.client.transaction();
-                for key in versions.keys() {
-                    transaction = match changes.get(key) {
-                        Some(operation) => {
-                            transaction.change(key, operation).only_if(unchanged(key))
-                        }
-                        None => transaction.check(key, unchanged(key)),
-                    };
+    /// Implements [`DatabaseHandle::run_leading`] for a strong bucket.
+    pub(super) async fn run_leading_strong(
+        &self,
+        calls: &[Arc<CommandCall>],
+    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
+        if split::is_required(&calls[..1]) {
+            return Box::pin(self.run_split(&calls[..1])).await;
+        }
+        let (calls, is_abandoned) = (calls.to_vec(), self.is_abandoned.clone());
+        let job = StrongJob { calls, is_atomic: false, watched: KeyVersions::new(), is_abandoned };
+        Ok(self.submit(job).await?.expect("nothing is watched"))
+    }
+
+    /// Reads a key and deletes its value if that has expired by `now_ms`.
+    pub(super) async fn read_unexpired(&self, key: &Bytes, now_ms: i64) -> RedisResult<ReadReply> {
+        let client = &self.gateway.client;
+        let attempt = |options: Options| async move {
+            loop {
+                let mut read = client.read(key, &options).await?;
+                if !layout::has_expired(&read, now_ms) {
+                    return Ok(read);
                 }
-                let majority = usize::from(loaded.reads[*first].receipt.n) / 2 + 1;
-                transaction
-                    .commit(&self.options)
-                    .await
-                    .map(|_| self.history.lock().record_copies(majority))
+                let only_if = ChangeCondition::Revision(revision(&read));
+                let options = Options { only_if, ..options.clone() };
+                match client.change(key, &Operation::Clear, None, &options).await {
+                    Ok(written) => {
+                        let revision =
+                            written.receipt.consensus.map_or(0, |result| result.revision);
+                        read.value = ReadValue::Strong { revision, value: None };
+                        return Ok(read);
+                    }
+                    Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
+                    Err(error) => return Err(error),
+                }
             }
         };
-        match outcome {
-            Ok(()) => Ok(true),
-            Err(RequestError::Failed(failure)) if failure.code == ErrorCode::ConditionNotMet => {
-                Ok(false)
-            }
-            Err(error) => Err(RedisError::from_write(error)),
+        self.retrying(attempt).await
+    }
+
+    /// Sends a request that may be repeated. In a strong bucket, it is repeated after transient
+    /// failures, with short timeouts so that a silent node does not use up the command's time.
+    pub(super) async fn retrying<T, Attempt: Future<Output = Result<T, RequestError>>>(
+        &self,
+        attempt: impl Fn(Options) -> Attempt,
+    ) -> RedisResult<T> {
+        if self.kind != Kind::Strong {
+            return attempt(self.options.clone()).await.map_err(RedisError::from_read);
         }
+        let deadline = self.started.unwrap_or_else(Instant::now) + patience(self.timeout());
+        let (mut timeout, mut failures) = (FIRST_READ_TIMEOUT, 0);
+        loop {
+            let sent = Instant::now();
+            let limit = timeout.min(deadline.saturating_duration_since(sent));
+            let error =
+                match attempt(Options { timeout: Some(limit), ..self.options.clone() }).await {
+                    Ok(reply) => return Ok(reply),
+                    Err(error) => RedisError::from_read(error),
+                };
+            failures += 1;
+            if !error.is_transient() || Instant::now() + backoff(failures) >= deadline {
+                return Err(error);
+            }
+            timeout = timeout.max(2 * sent.elapsed());
+            sleep(backoff(failures)).await;
+        }
+    }
+
+    /// Returns the time limit of a command.
+    fn timeout(&self) -> Duration {
+        self.options.timeout.unwrap_or(COMMAND_TIMEOUT)
+    }
+
+    /// Returns the timeout for a write, which is long enough to learn its outcome.
+    fn time_left(&self) -> Duration {
+        let elapsed = self.started.map_or(Duration::ZERO, |started| started.elapsed());
+        self.timeout() - elapsed.min(patience(self.timeout()))
     }
 }
 
 impl LoadedKeys<'_> {
     pub(crate) fn versions(&self) -> KeyVersions {
-        let version = |(key, read): (&Bytes, &ReadReply)| {
-            let revision =
-                read.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
-            (key.clone(), (revision, self.keys.at(key).exists()))
-        };
-        self.reads.iter().map(version).collect()
+        self.reads.iter().map(|(key, read)| (key.clone(), revision(read))).collect()
     }
+}
 
-    fn changes(&self) -> BTreeMap<&Bytes, Operation> {
-        let edited = self.keys.slots.iter().filter(|(_, slot)| slot.edit.is_some());
-        let changes = edited.filter_map(|(key, slot)| match &slot.entry {
-            Some(entry) => Some((key, Operation::Put { value: encode(entry), expires_ms: None })),
-            None if self.reads[key].value.is_absent() => None,
-            None => Some((key, Operation::Clear)),
-        });
-        changes.collect()
-    }
+/// Returns the part of a command's time limit in which it may start a round. The rest is reserved
+/// for learning the outcome of the write.
+fn patience(timeout: Duration) -> Duration {
+    timeout.min(Duration::from_millis(TIMEOUT_MS_MAX.into())) * 2 / 3
+}
+
+/// Returns the delay after a number of consecutive failures.
+fn backoff(failures: u32) -> Duration {
+    Duration::from_millis(5 << failures.min(5))
+}
+
+fn revision(read: &ReadReply) -> u64 {
+    if let ReadValue::Strong { revision, .. } = read.value { revision } else { 0 }
 }
 
 pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
@@ -163,35 +165,8 @@ pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
         return Ok(());
     }
     Err(RedisError::unsupported(format!(
-        "a command or transaction in a strong bucket can use at most {TRANSACTION_KEYS_MAX} keys"
+        "at most {TRANSACTION_KEYS_MAX} keys can be watched or used in one atomic write"
     )))
-}
-
-/// Serializes this gateway's writers of each key. Correctness does not depend on it, but without it
-/// all but one writer would fail in each round.
-pub(crate) struct Latches {
-    latches: Vec<Mutex<()>>,
-    hasher: RandomState,
-}
-
-impl Latches {
-    pub(crate) fn new() -> Self {
-        Latches {
-            latches: (0..LATCHES).map(|_| Mutex::new(())).collect(),
-            hasher: RandomState::new(),
-        }
-    }
-
-    /// Locks the latches of the keys in ascending order, which prevents deadlock.
-    async fn acquire(&self, keys: &BTreeSet<&Bytes>) -> Vec<MutexGuard<'_, ()>> {
-        let indices: BTreeSet<usize> =
-            keys.iter().map(|key| self.hasher.hash_one(key) as usize % LATCHES).collect();
-        let mut guards = Vec::new();
-        for index in indices {
-            guards.push(self.latches[index].lock().await);
-        }
-        guards
-    }
 }
 
 fn encode(entry: &RedisEntry) -> Bytes {

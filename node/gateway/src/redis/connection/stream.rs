@@ -1,0 +1,235 @@
+//! The socket and buffers of a connection.
+//!
+//! Replies are sent and input is read while commands run. Many clients send a whole pipeline before
+//! they read a reply, and send it again if either direction stalls for a few seconds.
+//!
+//! The end of the input does not mean that the client has gone, because `nc` and similar programs
+//! close their side and wait for the replies. A client that has closed its socket resets the
+//! connection when it receives the next reply.
+
+use std::{
+    future::pending,
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf},
+    time::timeout,
+};
+
+use crate::{
+    listener::Socket,
+    redis::{
+        budget::MemoryReservation,
+        error::{RedisError, RedisResult},
+        reply::{RespReply, RespVersion},
+        session::RedisSession,
+    },
+};
+
+/// No new command starts while this many bytes of replies are pending. A few kilobytes of GETs can
+/// produce more output than the budget allows.
+const OUTPUT_PAUSE_BYTES: usize = 16 << 20;
+
+/// The maximum size of the input that is read while earlier commands run.
+const READ_AHEAD_BYTES_MAX: usize = 16 << 20;
+
+/// The buffer size of each socket read.
+const READ_BYTES: usize = 16 << 10;
+
+/// The buffer limit of a connection without a valid token.
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
+
+/// The time for which input is discarded after the last reply. Closing a socket with unread input
+/// would discard that reply.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct ClientStream<'a> {
+    reader: ReadHalf<Box<dyn Socket>>,
+    writer: WriteHalf<Box<dyn Socket>>,
+    pub(super) input: BytesMut,
+    output: BytesMut,
+    /// The peak size of `output` since it was last empty. A partial send frees no memory.
+    output_peak: usize,
+    is_flushed: bool,
+    is_at_end: bool,
+    memory: MemoryReservation<'a>,
+    /// The following fields are copies of the session's state; see [`ClientStream::track`].
+    is_gone: Arc<AtomicBool>,
+    protocol: RespVersion,
+    is_authenticated: bool,
+    is_redis_py: bool,
+    command_bytes: usize,
+}
+
+impl<'a> ClientStream<'a> {
+    pub(super) fn new(socket: Box<dyn Socket>, memory: MemoryReservation<'a>) -> Self {
+        let (reader, writer) = tokio::io::split(socket);
+        ClientStream {
+            reader,
+            writer,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            output_peak: 0,
+            is_flushed: true,
+            is_at_end: false,
+            memory,
+            is_gone: Arc::default(),
+            protocol: RespVersion::Resp2,
+            is_authenticated: false,
+            is_redis_py: false,
+            command_bytes: 0,
+        }
+    }
+
+    /// Copies the state that the stream needs while a command has borrowed the session.
+    /// `parsed_bytes` is the size of the commands that have left the input but have not run.
+    pub(super) fn track(&mut self, session: &RedisSession<'_>, parsed_bytes: usize) {
+        session.is_abandoned.fetch_or(self.is_gone(), Relaxed);
+        self.is_gone = session.is_abandoned.clone();
+        self.protocol = session.protocol;
+        self.is_authenticated = session.login.is_some();
+        let library = &session.labels.library;
+        self.is_redis_py = library.starts_with("redis-py") || library.starts_with("valkey-py");
+        self.command_bytes = parsed_bytes + session.multi.as_ref().map_or(0, |multi| multi.bytes);
+    }
+
+    /// Returns true if the client will read no more replies.
+    pub(super) fn is_gone(&self) -> bool {
+        self.is_gone.load(Relaxed)
+    }
+
+    /// Returns true if the client will send no more commands.
+    pub(super) fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.output.len() >= OUTPUT_PAUSE_BYTES
+    }
+
+    /// Waits until the output is sent or, if `may_read` is true, until input arrives. Never
+    /// completes if there is nothing to do. Cancel-safe.
+    pub(super) async fn transfer(&mut self, may_read: bool) {
+        let is_open = !self.is_gone();
+        let (sends, reads) = (is_open && !self.is_flushed, is_open && may_read && !self.is_at_end);
+        if reads {
+            self.input.reserve(READ_BYTES);
+        }
+        let mut limited = (&mut self.reader).take(READ_BYTES as u64);
+        let received = tokio::select! { biased;
+            sent = send(&mut self.writer, &mut self.output), if sends => sent.map(|()| None),
+            read = limited.read_buf(&mut self.input), if reads => read.map(Some),
+            else => pending().await,
+        };
+        match received {
+            Ok(None) => self.release_buffers(),
+            Ok(Some(1..)) => {}
+            // redis-py closes a connection only as a whole, and then sends the commands again
+            Ok(Some(0)) if !self.is_redis_py => self.is_at_end = true,
+            Ok(Some(0)) | Err(_) => self.is_gone.store(true, Relaxed),
+        }
+    }
+
+    /// Runs `work` while sending replies and reading ahead, as far as the budget allows.
+    pub(super) async fn transfer_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            let read_ahead = async {
+                let may_read = self.input.len() < READ_AHEAD_BYTES_MAX
+                    && self.reserve(self.input.len() + READ_BYTES).is_ok();
+                self.transfer(may_read).await;
+            };
+            tokio::select! { biased;
+                outcome = &mut work => return outcome,
+                () = read_ahead => {}
+            }
+        }
+    }
+
+    /// Waits until the client has read a full output buffer. To avoid a deadlock with a client that
+    /// is still sending, it reads input until the budget is exhausted.
+    pub(super) async fn wait_for_capacity(&mut self) -> RedisResult<()> {
+        if self.is_full() {
+            while !self.is_flushed && !self.is_gone() {
+                self.transfer(true).await;
+                self.update_reservation(0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends a reply to the output. `is_evaluation` is true for the reply to a script.
+    ///
+    /// If the gateway could not run a script for redis-py, the error starts with `?` instead of
+    /// `-`. After any valid error, django-redis repeats an increment as GET and SET, which loses
+    /// concurrent updates, and after a connection error redis-py may send the script again. Only
+    /// the exception for an invalid reply reaches the application.
+    pub(super) fn push(&mut self, reply: &RespReply, is_evaluation: bool) -> RedisResult<()> {
+        // the command has run, and so may others of its batch
+        self.update_reservation(reply.bytes()).map_err(|error| RedisError::uncertain(error.0))?;
+        let start = self.output.len();
+        reply.encode(self.protocol, &mut self.output);
+        self.is_flushed = false;
+        if let RespReply::Error(error) = reply
+            && is_evaluation
+            && self.is_redis_py
+            && (error.is_transient() || error.is_uncertain() || error.is_strong_required())
+        {
+            self.output[start] = b'?';
+        }
+        Ok(())
+    }
+
+    /// Sends the remaining replies and the error that ends the connection, if any.
+    pub(super) async fn close(mut self, fatal: Option<RedisError>) -> io::Result<()> {
+        if self.is_gone() {
+            return Ok(());
+        }
+        if let Some(fatal) = fatal {
+            RespReply::Error(fatal).encode(self.protocol, &mut self.output);
+        }
+        send(&mut self.writer, &mut self.output).await?;
+        self.writer.shutdown().await?;
+        let mut sink = tokio::io::sink();
+        timeout(LINGER_TIMEOUT, tokio::io::copy(&mut self.reader, &mut sink)).await?.map(drop)
+    }
+
+    /// Frees large buffers after a flush. They never shrink, so an idle connection would otherwise
+    /// keep the memory of its largest command.
+    fn release_buffers(&mut self) {
+        (self.output_peak, self.is_flushed) = (0, true);
+        for buffer in [&mut self.input, &mut self.output] {
+            if buffer.len() <= READ_BYTES && buffer.try_reclaim(4 * READ_BYTES) {
+                *buffer = BytesMut::from(&buffer[..]);
+            }
+        }
+    }
+
+    /// Reserves the connection's current memory usage plus `extra` bytes of output.
+    pub(super) fn update_reservation(&mut self, extra: usize) -> RedisResult<()> {
+        self.output_peak = self.output_peak.max(self.output.len() + extra);
+        self.reserve(self.input.len())
+    }
+
+    fn reserve(&mut self, input_bytes: usize) -> RedisResult<()> {
+        let bytes = input_bytes + self.command_bytes + self.output_peak;
+        if !self.is_authenticated && bytes > UNAUTHENTICATED_BYTES_MAX {
+            return Err(RedisError::NO_AUTH);
+        }
+        self.memory.resize(bytes)
+    }
+}
+
+/// Writes and flushes `output`. Cancel-safe: unwritten bytes remain in `output`.
+async fn send(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
+    writer.write_all_buf(output).await?;
+    writer.flush().await
+}

@@ -1,0 +1,320 @@
+//! Group commit: jobs on the same keys wait in one queue, and its task runs all waiting jobs in one
+//! [round](super::round). A hot key therefore costs one Paxos round for many commands.
+//!
+//! Gateways compete for a key by compare-and-set, which a gateway that writes continuously would
+//! always win. Its task therefore pauses at multiples of [`TURN_MS`] on the cluster's clock, and
+//! after every round while it meets conflicts itself.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use atoll_client::{BucketId, Kind, NodeId, Options};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::{
+    KeyVersions,
+    latches::KeyLatches,
+    round::{KnownValue, Round, RoundFailure},
+};
+use crate::redis::{
+    RedisGateway,
+    commands::CommandCall,
+    error::{RedisError, RedisResult},
+    reply::RespReply,
+    store::{DatabaseHandle, history::ConnectionHistory, now_ms},
+};
+
+/// The time for which the task of a written key waits for another job, which can then skip its read.
+const LINGER: Duration = Duration::from_millis(20);
+
+/// The interval between the pauses of a continuous writer.
+const TURN_MS: i64 = 250;
+
+/// The number of consecutive writes from which a task counts as a continuous writer.
+const CONTINUOUS_ROUNDS: u32 = 4;
+
+/// The time for which a task behaves as contended after a conflict.
+const CONTENTION_MEMORY: Duration = Duration::from_secs(1);
+
+/// The maximum pause between rounds.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+const CONTENDED: RedisError = RedisError::new(
+    "TRYAGAIN timed out waiting for other commands on these keys; nothing was changed",
+);
+
+/// The queues of all key sets that are in use.
+#[derive(Default)]
+pub(crate) struct StrongQueues {
+    senders: Mutex<HashMap<QueueName, mpsc::UnboundedSender<QueuedJob>>>,
+    latches: KeyLatches,
+}
+
+/// Everything that jobs must have in common to share a round.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct QueueName {
+    bucket: BucketId,
+    /// In ascending order.
+    keys: Vec<Bytes>,
+    /// Reads have their own queue, so that they do not wait for writes.
+    writes: bool,
+    via: Option<NodeId>,
+    timeout: Duration,
+    /// A random number if there are no keys, because such jobs need not wait for each other.
+    nonce: u64,
+}
+
+/// Commands of one connection that run in the same round.
+pub(super) struct StrongJob {
+    pub(super) calls: Vec<Arc<CommandCall>>,
+    /// If false, a round may run only the first commands.
+    pub(super) is_atomic: bool,
+    pub(super) watched: KeyVersions,
+    /// Becomes true if the job should be dropped because its client has gone.
+    pub(super) is_abandoned: Arc<AtomicBool>,
+}
+
+/// The replies to the commands that ran, or `None` if a watched key has changed.
+pub(super) type JobReplies = Option<Vec<RedisResult<RespReply>>>;
+
+pub(super) struct QueuedJob {
+    pub(super) job: StrongJob,
+    submitted: Instant,
+    /// Receives the replies and the receipts of the round.
+    outcome: oneshot::Sender<RedisResult<(JobReplies, Arc<ConnectionHistory>)>>,
+}
+
+/// The state of the task that serves one queue.
+struct QueueTask {
+    gateway: Arc<RedisGateway>,
+    name: QueueName,
+    options: Options,
+    receiver: mpsc::UnboundedReceiver<QueuedJob>,
+    jobs: VecDeque<QueuedJob>,
+}
+
+impl DatabaseHandle<'_> {
+    /// Queues a job and waits for its round.
+    pub(super) async fn submit(&self, job: StrongJob) -> RedisResult<JobReplies> {
+        let keys = job.calls.iter().flat_map(|call| call.keys()).chain(job.watched.keys());
+        let mut keys: Vec<Bytes> = keys.cloned().collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let name = QueueName {
+            bucket: self.bucket,
+            writes: job.calls.iter().any(|call| call.writes()),
+            via: self.options.via,
+            timeout: self.timeout(),
+            nonce: if keys.is_empty() { rand::random() } else { 0 },
+            keys,
+        };
+        let (outcome, receiver) = oneshot::channel();
+        self.enqueue(name, QueuedJob { job, submitted: Instant::now(), outcome });
+        let lost = |_| RedisError::uncertain("the command was interrupted in the gateway");
+        let (replies, history) = receiver.await.map_err(lost)??;
+        self.history.lock().record_round(self.sequence, &history);
+        Ok(replies)
+    }
+
+    fn enqueue(&self, name: QueueName, job: QueuedJob) {
+        let mut senders = self.gateway.queues.senders.lock();
+        let job = match senders.get(&name) {
+            None => job,
+            Some(sender) => match sender.send(job) {
+                Ok(()) => return,
+                Err(unsent) => unsent.0, // the task has panicked
+            },
+        };
+        let (sender, receiver) = mpsc::unbounded_channel();
+        senders.insert(name.clone(), sender);
+        drop(senders);
+        let (gateway, options) = (self.gateway.shared(), self.options.clone());
+        tokio::spawn(QueueTask { gateway, name, options, receiver, jobs: [job].into() }.run());
+    }
+}
+
+impl QueueTask {
+    async fn run(mut self) {
+        let gateway = self.gateway.clone();
+        let (mut known, mut pacer) = (None::<KnownValue>, WritePacer::default());
+        let (mut last_error, mut failures, mut is_combining) = (CONTENDED, 0, true);
+        let patience = super::patience(self.name.timeout);
+        while let Some(oldest) = self.oldest_submission().await {
+            let is_latched = self.name.writes || self.name.keys.len() > 1;
+            let latched = if is_latched { &self.name.keys[..] } else { &[] };
+            let latches = gateway.queues.latches.acquire(self.name.bucket, latched);
+            let latches = timeout_at(oldest + patience, latches).await;
+            self.collect_jobs(patience, &last_error);
+            let (Ok(latches), Some(first)) = (latches, self.jobs.front()) else { continue };
+
+            let (history, started) = (Mutex::default(), Instant::now());
+            let store = DatabaseHandle {
+                gateway: &gateway,
+                bucket: self.name.bucket,
+                kind: Kind::Strong,
+                options: self.options.clone(),
+                history: &history,
+                sequence: 0,
+                is_abandoned: &first.job.is_abandoned,
+                started: Some(first.submitted),
+            };
+            let assumed = known.take().filter(|_| pacer.may_assume(started));
+            let round = Round { store, keys: &self.name.keys, jobs: &self.jobs, is_combining };
+            let outcome = round.run(assumed).await;
+            drop(latches);
+
+            let pause = match outcome {
+                Ok(committed) => {
+                    let history = Arc::new(history.into_inner());
+                    let jobs = self.jobs.drain(..committed.replies.len());
+                    for (job, replies) in jobs.zip(committed.replies) {
+                        let _ = job.outcome.send(Ok((replies, history.clone())));
+                    }
+                    (known, last_error, failures, is_combining) =
+                        (committed.known, CONTENDED, 0, true);
+                    if !committed.has_written {
+                        continue;
+                    }
+                    pacer.after_write(Instant::now(), now_ms(), started.elapsed())
+                }
+                Err(RoundFailure::Abandoned) => continue,
+                Err(RoundFailure::Conflict { was_assumed }) => {
+                    pacer.after_conflict(Instant::now(), was_assumed, started.elapsed())
+                }
+                Err(RoundFailure::Error { error, .. }) if error.is_transient() => {
+                    (last_error, failures) = (error, failures + 1);
+                    super::backoff(failures)
+                }
+                // find the command that is at fault, for example by making a value too large
+                Err(RoundFailure::Error { error, .. }) if is_combining && !error.is_uncertain() => {
+                    is_combining = false;
+                    continue;
+                }
+                Err(RoundFailure::Error { error, jobs }) => {
+                    for queued in self.jobs.drain(..jobs) {
+                        let outcome = match queued.job.is_atomic || error.is_uncertain() {
+                            true => Err(error.clone()),
+                            false => Ok((Some(vec![Err(error.clone())]), Arc::default())),
+                        };
+                        let _ = queued.outcome.send(outcome);
+                    }
+                    is_combining = true;
+                    continue;
+                }
+            };
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+        }
+    }
+
+    /// Returns the time at which the first job was submitted. If there is none, removes the queue.
+    async fn oldest_submission(&mut self) -> Option<Instant> {
+        if self.jobs.is_empty() && self.name.writes && !self.name.keys.is_empty() {
+            self.jobs.extend(timeout(LINGER, self.receiver.recv()).await.ok().flatten());
+        }
+        if self.jobs.is_empty() {
+            // jobs are sent under this lock, so none can arrive after the check
+            let mut senders = self.gateway.queues.senders.lock();
+            match self.receiver.try_recv() {
+                Ok(job) => self.jobs.push_back(job),
+                Err(_) => drop(senders.remove(&self.name)),
+            }
+        }
+        self.jobs.front().map(|job| job.submitted)
+    }
+
+    /// Receives the waiting jobs, and fails those that are abandoned or older than `patience`.
+    fn collect_jobs(&mut self, patience: Duration, error: &RedisError) {
+        let received = std::iter::from_fn(|| self.receiver.try_recv().ok());
+        for job in std::mem::take(&mut self.jobs).into_iter().chain(received) {
+            if job.is_abandoned() || job.submitted.elapsed() >= patience {
+                let _ = job.outcome.send(Err(error.clone()));
+            } else {
+                self.jobs.push_back(job);
+            }
+        }
+    }
+}
+
+impl QueuedJob {
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.job.is_abandoned.load(Relaxed) || self.outcome.is_closed()
+    }
+}
+
+/// Chooses the pauses that let other gateways write the keys of a queue.
+#[derive(Default)]
+struct WritePacer {
+    /// The number of writes since the last scheduled pause, and the turn of the first one.
+    streak: Option<(u32, i64)>,
+    /// The last time at which an assumed revision was outdated.
+    last_miss: Option<Instant>,
+    /// The last time at which a key changed between a read and its write.
+    last_conflict: Option<Instant>,
+}
+
+impl WritePacer {
+    /// Returns true if the value of the last round is probably still current.
+    fn may_assume(&self, now: Instant) -> bool {
+        !is_recent(self.last_miss, now) && !is_recent(self.last_conflict, now)
+    }
+
+    fn after_conflict(&mut self, now: Instant, was_assumed: bool, round: Duration) -> Duration {
+        if was_assumed {
+            self.last_miss = Some(now);
+            return Duration::ZERO;
+        }
+        self.last_conflict = Some(now);
+        round.mul_f64(rand::random::<f64>() / 2.0).min(PAUSE_MAX)
+    }
+
+    fn after_write(&mut self, now: Instant, unix_ms: i64, round: Duration) -> Duration {
+        let turn = unix_ms / TURN_MS;
+        let (rounds, first_turn) = self.streak.get_or_insert((0, turn));
+        *rounds += 1;
+        let pause = if *rounds >= CONTINUOUS_ROUNDS && *first_turn != turn {
+            self.streak = None;
+            // occasional longer pauses admit gateways that are farther from the nodes
+            3 * round + Duration::from_millis(5 << turn.trailing_zeros().min(4))
+        } else if is_recent(self.last_conflict, now) {
+            round.mul_f64(2.0 * rand::random::<f64>())
+        } else {
+            Duration::ZERO
+        };
+        pause.min(PAUSE_MAX)
+    }
+}
+
+fn is_recent(event: Option<Instant>, now: Instant) -> bool {
+    event.is_some_and(|at| now - at < CONTENTION_MEMORY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn continuous_writer_pauses_in_every_turn_and_keeps_most_of_its_time() {
+        let (mut pacer, round) = (WritePacer::default(), Duration::from_millis(2));
+        let (mut unix_ms, mut pauses) = (0, Vec::new());
+        while unix_ms < 16 * TURN_MS + 100 {
+            let pause = pacer.after_write(Instant::now(), unix_ms, round).as_millis() as i64;
+            pauses.extend((pause > 0).then_some(pause));
+            unix_ms += 2 + pause;
+        }
+        assert_eq!(pauses.len(), 16);
+        assert!(pauses.iter().max() >= Some(&80) && pauses.iter().sum::<i64>() < unix_ms / 10);
+    }
+}
