@@ -107,8 +107,7 @@ Examples:
         /// Token name
         name: String,
 
-        /// Permission on the buckets; write includes read, and manage also allows FLUSHDB and
-        /// ATOLL.PURGE
+        /// Permission on the buckets; write includes read, and manage also allows ATOLL.PURGE
         #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = right_parser())]
         allow: Right,
 

@@ -1,6 +1,6 @@
 //! Parsers for command arguments: numbers, keywords and quorum options.
 
-use std::str::FromStr;
+use std::{borrow::Cow, str::FromStr};
 
 use atoll_client::Options;
 use atoll_output::options::{QUORUM, set_option};
@@ -19,16 +19,81 @@ pub(crate) fn integer<T: FromStr>(arg: &[u8]) -> RedisResult<T> {
     text.and_then(|text| text.parse().ok()).ok_or(RedisError::NOT_AN_INTEGER)
 }
 
+/// Parses a 64-bit integer in the given range.
+pub(crate) fn integer_in(arg: &[u8], min: i64, max: i64) -> RedisResult<i64> {
+    Some(integer(arg)?).filter(|number| (min..=max).contains(number)).ok_or_else(|| {
+        format!("ERR value is out of range, value must between {min} and {max}").into()
+    })
+}
+
+/// Parses a 64-bit integer that is not negative. Any other argument fails with `error`.
+pub(crate) fn unsigned(arg: &[u8], error: &'static str) -> RedisResult<usize> {
+    let number = integer::<i64>(arg).ok().and_then(|number| number.try_into().ok());
+    number.ok_or(RedisError::new(error))
+}
+
+/// Parses a score or an increment. It may be `inf`, but a finite number must not overflow to
+/// infinity or underflow to zero.
 pub(crate) fn float(arg: &[u8]) -> RedisResult<f64> {
-    let number = str::from_utf8(arg).ok().and_then(|text| text.parse::<f64>().ok());
-    number
-        .filter(|number| !number.is_nan())
-        .ok_or(RedisError::new("ERR value is not a valid float"))
+    let is_in_range = |number: &f64| {
+        let mut mantissa = arg.iter().take_while(|byte| !b"eEpP".contains(byte));
+        number.is_normal()
+            || number.is_subnormal()
+            || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
+    };
+    strtod(arg).filter(is_in_range).ok_or(RedisError::new("ERR value is not a valid float"))
+}
+
+/// Parses a bound of a score range. Redis accepts more here than in [`float`]: leading spaces,
+/// overflow, and the empty string, which is 0.
+pub(crate) fn score_bound(arg: &[u8]) -> RedisResult<f64> {
+    let number = if arg.is_empty() { Some(0.0) } else { strtod(arg.trim_ascii_start()) };
+    number.ok_or(RedisError::new("ERR min or max is not a float"))
+}
+
+/// Parses a decimal or hexadecimal number in the syntax of C's `strtod`, except for NaN.
+fn strtod(arg: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(arg).ok()?;
+    let hexadecimal = || {
+        let magnitude = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
+        let digits = magnitude.strip_prefix("0x").filter(|digits| !digits.starts_with('+'))?;
+        let (mantissa, exponent) = digits.split_once('p').unwrap_or((digits, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let mantissa = u128::from_str_radix(&[whole, fraction].concat(), 16).ok()? as f64;
+        let exponent = f64::from(exponent.parse::<i32>().ok()?) - 4.0 * fraction.len() as f64;
+        Some(if text.starts_with('-') { -mantissa } else { mantissa } * exponent.exp2())
+    };
+    text.parse().ok().or_else(hexadecimal).filter(|number: &f64| !number.is_nan())
+}
+
+/// Formats a score as Redis 7.2 does: the shortest digits that identify it, with an exponent only
+/// if it is very large or very small.
+pub(crate) fn format_double(number: f64) -> String {
+    if number.is_nan() {
+        return "nan".into();
+    }
+    if number != 0.0 && number.fract() == 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let exponent: i32 = exponent.parse().expect("Rust formats the exponent as an integer");
+    let last_digit_exponent = exponent + 1 - mantissa.matches(char::is_numeric).count() as i32;
+    if (-6..8).contains(&last_digit_exponent) || exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{mantissa}e{exponent:+}")
+    }
 }
 
 /// Converts an argument to an upper-case keyword.
 pub(crate) fn keyword(arg: &[u8]) -> String {
-    String::from_utf8_lossy(&arg[..arg.len().min(KEYWORD_BYTES_MAX)]).to_ascii_uppercase()
+    quotable(arg).to_ascii_uppercase()
+}
+
+/// Returns the start of an argument, for use in an error message.
+pub(crate) fn quotable(arg: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&arg[..arg.len().min(KEYWORD_BYTES_MAX)])
 }
 
 /// Splits the arguments of a command such as MSET into names and values.

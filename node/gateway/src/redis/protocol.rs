@@ -1,5 +1,5 @@
-//! The RESP parser. A command is an array of bulk strings, or an inline command (a line of unquoted
-//! arguments).
+//! The RESP parser. A command is an array of bulk strings, or an inline command (a line of
+//! arguments, which may be quoted).
 //!
 //! ```text
 //!  *2\r\n $3\r\n GET\r\n $4\r\n cart\r\n          GET cart\r\n
@@ -20,13 +20,15 @@ use crate::redis::{
 const ARGUMENTS_MAX: usize = 1 << 16;
 
 /// The maximum length of an inline command or a length line.
-const LINE_BYTES_MAX: usize = 4 << 10;
+const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// An incremental parser that holds the partially read command.
 #[derive(Default)]
 pub(crate) struct RespParser {
     argv: Vec<Bytes>,
     args_remaining: usize,
+    /// The number of bytes at the start of the input that are known to contain no line feed.
+    searched: usize,
     /// The memory used by `argv`.
     pub(crate) bytes: usize,
 }
@@ -35,9 +37,11 @@ impl RespParser {
     /// Removes the next command, which is never empty, from `input`. Returns `None` if more bytes
     /// are needed. After an error the connection must be closed.
     pub(crate) fn next(&mut self, input: &mut BytesMut) -> RedisResult<Option<Vec<Bytes>>> {
-        while let Some((line, line_end)) = first_line(input)? {
+        while let Some((line, line_end)) = self.first_line(input)? {
             if self.args_remaining > 0 {
-                let digits = line.strip_prefix(b"$").ok_or_else(|| malformed("expected '$'"))?;
+                let digits = line.strip_prefix(b"$").ok_or_else(|| {
+                    malformed(&format!("expected '$', got '{}'", char::from(input[0])))
+                })?;
                 let end = line_end + length(digits, "bulk", VALUE_BYTES_MAX)?;
                 match input.get(end..end + 2) {
                     None => break,
@@ -52,15 +56,14 @@ impl RespParser {
                 self.bytes += end - line_end + size_of::<Bytes>();
                 input.advance(end + 2);
             } else if let Some(digits) = line.strip_prefix(b"*") {
-                self.args_remaining = length(digits, "multibulk", ARGUMENTS_MAX)?;
+                // as in Redis, a negative length is an empty array, which is ignored
+                if !integer::<i64>(digits).is_ok_and(i64::is_negative) {
+                    self.args_remaining = length(digits, "multibulk", ARGUMENTS_MAX)?;
+                }
                 input.advance(line_end);
-            } else if line.contains(&b'"') || line.contains(&b'\'') {
-                return Err(malformed(
-                    "quotes are not supported in inline commands; send an array",
-                ));
             } else {
-                let argv = line.split(u8::is_ascii_whitespace).filter(|arg| !arg.is_empty());
-                self.argv = argv.map(Bytes::copy_from_slice).collect();
+                self.argv =
+                    split_inline(line).ok_or_else(|| malformed("unbalanced quotes in request"))?;
                 input.advance(line_end);
             }
             if self.args_remaining == 0 && !self.argv.is_empty() {
@@ -69,14 +72,68 @@ impl RespParser {
         }
         Ok(None)
     }
+
+    /// Returns the first line without its terminator, and the offset of the next line.
+    fn first_line<'a>(&mut self, input: &'a [u8]) -> RedisResult<Option<(&'a [u8], usize)>> {
+        let start = std::mem::take(&mut self.searched);
+        match (start..input.len().min(LINE_BYTES_MAX)).find(|index| input[*index] == b'\n') {
+            Some(end) => {
+                let line = &input[..end];
+                Ok(Some((line.strip_suffix(b"\r").unwrap_or(line), end + 1)))
+            }
+            None if input.len() < LINE_BYTES_MAX => {
+                self.searched = input.len();
+                Ok(None)
+            }
+            None if self.args_remaining > 0 => Err(malformed("too big bulk count string")),
+            None if input[0] == b'*' => Err(malformed("too big mbulk count string")),
+            None => Err(malformed("too big inline request")),
+        }
+    }
 }
 
-/// Returns the first line without its terminator, and the offset of the next line.
-fn first_line(input: &[u8]) -> RedisResult<Option<(&[u8], usize)>> {
-    match input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {
-        Some(end) => Ok(Some((input[..end].trim_ascii_end(), end + 1))),
-        None if input.len() < LINE_BYTES_MAX => Ok(None),
-        None => Err(malformed("too big inline request")),
+/// Splits an inline command with the quoting rules of redis-cli. Returns `None` if a quote is not
+/// closed at the end of an argument.
+fn split_inline(mut line: &[u8]) -> Option<Vec<Bytes>> {
+    let mut argv = Vec::new();
+    loop {
+        line = line.trim_ascii_start();
+        if line.is_empty() {
+            return Some(argv);
+        }
+        let ends_plain_text = |byte: &u8| byte.is_ascii_whitespace() || b"\"'".contains(byte);
+        let (plain, rest) =
+            line.split_at(line.iter().position(ends_plain_text).unwrap_or(line.len()));
+        let mut argument = plain.to_vec();
+        line = match rest {
+            [quote @ (b'"' | b'\''), quoted @ ..] => unquote(*quote, quoted, &mut argument)?,
+            _ => rest,
+        };
+        argv.push(argument.into());
+    }
+}
+
+/// Appends the text before the closing `quote` to `argument` and returns the text after it.
+fn unquote<'a>(quote: u8, mut text: &'a [u8], argument: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
+    loop {
+        let (byte, rest) = match (quote, text) {
+            (b'"', [b'\\', b'x', high, low, rest @ ..]) if hex(high).and(hex(low)).is_some() => {
+                (hex(high)? << 4 | hex(low)?, rest)
+            }
+            (b'"', [b'\\', escaped, rest @ ..]) => {
+                let index = b"nrtba".iter().position(|letter| letter == escaped);
+                (index.map_or(*escaped, |index| b"\n\r\t\x08\x07"[index]), rest)
+            }
+            (b'\'', [b'\\', b'\'', rest @ ..]) => (quote, rest),
+            (_, [byte, rest @ ..]) if *byte == quote => {
+                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some(rest);
+            }
+            (_, [byte, rest @ ..]) => (*byte, rest),
+            (_, []) => return None,
+        };
+        argument.push(byte);
+        text = rest;
     }
 }
 
@@ -116,10 +173,17 @@ mod tests {
     }
 
     #[test]
+    fn inline_arguments_may_be_quoted() {
+        let commands = parse(b"*-1\r\nSET a\"\\x41 \\n\\\"\" 'it\\'s\\n' \"\"\r\n", 1);
+        assert_eq!(commands.expect("well formed"), [["SET", "aA \n\"", "it's\\n", ""]]);
+        assert!(parse(b"GET \"a\"b\n", 1).is_err());
+    }
+
+    #[test]
     fn invalid_lengths_and_nesting_are_rejected_immediately() {
         let long = "a".repeat(LINE_BYTES_MAX);
         for bad in
-            ["*65537\n", "*-2\n", "*1\n$1048577\n", "*1\n*1\n", "*1\n$1\nabc", "GET 'a'\n", &long]
+            ["*65537\n", "*+2\n", "*1\n$1048577\n", "*1\n*1\n", "*1\n$1\nabc", "GET 'a\n", &long]
         {
             assert!(parse(bad.as_bytes(), 1).is_err(), "{bad}");
         }

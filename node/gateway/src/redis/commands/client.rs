@@ -1,10 +1,11 @@
 //! Connection commands: handshake, database selection, quorum options and receipts.
 
+use atoll_ring::Quorum;
 use bytes::Bytes;
 
-use super::server::{REDIS_VERSION, unknown_subcommand};
+use super::server::{REDIS_VERSION, subcommand_error};
 use crate::redis::{
-    arguments::{apply_all_options, integer, keyword, parse_options},
+    arguments::{apply_all_options, integer, integer_in, keyword, parse_options, quotable},
     error::{RedisError, RedisResult},
     reply::{RespReply, RespVersion},
     session::{ClientLabels, RedisSession},
@@ -33,22 +34,39 @@ pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
 
 /// `HELLO [2 | 3 [AUTH name token] [SETNAME name]]`
 pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (protocol, mut options) = match args {
-        [] => (session.protocol, args),
-        [version, rest @ ..] if version == "2" => (RespVersion::Resp2, rest),
-        [version, rest @ ..] if version == "3" => (RespVersion::Resp3, rest),
-        _ => return Err(RedisError::new("NOPROTO unsupported protocol version")),
+    let protocol = match args.first().map(|version| integer::<i64>(version)) {
+        None => session.protocol,
+        Some(Ok(2)) => RespVersion::Resp2,
+        Some(Ok(3)) => RespVersion::Resp3,
+        Some(Ok(_)) => return Err(RedisError::new("NOPROTO unsupported protocol version")),
+        Some(Err(_)) => {
+            return Err(RedisError::new("ERR Protocol version is not an integer or out of range"));
+        }
     };
+    let (mut options, mut credentials, mut name) = (args.get(1..).unwrap_or_default(), None, None);
     while let [option, values @ ..] = options {
-        options = match (keyword(option).as_str(), values) {
-            ("AUTH", [_, _, rest @ ..]) => auth(session, &values[..2]).map(|_| rest)?,
-            ("SETNAME", [name, rest @ ..]) => {
-                set_label(&mut session.labels.name, name).map(|_| rest)?
+        match (keyword(option).as_str(), values) {
+            ("AUTH", [_, _, rest @ ..]) => (credentials, options) = (Some(&values[..2]), rest),
+            ("SETNAME", [text, rest @ ..]) => {
+                (name, options) = (Some(label("Client names", text)?), rest);
             }
-            _ => return Err(RedisError::SYNTAX),
-        };
+            _ => {
+                let option = quotable(option);
+                return Err(format!("ERR Syntax error in HELLO option '{option}'").into());
+            }
+        }
     }
-    session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
+    if let Some(credentials) = credentials {
+        auth(session, credentials)?;
+    }
+    session.login.as_ref().ok_or(RedisError::new(
+        "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+         <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
+         RESP protocol version at the same time",
+    ))?;
+    if let Some(name) = name {
+        session.labels.name = name;
+    }
     session.protocol = protocol;
     Ok(RespReply::map([
         ("server", RespReply::text("redis")),
@@ -67,12 +85,18 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
     match (keyword(&args[0]).as_str(), &args[1..]) {
         ("ID", []) => Ok(RespReply::from(*id)),
         ("GETNAME", []) => Ok((!name.is_empty()).then(|| RespReply::text(name)).into()),
-        ("SETNAME", [text]) => set_label(name, text),
-        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-NAME" => {
-            set_label(library, text)
+        ("SETNAME", [text]) => {
+            *name = label("Client names", text)?;
+            Ok(RespReply::OK)
         }
-        ("SETINFO", [attribute, text]) if keyword(attribute) == "LIB-VER" => {
-            set_label(version, text)
+        ("SETINFO", [attribute, text]) => {
+            let attribute = quotable(attribute);
+            match attribute.to_ascii_uppercase().as_str() {
+                "LIB-NAME" => *library = label(&attribute, text)?,
+                "LIB-VER" => *version = label(&attribute, text)?,
+                _ => return Err(format!("ERR Unrecognized option '{attribute}'").into()),
+            }
+            Ok(RespReply::OK)
         }
         ("INFO", []) => {
             let user = login.as_ref().map_or("", |(_, grant)| &grant.name).replace(' ', "_");
@@ -82,28 +106,28 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
                  lib-ver={version}\n"
             )))
         }
-        (other, _) => Err(unknown_subcommand(other, "ID, GETNAME, SETNAME, SETINFO and INFO")),
+        _ => Err(subcommand_error("CLIENT", &args[0], "ID GETNAME SETNAME SETINFO INFO")),
     }
 }
 
-fn set_label(label: &mut String, text: &[u8]) -> RedisResult<RespReply> {
-    if text.len() > LABEL_BYTES_MAX || !text.iter().all(u8::is_ascii_graphic) {
-        return Err(format!(
-            "ERR a name must be at most {LABEL_BYTES_MAX} ASCII characters, without spaces"
-        )
-        .into());
+/// Validates a client or library name. `subject` names it in errors.
+fn label(subject: &str, text: &[u8]) -> RedisResult<String> {
+    if !text.iter().all(u8::is_ascii_graphic) {
+        let reason = "cannot contain spaces, newlines or special characters.";
+        return Err(format!("ERR {subject} {reason}").into());
     }
-    *label = String::from_utf8_lossy(text).into_owned();
-    Ok(RespReply::OK)
+    if text.len() > LABEL_BYTES_MAX {
+        return Err(format!("ERR {subject} cannot be longer than {LABEL_BYTES_MAX} bytes").into());
+    }
+    Ok(String::from_utf8_lossy(text).into_owned())
 }
 
 pub(super) fn select(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let index = integer(&args[0])?;
-    if index >= session.gateway.databases.len() {
-        return Err(RedisError::new(
+    let index = usize::try_from(integer_in(&args[0], i32::MIN.into(), i32::MAX.into())?).ok();
+    let index =
+        index.filter(|index| *index < session.gateway.databases.len()).ok_or(RedisError::new(
             "ERR DB index is out of range; add databases with `atoll serve --databases`",
-        ));
-    }
+        ))?;
     if index != session.database && !session.watched.is_empty() {
         return Err(RedisError::unsupported(
             "cannot switch databases while keys are watched: run UNWATCH first",
@@ -130,7 +154,12 @@ pub(super) fn quit(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<R
 
 /// Replies immediately, because each write has already waited for `w` replicas.
 pub(super) fn wait(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    args.iter().try_for_each(|number| integer::<u64>(number).map(drop))?;
+    integer::<i64>(&args[0])?;
+    let timeout_ms: i64 = integer(&args[1])
+        .map_err(|_| RedisError::new("ERR timeout is not an integer or out of range"))?;
+    if timeout_ms < 0 {
+        return Err(RedisError::new("ERR timeout is negative"));
+    }
     Ok(session.history.get_mut().extra_copies().into())
 }
 
@@ -141,7 +170,10 @@ pub(super) fn use_options(
     args: &[Bytes],
 ) -> RedisResult<RespReply> {
     let (_, grant) = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
-    session.options = apply_all_options(parse_options(&grant.options).unwrap_or_default(), args)?;
+    let options = apply_all_options(parse_options(&grant.options).unwrap_or_default(), args)?;
+    Quorum::new(&options.quorum, session.gateway.replicas_max)
+        .map_err(|reason| format!("ERR no database allows these options: {reason}"))?;
+    session.options = options;
     Ok(RespReply::OK)
 }
 

@@ -1,13 +1,14 @@
 //! Set and hash commands, and the commands that sorted sets share with them.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
-use super::{counted_keys, listing::KeyScan};
+use super::{
+    listing::{KeyScan, parse_cursor},
+    strings::add_floats,
+};
 use crate::redis::{
-    arguments::{integer, keyword, pairs},
+    arguments::{float, integer, integer_in, keyword, pairs, unsigned},
     error::{RedisError, RedisResult},
     keys::{
         CollectionType::{self, Hash, Set, SortedSet},
@@ -61,16 +62,15 @@ pub(super) fn scan(
     args: &[Bytes],
     collection_type: CollectionType,
 ) -> RedisResult<RespReply> {
-    let KeyScan { pattern, type_name: None, .. } = KeyScan::parse(&args[1..])? else {
-        return Err(RedisError::SYNTAX);
-    };
-    let matching = keys
-        .at(&args[0])
-        .elements(collection_type)?
-        .iter()
-        .filter(|(name, _)| pattern.matches(name));
-    let width = if collection_type == Set { 1 } else { 2 };
-    let page = matching.flat_map(|(name, value)| [name, value].into_iter().take(width));
+    parse_cursor(&args[1])?;
+    let (elements, mut page) = (keys.at(&args[0]).elements(collection_type)?, Vec::new());
+    // Redis checks the options only if the key exists
+    if !elements.is_empty() {
+        let scan = KeyScan::parse(&args[1..], Some(collection_type))?;
+        let width = if collection_type == Set || scan.omits_values { 1 } else { 2 };
+        let matching = elements.iter().filter(|(name, _)| scan.pattern.matches(name));
+        page.extend(matching.flat_map(|(name, value)| [name, value].into_iter().take(width)));
+    }
     Ok(RespReply::array([RespReply::text(0), RespReply::array(page)]))
 }
 
@@ -80,34 +80,37 @@ pub(super) fn random(
     args: &[Bytes],
     collection_type: CollectionType,
 ) -> RedisResult<RespReply> {
+    if collection_type == Set && args.len() > 2 {
+        return Err(RedisError::SYNTAX);
+    }
+    let count = args.get(1).map(|count| integer_in(count, -i64::MAX, i64::MAX)).transpose()?;
+    let option = if collection_type == Hash { "WITHVALUES" } else { "WITHSCORES" };
+    let returns_values = match args {
+        [_] | [_, _] => false,
+        [_, _, with] if keyword(with) == option => true,
+        _ => return Err(RedisError::SYNTAX),
+    };
+    if returns_values && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+        return Err(RedisError::new("ERR value is out of range"));
+    }
     let elements = Vec::from_iter(keys.at(&args[0]).elements(collection_type)?);
     let rng = &mut rand::rng();
-    let Some(count) = args.get(1) else {
-        return Ok(elements.choose(rng).map(|(name, _)| *name).into());
-    };
-    let sampled: Vec<_> = match integer::<i64>(count)? {
-        count @ 0.. => elements.choose_multiple(rng, count as usize).copied().collect(),
-        count if count >= -SAMPLES_MAX => {
-            (count..0).filter_map(|_| elements.choose(rng).copied()).collect()
+    let sampled: Vec<_> = match count {
+        None => return Ok(elements.choose(rng).map(|(name, _)| *name).into()),
+        Some(count @ 0..) => elements.choose_multiple(rng, count as usize).copied().collect(),
+        Some(count) if count >= -SAMPLES_MAX || elements.is_empty() => {
+            (count..0).map_while(|_| elements.choose(rng).copied()).collect()
         }
-        _ => {
+        Some(_) => {
             return Err(RedisError::unsupported(format!(
                 "at most {SAMPLES_MAX} random elements can be requested"
             )));
         }
     };
-    match &args[2..] {
-        [] => Ok(RespReply::array(sampled.into_iter().map(|(name, _)| name))),
-        [with]
-            if matches!(
-                (collection_type, &*keyword(with)),
-                (Hash, "WITHVALUES") | (SortedSet, "WITHSCORES")
-            ) =>
-        {
-            Ok(RespReply::Pairs(with_values(collection_type, sampled)))
-        }
-        _ => Err(RedisError::SYNTAX),
-    }
+    Ok(match returns_values {
+        true => RespReply::Pairs(with_values(collection_type, sampled)),
+        false => RespReply::array(sampled.into_iter().map(|(name, _)| name)),
+    })
 }
 
 pub(super) fn with_values<'a>(
@@ -128,6 +131,11 @@ pub(super) fn hset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
     Ok(keys.at_mut(&args[0]).insert(Hash, pairs(&args[1..], "hset")?.collect())?.into())
 }
 
+pub(super) fn hmset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    keys.at_mut(&args[0]).insert(Hash, pairs(&args[1..], "hmset")?.collect())?;
+    Ok(RespReply::OK)
+}
+
 pub(super) fn hsetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let exists = keys.at(&args[0]).elements(Hash)?.contains_key(&args[1]);
     if exists { Ok(false.into()) } else { hset(keys, args) }
@@ -135,6 +143,18 @@ pub(super) fn hsetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
 
 pub(super) fn hincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     keys.at_mut(&args[0]).increment_field(&args[1], integer(&args[2])?).map(RespReply::Integer)
+}
+
+pub(super) fn hincrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    if float(&args[2])?.is_infinite() {
+        return Err(RedisError::new("ERR value is NaN or Infinity"));
+    }
+    let slot = keys.at_mut(&args[0]);
+    let old = slot.elements(Hash)?.get(&args[1]).map_or(&b"0"[..], |old| old);
+    float(old).map_err(|_| RedisError::new("ERR hash value is not a float"))?;
+    let sum = add_floats(old, &args[2])?;
+    slot.insert(Hash, [(args[1].clone(), sum.clone())].into())?;
+    Ok(RespReply::Bulk(sum))
 }
 
 pub(super) fn hgetall(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -157,11 +177,7 @@ pub(super) fn smismember(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<R
 }
 
 pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let count: Option<usize> = match args {
-        [_] => None,
-        [_, count] => Some(integer(count)?),
-        _ => return Err(RedisError::SYNTAX),
-    };
+    let count = pop_count(args)?;
     let members = keys.at(&args[0]).elements(Set)?;
     let sample_size = count.unwrap_or(1).min(members.len());
     let sampled = members.keys().cloned().choose_multiple(&mut rand::rng(), sample_size);
@@ -172,46 +188,25 @@ pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
     })
 }
 
-pub(super) fn sintercard(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (names, limit) = match counted_keys(args)? {
-        ([], _) => return Err(RedisError::new("ERR numkeys should be greater than 0")),
-        (names, []) => (names, 0),
-        (names, [option, limit]) if keyword(option) == "LIMIT" => (names, integer(limit)?),
-        _ => return Err(RedisError::SYNTAX),
-    };
-    let count = SetOperation::Intersection.evaluate(keys, names)?.len();
-    Ok(RespReply::from(if limit == 0 { count } else { count.min(limit) }))
+/// Parses `key [count]`.
+pub(super) fn pop_count(args: &[Bytes]) -> RedisResult<Option<usize>> {
+    match args {
+        [_] => Ok(None),
+        [_, count] => unsigned(count, "ERR value is out of range, must be positive").map(Some),
+        _ => Err(RedisError::SYNTAX),
+    }
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum SetOperation {
-    Union,
-    Intersection,
-    Difference,
-}
-
-impl SetOperation {
-    pub(super) fn reply(self, keys: &KeySet<'_>, names: &[Bytes]) -> RedisResult<RespReply> {
-        Ok(RespReply::Set(self.evaluate(keys, names)?.into_iter().map(RespReply::from).collect()))
+/// `SMOVE source destination member`
+pub(super) fn smove(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    if !keys.at(&args[0]).exists() {
+        return Ok(false.into());
     }
-
-    fn evaluate<'a>(
-        self,
-        keys: &'a KeySet<'_>,
-        names: &[Bytes],
-    ) -> RedisResult<BTreeSet<&'a Bytes>> {
-        let mut members = BTreeSet::from_iter(keys.at(&names[0]).elements(Set)?.keys());
-        // visit each set once, so that the work is bounded by the loaded data
-        for name in BTreeSet::from_iter(&names[1..]) {
-            let other = keys.at(name).elements(Set)?;
-            match self {
-                SetOperation::Union => members.extend(other.keys()),
-                SetOperation::Intersection => members.retain(|member| other.contains_key(*member)),
-                SetOperation::Difference => {
-                    other.keys().for_each(|member| _ = members.remove(member))
-                }
-            }
-        }
-        Ok(members)
+    keys.at(&args[1]).elements(Set)?;
+    let is_member = keys.at(&args[0]).elements(Set)?.contains_key(&args[2]);
+    if is_member && args[0] != args[1] {
+        sadd(keys, &args[1..])?; // first, because the destination may be full
+        keys.at_mut(&args[0]).remove(Set, &args[2..])?;
     }
+    Ok(is_member.into())
 }

@@ -1,21 +1,52 @@
-//! Generic key commands: expiry, existence, deletion and renaming.
+//! Generic key commands: expiry, existence, deletion, renaming and copying.
 
 use bytes::Bytes;
 
 use crate::redis::{
-    arguments::{integer, keyword},
+    arguments::{integer, keyword, quotable},
     error::{RedisError, RedisResult},
-    keys::KeySet,
+    keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
 };
 
-const INVALID_EXPIRE_TIME: RedisError = RedisError::new("ERR invalid expire time");
-
 /// One of the four expiry time formats, named after the options of SET.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ExpiryFormat {
     unit_ms: i64,
     is_relative: bool,
+}
+
+/// The expiry option of SET or GETEX.
+#[derive(Clone, Copy)]
+pub(super) enum ExpiryOption<'a> {
+    Absent,
+    /// KEEPTTL or PERSIST.
+    Flag,
+    /// The time is not parsed yet, because Redis reports syntax errors first.
+    Time(ExpiryFormat, &'a Bytes),
+}
+
+impl<'a> ExpiryOption<'a> {
+    /// Applies `option`, which is `flag` or a format whose time is next in `argv`. An option may be
+    /// repeated, but not combined with another one.
+    pub(super) fn parse(
+        &mut self,
+        option: &str,
+        flag: &str,
+        argv: &mut impl Iterator<Item = &'a Bytes>,
+    ) -> RedisResult<()> {
+        let mut time = |format| argv.next().map(|time| ExpiryOption::Time(format, time));
+        let new = match (*self, ExpiryFormat::from_option(option)) {
+            (ExpiryOption::Absent | ExpiryOption::Flag, None) if option == flag => {
+                Some(ExpiryOption::Flag)
+            }
+            (ExpiryOption::Absent, Some(format)) => time(format),
+            (ExpiryOption::Time(old, _), Some(format)) if old == format => time(format),
+            _ => None,
+        };
+        *self = new.ok_or(RedisError::SYNTAX)?;
+        Ok(())
+    }
 }
 
 impl ExpiryFormat {
@@ -24,29 +55,39 @@ impl ExpiryFormat {
     pub(super) const EXAT: ExpiryFormat = ExpiryFormat { unit_ms: 1000, is_relative: false };
     pub(super) const PXAT: ExpiryFormat = ExpiryFormat { unit_ms: 1, is_relative: false };
 
-    pub(super) fn from_option(option: &str) -> RedisResult<ExpiryFormat> {
+    fn from_option(option: &str) -> Option<ExpiryFormat> {
         match option {
-            "EX" => Ok(ExpiryFormat::EX),
-            "PX" => Ok(ExpiryFormat::PX),
-            "EXAT" => Ok(ExpiryFormat::EXAT),
-            "PXAT" => Ok(ExpiryFormat::PXAT),
-            _ => Err(RedisError::SYNTAX),
+            "EX" => Some(ExpiryFormat::EX),
+            "PX" => Some(ExpiryFormat::PX),
+            "EXAT" => Some(ExpiryFormat::EXAT),
+            "PXAT" => Some(ExpiryFormat::PXAT),
+            _ => None,
         }
     }
 
-    /// Converts the argument to a Unix timestamp in milliseconds.
+    /// Converts the argument of EXPIRE or a related command to a Unix timestamp in milliseconds.
     pub(super) fn to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
-        let ms = self.unit_ms.checked_mul(integer(arg)?);
-        ms.and_then(|ms| ms.checked_add(self.origin_ms(now_ms))).ok_or(INVALID_EXPIRE_TIME)
+        self.checked_unix_ms(integer(arg)?, now_ms).ok_or_else(|| {
+            let prefix = if self.unit_ms == 1 { "p" } else { "" };
+            let suffix = if self.is_relative { "" } else { "at" };
+            invalid_expire_time(&format!("{prefix}expire{suffix}"))
+        })
     }
 
-    /// Like [`Self::to_unix_ms`], but requires a positive argument.
-    pub(super) fn positive_to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
-        if integer::<i64>(arg)? > 0 {
-            self.to_unix_ms(arg, now_ms)
-        } else {
-            Err(INVALID_EXPIRE_TIME)
-        }
+    /// Like [`Self::to_unix_ms`], but for a `command` that requires a positive argument.
+    pub(super) fn positive_to_unix_ms(
+        self,
+        arg: &[u8],
+        now_ms: i64,
+        command: &str,
+    ) -> RedisResult<i64> {
+        let time = Some(integer::<i64>(arg)?).filter(|time| *time > 0);
+        time.and_then(|time| self.checked_unix_ms(time, now_ms))
+            .ok_or_else(|| invalid_expire_time(command))
+    }
+
+    fn checked_unix_ms(self, time: i64, now_ms: i64) -> Option<i64> {
+        time.checked_mul(self.unit_ms)?.checked_add(self.origin_ms(now_ms))
     }
 
     fn origin_ms(self, now_ms: i64) -> i64 {
@@ -55,19 +96,29 @@ impl ExpiryFormat {
 
     /// `EXPIRE key time [NX | XX | GT | LT]`
     pub(super) fn expire(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+        const OPTIONS: [&str; 4] = ["NX", "XX", "GT", "LT"];
+        let options = Vec::from_iter(args[2..].iter().map(|arg| keyword(arg)));
+        if let Some(index) = options.iter().position(|option| !OPTIONS.contains(&&**option)) {
+            return Err(format!("ERR Unsupported option {}", quotable(&args[2 + index])).into());
+        }
+        let [nx, xx, gt, lt] = OPTIONS.map(|name| options.iter().any(|option| option == name));
+        if nx && (xx || gt || lt) {
+            return Err(RedisError::new(
+                "ERR NX and XX, GT or LT options at the same time are not compatible",
+            ));
+        }
+        if gt && lt {
+            return Err(RedisError::new(
+                "ERR GT and LT options at the same time are not compatible",
+            ));
+        }
         let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
         let (old, new) = (slot.expires_ms(), self.to_unix_ms(&args[1], now_ms)?);
-        let mut condition_met = slot.exists();
-        for option in args[2..].iter().map(|arg| keyword(arg)) {
-            condition_met &= match option.as_str() {
-                "NX" => old.is_none(),
-                "XX" => old.is_some(),
-                "GT" => old.is_some_and(|old| new > old),
-                "LT" => old.is_none_or(|old| new < old),
-                _ => return Err(RedisError::SYNTAX),
-            };
+        if let Some(option) = options.first() {
             keys.require_strong(&format!("EXPIRE {option}"))?;
         }
+        let condition_met = slot.exists()
+            && old.map_or(!xx && !gt, |old| !nx && (!gt || new > old) && (!lt || new < old));
         if condition_met {
             keys.at_mut(&args[0]).expire(Some(new), now_ms);
         }
@@ -86,6 +137,10 @@ impl ExpiryFormat {
     }
 }
 
+fn invalid_expire_time(command: &str) -> RedisError {
+    format!("ERR invalid expire time in '{command}' command").into()
+}
+
 pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
     let expires = slot.expires_ms().is_some();
@@ -95,19 +150,22 @@ pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Resp
     Ok(expires.into())
 }
 
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(super) fn getex(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
-    let value = slot.string()?.into();
-    match &args[1..] {
-        [] => {}
-        [option] if keyword(option) == "PERSIST" => slot.expire(None, now_ms),
-        [unit, time] => slot.expire(
-            Some(ExpiryFormat::from_option(&keyword(unit))?.positive_to_unix_ms(time, now_ms)?),
-            now_ms,
-        ),
-        _ => return Err(RedisError::SYNTAX),
+    let (mut expiry, mut argv) = (ExpiryOption::Absent, args[1..].iter());
+    while let Some(option) = argv.next() {
+        expiry.parse(&keyword(option), "PERSIST", &mut argv)?;
     }
-    Ok(value)
+    let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
+    let Some(value) = slot.string()?.cloned() else { return Ok(RespReply::Null) };
+    match expiry {
+        ExpiryOption::Absent => {}
+        ExpiryOption::Flag => slot.expire(None, now_ms),
+        ExpiryOption::Time(format, time) => {
+            slot.expire(Some(format.positive_to_unix_ms(time, now_ms, "getex")?), now_ms);
+        }
+    }
+    Ok(RespReply::Bulk(value))
 }
 
 pub(super) fn exists(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -123,8 +181,41 @@ pub(super) fn rename(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
         return Err(RedisError::new("ERR no such key"));
     }
     let entry = keys.at_mut(&args[0]).delete();
-    let target = keys.at_mut(&args[1]);
-    target.delete(); // marks it as edited; a strong bucket then stores whatever entry it has
-    target.entry = entry;
+    replace(keys.at_mut(&args[1]), entry);
     Ok(RespReply::OK)
+}
+
+pub(super) fn renamenx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    if keys.at(&args[0]).exists() && keys.at(&args[1]).exists() {
+        return Ok(false.into());
+    }
+    rename(keys, args).map(|_| true.into())
+}
+
+/// `COPY source destination [REPLACE]`
+pub(super) fn copy(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    for (index, option) in args.iter().enumerate().skip(2) {
+        match keyword(option).as_str() {
+            "REPLACE" => {}
+            "DB" if index + 1 < args.len() => {
+                return Err(RedisError::unsupported("COPY does not support the DB option"));
+            }
+            _ => return Err(RedisError::SYNTAX),
+        }
+    }
+    if args[0] == args[1] {
+        return Err(RedisError::new("ERR source and destination objects are the same"));
+    }
+    let entry = keys.at(&args[0]).entry.clone();
+    let copies = entry.is_some() && (args.len() > 2 || !keys.at(&args[1]).exists());
+    if copies {
+        replace(keys.at_mut(&args[1]), entry);
+    }
+    Ok(copies.into())
+}
+
+/// Replaces the value and expiry of a key in a strong bucket.
+pub(super) fn replace(slot: &mut KeySlot, entry: Option<RedisEntry>) {
+    slot.delete(); // marks it as edited; a strong bucket then stores whatever entry it has
+    slot.entry = entry;
 }

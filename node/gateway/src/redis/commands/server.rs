@@ -13,7 +13,7 @@ use super::{
     table::{COMMANDS, find},
 };
 use crate::redis::{
-    arguments::keyword,
+    arguments::{keyword, quotable},
     error::{RedisError, RedisResult},
     glob::Glob,
     reply::RespReply,
@@ -79,12 +79,11 @@ fn resident_bytes() -> Option<u64> {
 }
 
 pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let subcommand = keyword(&args[0]);
-    if subcommand != "GET" || args.len() < 2 {
-        return Err(unknown_subcommand(&subcommand, "GET"));
+    if keyword(&args[0]) != "GET" || args.len() < 2 {
+        return Err(subcommand_error("CONFIG", &args[0], "GET"));
     }
-    let patterns: Vec<_> =
-        args[1..].iter().map(|arg| Glob::new(arg)).collect::<RedisResult<_>>()?;
+    let patterns: Vec<_> = args[1..].iter().map(|arg| arg.to_ascii_lowercase()).collect();
+    let patterns: Vec<_> = patterns.iter().map(|arg| Glob::new(arg)).collect::<RedisResult<_>>()?;
     let settings = [
         ("appendonly", RespReply::text("yes")),
         ("databases", RespReply::text(session.gateway.databases.len())),
@@ -109,10 +108,19 @@ pub(super) fn command(args: &[Bytes]) -> RedisResult<RespReply> {
         }
         ("COUNT", []) => Ok(COMMANDS.len().into()),
         ("LIST", []) => Ok(RespReply::array(COMMANDS.iter().map(name))),
-        ("GETKEYS", argv) => {
-            Ok(RespReply::array(CommandCall::new(argv.to_vec(), Default::default(), 0)?.keys()))
+        ("LIST", _) => Err(RedisError::SYNTAX),
+        ("GETKEYS", argv @ [name, ..]) => {
+            let command =
+                find(name).map_err(|_| RedisError::new("ERR Invalid command specified"))?;
+            if !matches!(command.action, CommandAction::Data(..)) {
+                return Err(RedisError::new("ERR The command has no key arguments"));
+            }
+            let call = CommandCall::new(argv.to_vec(), Default::default(), 0).map_err(|_| {
+                RedisError::new("ERR Invalid number of arguments specified for command")
+            })?;
+            Ok(RespReply::array(call.keys()))
         }
-        (other, _) => Err(unknown_subcommand(other, "INFO, COUNT, LIST and GETKEYS")),
+        _ => Err(subcommand_error("COMMAND", &args[0], "INFO COUNT LIST GETKEYS")),
     }
 }
 
@@ -133,6 +141,10 @@ fn describe(command: &CommandSpec) -> RespReply {
             flags.push(RespReply::Status("movablekeys"));
             [0; 3]
         }
+        CommandAction::Data(_, KeyPositions::FirstAndCounted, _) => {
+            flags.push(RespReply::Status("movablekeys"));
+            [1, 1, 1]
+        }
         _ => [0; 3],
     };
     let mut parts =
@@ -146,10 +158,13 @@ fn name(command: &CommandSpec) -> RespReply {
     RespReply::text(command.name.to_lowercase())
 }
 
-pub(super) fn unknown_subcommand(name: &str, supported: &str) -> RedisError {
-    format!(
-        "ERR unknown subcommand or wrong number of arguments for '{name}'; Atoll supports \
-         {supported}"
-    )
-    .into()
+/// Returns the error for a subcommand that is not among the space-separated `supported` ones, or
+/// has the wrong number of arguments.
+pub(super) fn subcommand_error(command: &str, subcommand: &[u8], supported: &str) -> RedisError {
+    let name = quotable(subcommand);
+    if supported.split(' ').any(|candidate| candidate.eq_ignore_ascii_case(&name)) {
+        return RedisError::arity(&format!("{command}|{name}"));
+    }
+    let supported = supported.replace(' ', ", ");
+    format!("ERR unknown subcommand '{name}'. Atoll supports {command} {supported}").into()
 }

@@ -5,9 +5,13 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::{collections::with_values, strings::index_range};
+use super::{
+    collections::{pop_count, with_values},
+    set_algebra::store_elements,
+    strings::index_range,
+};
 use crate::redis::{
-    arguments::{float, integer, keyword, pairs},
+    arguments::{float, format_double, integer, keyword, score_bound},
     error::{RedisError, RedisResult},
     keys::{CollectionType::SortedSet, Elements, KeySet},
     reply::RespReply,
@@ -24,45 +28,76 @@ pub(super) enum RangeBy {
     Name,
 }
 
-/// `ZADD key [NX | XX] [GT | LT] [CH] score member...`
-pub(super) fn zadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+/// The options of ZRANGE and its variants.
+struct RangeQuery {
+    by: RangeBy,
+    reverse: bool,
+    with_scores: bool,
+    /// The number of members to skip; a negative offset skips all.
+    offset: i64,
+    /// The maximum number of members; a negative count selects all.
+    count: i64,
+}
+
+/// One end of a range of scores or names.
+enum RangeBound<'a> {
+    Score(f64),
+    Name(&'a [u8]),
+    /// `-` or `+`: every member compares to the bound in this way.
+    Infinite(Ordering),
+}
+
+/// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member...`. With `increments`, INCR is implied.
+pub(super) fn zadd(
+    keys: &mut KeySet<'_>,
+    args: &[Bytes],
+    increments: bool,
+) -> RedisResult<RespReply> {
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
     let argv = args[1..].iter().map(|arg| keyword(arg));
     let options = Vec::from_iter(argv.take_while(|arg| OPTIONS.contains(&arg.as_str())));
     let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|arg| arg == name));
-    let members = &args[1 + options.len()..];
-    if incr {
-        return Err(RedisError::unsupported(
-            "ZADD INCR is not supported: use ZINCRBY in a strong bucket",
+    let increments = increments || incr;
+    let (members @ [_, ..], []) = args[1 + options.len()..].as_chunks::<2>() else {
+        return Err(RedisError::SYNTAX);
+    };
+    if nx && xx {
+        return Err(RedisError::new("ERR XX and NX options at the same time are not compatible"));
+    }
+    if (nx && (gt || lt)) || (gt && lt) {
+        return Err(RedisError::new(
+            "ERR GT, LT, and/or NX options at the same time are not compatible",
         ));
     }
-    if members.is_empty() || (nx && (xx || gt || lt)) || (gt && lt) {
-        return Err(RedisError::SYNTAX);
+    if increments && members.len() > 1 {
+        return Err(RedisError::new("ERR INCR option supports a single increment-element pair"));
     }
+    let members = members.iter().map(|[score, name]| Ok((float(score)?, name)));
+    let members: Vec<_> = members.collect::<RedisResult<_>>()?;
     if let Some(option) = options.first() {
         keys.require_strong(&format!("ZADD {option}"))?;
     }
     let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
-    for (new, name) in pairs(members, "zadd")? {
-        let new = float(&new)?;
-        let old = written.get(&name).or(slot.elements(SortedSet)?.get(&name)).map(parse_score);
+    let mut last_score = None;
+    for (mut new, name) in members {
+        let old = written.get(name).or(slot.elements(SortedSet)?.get(name)).map(parse_score);
+        if let Some(old) = old.filter(|_| increments && !nx) {
+            new += old;
+        }
+        if new.is_nan() {
+            return Err(RedisError::new("ERR resulting score is not a number (NaN)"));
+        }
         if old.map_or(!xx, |old| !nx && (!gt || new > old) && (!lt || new < old)) {
             changed += usize::from(old != Some(new));
-            written.insert(name, format_score(new));
+            written.insert(name.clone(), format_score(new));
+            last_score = Some(new);
         }
     }
     let added = slot.insert(SortedSet, written)?;
-    Ok(RespReply::from(if ch { changed } else { added }))
-}
-
-pub(super) fn zincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let slot = keys.at_mut(&args[0]);
-    let sum = float(&args[1])? + slot.elements(SortedSet)?.get(&args[2]).map_or(0.0, parse_score);
-    if sum.is_nan() {
-        return Err(RedisError::new("ERR resulting score is not a number (NaN)"));
-    }
-    slot.insert(SortedSet, [(args[2].clone(), format_score(sum))].into())?;
-    Ok(RespReply::Double(format_score(sum)))
+    Ok(match increments {
+        true => last_score.map(|score| RespReply::Double(format_double(score).into())).into(),
+        false => RespReply::from(if ch { changed } else { added }),
+    })
 }
 
 pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -70,52 +105,103 @@ pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
 }
 
 pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisResult<RespReply> {
+    let with_score = match &args[2..] {
+        [] => false,
+        [with] if keyword(with) == "WITHSCORE" => true,
+        [_] => return Err(RedisError::SYNTAX),
+        _ => return Err(RedisError::arity(if reverse { "zrevrank" } else { "zrank" })),
+    };
     let members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
     let rank = members.iter().position(|(name, _)| **name == args[1]);
-    let with_score =
+    let pair =
         |rank: usize| RespReply::array([rank.into(), RespReply::Double(members[rank].1.clone())]);
-    match &args[2..] {
-        [] => Ok(rank.into()),
-        [with] if keyword(with) == "WITHSCORE" => Ok(rank.map_or(RespReply::NullArray, with_score)),
-        _ => Err(RedisError::SYNTAX),
+    Ok(if with_score { rank.map_or(RespReply::NullArray, pair) } else { rank.into() })
+}
+
+/// `ZPOPMIN key [count]`, or ZPOPMAX if `reverse` is true.
+pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisResult<RespReply> {
+    let count = pop_count(args)?;
+    let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
+    members.truncate(count.unwrap_or(1));
+    let names: Vec<Bytes> = members.iter().map(|(name, _)| (*name).clone()).collect();
+    let popped = with_values(SortedSet, members);
+    keys.at_mut(&args[0]).remove(SortedSet, &names)?;
+    Ok(if count.is_some() { RespReply::Pairs(popped) } else { RespReply::Array(popped) })
+}
+
+/// `ZRANGE key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
+pub(super) fn zrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    RangeQuery::parse(&args[3..], None, true)?.reply(keys, args)
+}
+
+/// `ZRANGESTORE destination key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
+pub(super) fn zrangestore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let members = RangeQuery::parse(&args[4..], None, false)?.select(keys, &args[1..])?;
+    let members = members.into_iter().map(|(name, score)| (name.clone(), score.clone())).collect();
+    store_elements(keys, &args[0], SortedSet, members)
+}
+
+impl RangeQuery {
+    /// Parses the options. `fixed` is the attribute and direction, if the command's name has them.
+    fn parse(
+        mut options: &[Bytes],
+        fixed: Option<(RangeBy, bool)>,
+        allows_scores: bool,
+    ) -> RedisResult<RangeQuery> {
+        let (mut by, mut reverse) = fixed.unzip();
+        let (mut with_scores, mut offset, mut count) = (false, 0, -1);
+        while let [option, rest @ ..] = options {
+            options = rest;
+            match (keyword(option).as_str(), rest) {
+                ("BYSCORE", _) if by.is_none() => by = Some(RangeBy::Score),
+                ("BYLEX", _) if by.is_none() => by = Some(RangeBy::Name),
+                ("REV", _) if reverse.is_none() => reverse = Some(true),
+                ("WITHSCORES", _) if allows_scores => with_scores = true,
+                ("LIMIT", [first, second, rest @ ..]) => {
+                    (offset, count, options) = (integer(first)?, integer(second)?, rest);
+                }
+                _ => return Err(RedisError::SYNTAX),
+            }
+        }
+        match by.unwrap_or(RangeBy::Rank) {
+            RangeBy::Rank if count != -1 => Err(RedisError::new(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
+                 BYLEX",
+            )),
+            RangeBy::Name if with_scores => Err(RedisError::new(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            )),
+            by => {
+                let offset = if by == RangeBy::Rank { 0 } else { offset };
+                Ok(RangeQuery { by, reverse: reverse == Some(true), with_scores, offset, count })
+            }
+        }
+    }
+
+    fn select<'a>(
+        &self,
+        keys: &'a KeySet<'_>,
+        args: &[Bytes],
+    ) -> RedisResult<Vec<ScoredMember<'a>>> {
+        let [offset, count] =
+            [self.offset, self.count].map(|number| number.try_into().unwrap_or(usize::MAX));
+        Ok(self.by.select(keys, args, self.reverse)?.into_iter().skip(offset).take(count).collect())
+    }
+
+    fn reply(&self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+        Ok(members_reply(self.select(keys, args)?, self.with_scores))
     }
 }
 
 impl RangeBy {
-    /// `key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
+    /// `key from to [LIMIT offset count] [WITHSCORES]`
     pub(super) fn range(
-        mut self,
+        self,
         keys: &KeySet<'_>,
         args: &[Bytes],
-        mut reverse: bool,
+        reverse: bool,
     ) -> RedisResult<RespReply> {
-        let (mut with_scores, mut limit) = (false, None);
-        let mut argv = args[3..].iter();
-        while let Some(option) = argv.next() {
-            // a negative offset skips everything, a negative count takes everything
-            let mut number = || -> RedisResult<usize> {
-                Ok(integer::<i64>(argv.next().ok_or(RedisError::SYNTAX)?)?
-                    .try_into()
-                    .unwrap_or(usize::MAX))
-            };
-            match keyword(option).as_str() {
-                "BYSCORE" => self = RangeBy::Score,
-                "BYLEX" => self = RangeBy::Name,
-                "REV" => reverse = true,
-                "WITHSCORES" => with_scores = true,
-                "LIMIT" => limit = Some((number()?, number()?)),
-                _ => return Err(RedisError::SYNTAX),
-            }
-        }
-        if (self == RangeBy::Rank && limit.is_some()) || (self == RangeBy::Name && with_scores) {
-            return Err(RedisError::SYNTAX);
-        }
-        let (offset, count) = limit.unwrap_or((0, usize::MAX));
-        let members = self.select(keys, args, reverse)?.into_iter().skip(offset).take(count);
-        Ok(match with_scores {
-            true => RespReply::Pairs(with_values(SortedSet, members)),
-            false => RespReply::array(members.map(|(name, _)| name)),
-        })
+        RangeQuery::parse(&args[3..], Some((self, reverse)), true)?.reply(keys, args)
     }
 
     pub(super) fn count(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -135,33 +221,50 @@ impl RangeBy {
         args: &[Bytes],
         reverse: bool,
     ) -> RedisResult<Vec<ScoredMember<'a>>> {
-        let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
+        let members = keys.at(&args[0]).elements(SortedSet).map(|all| sorted(all, reverse));
         if self == RangeBy::Rank {
-            return Ok(members[index_range(&args[1], &args[2], members.len())?].to_vec());
+            let (first, last, members) = (integer(&args[1])?, integer(&args[2])?, members?);
+            return Ok(members[index_range(first, last, members.len())].to_vec());
         }
+        let (from, to, mut members) = (self.bound(&args[1])?, self.bound(&args[2])?, members?);
         let direction = if reverse { Ordering::Less } else { Ordering::Greater };
-        for (bound, inward) in [(&args[1], direction), (&args[2], direction.reverse())] {
-            let is_inside =
-                |side: Ordering| side == inward || (side.is_eq() && !bound.starts_with(b"("));
-            match (self, &bound[..]) {
-                (RangeBy::Score, [b'(', number @ ..] | number) => {
-                    let number = float(number)? + 0.0; // -0 becomes 0
-                    members.retain(|member| is_inside(parse_score(member.1).total_cmp(&number)));
-                }
-                (_, b"-") => members.retain(|_| inward.is_gt()),
-                (_, b"+") => members.retain(|_| inward.is_lt()),
-                (_, [b'(' | b'[', name @ ..]) => {
-                    members.retain(|member| is_inside(member.0[..].cmp(name)))
-                }
-                _ => return Err(RedisError::new("ERR min or max not valid string range item")),
-            }
+        for (bound, text, inward) in
+            [(from, &args[1], direction), (to, &args[2], direction.reverse())]
+        {
+            members.retain(|(name, score)| {
+                let side = match bound {
+                    RangeBound::Score(bound) => parse_score(score).total_cmp(&bound),
+                    RangeBound::Name(bound) => name[..].cmp(bound),
+                    RangeBound::Infinite(side) => side,
+                };
+                side == inward || (side.is_eq() && !text.starts_with(b"("))
+            });
         }
         Ok(members)
+    }
+
+    fn bound(self, text: &[u8]) -> RedisResult<RangeBound<'_>> {
+        match (self, text) {
+            (RangeBy::Score, [b'(', number @ ..] | number) => {
+                Ok(RangeBound::Score(score_bound(number)? + 0.0)) // -0 becomes 0
+            }
+            (_, b"-") => Ok(RangeBound::Infinite(Ordering::Greater)),
+            (_, b"+") => Ok(RangeBound::Infinite(Ordering::Less)),
+            (_, [b'(' | b'[', name @ ..]) => Ok(RangeBound::Name(name)),
+            _ => Err(RedisError::new("ERR min or max not valid string range item")),
+        }
+    }
+}
+
+pub(super) fn members_reply(members: Vec<ScoredMember<'_>>, with_scores: bool) -> RespReply {
+    match with_scores {
+        true => RespReply::Pairs(with_values(SortedSet, members)),
+        false => RespReply::array(members.into_iter().map(|(name, _)| name)),
     }
 }
 
 /// Sorts the members by score. The sort is stable, so equal scores remain ordered by name.
-fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
+pub(super) fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
     let mut scored: Vec<_> =
         elements.iter().map(|member| (parse_score(member.1), member)).collect();
     scored.sort_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -173,10 +276,10 @@ fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
 
 /// Parses a score. A non-numeric value, which another client of the bucket may have stored, counts
 /// as 0.
-fn parse_score(text: &Bytes) -> f64 {
+pub(super) fn parse_score(text: &Bytes) -> f64 {
     float(text).unwrap_or(0.0)
 }
 
-fn format_score(score: f64) -> Bytes {
-    (score + 0.0).to_string().into() // -0 becomes 0
+pub(super) fn format_score(score: f64) -> Bytes {
+    format_double(score + 0.0).into() // -0 becomes 0
 }

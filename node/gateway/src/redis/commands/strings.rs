@@ -4,43 +4,56 @@ use std::ops::Range;
 
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use bytes::Bytes;
+use rust_decimal::Decimal;
 
-use super::expiry::ExpiryFormat;
+use super::expiry::{ExpiryFormat, ExpiryOption};
 use crate::redis::{
-    arguments::{integer, keyword, pairs},
+    arguments::{float, integer, keyword, pairs},
     error::{RedisError, RedisResult},
     keys::KeySet,
     reply::RespReply,
 };
 
+/// The number of decimal places that Redis keeps in the result of INCRBYFLOAT.
+const DECIMAL_PLACES: u32 = 17;
+
 /// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(super) fn set(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
-    let (mut is_met, mut expiry, mut old) = (None, None, None);
+    let (mut condition, mut expected, mut returns_old) = (None, None, false);
+    let mut expiry = ExpiryOption::Absent;
     let mut argv = args[2..].iter();
     while let Some(option) = argv.next().map(|arg| keyword(arg)) {
-        if matches!(option.as_str(), "NX" | "XX" | "IFEQ" | "GET") {
-            keys.require_strong(&format!("SET {option}"))?;
-        }
-        let mut value = || argv.next().ok_or(RedisError::SYNTAX);
         match option.as_str() {
-            "NX" if is_met.is_none() => is_met = Some(!slot.exists()),
-            "XX" if is_met.is_none() => is_met = Some(slot.exists()),
-            "IFEQ" if is_met.is_none() => is_met = Some(slot.string()? == Some(value()?)),
-            "GET" => old = Some(slot.string()?.into()),
-            "KEEPTTL" if expiry.is_none() => expiry = Some(slot.expires_ms()),
-            unit if expiry.is_none() => {
-                expiry = Some(Some(
-                    ExpiryFormat::from_option(unit)?.positive_to_unix_ms(value()?, now_ms)?,
-                ))
+            "NX" | "XX" | "IFEQ" if condition.as_ref().is_none_or(|other| *other == option) => {
+                if option == "IFEQ" {
+                    expected = Some(argv.next().ok_or(RedisError::SYNTAX)?);
+                }
+                condition = Some(option);
             }
-            _ => return Err(RedisError::SYNTAX),
+            "GET" => returns_old = true,
+            _ => expiry.parse(&option, "KEEPTTL", &mut argv)?,
         }
     }
-    if is_met == Some(false) {
+    let end = match expiry {
+        ExpiryOption::Absent => None,
+        ExpiryOption::Flag => slot.expires_ms(),
+        ExpiryOption::Time(format, time) => Some(format.positive_to_unix_ms(time, now_ms, "set")?),
+    };
+    if let Some(option) = condition.as_deref().or(returns_old.then_some("GET")) {
+        keys.require_strong(&format!("SET {option}"))?;
+    }
+    let old = if returns_old { Some(slot.string()?.into()) } else { None };
+    let is_met = match condition.as_deref() {
+        None => true,
+        Some("NX") => !slot.exists(),
+        Some("XX") => slot.exists(),
+        Some(_) => slot.string()? == expected,
+    };
+    if !is_met {
         return Ok(old.unwrap_or(RespReply::Null));
     }
-    match expiry.flatten() {
+    match end {
         Some(end) if end <= now_ms => drop(keys.at_mut(&args[0]).delete()),
         end => keys.at_mut(&args[0]).set(args[1].clone(), end),
     }
@@ -52,7 +65,8 @@ pub(super) fn setex(
     args: &[Bytes],
     expiry_format: ExpiryFormat,
 ) -> RedisResult<RespReply> {
-    let end = expiry_format.positive_to_unix_ms(&args[1], keys.now_ms)?;
+    let command = if expiry_format == ExpiryFormat::EX { "setex" } else { "psetex" };
+    let end = expiry_format.positive_to_unix_ms(&args[1], keys.now_ms, command)?;
     keys.at_mut(&args[0]).set(args[2].clone(), Some(end));
     Ok(RespReply::OK)
 }
@@ -86,26 +100,43 @@ pub(super) fn getdel(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
 }
 
 pub(super) fn getrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let (first, last) = (integer(&args[1])?, integer(&args[2])?);
     let string = string_or_empty(keys, &args[0])?;
-    let mut range = index_range(&args[1], &args[2], string.len())?;
-    // unlike in ZRANGE, an end index before the start of the string selects the first byte
-    let (first, last): (i64, i64) = (integer(&args[1])?, integer(&args[2])?);
-    if range.end == 0 && (first >= 0 || first <= last) {
-        range.end = string.len().min(1);
+    Ok(RespReply::Bulk(string.slice(substring_range(first, last, string.len()))))
+}
+
+pub(super) fn setrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let offset = usize::try_from(integer::<i64>(&args[1])?)
+        .map_err(|_| RedisError::new("ERR offset is out of range"))?;
+    if args[2].is_empty() {
+        return Ok(string_or_empty(keys, &args[0])?.len().into());
     }
-    Ok(RespReply::Bulk(string.slice(range)))
+    overwrite(keys, &args[0], offset, &args[2]).map(RespReply::from)
 }
 
 pub(super) fn append(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let joined = [string_or_empty(keys, &args[0])?, args[1].clone()].concat();
-    let (length, slot) = (joined.len(), keys.at_mut(&args[0]));
-    if length > VALUE_BYTES_MAX {
-        return Err(RedisError::unsupported(format!(
-            "the string would exceed the limit of {VALUE_BYTES_MAX} bytes"
-        )));
+    let end = string_or_empty(keys, &args[0])?.len();
+    overwrite(keys, &args[0], end, &args[1]).map(RespReply::from)
+}
+
+/// Writes `part` into a string at `offset`, padding with zero bytes, and returns the new length.
+pub(super) fn overwrite(
+    keys: &mut KeySet<'_>,
+    key: &[u8],
+    offset: usize,
+    part: &[u8],
+) -> RedisResult<usize> {
+    let (mut string, end) = (string_or_empty(keys, key)?.to_vec(), offset + part.len());
+    if end > VALUE_BYTES_MAX {
+        return Err(RedisError::new(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        ));
     }
-    slot.set(joined.into(), slot.expires_ms());
-    Ok(length.into())
+    string.resize(string.len().max(end), 0);
+    string[offset..end].copy_from_slice(part);
+    let (length, slot) = (string.len(), keys.at_mut(key));
+    slot.set(string.into(), slot.expires_ms());
+    Ok(length)
 }
 
 pub(super) fn incr(keys: &mut KeySet<'_>, args: &[Bytes], by: i64) -> RedisResult<RespReply> {
@@ -113,7 +144,34 @@ pub(super) fn incr(keys: &mut KeySet<'_>, args: &[Bytes], by: i64) -> RedisResul
 }
 
 pub(super) fn negated(arg: &[u8]) -> RedisResult<i64> {
-    integer::<i64>(arg)?.checked_neg().ok_or(RedisError::OVERFLOW)
+    integer::<i64>(arg)?.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))
+}
+
+pub(super) fn incrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let slot = keys.at_mut(&args[0]);
+    let sum = add_floats(slot.string()?.map_or(&b"0"[..], |old| old), &args[1])?;
+    slot.set(sum.clone(), slot.expires_ms());
+    Ok(RespReply::Bulk(sum))
+}
+
+/// Adds two numbers and formats the sum without an exponent.
+///
+/// Redis uses C's `long double`, in which 0.1 + 0.2 prints as 0.3. Decimal arithmetic has the same
+/// property. Numbers beyond its 28 digits are added as `f64`.
+pub(super) fn add_floats(left: &[u8], right: &[u8]) -> RedisResult<Bytes> {
+    let binary_sum = float(left)? + float(right)?;
+    if !binary_sum.is_finite() {
+        return Err(RedisError::new("ERR increment would produce NaN or Infinity"));
+    }
+    let decimal = |number: &[u8]| {
+        let exact = str::from_utf8(number).ok().filter(|text| text.len() <= 64);
+        let exact = exact.and_then(|text| Decimal::from_str_exact(text).ok());
+        exact.or_else(|| float(number).ok()?.to_string().parse().ok())
+    };
+    Ok(match decimal(left).zip(decimal(right)).and_then(|(left, right)| left.checked_add(right)) {
+        Some(sum) => sum.round_dp(DECIMAL_PLACES).normalize().to_string().into(),
+        None => format!("{binary_sum:.0}").into(),
+    })
 }
 
 /// Returns the string value of a key, or an empty string if the key does not exist.
@@ -123,12 +181,25 @@ pub(super) fn string_or_empty(keys: &KeySet<'_>, key: &[u8]) -> RedisResult<Byte
 
 /// Converts inclusive indexes into a range clamped to `length`. Negative indexes count from the
 /// end.
-pub(super) fn index_range(first: &[u8], last: &[u8], length: usize) -> RedisResult<Range<usize>> {
+pub(super) fn index_range(first: i64, last: i64, length: usize) -> Range<usize> {
     let length = length as i64;
-    let index =
-        |arg| integer::<i64>(arg).map(|index| if index < 0 { index + length } else { index });
-    let start = index(first)?.clamp(0, length);
-    Ok(start as usize..index(last)?.saturating_add(1).clamp(start, length) as usize)
+    let index = |index: i64| if index < 0 { index + length } else { index };
+    let start = index(first).clamp(0, length);
+    start as usize..index(last).saturating_add(1).clamp(start, length) as usize
+}
+
+/// Like [`index_range`], but an end index before the start of a string selects its first item.
+pub(super) fn substring_range(first: i64, last: i64, length: usize) -> Range<usize> {
+    let mut range = index_range(first, last, length);
+    if range.end == 0 && (first >= 0 || first <= last) {
+        range.end = length.min(1);
+    }
+    range
+}
+
+pub(super) fn delifeq(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let slot = keys.at_mut(&args[0]);
+    Ok((slot.string()? == Some(&args[1]) && slot.delete().is_some()).into())
 }
 
 #[cfg(test)]

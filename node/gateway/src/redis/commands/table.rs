@@ -6,23 +6,25 @@ use super::{
     CommandAction::{self, Session, Stateless, Unauthenticated},
     CommandSpec, DataHandler,
     KeyAccess::{self, Ordered, Read, Write},
-    KeyPositions::{self, All, Counted, EveryOther, First, FirstTwo},
-    TransactionCommand, client,
-    collections::{
-        self,
-        SetOperation::{Difference, Intersection, Union},
-    },
+    KeyPositions::{self, All, Counted, EveryOther, First, FirstAndCounted, FirstTwo},
+    TransactionCommand, bitmaps, client, collections,
     expiry::{self, ExpiryFormat},
     listing::ListingCommand,
-    locks, server,
+    server,
+    set_algebra::{
+        self,
+        SetOperation::{Difference, Intersection, Union},
+        SetOutput::{Count, Reply, Store},
+    },
     sorted_sets::{self, RangeBy},
     strings,
 };
 use crate::redis::{
-    arguments::{integer, keyword},
+    arguments::{integer, keyword, quotable},
     error::{RedisError, RedisResult},
     keys::CollectionType::{Hash, Set, SortedSet},
     reply::RespReply,
+    scripting,
 };
 
 /// All supported commands. In the closures, `k` is the loaded keys and `a` is the arguments.
@@ -47,6 +49,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("GETSET", 3, Ordered, First, strings::getset),
     data("GETDEL", 2, Ordered, First, strings::getdel),
     data("APPEND", 3, Ordered, First, strings::append),
+    data("SETRANGE", 4, Ordered, First, strings::setrange),
+    data("INCRBYFLOAT", 3, Ordered, First, strings::incrbyfloat),
+    data("GETBIT", 3, Read, First, bitmaps::getbit),
+    data("BITCOUNT", -2, Read, First, bitmaps::bitcount),
+    data("SETBIT", 4, Ordered, First, bitmaps::setbit),
 
     data("SADD", -3, Write, First, collections::sadd),
     data("SREM", -3, Write, First, |k, a| collections::remove(k, a, Set)),
@@ -59,11 +66,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("SUNION", -2, Read, All, |k, a| Union.reply(k, a)),
     data("SINTER", -2, Read, All, |k, a| Intersection.reply(k, a)),
     data("SDIFF", -2, Read, All, |k, a| Difference.reply(k, a)),
-    data("SINTERCARD", -3, Read, Counted(0), collections::sintercard),
+    data("SINTERCARD", -3, Read, Counted(0), set_algebra::sintercard),
     data("SPOP", -2, Ordered, First, collections::spop),
+    data("SMOVE", 4, Ordered, FirstTwo, collections::smove),
+    data("SUNIONSTORE", -3, Ordered, All, |k, a| Union.store(k, a)),
+    data("SINTERSTORE", -3, Ordered, All, |k, a| Intersection.store(k, a)),
+    data("SDIFFSTORE", -3, Ordered, All, |k, a| Difference.store(k, a)),
 
     data("HSET", -4, Write, First, collections::hset),
-    data("HMSET", -4, Write, First, |k, a| collections::hset(k, a).map(|_| RespReply::OK)),
+    data("HMSET", -4, Write, First, collections::hmset),
     data("HINCRBY", 4, Write, First, collections::hincrby),
     data("HDEL", -3, Write, First, |k, a| collections::remove(k, a, Hash)),
     data("HGET", 3, Read, First, |k, a| Ok(k.at(&a[0]).elements(Hash)?.get(&a[1]).into())),
@@ -77,8 +88,9 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("HRANDFIELD", -2, Read, First, |k, a| collections::random(k, a, Hash)),
     data("HSCAN", -3, Read, First, |k, a| collections::scan(k, a, Hash)),
     data("HSETNX", 4, Ordered, First, collections::hsetnx),
+    data("HINCRBYFLOAT", 4, Ordered, First, collections::hincrbyfloat),
 
-    data("ZADD", -4, Write, First, sorted_sets::zadd),
+    data("ZADD", -4, Write, First, |k, a| sorted_sets::zadd(k, a, false)),
     data("ZREM", -3, Write, First, |k, a| collections::remove(k, a, SortedSet)),
     data("ZREMRANGEBYRANK", 4, Write, First, |k, a| RangeBy::Rank.remove(k, a)),
     data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| RangeBy::Score.remove(k, a)),
@@ -90,7 +102,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("ZREVRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, true)),
     data("ZCOUNT", 4, Read, First, |k, a| RangeBy::Score.count(k, a)),
     data("ZLEXCOUNT", 4, Read, First, |k, a| RangeBy::Name.count(k, a)),
-    data("ZRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, false)),
+    data("ZRANGE", -4, Read, First, sorted_sets::zrange),
     data("ZREVRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, true)),
     data("ZRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, false)),
     data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, true)),
@@ -98,7 +110,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("ZREVRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, true)),
     data("ZRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, SortedSet)),
     data("ZSCAN", -3, Read, First, |k, a| collections::scan(k, a, SortedSet)),
-    data("ZINCRBY", 4, Ordered, First, sorted_sets::zincrby),
+    data("ZUNION", -3, Read, Counted(0), |k, a| Union.sorted(k, a, Reply)),
+    data("ZINTER", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Reply)),
+    data("ZDIFF", -3, Read, Counted(0), |k, a| Difference.sorted(k, a, Reply)),
+    data("ZINTERCARD", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Count)),
+    data("ZINCRBY", 4, Ordered, First, |k, a| sorted_sets::zadd(k, a, true)),
+    data("ZPOPMIN", -2, Ordered, First, |k, a| sorted_sets::zpop(k, a, false)),
+    data("ZPOPMAX", -2, Ordered, First, |k, a| sorted_sets::zpop(k, a, true)),
+    data("ZRANGESTORE", -5, Ordered, FirstTwo, sorted_sets::zrangestore),
+    data("ZUNIONSTORE", -4, Ordered, FirstAndCounted, |k, a| Union.sorted(k, a, Store)),
+    data("ZINTERSTORE", -4, Ordered, FirstAndCounted, |k, a| Intersection.sorted(k, a, Store)),
+    data("ZDIFFSTORE", -4, Ordered, FirstAndCounted, |k, a| Difference.sorted(k, a, Store)),
 
     data("DEL", -2, Write, All, expiry::del),
     data("UNLINK", -2, Write, All, expiry::del),
@@ -115,6 +137,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("PEXPIRETIME", 2, Read, First, |k, a| ExpiryFormat::PXAT.ttl(k, a)),
     data("PERSIST", 2, Write, First, expiry::persist),
     data("RENAME", 3, Ordered, FirstTwo, expiry::rename),
+    data("RENAMENX", 3, Ordered, FirstTwo, expiry::renamenx),
+    data("COPY", -3, Ordered, FirstTwo, expiry::copy),
     other("SCAN", -2, CommandAction::Listing(ListingCommand::Scan)),
     other("KEYS", 2, CommandAction::Listing(ListingCommand::Keys)),
     other("RANDOMKEY", 1, CommandAction::Listing(ListingCommand::Random)),
@@ -122,9 +146,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     other("FLUSHDB", -1, CommandAction::Listing(ListingCommand::Flush)),
     other("ATOLL.PURGE", 2, CommandAction::Listing(ListingCommand::Purge)),
 
-    data("DELIFEQ", 3, Ordered, First, |k, a| Ok(locks::release(k, &a[0], &a[1])?.into())),
-    data("EVAL", -3, Ordered, Counted(1), locks::eval),
-    data("EVALSHA", -3, Ordered, Counted(1), locks::eval),
+    data("DELIFEQ", 3, Ordered, First, strings::delifeq),
+    data("EVAL", -3, Ordered, Counted(1), scripting::reject),
+    data("EVALSHA", -3, Ordered, Counted(1), scripting::reject),
+    data("EVAL_RO", -3, Read, Counted(1), scripting::reject),
+    data("EVALSHA_RO", -3, Read, Counted(1), scripting::reject),
+    data("SCRIPT", -2, Read, KeyPositions::NoKeys, scripting::reject),
     other("MULTI", 1, CommandAction::Transaction(TransactionCommand::Multi)),
     other("EXEC", 1, CommandAction::Transaction(TransactionCommand::Exec)),
     other("DISCARD", 1, CommandAction::Transaction(TransactionCommand::Discard)),
@@ -160,12 +187,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
         "PUBLISH SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE PUBSUB MONITOR BLPOP \
          BRPOP BLMPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX BZMPOP",
     ),
-    (
-        "it requires totally ordered writes; use WATCH and MULTI in a strong bucket",
-        "SETRANGE INCRBYFLOAT HINCRBYFLOAT RENAMENX SMOVE SINTERSTORE SUNIONSTORE SDIFFSTORE \
-         ZINTERSTORE ZUNIONSTORE ZDIFFSTORE ZRANGESTORE ZPOPMIN ZPOPMAX SETBIT",
-    ),
-    ("Atoll does not run Lua; use WATCH and MULTI in a strong bucket", "SCRIPT FUNCTION FCALL"),
+    ("Atoll does not store function libraries; use EVAL", "FUNCTION FCALL FCALL_RO"),
     (
         "use the `atoll` CLI to manage nodes, buckets, tokens and backups",
         "ACL CLUSTER REPLICAOF SLAVEOF FAILOVER SAVE BGSAVE SHUTDOWN FLUSHALL SWAPDB",
@@ -175,7 +197,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
     static BY_NAME: LazyLock<HashMap<&str, &CommandSpec>> =
         LazyLock::new(|| COMMANDS.iter().map(|command| (command.name, command)).collect());
-    let name = keyword(name);
+    let (name, spelling) = (keyword(name), name);
     BY_NAME.get(name.as_str()).copied().ok_or_else(|| {
         match UNSUPPORTED
             .iter()
@@ -185,8 +207,8 @@ pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
                 RedisError::unsupported(format!("{name} is not supported: {reason}"))
             }
             None => format!(
-                "ERR unknown command '{name}'; see docs/develop/redis.md for the supported \
-                     commands"
+                "ERR unknown command '{}'; see docs/develop/redis.md for the supported commands",
+                quotable(spelling)
             )
             .into(),
         }
@@ -232,7 +254,7 @@ mod tests {
     fn commands_access_only_their_declared_keys() {
         let vocabulary = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf \
                     nan (1 [a - + * NX XX GT GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES \
-                    WITHSCORES BYSCORE BYLEX REV INCR CH";
+                    WITHSCORES BYSCORE BYLEX REV INCR CH WEIGHTS AGGREGATE MIN REPLACE BIT 1e308";
         let vocabulary: Vec<&str> = vocabulary.split(' ').collect();
         let mut rng = SmallRng::seed_from_u64(1);
         let mut stored = HashMap::new();
