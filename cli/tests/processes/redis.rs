@@ -1,6 +1,9 @@
 //! Tests of the Redis gateway over a raw socket. `.ci/redis` compares its commands with a real
 //! Redis.
 
+mod scripts;
+mod strong;
+
 use std::{
     collections::BTreeSet,
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -17,7 +20,7 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_600, 16);
     let reader = token(&testnet, &["reader", "--allow", "read", "--buckets", "redis"]);
     let writer = token(&testnet, &["writer"]);
-    let gateway = RedisGatewayProcess::open(&testnet, &["set"]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["redis", "set"]);
     let mut client = gateway.unauthenticated_client();
     client.check(&[
         ("GET k", "-NOAUTH…"),
@@ -27,13 +30,15 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
         (&format!("AUTH reader {reader}"), "+OK"),
         ("GET k", "$-1"),
         ("ATOLL.WITH w 1 SET k v", "-NOPERM…"),
+        ("FLUSHDB", "-NOPERM…"),
         ("SELECT 1", "+OK"),
         ("KEYS *", "-NOPERM…"),
         ("RESET", "+RESET"),
         ("GET k", "-NOAUTH…"),
         (&format!("HELLO 3 AUTH default {writer}"), "%7 server redis version 7.2.0 proto :3…"),
         ("GET k", "_"),
-        ("FLUSHDB", "-NOPERM…"),
+        ("FLUSHDB", "+OK"),
+        ("ATOLL.USE r 9", "-ERR no database allows these options…"),
         ("ATOLL.PURGE 0", "-NOPERM…"),
     ]);
     testnet.ok(&["serve", "token", "revoke", "writer"]);
@@ -49,11 +54,12 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
 #[test]
 fn each_database_supports_the_commands_of_its_bucket_kind() {
     let testnet = ProcessTestnet::shared(3);
-    let gateway = RedisGatewayProcess::open(testnet, &["strong", "counter", "set", "register"]);
+    let gateway =
+        RedisGatewayProcess::open(testnet, &["map", "strong", "counter", "set", "register"]);
     gateway.client().check(&[
         ("SETNX k v", "-ERR ATOLL SETNX requires a strong bucket: SELECT 1 to use the strong…"),
         ("SET k v NX", "-ERR ATOLL SET NX requires a strong bucket…"),
-        ("EVAL x 0", "-ERR ATOLL EVAL supports only the standard lock scripts, not Lua…"),
+        ("EVAL x 0", "-ERR ATOLL EVAL requires a strong bucket…"),
         ("MULTI", "-ERR ATOLL MULTI requires a strong bucket…"),
         ("SET k v", "-ERR ATOLL MULTI was rejected…"),
         ("EXEC", "-EXECABORT…"),
@@ -86,7 +92,7 @@ fn each_database_supports_the_commands_of_its_bucket_kind() {
 #[test]
 fn connection_reads_its_own_writes() {
     let testnet = ProcessTestnet::up_with_faults(3, 19_620);
-    let gateway = RedisGatewayProcess::open(&testnet, &[]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
     let mut client = gateway.client();
     client.check(&[("ATOLL.WITH w all SET k old", "+OK"), ("WAIT 2 0", ":2")]);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
@@ -104,8 +110,8 @@ fn connection_reads_its_own_writes() {
 fn transactions_are_atomic_across_gateways() {
     let testnet = ProcessTestnet::shared(3);
     let gateways = [
-        RedisGatewayProcess::open(testnet, &["strong"]),
-        RedisGatewayProcess::open(testnet, &["strong"]),
+        RedisGatewayProcess::open(testnet, &["map", "strong"]),
+        RedisGatewayProcess::open(testnet, &["map", "strong"]),
     ];
     let transfer = |gateway: &RedisGatewayProcess| {
         let mut client = gateway.client();
@@ -138,7 +144,7 @@ fn transactions_are_atomic_across_gateways() {
 #[test]
 fn blind_increment_does_not_modify_other_values() {
     let testnet = ProcessTestnet::shared(1);
-    let gateway = RedisGatewayProcess::open(testnet, &[]);
+    let gateway = RedisGatewayProcess::open(testnet, &["map"]);
     let (mut ann, mut ben) = (gateway.client(), gateway.client());
     let greatest = i64::MAX.to_string();
     for value in ["text", &greatest] {
@@ -158,7 +164,7 @@ fn blind_increment_does_not_modify_other_values() {
 #[test]
 fn removed_hash_fields_free_capacity() {
     let testnet = ProcessTestnet::shared(1);
-    let gateway = RedisGatewayProcess::open(testnet, &[]);
+    let gateway = RedisGatewayProcess::open(testnet, &["map"]);
     let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
     gateway.client().check(&[
         (&format!("HSET h{pairs}"), ":1000"),
@@ -173,18 +179,16 @@ fn removed_hash_fields_free_capacity() {
 #[test]
 fn purge_deletes_expired_keys() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_680, 16);
-    let gateway = RedisGatewayProcess::open(&testnet, &["strong"]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
     let mut client = gateway.client();
-    for select in ["SELECT 0", "SELECT 1"] {
-        client.check(&[(select, "+OK"), ("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
-        until("the key has expired", || client.command("EXISTS a") == ":0");
-        client.check(&[
-            ("ATOLL.PURGE 9999", ":0"),
-            ("ATOLL.PURGE 0", ":1"),
-            ("ATOLL.PURGE 0", ":0"),
-            ("KEYS *", "*1 b"),
-        ]);
-    }
+    client.check(&[("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
+    until("the key has expired", || client.command("EXISTS a") == ":0");
+    client.check(&[
+        ("ATOLL.PURGE 9999", ":0"),
+        ("ATOLL.PURGE 0", ":1"),
+        ("ATOLL.PURGE 0", ":0"),
+        ("KEYS *", "*1 b"),
+    ]);
 }
 
 /// Each page is requested on a new connection, as a connection pool might do.
@@ -214,7 +218,7 @@ fn scan_returns_every_key_once_across_connections() {
 #[test]
 fn exceeding_a_limit_fails_only_that_command_or_connection() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_660, 16);
-    let gateway = RedisGatewayProcess::open(&testnet, &["strong"]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map", "strong"]);
     let large = "v".repeat(1 << 20);
     let mut client = gateway.client();
     client.check(&[(format!("ECHO {large}").as_str(), "vvv…"); 24]);
@@ -226,12 +230,12 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
         ("SRANDMEMBER s -9999999999", "-ERR ATOLL at most…"),
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),
-        (&format!("WATCH{many}"), "-ERR ATOLL a command or transaction in a strong bucket…"),
-        ("MULTI", "+OK"),
+        (&format!("WATCH{many}"), "-ERR ATOLL at most 100 keys can be watched…"),
+        // the commands share a round, and only the one that is at fault fails
+        ("SET k small", "+OK"),
+        (&format!("SET k {large} EX 999"), "-ERR ATOLL the value has…"),
+        ("GET k", "small"),
     ]);
-    client.check(&[("PING", "+QUEUED"); 1000]);
-    client
-        .check(&[("PING", "-ERR ATOLL a transaction can have at most…"), ("EXEC", "-EXECABORT…")]);
     for (mut client, line, reason) in [
         (gateway.client(), format!("MGET{}", " k".repeat(100)), "more than 64 MiB"),
         (gateway.client(), format!("SET k v{large}"), "invalid bulk length"),
@@ -267,14 +271,14 @@ struct RedisGatewayProcess {
 struct RedisTestClient(BufReader<TcpStream>);
 
 impl RedisGatewayProcess {
-    /// Database 0 is the default. The others are buckets of these kinds, named after them.
+    /// Serves buckets of these kinds, named after them, or the default database if there are none.
     fn open(testnet: &ProcessTestnet, kinds: &[&str]) -> RedisGatewayProcess {
-        for kind in kinds {
+        for kind in kinds.iter().filter(|kind| **kind != "redis") {
             testnet.create_bucket(kind, kind);
         }
         let name = rand::random::<u64>().to_string();
         let token = token(testnet, &[&name, "--allow", "manage", "--use", "timeout 30s"]);
-        let databases = [&["redis"], kinds].concat().join(",");
+        let databases = if kinds.is_empty() { "redis".into() } else { kinds.join(",") };
         let serve = ["serve", "--redis", "127.0.0.1:0", "--databases", &databases, "-o", "plain"];
         let mut process =
             testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("the command runs");

@@ -16,11 +16,18 @@ pub(crate) enum RespVersion {
 #[derive(Debug, PartialEq)]
 pub(crate) enum RespReply {
     Status(&'static str),
+    /// The status reply of a script. It contains no line break.
+    StatusText(String),
     Error(RedisError),
+    Boolean(bool),
     Integer(i64),
     Bulk(Bytes),
     /// A sorted set's score, as text.
     Double(Bytes),
+    /// An integer of any size, as text without a line break.
+    BigNumber(Bytes),
+    /// A text with its format, such as `txt`.
+    Verbatim([u8; 3], Bytes),
     Null,
     /// RESP2 has a second null, for an aborted transaction.
     NullArray,
@@ -54,11 +61,16 @@ impl RespReply {
     pub(crate) fn bytes(&self) -> usize {
         let payload = match self {
             RespReply::Status(_)
+            | RespReply::Boolean(_)
             | RespReply::Integer(_)
             | RespReply::Null
             | RespReply::NullArray => 0,
             RespReply::Error(error) => error.0.len(),
-            RespReply::Bulk(bytes) | RespReply::Double(bytes) => bytes.len(),
+            RespReply::StatusText(text) => text.len(),
+            RespReply::Bulk(bytes)
+            | RespReply::Double(bytes)
+            | RespReply::BigNumber(bytes)
+            | RespReply::Verbatim(_, bytes) => bytes.len(),
             RespReply::Array(items)
             | RespReply::Set(items)
             | RespReply::Map(items)
@@ -75,11 +87,24 @@ impl RespReply {
         };
         match self {
             RespReply::Status(text) => line(out, '+', text),
+            RespReply::StatusText(text) => line(out, '+', text),
             // errors quote arguments, which must not end the line and forge a reply
             RespReply::Error(error) => line(out, '-', error.0.replace(char::is_control, " ")),
             RespReply::Integer(number) => line(out, ':', number),
             RespReply::Double(text) if is_resp3 => line(out, ',', text.escape_ascii()),
-            RespReply::Bulk(bytes) | RespReply::Double(bytes) => {
+            RespReply::Boolean(flag) if is_resp3 => line(out, '#', if *flag { 't' } else { 'f' }),
+            RespReply::Boolean(flag) => line(out, ':', u8::from(*flag)),
+            RespReply::BigNumber(text) if is_resp3 => line(out, '(', String::from_utf8_lossy(text)),
+            RespReply::Verbatim(format, text) if is_resp3 => {
+                line(out, '=', format.len() + 1 + text.len());
+                for part in [&format[..], b":", text, b"\r\n"] {
+                    out.extend_from_slice(part);
+                }
+            }
+            RespReply::Bulk(bytes)
+            | RespReply::Double(bytes)
+            | RespReply::BigNumber(bytes)
+            | RespReply::Verbatim(_, bytes) => {
                 line(out, '$', bytes.len());
                 out.extend_from_slice(bytes);
                 out.extend_from_slice(b"\r\n");

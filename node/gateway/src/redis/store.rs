@@ -81,7 +81,11 @@ impl<'a> DatabaseHandle<'a> {
         }
         let mut loaded = self.load(calls[0].keys().collect()).await?;
         let reads = calls.iter().take(SHARED_READS_MAX).take_while(|call| !call.writes());
-        Ok(reads.map(|call| call.run(&mut loaded.keys)).collect())
+        let mut replies = Vec::new();
+        for call in &calls[..reads.count()] {
+            replies.push(call.execute(&mut loaded.keys).await);
+        }
+        Ok(replies)
     }
 
     /// Reads the keys. In a strong bucket, this deletes the values that have expired.

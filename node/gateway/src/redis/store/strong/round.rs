@@ -149,7 +149,7 @@ impl Round<'_> {
                 if versions.is_none() && !overwrites(call) && call.keys().any(is_unknown) {
                     return Ok(None);
                 }
-                let reply = call.run(keys);
+                let reply = call.execute(keys).await;
                 bytes += reply.as_ref().map_or(0, RespReply::bytes);
                 if bytes > RESERVATION_BYTES_MAX / 2 {
                     // fail before the commit, and leave capacity for other replies
