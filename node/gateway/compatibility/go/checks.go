@@ -129,9 +129,8 @@ func repeat(name string, check func()) {
 }
 
 func main() {
-	var group sync.WaitGroup
-	group.Go(func() { repeat("redsync", checkRedsync) })
-	group.Go(func() { repeat("redislock", checkRedislock) })
-	group.Go(func() { repeat("redis_rate", checkRedisRate) })
-	group.Wait()
+	go repeat("redsync", checkRedsync)
+	go repeat("redislock", checkRedislock)
+	go repeat("redis_rate", checkRedisRate)
+	time.Sleep(time.Hour) // until terminated
 }

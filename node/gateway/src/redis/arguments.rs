@@ -151,3 +151,27 @@ pub(crate) fn apply_leading_options<'a>(
     Quorum::check(&options.quorum).map_err(|reason| format!("ERR {reason}"))?;
     Ok(argv)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected texts are the replies of Redis 8.8 to ZSCORE.
+    #[test]
+    fn scores_are_parsed_and_formatted_as_in_redis() {
+        for (argument, expected) in [
+            ("+1.50", "1.5"),
+            ("1e18", "1000000000000000000"),
+            ("1e20", "1e+20"),
+            ("0.000001", "0.000001"),
+            ("0.00001234", "1.234e-5"),
+            ("-0x1.8p1", "-3"),
+            ("-Infinity", "-inf"),
+        ] {
+            assert_eq!(float(argument.as_bytes()).map(format_double), Ok(expected.into()));
+        }
+        for invalid in ["", " 1", "nan", "1e400", "1e-400", "0x", "0x+1", "--1"] {
+            assert!(float(invalid.as_bytes()).is_err(), "{invalid}");
+        }
+    }
+}

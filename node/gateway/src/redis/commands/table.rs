@@ -254,7 +254,8 @@ mod tests {
     fn commands_access_only_their_declared_keys() {
         let vocabulary = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf \
                     nan (1 [a - + * NX XX GT GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES \
-                    WITHSCORES BYSCORE BYLEX REV INCR CH WEIGHTS AGGREGATE MIN REPLACE BIT 1e308";
+                    WITHSCORES BYSCORE BYLEX REV INCR CH WEIGHTS AGGREGATE MIN REPLACE BIT \
+                    1e308";
         let vocabulary: Vec<&str> = vocabulary.split(' ').collect();
         let mut rng = SmallRng::seed_from_u64(1);
         let mut stored = HashMap::new();
