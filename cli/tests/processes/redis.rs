@@ -227,6 +227,7 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
         (&format!("SET k {large}"), "+OK"),
         (&format!("HSET h a {large} b {large}"), "-ERR ATOLL…"),
         (&format!("SADD s{many}"), "-ERR ATOLL a key can hold at most 1000…"),
+        ("SADD s a", ":1"),
         ("SRANDMEMBER s -9999999999", "-ERR ATOLL at most…"),
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),

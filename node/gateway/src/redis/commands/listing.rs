@@ -3,6 +3,7 @@
 //! A cursor is a ring position, so it is valid on any connection and any gateway. Nodes do not know
 //! about Redis types and expiry, so the gateway also reads each matching key.
 
+use atoll_client::Kind;
 use atoll_wire::limits::LIST_KEYS_MAX;
 use bytes::Bytes;
 use rand::seq::IndexedRandom as _;
@@ -107,8 +108,10 @@ async fn flush(
     {
         return Err(RedisError::SYNTAX);
     }
+    // a strong database divides a large DEL and runs the parts concurrently
+    let chunk_keys = if store.kind == Kind::Strong { LIST_KEYS_MAX } else { CHUNK_KEYS };
     while let Some(page) = scan.next_stored(store).await? {
-        for keys in page.chunks(CHUNK_KEYS) {
+        for keys in page.chunks(chunk_keys) {
             let argv = [&[Bytes::from("DEL")], keys].concat();
             store.run(CommandCall::new(argv, store.options.clone(), store.sequence)?).await?;
         }

@@ -45,7 +45,7 @@ pub(crate) struct PurgeCounts {
     bytes: usize,
 }
 
-/// Scans a database repeatedly and deletes its expired keys, as long as it is strong. Never returns.
+/// Scans a database repeatedly and deletes its expired keys if it is strong. Never returns.
 pub(crate) async fn purge_continuously(gateway: &RedisGateway, name: &str) {
     // a random start, so that gateways and restarts cover different keys
     let mut cursor = rand::random_range(0..1 << 52);

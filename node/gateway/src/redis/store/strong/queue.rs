@@ -35,7 +35,7 @@ use crate::redis::{
     store::{DatabaseHandle, history::ConnectionHistory, now_ms},
 };
 
-/// The time for which the task of a written key waits for another job, which can then skip its read.
+/// The time for which the task of a written key waits for another job, which can skip its read.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// The interval between the pauses of a continuous writer.

@@ -24,7 +24,7 @@ use crate::redis::{
 };
 
 /// The maximum number of groups of one command that run concurrently.
-const CONCURRENT_GROUPS_MAX: usize = 32;
+const CONCURRENT_GROUPS_MAX: usize = 128;
 
 /// An upper bound on the encoding overhead of a transaction per key.
 const KEY_OVERHEAD_BYTES: usize = 128;
