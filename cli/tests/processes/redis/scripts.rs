@@ -14,7 +14,7 @@ const TRANSFER: &str = "redis.call('set',KEYS[1],redis.call('get',KEYS[1])-1);\
 fn scripts_are_transactions_across_gateways_and_obey_permissions() {
     let testnet = ProcessTestnet::shared(3);
     let reader = token(testnet, &["script-reader", "--allow", "read"]);
-    let gateways = [(); 2].map(|()| RedisGatewayProcess::open(testnet, &["map"]));
+    let gateways = [(); 2].map(|()| RedisGatewayProcess::open(testnet, &["redis", "map"]));
     let mut client = gateways[0].client();
     client.check(&[("SET lua:from 100", "+OK")]);
     let transfer = format!("EVAL {TRANSFER} 2 lua:from lua:to");
