@@ -23,7 +23,7 @@ return {redis.call('set', KEYS[1], 1), redis.call('get', KEYS[1]), redis.call('i
 return {redis.call('get', KEYS[1]) == false, redis.call('mget', 'a', 'b'), redis.call('ping').ok}
 redis.call('zadd', 'a', 1.5, 'm') return redis.call('zrange', 'a', 0, -1, 'withscores')
 redis.setresp(3) redis.call('zadd', 'a', 1.5, 'm') return redis.call('zscore', 'a', 'm').double * 2
-redis.setresp(3) redis.call('zadd', 'a', 1, 'm') return redis.call('zrange', 'a', 0, 0, 'withscores')
+redis.setresp(3) redis.call('zadd', 'a', 1, 1) return redis.call('zrange', 'a', 0, 0, 'withscores')
 redis.setresp(3) redis.call('hset', 'a', 'f', 1) return redis.call('hgetall', 'a')
 redis.setresp(3) redis.call('sadd', 'a', 'm') return redis.call('smembers', 'a')
 redis.setresp(3) return {true, false, redis.call('get', 'a') == nil}
@@ -113,9 +113,9 @@ MACROS = {
 
 # Applies every pattern function to a subject and a pattern.
 MATCH = """
-local s, p, all = ARGV[1], ARGV[2], {}
-local ok = pcall(function() for a, b in s:gmatch(p) do all[#all + 1] = {a, b} end end)
-return {{pcall(s.find, s, p)}, {pcall(s.match, s, p, 2)}, {pcall(s.gsub, s, p, '<%1%%%0>')}, ok, all}
+local s, p, t = ARGV[1], ARGV[2], {}
+local ok = pcall(function() for a, b in s:gmatch(p) do t[#t + 1] = {a, b} end end)
+return {{pcall(s.find, s, p)}, {pcall(s.match, s, p, 2)}, {pcall(s.gsub, s, p, '<%1%%%0>')}, ok, t}
 """
 PATTERN_PARTS = r"a b . %a %d %S %( [ab] [^a] [a-c1] []] [%d-] * + - ? ( ) () (a*) (.-) ^ $ %1 %b()"
 PATTERN_PARTS = PATTERN_PARTS.split() + ["%f[%w]", "[", "%"]

@@ -35,7 +35,7 @@ mod workers;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 
@@ -116,6 +116,9 @@ pub(crate) struct ConnectionScripts {
 pub(crate) struct ScriptCall {
     /// An error is reported on execution, because it must not abort a MULTI.
     action: RedisResult<ScriptAction>,
+    /// Set if the script was killed or exhausted its time or memory. It then does not run again
+    /// when its transaction is repeated.
+    final_error: OnceLock<RedisError>,
     token: Arc<TokenScripts>,
     turn: Arc<tokio::sync::Mutex<()>>,
     transaction_time: Option<Arc<Mutex<Duration>>>,
@@ -152,7 +155,13 @@ impl ScriptEngine {
         let transaction_time =
             is_queued.then(|| connection.transaction_time.get_or_insert_default().clone());
         let turn = connection.turn.clone();
-        call.script = Some(Box::new(ScriptCall { action, token, turn, transaction_time }));
+        call.script = Some(Box::new(ScriptCall {
+            action,
+            final_error: OnceLock::new(),
+            token,
+            turn,
+            transaction_time,
+        }));
     }
 
     fn token(&self, name: &str) -> Arc<TokenScripts> {
@@ -262,7 +271,18 @@ impl ScriptCall {
     /// edited keys, and these edits must be committed.
     pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
         match self.action.as_ref().map_err(Clone::clone)? {
-            ScriptAction::Run(input) => self.run(input.clone(), keys).await,
+            ScriptAction::Run(input) => {
+                if let Some(error) = self.final_error.get() {
+                    return Err(error.clone());
+                }
+                self.run(input.clone(), keys).await.inspect_err(|error| {
+                    if [limits::KILLED, limits::timed_out(), limits::out_of_memory()]
+                        .contains(error)
+                    {
+                        self.final_error.get_or_init(|| error.clone());
+                    }
+                })
+            }
             ScriptAction::Load(script) => {
                 let digest = RespReply::text(&script.digest);
                 let script = script.clone();

@@ -30,6 +30,12 @@ pub(super) const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// The number of small steps of a library function between two checks.
 const STEPS_PER_CHECK: usize = 1024;
 
+/// The minimum growth of a Lua state between two full garbage collections.
+const COLLECTION_STEP_MIN: usize = 2 << 20;
+
+pub(super) const KILLED: RedisError =
+    RedisError::new("ERR Script killed by user with SCRIPT KILL...");
+
 /// The part of a run that other threads can access.
 pub(super) struct RunControl {
     started: Instant,
@@ -100,7 +106,7 @@ impl RunLimits {
         if let Some(reason) = self.abort_reason() {
             Err(self.abort(reason.clone()))
         } else if self.control.is_killed.load(Relaxed) {
-            Err(self.abort(RedisError::new("ERR Script killed by user with SCRIPT KILL...")))
+            Err(self.abort(KILLED))
         } else if self.control.age() > self.control.time_max {
             Err(self.abort(timed_out()))
         } else {
@@ -143,13 +149,14 @@ impl RunLimits {
         self.collect_at.set(self.collect_at.get().saturating_sub(bytes));
     }
 
-    /// Collects garbage when a quarter of the free memory has been used. Lua 5.1 does not collect
+    /// Collects garbage when half of the free memory has been used. Lua 5.1 does not collect
     /// when an allocation fails, and its incremental collector falls behind on large strings.
     pub(super) fn collect_if_due(&self, lua: &Lua) -> Result<()> {
         if lua.used_memory() > self.collect_at.get() {
             lua.gc_collect().map_err(|_| self.abort(out_of_memory()))?;
             let used = lua.used_memory();
-            self.collect_at.set(used + MEMORY_BYTES_MAX.saturating_sub(used) / 4);
+            let step = MEMORY_BYTES_MAX.saturating_sub(used) / 2;
+            self.collect_at.set(used + step.max(COLLECTION_STEP_MIN));
         }
         Ok(())
     }

@@ -28,7 +28,8 @@ local contents = {}
 local function refuse_write() error(READ_ONLY, 2) end
 
 local function protect(content)
-  local view = setmetatable({}, { __index = content, __newindex = refuse_write, __metatable = false })
+  local metatable = { __index = content, __newindex = refuse_write, __metatable = false }
+  local view = setmetatable({}, metatable)
   contents[view] = content
   return view
 end
@@ -127,10 +128,9 @@ end
 function globals.loadstring(code, name) return host.compile(code, name or code, environment) end
 
 function globals.load(read, name)
-  local pieces = {}
-  for piece in read do
-    if piece == "" then break end
-    pieces[#pieces + 1] = piece
+  local pieces, piece = {}, read()
+  while piece and piece ~= "" do
+    pieces[#pieces + 1], piece = piece, read()
   end
   return host.compile(concat(pieces), name or "=(load)", environment)
 end
@@ -195,7 +195,8 @@ string.gfind, string.dump = string.gmatch, nil
 -- The parts of the redis library that have no effect here.
 
 redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3
-redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3
+redis.REPL_NONE, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 3
+redis.REPL_REPLICA, redis.REPL_SLAVE = 2, 2
 redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.2.0", 0x070200
 
 function redis.replicate_commands() return true end

@@ -8,6 +8,7 @@
 //! | Defect | Measure |
 //! |---|---|
 //! | Unverified bytecode | [`compile`] accepts only text. |
+//! | `lua_resume` exits if it is out of memory | See [`UNPROTECTED_MESSAGES`]. |
 //! | CVE-2025-49844, the parser's chunk name is collected | [`compile`] holds a reference to it. |
 //! | CVE-2025-46819, overflow in long string delimiters | The source has at most 256 KiB. |
 //! | CVE-2025-46817, overflow in `unpack` | `sandbox.lua` checks the range. |
@@ -49,6 +50,11 @@ use crate::redis::{
 const INSTRUCTIONS_PER_CHECK: u32 = 200;
 
 const CHUNK_NAME: &str = "@user_script";
+
+/// The error messages that `lua_resume` creates outside protected mode, where a failed allocation
+/// makes Lua call `exit`. Strings are interned, so holding these avoids the allocation.
+const UNPROTECTED_MESSAGES: [&str; 3] =
+    ["C stack overflow", "error in error handling", "cannot resume non-suspended coroutine"];
 
 /// The registry key of the original `pcall`.
 pub(super) const RAW_PCALL: &str = "pcall";
@@ -196,6 +202,7 @@ fn create_environment(lua: &Lua, run: &Rc<ScriptRun>) -> Result<(Table, Function
     };
     let (globals, host, redis) = (lua.globals(), lua.create_table()?, lua.create_table()?);
     lua.set_named_registry_value(RAW_PCALL, globals.raw_get::<Function>("pcall")?)?;
+    lua.set_named_registry_value("messages", UNPROTECTED_MESSAGES)?;
     register(lua, run, &host, HOST)?;
     register(lua, run, &redis, api::REDIS)?;
     register(lua, run, &globals.raw_get("string")?, strings::STRING)?;

@@ -138,6 +138,37 @@ fn deep_recursion_and_huge_ranges_fail_without_ending_the_process() {
     }
 }
 
+/// Regression test: Lua called `exit` when it could not allocate the message "C stack overflow".
+#[test]
+fn deepest_coroutine_with_full_memory_does_not_end_the_process() {
+    let source = "
+        local big, held, deepest = ('x'):rep(2 ^ 23), {}, 0
+        local function free() collectgarbage() return 2 ^ 26 - collectgarbage('count') * 1024 end
+        local function descend(depth, fill_at)
+          local thread = coroutine.create(descend)
+          deepest = depth
+          if depth == fill_at then held[8] = big:sub(1, free() - 30) end
+          coroutine.resume(thread, depth + 1, fill_at)
+        end
+        descend(1, 0)
+        for i = 1, 8 do held[i] = i <= 6 and big:sub(i + 1) end
+        descend(1, deepest)
+        return 1";
+    let (reply, _) = run(source);
+    assert!(reply == ":1" || reply.contains("memory limit"), "{reply}");
+}
+
+#[tokio::test]
+async fn script_that_exceeded_a_limit_does_not_run_again_in_a_repeated_transaction() {
+    let source = "if redis.call('get', KEYS[1]) then return 1 end \
+                  local s = ('x'):rep(1e7) return s .. s .. s .. s .. s .. s .. s";
+    let call = admit(&ScriptEngine::default(), "ann", &["EVAL", source, "1", "k"]);
+    let mut keys = empty_keys();
+    assert_eq!(call.execute(&mut keys).await, Err(limits::out_of_memory()));
+    keys.at_mut(b"k").set("v".into(), None);
+    assert_eq!(call.execute(&mut keys).await, Err(limits::out_of_memory()));
+}
+
 #[test]
 fn sandbox_has_no_access_to_the_host_or_to_other_runs() {
     let forbidden =
@@ -176,7 +207,8 @@ fn resp3_types_are_converted_in_both_directions() {
     let source = "redis.setresp(3) redis.call('zadd', KEYS[1], 1.5, 'a') return {true, false, \
                   redis.call('zrange', KEYS[1], 0, 0, 'withscores'), {map = {a = 1}}, \
                   {set = {a = 1}}, {big_number = '12'}, \
-                  {verbatim_string = {format = 'txt', string = 'a'}}, redis.call('get', 'other'), 1}";
+                  {verbatim_string = {format = 'txt', string = 'a'}}, \
+                  redis.call('get', 'other'), 1}";
     assert_eq!(run(source).0, "*7 #t #f *1 *2 $1 a ,1.5 %1 $1 a :1 ~1 $1 a (12 =5 txt:a");
 }
 
