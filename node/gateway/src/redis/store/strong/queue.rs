@@ -7,6 +7,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    panic::AssertUnwindSafe,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,6 +17,7 @@ use std::{
 
 use atoll_client::{BucketId, Kind, NodeId, Options};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -27,7 +29,7 @@ use super::{
     latches::KeyLatches,
     round::{KnownValue, Round, RoundFailure},
 };
-use crate::quota::connections::ConnectionHandle;
+use crate::quota::{Quotas, connections::ConnectionHandle};
 use crate::redis::{
     RedisGateway,
     commands::CommandCall,
@@ -144,7 +146,12 @@ impl DatabaseHandle<'_> {
         senders.insert(name.clone(), sender);
         drop(senders);
         let (gateway, options) = (self.gateway.shared(), self.options.clone());
-        tokio::spawn(QueueTask { gateway, name, options, receiver, jobs: [job].into() }.run());
+        let task = QueueTask { gateway, name, options, receiver, jobs: [job].into() };
+        tokio::spawn(async move {
+            if AssertUnwindSafe(task.run()).catch_unwind().await.is_err() {
+                Quotas::of_process().record_panic("a group of Redis commands");
+            }
+        });
     }
 }
 
