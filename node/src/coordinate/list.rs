@@ -9,6 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use atoll_ring::{NodeId, Partition, Quorum};
@@ -18,7 +19,7 @@ use atoll_wire::{
     limits::{LIST_KEYS_MAX, SCAN_ROWS_MAX},
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use super::{
     Coordinator,
@@ -41,6 +42,10 @@ const SCAN_BYTES_MAX: usize = 4 << 20;
 /// Rows that an owner reads per batch. Small, because each row may be as large as the per-key
 /// limit.
 const SCAN_BATCH_ROWS: usize = 16;
+
+/// Time after which another owner is scanned in addition to one that has not responded. The failure
+/// detector takes several seconds to notice a crash.
+const SCAN_HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns one page of keys.
 pub(crate) async fn list(
@@ -200,8 +205,9 @@ async fn scan_quorum(
     });
     let mut responses: BTreeMap<NodeId, ScanReply> = BTreeMap::new();
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
+    let mut pending = FuturesUnordered::new();
     loop {
-        let mut to_query = BTreeSet::new();
+        let (mut to_query, mut has_quorum) = (BTreeSet::new(), true);
         for set in &sets {
             let has_counted_response = |owner: &&NodeId| {
                 responses.get(owner).is_some_and(|response| is_counted(route, quorum, response))
@@ -210,7 +216,9 @@ async fn scan_quorum(
                 .saturating_sub(set.iter().filter(has_counted_response).count());
             let next = order.iter().filter(|owner| set.contains(owner) && !tried.contains(*owner));
             to_query.extend(next.take(missing).copied());
+            has_quorum &= missing == 0;
             if missing > 0
+                && pending.is_empty()
                 && order.iter().all(|owner| !set.contains(owner) || tried.contains(owner))
             {
                 if all_owners_responded(route, &responses) {
@@ -239,12 +247,18 @@ async fn scan_quorum(
                 return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
             }
         }
-        if to_query.is_empty() {
+        if has_quorum {
             return Ok(responses);
         }
         tried.extend(&to_query);
-        let calls = to_query.into_iter().map(|owner| scan_owner(replica, route, owner, after, ctx));
-        responses.extend(join_all(calls).await.into_iter().flatten());
+        pending.extend(to_query.iter().map(|owner| scan_owner(replica, route, *owner, after, ctx)));
+        let receive = async {
+            for _ in 0..to_query.len().max(1) {
+                responses.extend(pending.next().await.flatten());
+            }
+        };
+        // After the delay, the pending scans continue and the next iteration adds owners.
+        let _ = tokio::time::timeout(SCAN_HEDGE_DELAY, receive).await;
     }
 }
 
