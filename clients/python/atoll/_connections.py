@@ -14,6 +14,7 @@ import os
 import queue
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -101,15 +102,54 @@ class Connection:
         self._socket.close()
 
 
+class Permits:
+    """Limits the number of concurrent requests, and admits waiting threads in order of arrival.
+
+    A request holds its own lock, the ticket, in a `with` statement for as long as it waits or runs.
+    The interpreter releases that lock whatever interrupts the request, so no permit can leak.
+    """
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._mutex = threading.RLock()  # reentrant, because a signal handler may use the client
+        self._admitted: list[threading.Lock] = []
+        self._waiting: collections.deque[tuple[threading.Lock, queue.SimpleQueue[None]]]
+        self._waiting = collections.deque()
+
+    def wait(self, ticket: threading.Lock, deadline: float) -> bool:
+        """Waits until the holder of `ticket` is admitted. Returns false at the deadline."""
+        wakeup: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._waiting.append((ticket, wakeup))
+        while True:
+            # Polling covers a request that was interrupted before it could call `admit`.
+            self.admit()
+            with contextlib.suppress(queue.Empty):
+                wakeup.get(timeout=min(max(deadline - time.monotonic(), 0), 0.25))
+                return True
+            if time.monotonic() >= deadline:
+                return False
+
+    def admit(self) -> None:
+        """Passes the permits of released tickets to the longest-waiting threads."""
+        with self._mutex:
+            self._admitted = [ticket for ticket in self._admitted if ticket.locked()]
+            while self._waiting and len(self._admitted) < self._size:
+                ticket, wakeup = entry = self._waiting[0]
+                if ticket.locked():
+                    self._admitted.append(ticket)
+                    wakeup.put(None)
+                # This comes last, so that an interruption loses no waiter.
+                with contextlib.suppress(ValueError):
+                    self._waiting.remove(entry)
+
+
 class Pool:
-    """The connections of one process. It uses no lock that a signal handler could wait for."""
+    """The connections of one process."""
 
     def __init__(self, size: int) -> None:
         self.pid, self._size = os.getpid(), size
         self._idle: collections.deque[Connection] = collections.deque()
-        self.permits: queue.SimpleQueue[None] = queue.SimpleQueue()
-        for _ in range(size):
-            self.permits.put(None)
+        self.permits = Permits(size)
 
     def take(self) -> Connection | None:
         """Returns the most recently used connection that is still usable."""

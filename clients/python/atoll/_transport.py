@@ -6,11 +6,11 @@ import http.client
 import json
 import math
 import os
-import queue
 import random
 import re
 import socket
 import ssl
+import threading
 import time
 import urllib.parse
 import weakref
@@ -185,15 +185,15 @@ class Transport:
         pool = self._pool
         if not is_pooled:
             return self._exchange(pool, method, request, deadline)
+        ticket = threading.Lock()
         try:
-            pool.permits.get(timeout=max(deadline - time.monotonic(), 0))
-        except queue.Empty:
-            message = f"all {self._size} connections to {self.url} are busy; raise max_connections"
-            raise errors.AtollTimeoutError(message, transient=True) from None
-        try:
-            return self._exchange(pool, method, request, deadline)
+            with ticket:
+                if pool.permits.wait(ticket, deadline):
+                    return self._exchange(pool, method, request, deadline)
         finally:
-            pool.permits.put(None)
+            pool.permits.admit()
+        message = f"all {self._size} connections to {self.url} are busy; raise max_connections"
+        raise errors.AtollTimeoutError(message, transient=True)
 
     def _exchange(
         self, pool: Pool, method: str, request: bytes, deadline: float

@@ -20,6 +20,9 @@ from .errors import AtollError, LockHeldError, LockLostError
 # The longest wait of one request, in seconds. Proxies end silent requests after about a minute.
 _POLL_SECONDS = 25.0
 
+# The time beyond its wait that a request may take, in seconds.
+_OVERRUN_SECONDS = 2.0
+
 _logger = logging.getLogger("atoll")
 
 
@@ -70,11 +73,13 @@ class Lock:
 
         Raises:
             LockHeldError: The lock did not become free within `wait`.
+            AtollError: The cluster was still unavailable at the end of `wait`.
         """
         earlier: Lease | None = getattr(self._local, "lease", None)
         if earlier is not None and earlier.is_held:
             raise RuntimeError(f"this thread already holds the lock {self.name!r}")
         deadline = _now() + (math.inf if self._wait is None else seconds(self._wait))
+        has_wait = self._wait is None or seconds(self._wait) > 0
         holder = self._holder or f"{socket.gethostname()[:100]}:{os.getpid()}"
         headers = {"Idempotency-Key": uuid.uuid4().hex}  # identifies this waiter in all requests
         while True:
@@ -87,12 +92,17 @@ class Lock:
                 "holder": holder,
                 "keep-place": None if is_last else True,
             }
+            timeout = wait + _OVERRUN_SECONDS if has_wait else None
             try:
-                granted = self._request("POST", query, wait + self._transport.timeout, headers)
+                granted = self._request("POST", query, timeout, headers)
                 break
             except LockHeldError:
                 if is_last:
                     raise
+            except AtollError as error:
+                if is_last or not error.transient:
+                    raise
+                _logger.info("cannot acquire the lock %r yet: %s", self.name, error)
         lease = self._local.lease = Lease(self, granted, sent)
         return lease
 

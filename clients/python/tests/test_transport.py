@@ -18,6 +18,7 @@ import unittest
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
+from unittest import mock
 
 from support import Exchange, Server, exit_code, fork
 
@@ -158,6 +159,40 @@ class ConnectionTest(unittest.TestCase):
             self.assertEqual(list(threads.map(lambda key: bucket.get(key).value, keys)), keys)
         self.assertLessEqual(len({address for *_, address in server.requests}), 3)
         self.assertTrue(server.requests[0][1].startswith("/atoll/v1/buckets/b/keys/"))
+
+    def test_busy_thread_does_not_starve_a_waiting_one(self) -> None:
+        arrived, served = threading.Event(), threading.Event()
+        server = Server(self, lambda exchange: (arrived.set(), echo(exchange)))
+        bucket = Atoll(server.url, "token", 60, max_connections=1).bucket("b")
+
+        def repeat(key: str) -> None:
+            while not served.is_set() and len(server.requests) < 2000:
+                bucket.get(key)
+
+        with ThreadPoolExecutor(2) as threads:
+            threads.submit(repeat, "busy")
+            arrived.wait()
+            for _ in range(20):
+                bucket.get("waiting")
+            served.set()
+        self.assertLess(len(server.requests), 2000)
+
+    def test_lock_keeps_waiting_through_an_outage_longer_than_the_timeout(self) -> None:
+        granted = b'{"schema": "atoll.lock/v1", "token": "7", "ttl_ms": 600000}'
+
+        def script(exchange: Exchange) -> None:
+            if exchange.command == "DELETE":
+                exchange.reply(204)
+            elif len(server.requests) <= 3:
+                exchange.reply(503)
+            else:
+                exchange.reply(200, granted)
+
+        server = Server(self, script)
+        # Without a backoff, each request is sent once, as if the outage outlasted its timeout.
+        with mock.patch("atoll._transport.Backoff.sleep", return_value=False):
+            with Atoll(server.url, "token").bucket("b").lock("k", wait=None) as lease:
+                self.assertEqual(lease.token, 7)
 
     def test_connection_closed_while_idle_is_not_used_for_a_write(self) -> None:
         closed = threading.Event()
