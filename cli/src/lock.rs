@@ -354,7 +354,12 @@ fn lock_error(key: &ByteName, error: LockError) -> CliError {
             CliError::new(Exit::Conflict, message)
                 .hint("use another key, or a dedicated bucket for locks")
         }
-        LockError::Request(error) => receipt::failure(RequestClass::StrongWrite, &error),
+        LockError::Request(error) => match receipt::failure(RequestClass::StrongWrite, &error) {
+            // the usual hint names --timeout, which this command does not have
+            failed if failed.exit == Exit::Timeout => failed
+                .hint("check the cluster with `atoll status`; --wait retries during an outage"),
+            failed => failed,
+        },
     }
 }
 

@@ -2,11 +2,11 @@
 //!
 //! The command is a job in the sense of a shell: it has its own process group, receives the signals
 //! that are sent to this process, and has ended only when the whole group has. `signals.rs` catches
-//! the signals, `terminal.rs` lends the terminal to the job, and `helpers.rs` has the watchdog that
-//! terminates the job if this process is killed or stopped.
+//! the signals, `terminal.rs` lends the terminal to the job, and `subprocesses.rs` has the watchdog
+//! that terminates the job if this process is killed or stopped.
 
-mod helpers;
 mod signals;
+mod subprocesses;
 mod terminal;
 
 use std::{
@@ -27,9 +27,9 @@ use rustix::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::exit::{CliError, CliResult, Exit};
-use helpers::JobWatchdog;
-pub use helpers::run_helper;
 use signals::{CaughtSignal, SignalListener};
+use subprocesses::JobWatchdog;
+pub use subprocesses::run_helper;
 use terminal::ControllingTerminal;
 
 /// The longest time between SIGTERM and SIGKILL.
@@ -144,7 +144,7 @@ impl Supervisor {
             CliError::new(Exit::Other, format!("cannot create a process: {error}"))
         };
         let watchdog = JobWatchdog::start().map_err(failed)?;
-        let mut launcher = helpers::launcher().map_err(failed)?;
+        let mut launcher = subprocesses::launcher().map_err(failed)?;
         configure(launcher.args(arguments).process_group(0));
         let mut child = launcher.spawn().map_err(failed)?;
         let (group, stdin) = (Pid::from_child(&child), child.stdin.take());
@@ -258,6 +258,10 @@ impl SupervisedJob<'_> {
                 if !self.is_paused {
                     self.send(Signal::CONT); // a stopped process would not handle the signal
                 }
+            }
+            CaughtSignal::Unnamed(number) => {
+                let kill = format!("kill -{number} -{}", self.group.as_raw_nonzero());
+                let _ = Command::new("/bin/sh").args(["-c", &kill]).output();
             }
             // Another process of the pipeline, such as a pager, needs the terminal.
             CaughtSignal::Stop(Signal::TTIN | Signal::TTOU)

@@ -44,10 +44,18 @@ pub(super) const TERMINATING: &[Signal] = &[
     Signal::POWER,
 ];
 
+/// The numbers of the remaining such signals, for which rustix has no safe constant: SIGSTKFLT and
+/// the real-time signals that the C library leaves to programs.
+pub(super) fn unnamed_terminating() -> impl Iterator<Item = i32> {
+    [16].into_iter().chain(34..=64).filter(|_| cfg!(target_os = "linux"))
+}
+
 /// A signal that this process has received.
 #[derive(Clone, Copy)]
 pub(super) enum CaughtSignal {
     Terminating(Signal),
+    /// One of [`unnamed_terminating`].
+    Unnamed(i32),
     /// SIGTSTP, SIGTTIN or SIGTTOU.
     Stop(Signal),
     WindowChanged,
@@ -85,6 +93,16 @@ impl SignalListener {
                 let number = signal.as_raw();
                 flag::register_usize(number, listener.last_terminating.clone(), number as usize)?;
                 listener.listen(signal, CaughtSignal::Terminating(signal))?;
+            }
+        }
+        for number in unnamed_terminating() {
+            // Registration fails for a number that the C library has reserved.
+            if listener.ignored & (1 << (number - 1)) == 0
+                && let Ok(signal) = unix::signal(SignalKind::from_raw(number))
+            {
+                listener.listeners.push((CaughtSignal::Unnamed(number), signal));
+                let is_idle = listener.is_idle.clone();
+                flag::register_conditional_shutdown(number, 128 + number, is_idle)?;
             }
         }
         if has_job_control() {

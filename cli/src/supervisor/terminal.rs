@@ -14,7 +14,7 @@ use rustix::{
     termios::{tcgetpgrp, tcsetpgrp},
 };
 
-use super::{group_exists, helpers, own_group};
+use super::{group_exists, own_group, subprocesses};
 
 /// The controlling terminal of this process.
 pub(super) struct ControllingTerminal {
@@ -47,7 +47,7 @@ impl ControllingTerminal {
     /// group that no longer exists.
     pub(super) fn reclaim_from(&self, job: Pid) {
         if tcgetpgrp(&self.device).is_ok_and(|group| group == job || !group_exists(group)) {
-            let _ = helpers::move_to_foreground(self.owner);
+            let _ = subprocesses::move_to_foreground(self.owner);
         }
     }
 }

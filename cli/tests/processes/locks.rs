@@ -61,8 +61,8 @@ fn lock_provides_mutual_exclusion_and_increasing_tokens() {
     );
 }
 
-/// The next holder gets a greater token without waiting. Also checks that a client without `--wait` is rejected,
-/// and that breaking a lock terminates its command.
+/// The next holder gets a greater token without waiting. Also checks that a client without `--wait`
+/// is rejected, and that breaking a lock terminates its command.
 #[test]
 fn lock_of_a_killed_holder_expires_after_its_ttl() {
     let testnet = with_locks(15_400);

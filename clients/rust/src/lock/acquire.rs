@@ -62,12 +62,12 @@ struct Acquisition<'a, 'r> {
     may_be_queued: bool,
     may_hold: bool,
     /// The reason why the last attempt did not acquire the lock.
-    obstacle: Option<LockError>,
+    refusal: Option<LockError>,
 }
 
 /// The result of one attempt.
 enum LockAttempt<'a> {
-    Acquired(Lock<'a>),
+    Acquired(Box<Lock<'a>>),
     /// A concurrent write interfered.
     Conflict,
     /// The client must wait until the lock changes from `revision`, or for at most `delay`.
@@ -100,7 +100,7 @@ pub(super) async fn acquire<'a>(
         free_since: None,
         may_be_queued: false,
         may_hold: false,
-        obstacle: None,
+        refusal: None,
     };
     // A single attempt is limited only by the timeouts of its requests.
     let is_limited = request.deadline > started_at || request.keep_place;
@@ -113,7 +113,7 @@ pub(super) async fn acquire<'a>(
     let result = result.unwrap_or_else(|| {
         let ms = u32::try_from(started_at.elapsed().as_millis()).unwrap_or(u32::MAX);
         let timed_out = RequestError::TimedOut { node: "the cluster".into(), ms };
-        Err(acquisition.obstacle.take().unwrap_or(timed_out.into()))
+        Err(acquisition.refusal.take().unwrap_or(timed_out.into()))
     });
     acquisition.clean_up(&result).await;
     result
@@ -126,7 +126,7 @@ impl<'a> Acquisition<'a, '_> {
         loop {
             let started_at = Instant::now();
             match self.attempt().await {
-                Ok(LockAttempt::Acquired(lock)) => return Ok(lock),
+                Ok(LockAttempt::Acquired(lock)) => return Ok(*lock),
                 Ok(LockAttempt::Conflict) => {
                     conflicts = (conflicts + 1).min(8);
                     // Attempts slow down under contention, so their duration scales the backoff.
@@ -135,8 +135,8 @@ impl<'a> Acquisition<'a, '_> {
                     sleep_until(until.min(deadline)).await;
                 }
                 Ok(LockAttempt::Blocked { revision, position, delay }) => {
-                    if let Some(obstacle) = self.obstacle.take_if(|_| Instant::now() >= deadline) {
-                        return Err(obstacle);
+                    if let Some(refusal) = self.refusal.take_if(|_| Instant::now() >= deadline) {
+                        return Err(refusal);
                     }
                     conflicts = 0;
                     let delay = delay.min(DELAY_MAX);
@@ -146,7 +146,7 @@ impl<'a> Acquisition<'a, '_> {
                 Err(LockError::Request(error))
                     if !is_permanent(&error) && Instant::now() < deadline =>
                 {
-                    self.obstacle = Some(error.into());
+                    self.refusal = Some(error.into());
                     sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
@@ -171,14 +171,14 @@ impl<'a> Acquisition<'a, '_> {
                 if other.make_measurable(&now) {
                     self.key.write(revision, &other).await?;
                 }
-                self.obstacle = Some(LockError::Held(other.holder()));
+                self.refusal = Some(LockError::Held(other.holder()));
                 other.remaining(&now) + RETRY_DELAY * position
             }
             _ if self.turns_missed(revision) >= position => {
                 return self.take(revision, self.lease(0, self.request.ttl, now), started_at).await;
             }
             _ => {
-                self.obstacle = Some(LockError::Reserved(queue.waiters[0].name.clone()));
+                self.refusal = Some(LockError::Reserved(queue.waiters[0].name.clone()));
                 RETRY_DELAY * position
             }
         };
@@ -216,7 +216,7 @@ impl<'a> Acquisition<'a, '_> {
             lease.number = token.ok_or_else(|| RequestError::Limit(reason.into()))?;
         }
         let (key, holder) = (self.key.clone(), lease.holder());
-        Ok(LockAttempt::Acquired(Lock { key, holder, renewed_at }))
+        Ok(LockAttempt::Acquired(Box::new(Lock { key, holder, renewed_at })))
     }
 
     /// Joins the queue or renews the place in it when that is due. Returns false on a conflict.
@@ -256,7 +256,7 @@ impl<'a> Acquisition<'a, '_> {
         let LockKey { client, key, options, .. } = &self.key;
         let timeout = Some(delay + Duration::from_secs(1));
         let options = Options { timeout, bypass_throttle: true, ..options.clone() };
-        let holder = match &self.obstacle {
+        let holder = match &self.refusal {
             Some(LockError::Held(holder)) => Some(format!("{PREFIX}{} ", holder.token)),
             _ => None,
         };

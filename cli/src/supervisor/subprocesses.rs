@@ -27,7 +27,8 @@ use tokio::time::Instant;
 
 use super::{
     GRACE_PERIOD, JobDeadline, POLL_INTERVAL, group_exists, own_group, parse_pid,
-    signals::TERMINATING, terminal::ControllingTerminal,
+    signals::{TERMINATING, unnamed_terminating},
+    terminal::ControllingTerminal,
 };
 use crate::exit::CliError;
 
@@ -153,8 +154,8 @@ fn monotonic_ms() -> u64 {
 /// Runs the watchdog for a supervisor in the process group `owner`.
 fn guard_job(owner: Option<Pid>) {
     // A service manager signals all processes at once, and the supervisor may be killed later.
-    for signal in TERMINATING {
-        let _ = signal_hook::flag::register(signal.as_raw(), Arc::default());
+    for number in TERMINATING.iter().map(|signal| signal.as_raw()).chain(unnamed_terminating()) {
+        let _ = signal_hook::flag::register(number, Arc::default());
     }
     let parse = |line: io::Result<String>| -> Option<(Pid, u64, u64)> {
         let line = line.ok()?;
