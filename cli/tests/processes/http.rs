@@ -274,6 +274,10 @@ fn idempotency_keys_apply_once_however_long_the_history_is() {
     let added = add("deposit", 1000).assert_status(200).json();
     let paid = transfer("payment", 1).assert_status(200).json();
     assert_eq!([&paid["keys"][0]["sum"], &paid["keys"][1]["sum"]], [999, 1]);
+    let debit = json!({"key": "ben", "increment": -1, "if-at-least": 1});
+    let reordered = json!({"changes": [{"key": "ann", "increment": 1}, debit]});
+    let resent = post("tx", "payment", reordered).assert_status(200).json();
+    assert_eq!([&resent["keys"][0]["sum"], &resent["keys"][1]["sum"]], [1, 999]);
     for _ in 0..70 {
         transfer("", 1).assert_status(200);
         add("", 1).assert_status(200);

@@ -211,7 +211,8 @@ impl<'a> OperationShard<'a> {
         match self.entries.iter().find(|entry| entry.id == self.id) {
             Some(entry) if entry.fingerprint != self.fingerprint => {
                 let detail = "this operation ID or idempotency key was already used for a \
-                              different request; nothing was changed. Use a new one";
+                              different request; this request changed nothing. If it is a new \
+                              request, use a new ID";
                 Err(RequestError::refused(ErrorCode::OperationIdReused, detail.into()))
             }
             entry => Ok(entry),

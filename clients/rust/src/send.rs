@@ -162,15 +162,15 @@ impl Client {
             let is_probed =
                 bucket.definition().kind == Kind::Strong && channel == Channel::Request && !is_last;
             // A suspect node gets more time, in case the links to all nodes are slow.
-            let patience = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
+            let probe_after = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
                 long if long > PROBE_TIMEOUT_MAX && !self.is_suspect(node) => PROBE_TIMEOUT_MAX,
-                patience => patience,
+                probe_after => probe_after,
             };
             let call = async {
                 tokio::select! {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
-                    () = until_silent(&link, &envelope, patience), if is_probed => {
+                    () = until_silent(&link, &envelope, probe_after), if is_probed => {
                         self.suspect(node);
                         Err(CallError::Lost(NO_RESPONSE.into()))
                     }
@@ -343,14 +343,15 @@ impl Client {
 }
 
 /// Probes a node while a request waits for it, and returns when a probe gets no reply within
-/// `patience`. A node that is only busy with the request still answers.
-async fn until_silent(link: &Link, envelope: &Envelope, patience: Duration) {
+/// `probe_after`. A node that is only busy with the request still answers.
+async fn until_silent(link: &Link, envelope: &Envelope, probe_after: Duration) {
     loop {
-        tokio::time::sleep(patience / 2).await;
+        tokio::time::sleep(probe_after / 2).await;
         let probe = Box::pin(async {
             let request = Request::View(ViewQuery { known_epoch: envelope.epoch.0 });
             let envelope = Envelope { trace: false, ..envelope.clone() };
-            tokio::time::timeout(patience, link.call(Channel::Control, &envelope, &request)).await
+            tokio::time::timeout(probe_after, link.call(Channel::Control, &envelope, &request))
+                .await
         });
         if probe.await.is_err() {
             return;

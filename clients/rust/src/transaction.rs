@@ -153,8 +153,16 @@ impl Transaction<'_> {
             );
             return Err(RequestError::Limit(reason));
         }
-        let replies = client.change_strong(ChangeTarget::Transaction(&self.parts), options).await?;
-        let result = |reply| match reply {
+        // A retry with an operation ID may list the same entries in another order.
+        let mut parts: Vec<_> = self.parts.into_iter().enumerate().collect();
+        if options.operation.is_some() {
+            parts.sort_by(|(_, left), (_, right)| left.key.cmp(&right.key));
+        }
+        let (positions, parts): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
+        let replies = client.change_strong(ChangeTarget::Transaction(&parts), options).await?;
+        let mut replies: Vec<_> = positions.into_iter().zip(replies).collect();
+        replies.sort_by_key(|(position, _)| *position);
+        let result = |(_, reply)| match reply {
             Reply::Written(stored) => stored.receipt.consensus.map(|consensus| *consensus),
             _ => None,
         };

@@ -40,9 +40,12 @@ const OFFSETS_MAX: usize = 8;
 /// The maximum number of attempts to publish an entry that was written.
 const PUBLISH_ATTEMPTS: usize = 3;
 
-/// The logs to which a client is appending, by bucket and name.
+/// The bucket and the name of a log.
+type LogName = (Option<String>, String);
+
+/// The logs to which a client is appending.
 #[derive(Default)]
-pub(crate) struct AppendGroups(Mutex<BTreeMap<(Option<String>, String), Weak<AppendGroup>>>);
+pub(crate) struct AppendGroups(Mutex<BTreeMap<LogName, Weak<AppendGroup>>>);
 
 /// The concurrent appends of one client to one log. One of them publishes for all (group commit).
 #[derive(Default)]
@@ -80,8 +83,8 @@ impl Log<'_> {
     /// the same offset. The ID occupies one small key permanently.
     ///
     /// # Errors
-    /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::OperationIdReused`] if the ID
-    /// was used for a different value.
+    /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::OperationIdReused`] if
+    /// the ID was used for a different value.
     pub async fn append_once(
         &self,
         value: impl Into<Bytes>,
