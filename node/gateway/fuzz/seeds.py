@@ -82,8 +82,8 @@ def redis_inputs():
     """Returns each pipeline for two databases, both as inline commands and as arrays."""
 
     def array(command):
-        words = shlex.split(command)
-        return f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+        parts = shlex.split(command)
+        return f"*{len(parts)}\r\n" + "".join(f"${len(part)}\r\n{part}\r\n" for part in parts)
 
     return [
         f"AUTH $TOKEN\r\nSELECT {database}\r\n" + "".join(map(encode, pipeline.split("; ")))
@@ -95,5 +95,5 @@ def redis_inputs():
 
 def dictionary(manual):
     """Returns a libFuzzer dictionary of boundary values and the identifiers in a manual."""
-    words = re.findall(r"\b[A-Z]{2,}\b", manual) + re.findall(r"`([\w.-]+)`", manual)
-    return "".join(f'"{word}"\n' for word in sorted({*words, *BOUNDARY_VALUES}))
+    terms = re.findall(r"\b[A-Z]{2,}\b", manual) + re.findall(r"`([\w.-]+)`", manual)
+    return "".join(f'"{term}"\n' for term in sorted({*terms, *BOUNDARY_VALUES}))

@@ -31,6 +31,14 @@ const SHARE_FACTOR: usize = 4;
 /// when large ones have exhausted the client's share. The connection limit bounds the sum.
 pub(crate) const FREE_BYTES: usize = 32 << 10;
 
+/// The size of a response that counts as one more request, and the greatest weight of a request.
+/// A client that reads large values would otherwise overload the nodes within its share.
+const BYTES_PER_REQUEST: usize = 32 << 10;
+const REQUEST_WEIGHT_MAX: usize = 32;
+
+/// The response size assumed for a new client, which therefore starts with about 25 requests.
+const INITIAL_RESPONSE_BYTES: usize = 512 << 10;
+
 /// A resource that clients share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pool {
@@ -43,7 +51,8 @@ pub(crate) enum Pool {
     /// Event streams and long polls. Each holds a request open at a node, which handles 1,024
     /// concurrent requests per connection.
     Streams,
-    /// HTTP requests and Redis commands that are being executed by the cluster.
+    /// HTTP requests and Redis commands that are being executed by the cluster, weighted by the
+    /// size of their client's recent responses.
     Requests,
 }
 
@@ -117,10 +126,13 @@ struct PoolUsage {
     /// The clients that are waiting, each with its requests in order of arrival.
     waiting: BTreeMap<ClientId, VecDeque<QuotaWaiter>>,
     refusals: u64,
+    /// The moving average of each token's response sizes. Only [`Pool::Requests`] uses it.
+    response_bytes: BTreeMap<ClientId, usize>,
 }
 
 struct QuotaWaiter {
-    charge: usize,
+    /// `None` for the weight of a request at the time of its admission.
+    charge: Option<usize>,
     sender: oneshot::Sender<Reservation>,
 }
 
@@ -179,6 +191,15 @@ impl PoolUsage {
         self.held.get(client).copied().unwrap_or(0)
     }
 
+    fn response_bytes(&self, client: &ClientId) -> usize {
+        self.response_bytes.get(client).copied().unwrap_or(INITIAL_RESPONSE_BYTES)
+    }
+
+    /// Returns `charge`, or else the current weight of one request of the client.
+    fn charge_or_weight(&self, client: &ClientId, charge: Option<usize>) -> usize {
+        charge.unwrap_or_else(|| 1 + self.response_bytes(client) / BYTES_PER_REQUEST)
+    }
+
     fn has_room(&self, pool: Pool, client: &ClientId, more: usize) -> bool {
         let Some(free) = pool.capacity().checked_sub(self.used + more) else { return false };
         self.held_by(client) + more <= SHARE_FACTOR * free
@@ -194,7 +215,7 @@ impl PoolUsage {
     }
 
     /// Charges and returns the first waiter of the lightest client that has room for it.
-    fn admit_waiter(&mut self, pool: Pool) -> Option<(ClientId, QuotaWaiter)> {
+    fn admit_waiter(&mut self, pool: Pool) -> Option<(ClientId, usize, QuotaWaiter)> {
         self.waiting.retain(|_, queue| {
             while queue.front().is_some_and(|waiter| waiter.sender.is_closed()) {
                 queue.pop_front();
@@ -202,12 +223,15 @@ impl PoolUsage {
             !queue.is_empty()
         });
         let ready = self.waiting.iter().filter(|(client, queue)| {
-            queue.front().is_some_and(|waiter| self.has_room(pool, client, waiter.charge))
+            queue.front().is_some_and(|waiter| {
+                self.has_room(pool, client, self.charge_or_weight(client, waiter.charge))
+            })
         });
         let client = ready.min_by_key(|(client, _)| self.held_by(client))?.0.clone();
         let waiter = self.waiting.get_mut(&client)?.pop_front()?;
-        self.replace(&client, 0, waiter.charge);
-        Some((client, waiter))
+        let charge = self.charge_or_weight(&client, waiter.charge);
+        self.replace(&client, 0, charge);
+        Some((client, charge, waiter))
     }
 }
 
@@ -233,9 +257,28 @@ impl ClientAccount {
     /// Waits until the client's share allows `amount`, and reserves it. A client's requests are
     /// served in order of arrival. Cancel-safe.
     pub(crate) async fn acquire(&self, pool: Pool, amount: usize) -> Reservation {
-        let charge = pool.charge(amount);
+        self.wait_for(pool, Some(pool.charge(amount))).await
+    }
+
+    /// Waits until the client may have one more request in the cluster. Cancel-safe.
+    pub(crate) async fn acquire_request(&self) -> Reservation {
+        self.wait_for(Pool::Requests, None).await
+    }
+
+    /// Records the size of a response, which determines the weight of the client's next requests.
+    pub(crate) fn record_response(&self, bytes: usize) {
+        if matches!(self.client, ClientId::Token(_)) {
+            let mut usage = self.usage(Pool::Requests).lock();
+            let bytes = bytes.min((REQUEST_WEIGHT_MAX - 1) * BYTES_PER_REQUEST);
+            let average = (3 * usage.response_bytes(&self.client) + bytes) / 4;
+            usage.response_bytes.insert(self.client.clone(), average);
+        }
+    }
+
+    async fn wait_for(&self, pool: Pool, requested: Option<usize>) -> Reservation {
         let receiver = {
             let mut usage = self.usage(pool).lock();
+            let charge = usage.charge_or_weight(&self.client, requested);
             let queue = usage.waiting.get(&self.client);
             let is_first =
                 queue.is_none_or(|queue| queue.iter().all(|waiter| waiter.sender.is_closed()));
@@ -245,7 +288,7 @@ impl ClientAccount {
             }
             let (sender, receiver) = oneshot::channel();
             let queue = usage.waiting.entry(self.client.clone()).or_default();
-            queue.push_back(QuotaWaiter { charge, sender });
+            queue.push_back(QuotaWaiter { charge: requested, sender });
             receiver
         };
         receiver.await.expect("a waiter is dropped only after its receiver")
@@ -274,7 +317,7 @@ impl Reservation {
         let admitted: Vec<_> = std::iter::from_fn(|| usage.admit_waiter(pool)).collect();
         // unlock first: a reservation whose waiter has just gone is released by the failed send
         drop(usage);
-        for (client, QuotaWaiter { charge, sender }) in admitted {
+        for (client, charge, QuotaWaiter { sender, .. }) in admitted {
             let account = ClientAccount { quotas: account.quotas.clone(), client };
             let _ = sender.send(Reservation { account, pool, charge });
         }
@@ -348,6 +391,16 @@ mod tests {
         assert!(first.now_or_never().is_some());
         drop((second, held)); // `second` was admitted but never polled again
         assert_eq!(quotas.statistics(Pool::Requests).0, 0);
+    }
+
+    #[test]
+    fn client_with_large_responses_has_fewer_requests_in_the_cluster() {
+        let account = Quotas::new(1).account("a");
+        let concurrency_after = |bytes| {
+            (0..50).for_each(|_| account.record_response(bytes));
+            Vec::from_iter(std::iter::from_fn(|| account.acquire_request().now_or_never())).len()
+        };
+        assert_eq!([100, 1 << 20, 100].map(concurrency_after), [409, 13, 409]);
     }
 
     #[test]

@@ -62,7 +62,7 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
     let keys = each(" many#");
     client.check(&[
         (&format!("MSET{} odd", each(" many# #")), "-ERR wrong number of arguments…"),
-        (&format!("MSETNX{}", each(" many# #")), "-ERR ATOLL at most 100 keys…"),
+        (&format!("MSETNX{}", each(" many# #")), "-ERR ATOLL MSETNX cannot be part of…"),
         ("WATCH many0", "+OK"),
         ("MULTI", "+OK"),
         (&format!("MSET{}", each(" many# #")), "+QUEUED"),
@@ -92,6 +92,8 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
         ("INCR long", "-ERR ATOLL a transaction can use only one database…"),
         ("EXEC", "-EXECABORT…"),
         ("GET long", "1"),
+        (&format!("SADD wide{keys}"), ":150"),
+        (&format!("SINTER{}", " wide".repeat(2000)), "-ERR ATOLL the keys of one command…"),
     ]);
 }
 

@@ -26,7 +26,6 @@ use crate::http::{
     request::GatewayRequest,
     response::NDJSON,
 };
-use crate::quota::Pool;
 
 /// The time limit for scanning until a page contains a key. Matching keys can be sparse, and an
 /// empty page carries only the next page token.
@@ -75,7 +74,7 @@ fn stream_keys(request: GatewayRequest) -> Response {
     let first = ListCursor::From(request.query.page.clone());
     let lines = stream::unfold((request, first), |(request, cursor)| async move {
         let ListCursor::From(page) = cursor else { return None };
-        let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
+        let _slot = request.usage.account.acquire_request().await;
         let (text, cursor) = match next_page(&request, page.as_ref()).await {
             _ if *request.gateway.closing.borrow() => (
                 HttpProblem::busy("the gateway is shutting down").document() + "\n",

@@ -139,10 +139,16 @@ async fn read_when_room(request: &GatewayRequest, key: &Bytes, bytes: usize) -> 
 }
 
 async fn read(request: &GatewayRequest, key: &Bytes) -> Bytes {
-    let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
+    let _slot = request.usage.account.acquire_request().await;
     let key_request = single_key_request(request, key.clone());
     let found = keys::read(&key_request).await;
-    body_of(key_request.check_right(Right::Read).and(found).into_response()).await
+    let found = key_request.check_right(Right::Read).and(found);
+    let is_found = found.is_ok();
+    let outcome = body_of(found.into_response()).await;
+    if is_found {
+        request.usage.account.record_response(outcome.len());
+    }
+    outcome
 }
 
 async fn body_of(outcome: Response) -> Bytes {
@@ -189,7 +195,7 @@ impl BatchRequest {
 
 impl BatchWrite {
     async fn apply(self, request: &GatewayRequest) -> Response {
-        let _slot = request.usage.account.acquire(Pool::Requests, 1).await;
+        let _slot = request.usage.account.acquire_request().await;
         if let Err(denied) = request.check_right(Right::Write) {
             return denied.into_response();
         }
@@ -203,6 +209,7 @@ impl BatchWrite {
             Operation::Clear => keys::delete(&key_request).await,
             other => keys::write_with_context(&key_request, "atoll.change/v1", &other).await,
         };
+        request.usage.account.record_response(WRITE_OUTCOME_BYTES);
         outcome.into_response()
     }
 }

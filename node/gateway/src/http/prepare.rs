@@ -49,11 +49,13 @@ enum LoanState {
     Lent,
 }
 
+type SessionKey = (CounterDigest, LoanState, u128);
+
 /// The counter sessions of a gateway.
 #[derive(Default)]
 pub(crate) struct CounterSessionPool {
     /// The latest sequence number and total, by counter, state and session ID.
-    sessions: Mutex<BTreeMap<(CounterDigest, LoanState, u128), (u64, i64)>>,
+    sessions: Mutex<BTreeMap<SessionKey, (u64, i64)>>,
 }
 
 impl CounterSessionPool {

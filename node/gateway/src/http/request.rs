@@ -77,7 +77,7 @@ impl RequestUsage {
 
     /// Waits until the client may send another request to the cluster, and holds that slot.
     pub(crate) async fn take_slot(&self) {
-        let slot = self.account.acquire(Pool::Requests, 1).await;
+        let slot = self.account.acquire_request().await;
         *self.slot.lock() = Some(slot);
     }
 

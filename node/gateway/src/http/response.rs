@@ -101,7 +101,11 @@ pub(crate) fn charge(
     busy: BusyGuard,
 ) -> Response {
     let is_charged = response.extensions().get::<AlreadyCharged>().is_some();
-    let reservation = match response.body().size_hint().exact().map(|bytes| bytes as usize) {
+    let size = response.body().size_hint().exact().map(|bytes| bytes as usize);
+    if let Some(bytes) = size.filter(|_| response.status().as_u16() < 429) {
+        account.record_response(bytes); // a failure says nothing about the size of values
+    }
+    let reservation = match size {
         Some(bytes) if is_read => match account.reserve(Pool::ResponseBytes, bytes) {
             Ok(reservation) => Some(reservation),
             Err(_) => return too_many_unread().into_response(),

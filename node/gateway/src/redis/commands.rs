@@ -29,6 +29,10 @@ use crate::redis::{
 };
 use listing::ListingCommand;
 
+/// The maximum number of elements in the keys of a command, counting a key each time it is named.
+/// It bounds the time for which one command occupies the gateway's thread.
+const INPUT_ELEMENTS_MAX: usize = 250_000;
+
 pub(crate) struct CommandSpec {
     pub(crate) name: &'static str,
     /// The arity as COMMAND reports it: the number of arguments including the name. A negative
@@ -201,6 +205,12 @@ impl CommandCall {
             CommandAction::Data(access, _, run) => {
                 if access == KeyAccess::Ordered {
                     keys.require_strong(self.command.name)?;
+                }
+                let elements = self.keys().map(|key| keys.at(key).element_count());
+                if elements.sum::<usize>() > INPUT_ELEMENTS_MAX {
+                    return Err(RedisError::unsupported(format_args!(
+                        "the keys of one command can have at most {INPUT_ELEMENTS_MAX} elements"
+                    )));
                 }
                 run(keys, self.arguments())
             }

@@ -115,6 +115,14 @@ impl KeySlot {
         }
     }
 
+    /// Returns the number of elements of a collection, or 0 for any other key.
+    pub(crate) fn element_count(&self) -> usize {
+        match self.value() {
+            Some(RedisValue::Collection(_, elements)) => elements.len(),
+            Some(RedisValue::String(_)) | None => 0,
+        }
+    }
+
     /// Returns the approximate memory usage of the value.
     pub(crate) fn bytes(&self) -> usize {
         let element =

@@ -11,10 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{
-    quota::{Pool, connections::ConnectionHandle},
-    tokens::TokenGrant,
-};
+use crate::{quota::connections::ConnectionHandle, tokens::TokenGrant};
 use atoll_client::{Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
@@ -161,7 +158,15 @@ impl<'a> RedisSession<'a> {
         let right = calls.iter().filter_map(|call| call.right()).max();
         let run = async { self.store(&calls[0]).await?.run_leading(calls).await };
         let outcome = self.while_permitted(right, run).await;
+        self.record_replies(outcome.iter().flatten());
         outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())
+    }
+
+    /// Records the size of the largest successful reply, which weights the token's next commands.
+    fn record_replies<'r>(&self, replies: impl Iterator<Item = &'r RedisResult<RespReply>>) {
+        if let Some(bytes) = replies.flatten().map(RespReply::bytes).max() {
+            self.connection.account().record_response(bytes);
+        }
     }
 
     /// Checks the token before and after `work`, since it may be revoked while a command waits.
@@ -171,7 +176,7 @@ impl<'a> RedisSession<'a> {
         work: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
         let _busy = self.connection.busy();
-        let _slot = self.connection.account().acquire(Pool::Requests, 1).await;
+        let _slot = self.connection.account().acquire_request().await;
         self.recheck_permission(right)?;
         let outcome = work.await;
         match self.recheck_permission(right) {
@@ -293,6 +298,7 @@ impl<'a> RedisSession<'a> {
         self.database = multi.target.unwrap_or(selected);
         let run = async { self.strong_store(exec).await?.transact(&stored, watched).await };
         let outcome = self.while_permitted(right, run).await;
+        self.record_replies(outcome.iter().flatten().flatten());
         self.database = selected;
         let Some(replies) = outcome? else { return Ok(RespReply::NullArray) };
         let mut replies = replies.into_iter();

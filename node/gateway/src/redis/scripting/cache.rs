@@ -14,7 +14,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use crate::redis::error::{RedisError, RedisResult};
 
 /// The maximum size of a script. Compiling cannot be interrupted and can take quadratic time.
-pub(super) const SOURCE_BYTES_MAX: usize = 256 << 10;
+pub(super) const SOURCE_BYTES_MAX: usize = 128 << 10;
 
 /// The maximum size of the cached scripts of one token.
 const CACHE_BYTES_MAX: usize = 8 << 20;

@@ -10,7 +10,7 @@
 //! | Unverified bytecode | [`compile`] accepts only text. |
 //! | `lua_resume` exits if it is out of memory | See [`UNPROTECTED_MESSAGES`]. |
 //! | CVE-2025-49844, the parser's chunk name is collected | [`compile`] holds a reference to it. |
-//! | CVE-2025-46819, overflow in long string delimiters | The source has at most 256 KiB. |
+//! | CVE-2025-46819, overflow in long string delimiters | The source has at most 128 KiB. |
 //! | CVE-2025-46817, overflow in `unpack` | `sandbox.lua` checks the range. |
 //! | CVE-2024-46981, finalizers and collector settings | Scripts can set neither. |
 //! | CVE-2025-46818, shared metatables and environments | No state is shared. |
@@ -47,7 +47,7 @@ use crate::redis::{
 
 /// The number of Lua instructions between two checks of the limits. It is small because one
 /// instruction can copy or compare megabytes.
-const INSTRUCTIONS_PER_CHECK: u32 = 200;
+const INSTRUCTIONS_PER_CHECK: u32 = 25;
 
 const CHUNK_NAME: &str = "@user_script";
 

@@ -74,7 +74,8 @@ struct QueueName {
     writes: bool,
     via: Option<NodeId>,
     timeout: Duration,
-    /// A random number if there are no keys, because such jobs need not wait for each other.
+    /// A random number for a job that has no keys, or has a script but no write. Such jobs need
+    /// not wait for each other, and a slow one must not delay other clients.
     nonce: u64,
 }
 
@@ -116,12 +117,18 @@ impl DatabaseHandle<'_> {
         let mut keys: Vec<Bytes> = keys.cloned().collect();
         keys.sort_unstable();
         keys.dedup();
+        let writes = job.calls.iter().any(|call| call.writes());
+        let has_script = job.calls.iter().any(|call| call.is_evaluation());
         let name = QueueName {
             bucket: self.bucket,
-            writes: job.calls.iter().any(|call| call.writes()),
+            writes,
             via: self.options.via,
             timeout: self.timeout(),
-            nonce: if keys.is_empty() { rand::random() } else { 0 },
+            nonce: if keys.is_empty() || (has_script && !writes) {
+                rand::random::<u64>() | 1
+            } else {
+                0
+            },
             keys,
         };
         let (outcome, receiver) = oneshot::channel();
@@ -162,7 +169,7 @@ impl QueueTask {
         let (mut last_error, mut failures, mut is_combining) = (CONTENDED, 0, true);
         let start_timeout = super::start_timeout(self.name.timeout);
         while let Some(oldest) = self.oldest_submission().await {
-            let is_latched = self.name.writes || self.name.keys.len() > 1;
+            let is_latched = self.name.nonce == 0 && (self.name.writes || self.name.keys.len() > 1);
             let latched = if is_latched { &self.name.keys[..] } else { &[] };
             let latches = gateway.queues.latches.acquire(self.name.bucket, latched);
             let latches = timeout_at(oldest + start_timeout, latches).await;

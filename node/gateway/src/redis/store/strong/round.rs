@@ -32,6 +32,13 @@ use crate::redis::{
 const REPLY_BYTES_MAX: usize = 1 << 20;
 const RUN_TIME_MAX: Duration = Duration::from_millis(50);
 
+/// The time for which a round runs commands before it lets other tasks run.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+
+const TOO_SLOW: RedisError = RedisError::new(
+    "ERR ATOLL the transaction exceeded the time limit of a command; nothing was changed",
+);
+
 /// The maximum size of a value that is kept for the next round, outside the memory budget.
 const KNOWN_BYTES_MAX: usize = 64 << 10;
 
@@ -123,6 +130,7 @@ impl Round<'_> {
         versions: Option<&KeyVersions>,
     ) -> Result<Option<Vec<JobReplies>>, RoundFailure> {
         let (mut all_replies, mut bytes, started) = (Vec::new(), 0, Instant::now());
+        let mut resumed = started;
         let is_full = |bytes| {
             !self.is_combining || bytes > REPLY_BYTES_MAX || started.elapsed() > RUN_TIME_MAX
         };
@@ -156,8 +164,13 @@ impl Round<'_> {
                     return Err(RoundFailure::Error { error: RedisError::too_large(), jobs: 1 });
                 }
                 replies.push(reply);
-                // yield to other connections during a long transaction
-                tokio::task::consume_budget().await;
+                if resumed.elapsed() > TIME_SLICE {
+                    tokio::task::yield_now().await; // to the other connections
+                    resumed = Instant::now();
+                    if replies.len() < job.calls.len() && started.elapsed() > self.store.timeout() {
+                        return Err(RoundFailure::Error { error: TOO_SLOW, jobs: 1 });
+                    }
+                }
             }
             all_replies.push(Some(replies));
         }
