@@ -131,6 +131,21 @@ async fn listing_omits_keys_without_a_value() {
     assert_eq!(list_all(&counters, &cluster.up(), "", &r(2), 10).await.0, one);
 }
 
+/// Regression test: until the failure detector noticed a silent owner, a listing waited for it and
+/// failed at its deadline.
+#[tokio::test(start_paused = true)]
+async fn listing_queries_another_owner_when_one_is_silent() {
+    for silent in [NodeId(2), NodeId(3)] {
+        let cluster = TestCluster::start(3).await;
+        let bucket = TestBucket::create(&cluster, Kind::Register).await;
+        let keys = key_set("cart", 20);
+        write_all(&bucket, NodeId(1), &keys).await;
+        cluster.settle().await;
+        cluster.network.pause(silent);
+        assert_eq!(list_all(&bucket, &[NodeId(1)], "", &r(2), 100).await.0, keys);
+    }
+}
+
 /// The listing merges the states of the queried owners, like a read with the same r.
 #[tokio::test(start_paused = true)]
 async fn listing_merges_divergent_owners() {
