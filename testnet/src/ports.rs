@@ -4,7 +4,7 @@
 //! Blocks start at the base port and then every 10 ports, or every 100 for more than ten nodes.
 //! With the default base of 7401, n3 listens on 7403, or on 7413 in a second testnet. A block is
 //! available if all its ports can be bound and none is recorded by another testnet, running or not,
-//! or [reserved](PortReservation) by a concurrent command.
+//! or reserved by a concurrent command.
 
 #[cfg(target_os = "linux")]
 use std::os::unix::net::UnixDatagram;
