@@ -360,10 +360,10 @@ impl generator::WorkloadClient for TypedClient {
     }
 }
 
-/// Reads a key from all its owners, with up to three attempts.
-pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32) {
+/// Reads a key from all its owners, with up to three attempts. `seed` selects the coordinators.
+pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32, seed: u64) {
     let level = |count| Some(ConsistencyLevel::Count(count));
-    let mut client = TypedClient::new(number, false, SeededRng::from_seed(number.into()), 1);
+    let mut client = TypedClient::new(number, false, SeededRng::from_seed(seed), 1);
     let quorum =
         QuorumRequest { r: level(REPLICATION_FACTOR), sloppy: Some(false), ..Default::default() };
     let (key, repair) = (key.to_owned(), ReadRepairMode::Async);
@@ -380,7 +380,7 @@ pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32) {
 pub async fn read_all(world: &RefCell<SimWorld>, number: u32) {
     let keys = world.borrow().typed_keys.clone();
     for key in keys {
-        read(world, &key, number).await;
+        read(world, &key, number, number.into()).await;
     }
 }
 

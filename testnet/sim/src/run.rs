@@ -466,7 +466,9 @@ async fn await_convergence(
                 continue;
             }
             if key.contains('/') {
-                kinds::read(world, &key, FINAL_READER).await;
+                // Vary the coordinator, because other owners may answer from a cached digest.
+                let seed = started_at.elapsed().as_millis() as u64;
+                kinds::read(world, &key, FINAL_READER, seed).await;
                 continue;
             }
             // without a read, only a later scrub would detect the corruption
