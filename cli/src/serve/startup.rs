@@ -46,7 +46,7 @@ pub fn stop_signal() -> CliResult<impl Future<Output = ()> + use<>> {
 pub type RejectClients =
     fn(TcpListener, Option<Https>, BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
 
-/// A listener whose clients are told to retry until the gateway takes it over.
+/// A listener that rejects requests with a retryable error until the gateway takes it over.
 pub struct WaitingListener {
     listener: TcpListener,
     /// Dropping this stops the rejections.

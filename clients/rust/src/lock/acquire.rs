@@ -1,4 +1,4 @@
-//! Acquires a lock: waits in its queue, and takes the lock when it is free and nobody is ahead.
+//! Acquires a lock: waits in its queue, and takes the lock when it is free and no waiter is ahead.
 
 use std::time::Duration;
 
