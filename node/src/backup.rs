@@ -19,7 +19,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::Token;
 use atoll_wire::{
     AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, ErrorCode, Failure, Reply,
 };
@@ -259,7 +258,7 @@ impl Backups {
         for ((n, _), bucket) in buckets.into_iter().filter(|((_, is_strong), _)| *is_strong) {
             for partition in view.partitions().all() {
                 // No key is empty, so this row represents the entire partition.
-                let row = rows::data(partition, Token(0), bucket, b"");
+                let row = rows::data(partition, bucket, b"");
                 if view.owners(partition).first(n).contains(replica.cluster.id)
                     && (!owner::may_vote(replica, &row)
                         || replica.quarantine.has_range(&RowRange::for_partition(partition), n))

@@ -20,6 +20,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod orphans;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;
+pub(crate) mod record_writes;
 pub(crate) mod recovery;
 pub(crate) mod reservations;
 pub(crate) mod route;
@@ -57,11 +58,11 @@ use crate::{
     mutation::{self, Mutation},
     request::{RequestContext, failed, trace::Traces},
     storage::{
-        Keyspace, RowWrite, StoreError,
+        Keyspace, StoreError,
         causal_cache::CausalSummary,
         commit::{CommitQueue, CommitTicket},
         disk_space::DiskSpace,
-        record::{EncodedRecord, LocalNote, StoredRecord},
+        record::{LocalNote, StoredRecord},
         rows,
         summary::RecordSummary,
     },
@@ -72,6 +73,7 @@ use hints::Hints;
 use lifecycle::Lifecycle;
 use orphans::OrphanedRows;
 use quarantine::Quarantine;
+use record_writes::{RecordWrites, record_writes, removal_writes};
 use strong::{StrongState, owner, steps::PaxosCounters, watches::Watches};
 use trees::MerkleTrees;
 use watermarks::{KeyWatermark, WatermarkStore};
@@ -212,6 +214,12 @@ impl LocalReplica {
         self.corrupt.load(Ordering::Relaxed)
     }
 
+    /// Returns a number that increases whenever corruption is found. If it is equal before and after
+    /// a read without a lock, then nothing was quarantined in between.
+    pub(crate) fn corruption_generation(&self) -> u64 {
+        self.corrupt_count() + self.disk.guard().damage_count()
+    }
+
     /// Records the removal of a tombstone or an obsolete record. Its space is reclaimed when enough
     /// has accumulated or the disk is full.
     pub(crate) fn count_collected(&self) {
@@ -246,7 +254,7 @@ pub(crate) fn read(
     row: &Bytes,
 ) -> Result<Option<StoredRecord>, StoreError> {
     let value = replica.disk.get(Keyspace::Data, row)?;
-    let has_digest = value.is_none() && replica.disk.get(Keyspace::Digests, row)?.is_some();
+    let has_digest = value.is_none() && replica.trees.summary(row)?.is_some();
     if quarantine::verify(replica, row)? {
         return read(replica, row); // The record and its digest now agree.
     }
@@ -272,14 +280,9 @@ pub(crate) fn quarantine_record(
     replica.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
     let before = replica.trees.summary(row)?;
-    replica.trees.update(row, before, None);
+    let removal = removal_writes(replica, row, before);
     replica.watermarks.record_corruption();
-    let delete = |space| RowWrite { space, row: row.clone(), value: None };
-    replica.quarantine.add(
-        row,
-        corrupt_bytes,
-        vec![delete(Keyspace::Data), delete(Keyspace::Digests)],
-    )?;
+    replica.quarantine.add(row, corrupt_bytes, removal)?;
     if strong::is_strong(replica, buckets::bucket_of_row(row)) {
         owner::reset_lost_promise(replica, row);
     }
@@ -421,7 +424,7 @@ impl LocalCopy {
 pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
     let token = Token::for_key(&bucket.0, key);
     let partition = cluster.view().partition(token);
-    (partition, rows::data(partition, token, bucket, key))
+    (partition, rows::data(partition, bucket, key))
 }
 
 /// Handles a fetch request.
@@ -852,13 +855,7 @@ fn join_across_watermarks(
 /// Deletes a record, if present, from disk and from its Merkle tree.
 pub(crate) fn remove(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
     let before = replica.trees.summary(row)?;
-    replica.trees.update(row, before, None);
-    let delete = |space| RowWrite { space, row: row.clone(), value: None };
-    drop(
-        replica
-            .disk
-            .write(vec![delete(Keyspace::Data), delete(Keyspace::Digests)], AckLevel::Written),
-    );
+    drop(replica.disk.write(removal_writes(replica, row, before), AckLevel::Written));
     Ok(())
 }
 
@@ -872,11 +869,9 @@ pub(crate) fn store(
     state: &CrdtState,
     ack: AckLevel,
 ) -> CommitTicket {
-    let EncodedRecord { value, summary: after, bytes } = StoredRecord::build(row, note, state);
-    let record = RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) };
-    replica.trees.update(row, before, Some(after));
-    let ticket = replica.disk.write(vec![record, after.write(row)], ack);
-    replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, after, bytes));
+    let RecordWrites { writes, summary, bytes } = record_writes(replica, row, note, before, state);
+    let ticket = replica.disk.write(writes, ack);
+    replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, summary, bytes));
     ticket
 }
 

@@ -30,21 +30,22 @@ pub mod memory;
 pub mod meta;
 pub mod record;
 pub mod rows;
+mod scan;
 pub mod summary;
 
-pub use damage::{StoreDamage, StoreEntryIter, StorePage, StoreReadError, VerifyProgress};
+pub use damage::{StoreDamage, StoreEntryIter, StoreReadError, VerifyProgress};
+pub use scan::{RowPage, RowScan, ScanDirection, StorePage};
 
 /// One of the ordered maps in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Keyspace {
-    /// Records of keys.
+    /// Records of keys, ordered by partition, bucket and key.
     Data,
     /// Hints stored for other owners.
     Hints,
     /// The node's metadata: counter reservations, starts, the view, the commit number.
     Meta,
-    /// The digest of each record's state, under the record's row key. The Merkle trees are built
-    /// from these.
+    /// The digest of each record's state, in token order. The Merkle trees are built from these.
     Digests,
     /// Corrupt records, under their row keys. A key is unverified while it has a row here.
     Quarantine,
@@ -125,20 +126,12 @@ pub trait Store: Send + Sync {
         Ok(self.get(space, row)?)
     }
 
-    /// Like [`Store::scan`], but skips corrupt ranges and reports them. Only intact rows count
-    /// against `limit`.
+    /// Returns one page of a scan. Corrupt ranges are skipped and reported, and only intact rows
+    /// count against the row limit.
     ///
     /// # Errors
     /// The store has failed.
-    fn read_page(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<StorePage, StoreError> {
-        Ok(StorePage { rows: self.scan(space, prefix, after, limit)?, damage: Vec::new() })
-    }
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError>;
 
     /// Returns all known corruption that has not been resolved.
     fn damage(&self) -> Vec<StoreDamage> {

@@ -280,7 +280,7 @@ const CONCURRENCY: u32 = 64;
 
 fn row(number: u64) -> Bytes {
     let token = Token::for_key(&BUCKET.0, &number.to_be_bytes());
-    rows::data(Partition((token.0 >> 54) as u16), token, BUCKET, &number.to_be_bytes())
+    rows::data(Partition((token.0 >> 54) as u16), BUCKET, &number.to_be_bytes())
 }
 
 const BUCKET: BucketId = BucketId([9; 16]);

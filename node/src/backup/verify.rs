@@ -260,7 +260,7 @@ impl<'a> BackupContents<'a> {
 
     fn row_of(&self, bucket: BucketId, key: &[u8]) -> Bytes {
         let token = Token::for_key(&bucket.0, key);
-        rows::data(self.view.partition(token), token, bucket, key)
+        rows::data(self.view.partition(token), bucket, key)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lists the keys of a bucket. This is a full scan whose cost is bounded per page.
+//! Lists the keys of a bucket. A listing costs one seek per partition plus its own keys.
 //!
 //! Keys are unordered in the ring, so a listing visits each partition in sequence. For each, it
 //! scans as many owners as a read would query ([`scan`] is the owner side) and merges their rows.
@@ -27,21 +27,21 @@ use super::{
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, buckets::bucket_of_row, fence, route::KeyRoute},
+    replica::{self, LocalReplica, fence, quarantine, route::KeyRoute},
     request::{RequestContext, failed},
-    storage::{Keyspace, guard::RowRange, record::StoredRecord, rows},
+    storage::{
+        Keyspace, RowScan,
+        guard::{DamagedRange, RowRange},
+        record::RecordHead,
+        rows,
+    },
 };
 
-/// Maximum number of rows scanned for one page. A small bucket in a large store needs many pages.
+/// Maximum number of rows scanned for one page. Most of them may be tombstones.
 const PAGE_ROWS_MAX: u32 = 20_000;
 
-/// Maximum bytes of records that an owner reads for one response. Only the full record shows
-/// whether a key has a value.
-const SCAN_BYTES_MAX: usize = 4 << 20;
-
-/// Rows that an owner reads per batch. Small, because each row may be as large as the per-key
-/// limit.
-const SCAN_BATCH_ROWS: usize = 16;
+/// Maximum number of reads of one page. A read is repeated if corruption was found meanwhile.
+const SCAN_ATTEMPTS_MAX: usize = 4;
 
 /// Time after which another owner is scanned in addition to one that has not responded. The failure
 /// detector takes several seconds to notice a crash.
@@ -302,7 +302,7 @@ async fn scan_owner(
     };
     let envelope = route.envelope(&replica.cluster, ctx);
     let reply = match owner == replica.cluster.id {
-        true => scan(replica, &envelope, &request),
+        true => scan(replica, &envelope, &request).await,
         false if replica.cluster.failure_detector.is_down(owner) => return None,
         false => {
             let call = replica.cluster.transport.call(
@@ -323,14 +323,14 @@ async fn scan_owner(
 }
 
 /// Handles a scan on an owner: returns a bucket's rows in a partition, starting after a given row.
-pub(crate) fn scan(replica: &LocalReplica, envelope: &Envelope, scan: &ScanRequest) -> Reply {
-    match try_scan(replica, envelope.bucket, envelope, scan) {
+pub(crate) async fn scan(replica: &LocalReplica, envelope: &Envelope, scan: &ScanRequest) -> Reply {
+    match try_scan(replica, envelope.bucket, envelope, scan).await {
         Ok(scanned) => Reply::Scanned(scanned),
         Err(failure) => failed(failure),
     }
 }
 
-fn try_scan(
+async fn try_scan(
     replica: &LocalReplica,
     bucket: BucketId,
     envelope: &Envelope,
@@ -341,71 +341,81 @@ fn try_scan(
         let detail = format!("partition {partition} does not exist");
         return Err(Failure::refused(ErrorCode::Malformed, detail));
     }
-    fence::check_remote_plan(&replica.cluster, partition, envelope.epoch)?;
-    fence::require_ownership(replica, partition, bucket)?;
+    let check_ownership = || {
+        fence::check_remote_plan(&replica.cluster, partition, envelope.epoch)?;
+        fence::require_ownership(replica, partition, bucket)
+    };
+    // The page is read without a lock, so the node's condition is sampled before the read. Repairs
+    // only improve it, and new corruption makes the scan start again.
+    for _ in 0..SCAN_ATTEMPTS_MAX {
+        check_ownership()?;
+        let corruption = replica.corruption_generation();
+        let reply = scan_page(replica, partition, bucket, scan).await?;
+        check_ownership()?;
+        if corruption == replica.corruption_generation() {
+            return Ok(reply);
+        }
+    }
+    Err(replica::verifying(&replica.cluster))
+}
+
+/// Reads the heads of one page of records.
+async fn scan_page(
+    replica: &LocalReplica,
+    partition: Partition,
+    bucket: BucketId,
+    scan: &ScanRequest,
+) -> Result<ScanReply, Failure> {
     let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
-    let now_ms = replica.clock.wall_ms();
-    let prefix = partition.0.to_be_bytes();
-    let (mut scanned_rows, mut rows_scanned, mut bytes) = (BTreeMap::new(), 0, 0);
-    let mut after = scan.after.clone();
-    let mut last = loop {
-        let start_after = (!after.is_empty()).then_some(&after[..]);
-        let page = replica.disk.scan(Keyspace::Data, &prefix, start_after, SCAN_BATCH_ROWS);
-        let page = page.map_err(|error| replica::storage_failure(&error))?;
-        let is_last = page.len() < SCAN_BATCH_ROWS;
-        for (row, value) in page {
-            after = row.clone();
-            rows_scanned += 1;
-            bytes += value.len();
-            let is_in_bucket = rows::bucket_and_key(&row).is_some_and(|(id, _)| id == bucket);
-            if !is_in_bucket {
-                continue;
-            }
-            let listed = match StoredRecord::decode(&row, &value) {
-                Ok(StoredRecord { state, .. }) => (state.has_value(now_ms), state.digest()),
-                Err(_) => (false, ScannedRow::DAMAGED),
-            };
-            scanned_rows.insert(row, listed);
-        }
-        if is_last {
-            break Bytes::new();
-        }
-        if scanned_rows.len() + SCAN_BATCH_ROWS > limit
-            || bytes >= SCAN_BYTES_MAX
-            || rows_scanned >= PAGE_ROWS_MAX
-        {
-            break after;
-        }
+    let prefix = rows::data(partition, bucket, b"");
+    let mut covered = RowRange::for_partition(partition);
+    covered.after = covered.after.max(scan.after.clone());
+    let quarantined = replica.quarantine.keys_of(partition, &scan.after, usize::MAX);
+    let damaged_ranges = replica.quarantine.overlapping(&covered);
+    let mut recovery_status = match replica.unverified.covers_partition(partition) {
+        true => RecoveryStatus::Recovering,
+        false => replica::recovery_status_since_start(replica, partition, bucket),
     };
-    // A corrupt key is marked as such, which makes the coordinator read it from the replicas.
-    let mut rest = RowRange::for_partition(partition);
-    rest.after = rest.after.max(scan.after.clone());
+
+    let heads = RowScan::new(Keyspace::Data, &prefix, Some(covered.after.clone()));
+    let page = replica.disk.read_page(RowScan { rows_max: limit, heads_only: true, ..heads });
+    let page = page.await.map_err(|error| replica::storage_failure(&error))?;
+    let mut last = page.next.unwrap_or_default();
     if !last.is_empty() {
-        rest.last = last.clone();
+        covered.last = last.clone();
     }
-    let quarantined = replica.quarantine.keys_of(partition, &scan.after, usize::MAX).into_iter();
-    let quarantined = quarantined.filter(|row| bucket_of_row(row) == bucket && rest.contains(row));
-    scanned_rows.extend(quarantined.map(|row| (row, (false, ScannedRow::DAMAGED))));
-    let skips_damage = mutation::is_on(Mutation::ListingSkipsDamage);
-    let scanned_rows =
-        scanned_rows.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
-    let mut scanned_rows: Vec<ScannedRow> =
-        scanned_rows.filter(|entry| !skips_damage || entry.digest != ScannedRow::DAMAGED).collect();
-    if scanned_rows.len() > limit {
-        scanned_rows.truncate(limit);
-        last = scanned_rows[limit - 1].row.clone();
-    }
-    let has_range = replica.quarantine.has_range(&rest, replica.buckets.copies(bucket));
-    let recovery_status = match () {
-        () if has_range && !skips_damage => RecoveryStatus::Corrupt,
-        () if replica.unverified.covers_partition(partition) => RecoveryStatus::Recovering,
-        () => crate::replica::recovery_status_since_start(replica, partition, envelope.bucket),
+
+    // A key whose head is corrupt or inconclusive makes the coordinator read it from the replicas.
+    let (now_ms, unknown) = (replica.clock.wall_ms(), (false, ScannedRow::DAMAGED));
+    let describe = |(row, value): (Bytes, Bytes)| {
+        let head = RecordHead::read(&row, &value).ok();
+        let known = head.and_then(|head| Some((head.has_value(now_ms)?, head.digest)));
+        (row, known.unwrap_or(unknown))
     };
+    let mut found: BTreeMap<Bytes, _> = page.rows.into_iter().map(describe).collect();
+    let quarantined =
+        quarantined.into_iter().filter(|row| row.starts_with(&prefix) && covered.contains(row));
+    found.extend(quarantined.map(|row| (row, unknown)));
+    let copies = replica.buckets.copies(bucket);
+    let hides_keys = |range: &DamagedRange| {
+        quarantine::affects(range, copies) && range.rows.intersection(&covered).is_some()
+    };
+    if mutation::is_on(Mutation::ListingSkipsDamage) {
+        found.retain(|_, description| *description != unknown);
+    } else if damaged_ranges.iter().any(hides_keys) {
+        recovery_status = RecoveryStatus::Corrupt;
+    }
+    let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
+    let mut found: Vec<ScannedRow> = found.collect();
+    if found.len() > limit {
+        found.truncate(limit);
+        last = found[limit - 1].row.clone();
+    }
     Ok(ScanReply {
         last,
-        examined: rows_scanned,
+        examined: u32::try_from(found.len()).expect("the limit fits in u32"),
         recovery_status,
         damaged_copies: 0,
-        rows: ScanReply::encode_rows(&scanned_rows),
+        rows: ScanReply::encode_rows(&found),
     })
 }

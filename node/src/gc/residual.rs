@@ -35,7 +35,7 @@ fn bucket_residuals(
     let (trees, now_ms) = (&replica.trees, replica.clock.wall_ms());
     let (mut expired, mut rows_left) = (0, ROWS_MAX);
     let has_expired = |(row, digest_value): &&(Bytes, Bytes)| {
-        bucket_of_row(row) == bucket
+        bucket_of_row(&rows::data_of_digest(row)) == bucket
             && row_kind(RecordSummary::read(digest_value).lifetime, now_ms) == RowKind::Expired
     };
     for partition in replica.cluster.view().partitions().all() {

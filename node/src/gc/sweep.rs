@@ -124,7 +124,8 @@ impl GcSweeper<'_> {
                 majority_time_ms(&collector.cluster),
                 expiry_cutoff_ms(&collector.cluster, partition),
             );
-            for (row, digest_value) in page {
+            for (digest_row, digest_value) in page {
+                let row = rows::data_of_digest(&digest_row);
                 match RecordSummary::read(&digest_value).lifetime {
                     Lifetime::Tombstone if collects => {
                         if !collect(&collector.replica, &row, past_ms, &mut required)? {

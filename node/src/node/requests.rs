@@ -240,10 +240,12 @@ impl Node {
                 })
             }
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
-            Request::Scan(args) if !args.through.is_empty() => {
-                HandlerReply::Ready(crate::repair::ranges::handle_scan(&self.replica, &args))
-            }
-            Request::Scan(args) => HandlerReply::Ready(scan(&self.replica, &envelope, &args)),
+            Request::Scan(args) => HandlerReply::Deferred(Box::pin(async move {
+                match args.through.is_empty() {
+                    true => scan(&self.replica, &envelope, &args).await,
+                    false => repair::ranges::handle_scan(&self.replica, &args).await,
+                }
+            })),
             // Diagnostics.
             Request::Explain(args) => {
                 let key = args.key.clone();

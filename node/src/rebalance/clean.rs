@@ -18,8 +18,11 @@ use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     rebalance::Rebalance,
-    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, fence, strong::is_strong},
-    storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary},
+    replica::{
+        LocalCopy, LocalReplica, buckets::bucket_of_row, fence, record_writes::removal_writes,
+        strong::is_strong,
+    },
+    storage::{Keyspace, StoreError, rows, summary::RecordSummary},
     testing::faulty_store::MoveStep,
 };
 
@@ -146,22 +149,23 @@ async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, Stor
     }
 }
 
-/// Returns the next page of a partition's row keys with their digests.
+/// Returns the next page of a partition's row keys with their digests, in token order.
 fn scan_digests(
     replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
 ) -> Result<Vec<(Bytes, [u8; 16])>, StoreError> {
-    let after = (!after.is_empty()).then_some(&after[..]);
+    let after = (!after.is_empty()).then(|| rows::digest(after));
     let prefix = partition.0.to_be_bytes();
-    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after, PAGE_ROWS)?;
+    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after.as_deref(), PAGE_ROWS)?;
     let mut bytes = 0;
     let fits = |(row, _): &(Bytes, Bytes)| {
         bytes += row.len();
         bytes <= PAGE_BYTES
     };
-    let digest =
-        |(row, digest_value): (Bytes, Bytes)| (row, RecordSummary::read(&digest_value).digest.0);
+    let digest = |(row, digest_value): (Bytes, Bytes)| {
+        (rows::data_of_digest(&row), RecordSummary::read(&digest_value).digest.0)
+    };
     Ok(page.into_iter().take_while(fits).map(digest).collect())
 }
 
@@ -308,9 +312,7 @@ fn delete_orphan(
     {
         return Ok(()); // The row has changed or is no longer orphaned.
     }
-    let delete = |space| RowWrite { space, row: row.clone(), value: None };
-    let writes = vec![delete(Keyspace::Data), delete(Keyspace::Digests)];
-    drop(replica.disk.write(writes, AckLevel::Written));
+    drop(replica.disk.write(removal_writes(replica, row, summary), AckLevel::Written));
     if let Some(orphans) = replica.orphans().counts.get_mut(&partition) {
         // The count is cleared only after the full pass.
         *orphans = orphans.saturating_sub(1).max(1);

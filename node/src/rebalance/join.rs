@@ -12,10 +12,11 @@ use crate::{
         self, LocalReplica,
         buckets::bucket_of_row,
         fence,
+        record_writes::record_writes,
         strong::{StrongState, moves, owner},
         watermarks::KeyWatermark,
     },
-    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord, rows},
+    storage::{commit::CommitTicket, record::StoredRecord, rows},
 };
 
 /// The reason that rows were not joined.
@@ -88,17 +89,9 @@ pub(super) fn join(
                 (note, Some(before), local)
             }
         };
-        let sealed = StoredRecord::build(row, note.as_ref(), &state);
-        let after = sealed.summary;
         // A slice would keep the entire page alive in the engine's memory.
         let row = &Bytes::copy_from_slice(row);
-        replica.trees.update(row, before, Some(after));
-        writes.push(RowWrite {
-            space: Keyspace::Data,
-            row: row.clone(),
-            value: Some(sealed.value),
-        });
-        writes.push(after.write(row));
+        writes.extend(record_writes(replica, row, note.as_ref(), before, &state).writes);
     }
     // Write even if incomplete: the trees were already updated.
     let written = replica.disk.write(writes, AckLevel::Written);
@@ -112,5 +105,5 @@ fn belongs_to_job(cluster: &Cluster, job: &CopyJob, row: &Bytes) -> bool {
     !key.is_empty()
         && key.len() <= KEY_BYTES_MAX
         && cluster.view().partition(token) == job.partition
-        && rows::data(job.partition, token, bucket, &key) == *row
+        && rows::data(job.partition, bucket, &key) == *row
 }

@@ -228,10 +228,7 @@ fn build_page(
     if !rebalance.replica.buckets.any_with_copies(from..u8::MAX) {
         return Ok(page); // In most clusters, no bucket uses a newly added slot.
     }
-    let mut after = match request.after.is_empty() {
-        true => rows::data_begin(partition, first.min(last)),
-        false => request.after.clone(),
-    };
+    let mut after = request.after.clone();
     if first > last {
         let unverified =
             rebalance.replica.quarantine.keys_of(partition, &request.after, DUMP_ROWS_MAX + 1);
@@ -244,31 +241,19 @@ fn build_page(
     let prefix = partition.0.to_be_bytes();
     while !page.full {
         let step = page.batch_rows();
-        let records =
-            rebalance.replica.disk.scan_queued(Keyspace::Data, &prefix, Some(&after), step)?;
-        let digests =
-            rebalance.replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&after), step)?;
-        let last_of = |rows: &[(Bytes, Bytes)]| rows.last().map(|(row, _)| row.clone());
+        let from = (!after.is_empty()).then_some(&after[..]);
+        let records = rebalance.replica.disk.scan_queued(Keyspace::Data, &prefix, from, step)?;
         // More rows may follow the last row of a full scan.
-        let ends = [&records, &digests].into_iter().filter(|rows| rows.len() == step);
-        let batch_end = ends.filter_map(|rows| last_of(rows)).min();
+        let batch_end = records.get(step - 1).map(|(row, _)| row.clone());
         let in_batch = |row: &Bytes| batch_end.as_ref().is_none_or(|batch_end| row <= batch_end);
-        // A digest without a record means that the record was lost.
-        for (row, _) in digests.iter().filter(|(row, _)| in_batch(row)) {
-            if records.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
-                replica::quarantine_record(&rebalance.replica, row, Bytes::new())?;
-            }
-        }
         let unverified = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
         let mut all: BTreeMap<Bytes, Option<Bytes>> =
             unverified.into_iter().filter(in_batch).map(|row| (row, None)).collect();
         let records = records.into_iter().filter(|(row, _)| in_batch(row));
         all.extend(records.map(|(row, value)| (row, Some(value))));
         for (row, value) in all {
-            if rows::token_of_data(&row).is_none_or(|token| token.0 > last) {
-                return Ok(page);
-            }
-            if should_send(&row) {
+            let token = rows::token_of_data(&row);
+            if token.is_some_and(|token| (first..=last).contains(&token.0)) && should_send(&row) {
                 page.add(&rebalance.replica, row, value)?;
             }
         }

@@ -514,7 +514,7 @@ impl<'a> MerkleExchange<'a> {
         if !fits || self.repair.cluster.view().partition(token) != partition {
             return Err(invalid_response());
         }
-        Ok(rows::data(partition, token, bucket, key))
+        Ok(rows::data(partition, bucket, key))
     }
 
     pub(super) async fn call(&self, request: Request) -> Result<Reply, ExchangeError> {

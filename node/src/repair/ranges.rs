@@ -43,10 +43,10 @@ use crate::{
     },
     request::failed,
     storage::{
-        Keyspace, StoreError,
+        Keyspace, RowScan, StoreError,
         guard::{DamagedRange, RangeLoss, RowRange},
+        record::RecordHead,
         rows,
-        summary::RecordSummary,
     },
 };
 
@@ -112,28 +112,42 @@ async fn verify_range(
 ) -> Result<(), StoreError> {
     replica.disk.clear_causal_cache();
     let (prefix, promise) = (partition.0.to_be_bytes(), owner::promise_bound(replica, partition));
-    let mut rest = range.rows.clone();
-    while rest.after < rest.last {
-        let (mut names, mut end) = (BTreeSet::new(), rest.last.clone());
-        for space in [Keyspace::Data, Keyspace::Digests] {
-            let page =
-                replica.disk.scan_queued(space, &prefix, Some(&rest.after), VERIFY_BATCH_ROWS)?;
-            if let Some((last, _)) = page.get(VERIFY_BATCH_ROWS - 1) {
-                end = end.min(last.clone());
+    // Digests are in token order, so those of the range may be anywhere in the partition.
+    for (space, mut after) in
+        [(Keyspace::Data, Some(range.rows.after.clone())), (Keyspace::Digests, None)]
+    {
+        loop {
+            let scan = RowScan { heads_only: true, ..RowScan::new(space, &prefix, after) };
+            let page = replica.disk.read_page(scan).await?;
+            let data_row = |(row, _): (Bytes, Bytes)| match space {
+                Keyspace::Digests => rows::data_of_digest(&row),
+                _ => row,
+            };
+            let names: Vec<Bytes> = page
+                .rows
+                .into_iter()
+                .map(data_row)
+                .filter(|row| range.rows.contains(row))
+                .collect();
+            for batch in names.chunks(VERIFY_BATCH_ROWS) {
+                replica.disk.prefetch(batch.iter().cloned()).await;
+                for row in batch {
+                    let exists = replica::read(replica, row)?.is_some();
+                    if exists
+                        && range.loss == RangeLoss::Records
+                        && is_strong(replica, bucket_of_row(row))
+                    {
+                        owner::raise_promise(replica, row, promise)?;
+                    }
+                }
+                if replica.disk.is_full() {
+                    replica.disk.synced().done().await?;
+                }
             }
-            names.extend(page.into_iter().map(|(row, _)| row));
-        }
-        for row in names.iter().filter(|row| **row <= end) {
-            let exists = replica::read(replica, row)?.is_some();
-            if exists && range.loss == RangeLoss::Records && is_strong(replica, bucket_of_row(row))
-            {
-                owner::raise_promise(replica, row, promise)?;
+            after = page.next.filter(|next| space == Keyspace::Digests || *next < range.rows.last);
+            if after.is_none() {
+                break;
             }
-        }
-        rest.after = end;
-        match replica.disk.is_full() {
-            true => replica.disk.synced().done().await?,
-            false => tokio::task::yield_now().await,
         }
     }
     replica.disk.synced().done().await?;
@@ -279,7 +293,7 @@ impl RangeRepairPass<'_> {
         let Some(responses) = responses.into_iter().collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let Reply::Scanned(local) = handle_scan(replica, &request) else { return Ok(None) };
+        let Reply::Scanned(local) = handle_scan(replica, &request).await else { return Ok(None) };
 
         let ends =
             responses.iter().chain([&local]).map(|page| &page.last).filter(|end| !end.is_empty());
@@ -406,36 +420,49 @@ async fn scan_peer(
 /// Handles a [`ScanRequest`] for a range: returns the keys of all buckets with their digests. The
 /// page ends at the next boundary of a quarantined range, so that [`ScanReply::damaged_copies`]
 /// holds for all of it.
-pub(crate) fn handle_scan(replica: &LocalReplica, request: &ScanRequest) -> Reply {
-    try_scan(replica, request).map_or_else(failed, Reply::Scanned)
+pub(crate) async fn handle_scan(replica: &LocalReplica, request: &ScanRequest) -> Reply {
+    try_scan(replica, request).await.map_or_else(failed, Reply::Scanned)
 }
 
-fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, Failure> {
+async fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, Failure> {
     let (partition, limit) =
         (Partition(request.partition), SCAN_ROWS_MAX.min(request.limit.into()));
     let mut page = RowRange { after: request.after.clone(), last: request.through.clone() };
+    // Sample these before the read, during which a repair may complete.
+    let mut ranges = replica.quarantine.overlapping(&page);
+    let is_unverified = replica.unverified.covers_partition(partition);
     let mut digests = BTreeMap::new();
     if limit > 0 {
-        let view = replica.cluster.view();
-        if !view.partitions().contains(partition)
-            || !view.owners(partition).contains(replica.cluster.id)
-        {
+        let (view, corruption) = (replica.cluster.view(), replica.corruption_generation());
+        let damaged = replica.quarantine.keys_of(partition, &page.after, limit);
+        let scan =
+            RowScan::new(Keyspace::Data, &partition.0.to_be_bytes(), Some(page.after.clone()));
+        let stored = replica.disk.read_page(RowScan { rows_max: limit, heads_only: true, ..scan });
+        let stored = stored.await.map_err(|error| replica::storage_failure(&error))?;
+        let is_owner = view.partitions().contains(partition)
+            && view.owners(partition).contains(replica.cluster.id)
+            && view.last_changed(partition) == replica.cluster.view().last_changed(partition);
+        if !is_owner {
             let detail = format!("{} does not own partition {partition}", replica.cluster.id);
             return Err(Failure::refused(ErrorCode::StaleView, detail));
         }
-        let prefix = partition.0.to_be_bytes();
-        let stored = replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&page.after), limit);
-        let stored = stored.map_err(|error| replica::storage_failure(&error))?;
-        digests.extend(
-            stored.into_iter().map(|(row, value)| (row, RecordSummary::read(&value).digest)),
-        );
-        let damaged = replica.quarantine.keys_of(partition, &page.after, limit);
+        if corruption != replica.corruption_generation() {
+            return Err(replica::verifying(&replica.cluster));
+        }
+        if let Some(next) = stored.next {
+            page.last = page.last.min(next);
+        }
+        digests.extend(stored.rows.into_iter().map(|(row, value)| {
+            let digest =
+                RecordHead::read(&row, &value).map_or(ScannedRow::DAMAGED, |head| head.digest);
+            (row, digest)
+        }));
         digests.extend(damaged.into_iter().map(|row| (row, ScannedRow::DAMAGED)));
         if let Some(last) = digests.keys().nth(limit - 1) {
             page.last = page.last.min(last.clone());
         }
     }
-    let ranges = replica.quarantine.overlapping(&page);
+    ranges.retain(|range| range.rows.intersection(&page).is_some());
     if ranges.iter().any(|range| range.loss.is_local()) {
         return Err(replica::verifying(&replica.cluster));
     }
@@ -452,7 +479,7 @@ fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, 
         damaged_copies: covering.filter_map(|range| range.loss.copies()).max().unwrap_or(0),
         last: if page.last == request.through { Bytes::new() } else { page.last },
         examined: 0,
-        recovery_status: if replica.unverified.covers_partition(partition) {
+        recovery_status: if is_unverified {
             RecoveryStatus::Recovering
         } else {
             RecoveryStatus::Verified

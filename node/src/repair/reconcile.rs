@@ -20,6 +20,7 @@ use super::exchange::{ExchangeError, MerkleExchange, TreeDiff};
 use crate::{
     replica::{
         self,
+        record_writes::index_writes,
         strong::{StrongState, owner},
         trees::TreeName,
         watermarks::KeyWatermark,
@@ -260,10 +261,9 @@ impl MerkleExchange<'_> {
             && let Some(correct_summary) = correct_summary
         {
             tracing::warn!("the stored digest of a record was wrong; rewriting it");
-            trees.update(row, stored_summary, Some(correct_summary));
-            drop(
-                self.repair.replica.disk.write(vec![correct_summary.write(row)], AckLevel::Durable),
-            );
+            let replica = &self.repair.replica;
+            let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
+            drop(replica.disk.write(writes, AckLevel::Durable));
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica},
+    replica::{self, LocalCopy, LocalReplica, record_writes::index_writes},
     storage::{Keyspace, Store as _, StoreError, meta, record::StoredRecord, rows},
 };
 
@@ -100,7 +100,8 @@ impl ScrubPosition {
     fn decode(mut checkpoint: Bytes) -> Option<ScrubPosition> {
         let space = match checkpoint.try_get_u8().ok()? {
             0 => Keyspace::Data,
-            1 => Keyspace::Hints,
+            1 => Keyspace::Digests,
+            2 => Keyspace::Hints,
             _ => return None,
         };
         let (rows, total) = (checkpoint.try_get_u64().ok()?, checkpoint.try_get_u64().ok()?);
@@ -109,7 +110,11 @@ impl ScrubPosition {
 
     fn save(&self, replica: &LocalReplica) {
         let mut checkpoint = BytesMut::with_capacity(17 + self.after.len());
-        checkpoint.put_u8(u8::from(self.space == Keyspace::Hints));
+        checkpoint.put_u8(match self.space {
+            Keyspace::Data => 0,
+            Keyspace::Digests => 1,
+            _ => 2,
+        });
         checkpoint.put_u64(self.rows);
         checkpoint.put_u64(self.total);
         checkpoint.put_slice(&self.after);
@@ -159,11 +164,8 @@ fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
 fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, StoreError> {
     let read = match position.space {
         Keyspace::Hints => read_hints(replica, &position.after)?,
-        Keyspace::Data
-        | Keyspace::Meta
-        | Keyspace::Digests
-        | Keyspace::Quarantine
-        | Keyspace::Mirror => read_records(replica, &position.after)?,
+        Keyspace::Digests => read_digests(replica, &position.after)?,
+        _ => read_records(replica, &position.after)?,
     };
     position.rows += read.rows;
     // Indexes, redundant copies and shadowed rows are reached only by checking the files.
@@ -179,8 +181,9 @@ fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, St
             Ok(false)
         }
         (None, Keyspace::Hints) => Ok(true),
-        (None, _) => {
-            (position.space, position.after) = (Keyspace::Hints, Bytes::new());
+        (None, space) => {
+            let next = if space == Keyspace::Data { Keyspace::Digests } else { Keyspace::Hints };
+            (position.space, position.after) = (next, Bytes::new());
             Ok(false)
         }
     }
@@ -194,30 +197,31 @@ struct ScrubBatch {
     last: Option<Bytes>,
 }
 
-/// Scrubs a batch of records and digests. Each record must be intact and match its digest, and each
-/// digest must have a record.
+/// Scrubs a batch of records. Each must be intact and match its digest.
 fn read_records(replica: &LocalReplica, after: &Bytes) -> Result<ScrubBatch, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
     let records = replica.disk.scan(Keyspace::Data, b"", after, SCAN_BATCH_ROWS)?;
-    let digests = replica.disk.scan(Keyspace::Digests, b"", after, SCAN_BATCH_ROWS)?;
-    let full = [&records, &digests].into_iter().filter(|page| page.len() == SCAN_BATCH_ROWS);
-    let last = full.filter_map(|page| page.last()).map(|(row, _)| row.clone()).min();
-    let in_batch = |row: &Bytes| last.as_ref().is_none_or(|last| row <= last);
-    let mut rows = 0;
-    for (row, value) in records.iter().filter(|(row, _)| in_batch(row)) {
-        rows += 1;
+    for (row, value) in &records {
         match LocalCopy::decode(row, Some(value.clone())).record() {
             // Read again: a queued write may have replaced the record.
             None => drop(replica::read(replica, row)?),
             Some(record) => check_digest(replica, row, value, &record)?,
         }
     }
-    for (row, _) in digests.iter().filter(|(row, _)| in_batch(row)) {
-        if records.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
-            replica::read(replica, row)?; // Quarantines the key if its record is really missing.
-        }
+    let last = records.get(SCAN_BATCH_ROWS - 1).map(|(row, _)| row.clone());
+    Ok(ScrubBatch { rows: records.len() as u64, bytes: bytes_of(&records), last })
+}
+
+/// Scrubs a batch of digests. Each must have a record.
+fn read_digests(replica: &LocalReplica, after: &Bytes) -> Result<ScrubBatch, StoreError> {
+    let after = (!after.is_empty()).then_some(&after[..]);
+    let digests = replica.disk.scan(Keyspace::Digests, b"", after, SCAN_BATCH_ROWS)?;
+    for (digest_row, _) in &digests {
+        // Quarantines the key if its record is missing.
+        replica::read(replica, &rows::data_of_digest(digest_row))?;
     }
-    Ok(ScrubBatch { rows, bytes: bytes_of(&records), last })
+    let last = digests.get(SCAN_BATCH_ROWS - 1).map(|(row, _)| row.clone());
+    Ok(ScrubBatch { rows: 0, bytes: bytes_of(&digests), last })
 }
 
 fn bytes_of(page: &[(Bytes, Bytes)]) -> u64 {
@@ -241,8 +245,8 @@ fn check_digest(
     if stored_summary != Some(correct_summary) && is_current()? {
         replica.count_corrupt();
         tracing::warn!(row = %row.escape_ascii(), "the stored digest of a record was wrong; rewriting it");
-        trees.update(row, stored_summary, Some(correct_summary));
-        drop(replica.disk.write(vec![correct_summary.write(row)], AckLevel::Written));
+        let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
+        drop(replica.disk.write(writes, AckLevel::Written));
     }
     Ok(())
 }

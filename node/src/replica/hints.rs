@@ -34,7 +34,7 @@ use crate::{
     storage::{
         Keyspace, RowWrite, StoreError,
         commit::{CommitQueue, CommitTicket},
-        record::{LocalNote, StoredRecord},
+        record::{EncodedRecord, LocalNote, StoredRecord},
         rows,
     },
 };
@@ -130,14 +130,14 @@ impl Hints {
         let row = rows::hint(target, data_row);
         let earlier = self.disk.get(Keyspace::Hints, &row)?;
         let before = earlier.as_ref().map(|value| value.len() as u64);
-        let state = state.encode();
-        let value = StoredRecord::encode(&row, note, &state);
+        let EncodedRecord { value, bytes: state_bytes, .. } =
+            StoredRecord::build(&row, note, state, || false);
         {
             let mut all = self.usage.lock();
             let usage = all.entry(target).or_default();
             let bytes = usage.bytes.saturating_sub(before.unwrap_or(0)) + value.len() as u64;
             // Also reject a hint that is too large to be sent.
-            if bytes > self.limits.bytes_per_owner_max || state.len() > STATE_TAIL_BYTES_MAX {
+            if bytes > self.limits.bytes_per_owner_max || state_bytes > STATE_TAIL_BYTES_MAX {
                 self.refused.fetch_add(1, Ordering::Relaxed);
                 return Ok(None);
             }

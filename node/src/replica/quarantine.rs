@@ -252,7 +252,8 @@ impl Quarantine {
     }
 }
 
-fn affects(range: &DamagedRange, copies: u8) -> bool {
+/// Returns true if a range may hide keys of buckets with this replication factor.
+pub(crate) fn affects(range: &DamagedRange, copies: u8) -> bool {
     range.loss.copies().is_some_and(|max_copies| copies <= max_copies)
         && !mutation::is_on(Mutation::DamagedRangeIsAbsent)
 }
@@ -311,8 +312,8 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
         }
         (LocalCopy::Missing, Some(_)) if trusts_record => super::remove(replica, row)?,
         (LocalCopy::Present(record), _) => {
-            let writes = vec![record.summary().write(row)];
-            replica.trees.update(row, digest, Some(record.summary()));
+            let writes =
+                super::record_writes::index_writes(replica, row, digest, Some(record.summary()));
             if trusts_digest && !trusts_record {
                 replica.count_corrupt();
                 replica.quarantine.add(row, Bytes::new(), writes)?;
@@ -330,14 +331,13 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
 mod tests {
     use std::time::Duration;
 
-    use atoll_ring::Token;
     use atoll_wire::BucketId;
 
     use super::*;
     use crate::storage::{Store as _, memory::MemoryStore};
 
     fn row(number: u8) -> Bytes {
-        rows::data(Partition(u16::from(number % 2)), Token(0), BucketId([0; 16]), &[number])
+        rows::data(Partition(u16::from(number % 2)), BucketId([0; 16]), &[number])
     }
 
     fn open(store: &Arc<MemoryStore>) -> Quarantine {

@@ -53,7 +53,7 @@ impl KeyRoute {
         let kind = entry.definition.kind;
         let token = Token::for_key(&bucket.0, &key);
         let partition = view.partition(token);
-        let row = rows::data(partition, token, bucket, &key);
+        let row = rows::data(partition, bucket, &key);
         Ok(KeyRoute { view, partition, bucket, kind, key, row, entry })
     }
 

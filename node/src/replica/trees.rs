@@ -23,7 +23,7 @@ use atoll_antientropy::{
     ClusterSecret,
     merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, partition_hash},
 };
-use atoll_ring::{NodeId, Partition, PartitionOwners, Partitions, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Partitions, Token, View};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -74,7 +74,7 @@ struct TreesState {
     owned: Vec<Option<PartitionTrees>>,
     /// Trees that need to be rebuilt.
     to_rebuild: BTreeSet<TreeName>,
-    /// The tree being rebuilt, and the last row added to it, if any.
+    /// The tree being rebuilt, and the last digest row added to it, if any.
     rebuilding: Option<(TreeName, CountedTree, Option<Bytes>)>,
 }
 
@@ -220,7 +220,7 @@ impl MerkleTrees {
     fn fill(&self, owned: &mut PartitionTrees, rows: Vec<(Bytes, Bytes)>) {
         let mut by_tree: BTreeMap<u8, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (row, value) in rows {
-            if let Some(n) = owned.tree(self.buckets.copies(bucket_of_row(&row))) {
+            if let Some(n) = owned.tree(self.buckets.copies(bucket_of_digest(&row))) {
                 by_tree.entry(n).or_default().push((row, value));
             }
         }
@@ -236,14 +236,11 @@ impl MerkleTrees {
     pub(crate) fn update(
         &self,
         row: &Bytes,
+        token: Token,
         before: Option<RecordSummary>,
         after: Option<RecordSummary>,
     ) {
-        let (Some(partition), Some(token)) =
-            (rows::partition_of_data(row), rows::token_of_data(row))
-        else {
-            return;
-        };
+        let Some(partition) = rows::partition_of_data(row) else { return };
         let fingerprint = |summary: Option<RecordSummary>| {
             summary.map(|summary| self.key.fingerprint(row, &summary.digest))
         };
@@ -264,7 +261,7 @@ impl MerkleTrees {
         let crowded = counted.tree.needs_resize();
         if let Some((rebuilding_name, new_tree, Some(last))) = rebuilding
             && *rebuilding_name == name
-            && row <= last
+            && rows::digest(row) <= *last
         {
             apply(new_tree);
         }
@@ -372,7 +369,7 @@ impl MerkleTrees {
         Ok(children)
     }
 
-    /// Returns the keys in a cell in row order, including those queued for disk.
+    /// Returns the keys in a cell in token order, including those queued for disk.
     pub(crate) fn entries(
         &self,
         name: TreeName,
@@ -381,7 +378,7 @@ impl MerkleTrees {
         let partition = name.partition;
         let start = self.partitions.start(partition);
         let tokens = cell_id.tokens(self.bits, start.0);
-        let mut after = rows::data_begin(partition, *tokens.start());
+        let mut after = rows::digests_begin(partition, *tokens.start());
         let mut entries = Vec::new();
         let mut sum = 0u64;
         'pages: loop {
@@ -392,11 +389,14 @@ impl MerkleTrees {
                 LEAF_PAGE_ROWS,
             )?;
             let full = page.len() == LEAF_PAGE_ROWS;
-            for (row, value) in page {
-                if !rows::token_of_data(&row).is_some_and(|token| tokens.contains(&token.0)) {
+            for (digest_row, value) in page {
+                if !rows::token_of_digest(&digest_row)
+                    .is_some_and(|token| tokens.contains(&token.0))
+                {
                     break 'pages;
                 }
-                after = row.clone();
+                let row = rows::data_of_digest(&digest_row);
+                after = digest_row;
                 if self.for_bucket(partition, bucket_of_row(&row)) != Some(name) {
                     continue;
                 }
@@ -424,7 +424,10 @@ impl MerkleTrees {
 
     /// Returns the stored summary of a record.
     pub(crate) fn summary(&self, row: &Bytes) -> Result<Option<RecordSummary>, StoreError> {
-        Ok(self.disk.get(Keyspace::Digests, row)?.map(|value| RecordSummary::read(&value)))
+        Ok(self
+            .disk
+            .get(Keyspace::Digests, &rows::digest(row))?
+            .map(|value| RecordSummary::read(&value)))
     }
 
     async fn grow(&self) -> Result<(), StoreError> {
@@ -460,7 +463,9 @@ impl MerkleTrees {
         };
         let mut page = self.page(name.partition, after.as_deref())?;
         let last = page.last().map(|(row, _)| row.clone());
-        page.retain(|(row, _)| self.for_bucket(name.partition, bucket_of_row(row)) == Some(name));
+        page.retain(|(row, _)| {
+            self.for_bucket(name.partition, bucket_of_digest(row)) == Some(name)
+        });
         let mut state = self.state.lock();
         let TreesState { owned, to_rebuild, rebuilding } = &mut *state;
         let Some((_, mut counted, _)) = rebuilding.take() else { return Ok(false) };
@@ -530,9 +535,9 @@ impl MerkleTrees {
     }
 
     fn add_rows(&self, counted: &mut CountedTree, page: &[(Bytes, Bytes)]) {
-        for (row, value) in page {
-            let summary = RecordSummary::read(value);
-            let Some(token) = rows::token_of_data(row) else { continue };
+        for (digest_row, value) in page {
+            let (summary, row) = (RecordSummary::read(value), &rows::data_of_digest(digest_row));
+            let Some(token) = rows::token_of_digest(digest_row) else { continue };
             counted.tree.update(token.0, None, Some(self.key.fingerprint(row, &summary.digest)));
             counted.stats.count(row, summary.lifetime, 1);
         }
@@ -544,6 +549,10 @@ impl MerkleTrees {
             stats: TreeStats::default(),
         }
     }
+}
+
+fn bucket_of_digest(digest_row: &[u8]) -> BucketId {
+    bucket_of_row(&rows::data_of_digest(digest_row))
 }
 
 /// Returns, for each peer, the trees that both nodes keep, in order.

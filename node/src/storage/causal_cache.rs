@@ -112,10 +112,10 @@ impl CausalSummary {
         let (digest, rest) = encoded.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
-        let (note, part) = rest.split_at_checked(LocalNote::bytes(*flags)?)?;
+        let (note, part) = LocalNote::take(*flags, rest)?;
         let part = CausalPart::decode(&encoded.slice_ref(part)).ok()?;
         Some(CausalSummary {
-            note: LocalNote::decode(note).ok()?,
+            note,
             summary: RecordSummary { digest: Digest(*digest), lifetime: part.lifetime() },
             part,
             bytes: u32::from_le_bytes(*bytes) as usize,

@@ -45,6 +45,7 @@ use crate::{
     threads::Scope,
 };
 
+mod pages;
 mod pause;
 mod queued;
 

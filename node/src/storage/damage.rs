@@ -70,14 +70,5 @@ impl From<StoreReadError> for StoreError {
     }
 }
 
-/// The result of [`Store::read_page`](super::Store::read_page).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StorePage {
-    /// Intact rows in order. Fewer than the limit means that the scan is complete.
-    pub rows: Vec<(Bytes, Bytes)>,
-    /// The corruption that overlaps the key range of this page.
-    pub damage: Vec<StoreDamage>,
-}
-
 /// An iterator over row keys and values in order. It continues after a [`StoreReadError::Damaged`].
 pub type StoreEntryIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreReadError>> + 'a>;

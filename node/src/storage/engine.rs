@@ -19,8 +19,8 @@ use atoll_ring::NodeId;
 use bytes::Bytes;
 
 use super::{
-    DiskCapacity, Keyspace, RowIter, RowWrite, Store, StoreDamage, StoreEntryIter, StoreError,
-    StorePage, StoreReadError, StoreSnapshot, VerifyProgress,
+    DiskCapacity, Keyspace, RowIter, RowScan, RowWrite, Store, StoreDamage, StoreEntryIter,
+    StoreError, StorePage, StoreReadError, StoreSnapshot, VerifyProgress,
 };
 use crate::mutation::{self, Mutation};
 
@@ -117,23 +117,11 @@ impl Store for EngineStore {
         self.engine.get(&engine_key(space, row)).map_err(to_read_error)
     }
 
-    fn read_page(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<StorePage, StoreError> {
-        let (mut page, mut entries) = (StorePage::default(), self.entries(space, prefix, after));
-        while page.rows.len() < limit {
-            match entries.next() {
-                Some(Ok(row)) => page.rows.push(row),
-                Some(Err(StoreReadError::Damaged(damage))) => page.damage.push(damage),
-                Some(Err(StoreReadError::Failed(error))) => return Err(error),
-                None => break,
-            }
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
+        if scan.direction == super::ScanDirection::Reverse {
+            return Err(StoreError("the engine cannot scan in reverse".into()));
         }
-        Ok(page)
+        scan.fill_page(self.entries(scan.space, &scan.prefix, scan.after.as_deref()))
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

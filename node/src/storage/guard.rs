@@ -22,7 +22,7 @@
 //! The `damage/` rows are synced before the store discards its report, so a crash loses none.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -34,8 +34,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
-    DiskCapacity, Keyspace, RowWrite, Store, StoreError, StoreReadError, StoreSnapshot,
-    VerifyProgress, meta, rows,
+    DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreError, StorePage, StoreReadError,
+    StoreSnapshot, VerifyProgress, meta, rows,
 };
 
 mod mirror;
@@ -137,8 +137,8 @@ impl GuardedStore {
         self.is_active.store(true, Ordering::SeqCst);
         for _ in 0..ATTEMPTS_MAX {
             self.record_damage()?;
-            let primary = self.inner.read_page(Keyspace::Meta, b"", None, usize::MAX)?;
-            let mirror = self.inner.read_page(Keyspace::Mirror, b"", None, usize::MAX)?;
+            let primary = self.inner.read_page(&RowScan::unbounded(Keyspace::Meta))?;
+            let mirror = self.inner.read_page(&RowScan::unbounded(Keyspace::Mirror))?;
             if primary.damage.is_empty() && mirror.damage.is_empty() {
                 self.recover(&mut state, primary.rows, mirror.rows)?;
                 self.is_active.store(!state.ranges.is_empty(), Ordering::SeqCst);
@@ -192,12 +192,14 @@ impl GuardedStore {
         self.load(state, &reconciled.rows)?;
 
         let mut writes = Vec::new();
-        for (space, loss) in
-            [(Keyspace::Data, RangeLoss::Records), (Keyspace::Digests, RangeLoss::Digests)]
-        {
-            for range in damaged_in(space) {
-                writes.extend(state.add_damage(&range, loss));
-            }
+        for range in damaged_in(Keyspace::Data) {
+            writes.extend(state.add_damage(&range, RangeLoss::Records));
+        }
+        // Digests are in token order, so any key of their partitions may be affected.
+        let digests: BTreeSet<RowRange> =
+            damaged_in(Keyspace::Digests).iter().map(RowRange::whole_partitions).collect();
+        for range in digests {
+            writes.extend(state.add_damage(&range, RangeLoss::Digests));
         }
         if !reconciled.lost.is_empty() {
             let reason = "both copies of some of the node's metadata were corrupt";
@@ -354,9 +356,18 @@ impl Store for GuardedStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.retry(space, || {
-            let page = self.inner.read_page(space, prefix, after, limit)?;
-            Ok(page.damage.is_empty().then_some(page.rows))
+        if limit == 0 {
+            return Ok(Vec::new());
+        }
+        let (prefix, after) = (Bytes::copy_from_slice(prefix), after.map(Bytes::copy_from_slice));
+        let scan = RowScan { prefix, after, rows_max: limit, ..RowScan::unbounded(space) };
+        Ok(self.read_page(&scan)?.rows)
+    }
+
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
+        self.retry(scan.space, || {
+            let page = self.inner.read_page(scan)?;
+            Ok(page.damage.is_empty().then_some(page))
         })
     }
 

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
-    StoreSnapshot,
+    DiskCapacity, Keyspace, RowScan, RowWrite, ScanDirection, Store, StoreDamage, StoreError,
+    StorePage, StoreReadError, StoreSnapshot, record::HEAD_BYTES,
 };
 
 /// In-memory rows, with a record of which would survive a crash.
@@ -47,6 +47,9 @@ type MemoryRows = BTreeMap<QualifiedRow, Bytes>;
 
 /// The previous values of the rows that a batch wrote, in write order.
 type UndoBatch = Vec<(QualifiedRow, Option<Bytes>)>;
+
+/// The size up to which a scan of heads returns whole values, as the engine does.
+const WHOLE_VALUE_BYTES_MAX: usize = 256;
 
 /// Maximum number of synced batches that [`MemoryStore::lose_tail`] can lose.
 pub const TAIL_MAX: usize = 64;
@@ -218,16 +221,29 @@ impl Store for MemoryStore {
         }
     }
 
-    fn read_page(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<StorePage, StoreError> {
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
         let mut damage = Store::damage(self);
-        damage.retain(|damage| damage.range_in(space).is_some());
-        Ok(StorePage { rows: self.scan(space, prefix, after, limit)?, damage })
+        damage.retain(|damage| damage.range_in(scan.space).is_some());
+        let first = match (&scan.after, scan.direction) {
+            (Some(after), ScanDirection::Forward) => after.max(&scan.prefix),
+            _ => &scan.prefix,
+        };
+        let state = self.state.lock();
+        let rows = state.visible.range((scan.space, first.clone())..);
+        let rows = rows
+            .take_while(|((space, row), _)| *space == scan.space && row.starts_with(&scan.prefix))
+            .filter(|((_, row), _)| scan.includes(row))
+            .map(|((_, row), value)| {
+                match scan.heads_only && value.len() > WHOLE_VALUE_BYTES_MAX {
+                    true => Ok((row.clone(), value.slice(..HEAD_BYTES))),
+                    false => Ok((row.clone(), value.clone())),
+                }
+            });
+        let page = match scan.direction {
+            ScanDirection::Forward => scan.fill_page(rows),
+            ScanDirection::Reverse => scan.fill_page(rows.collect::<Vec<_>>().into_iter().rev()),
+        };
+        Ok(StorePage { damage, ..page? })
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

@@ -1,12 +1,16 @@
-//! The row of one key: its state, a local note, and a checksum over both and the row key.
+//! The row of one key: a head, a local note, the state, and a checksum over them and the row key.
 //!
 //! ```text
-//!  0         1             17        18                    18, 42, 43 or 50
-//!  +---------+-------------+---------+---------------------+-------------------+
-//!  | format  | checksum    | note?   | optional note       | state             |
-//!  | 3       | 16 of xxh3  | 0 to 3  | 32, 24 or 25 bytes  | canonical bytes   |
-//!  +---------+-------------+---------+---------------------+-------------------+
+//!  +-------+--------+---------------+------------+---------+-------------------------------+
+//!  | flags | digest | visible until | checksum   | note    | state                         |
+//!  | 1     | 16     | 0 or 8        | 8, of XXH3 | varints | canonical, or u32 length, LZ4 |
+//!  +-------+--------+---------------+------------+---------+-------------------------------+
+//!
+//!  flags, from the highest bit: format (3) | compressed (1) | visibility (2) | note type (2)
 //! ```
+//!
+//! The first three fields form the [`RecordHead`]. The engine keeps it in its index, so that keys
+//! can be listed without reading their values.
 //!
 //! This end-to-end checksum is verified on every read, in addition to the engine's own. It includes
 //! the row key, so a record stored under another key also counts as corrupt.
@@ -14,18 +18,26 @@
 //! The checksum protects against corruption, not tampering: an attacker who can write to the disk
 //! can compute a valid one. A cryptographic hash would add a tenth to the cost of a read.
 
-use atoll_antientropy::{CrdtState, DotNote};
+use atoll_antientropy::{Actor, CrdtState, Digest, DotNote, Lifetime};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::summary::RecordSummary;
 
-const FORMAT: u8 = 3;
-const CHECKSUM_AT: std::ops::Range<usize> = 1..17;
-const NOTE_FLAG_AT: usize = 17;
-const NOTE_AT: usize = 18;
+const FORMAT: u8 = 4;
+const FORMAT_SHIFT: u8 = 5;
+const COMPRESSED: u8 = 1 << 4;
+const VISIBILITY_SHIFT: u8 = 2;
+const TWO_BITS: u8 = 0b11;
+const CHECKSUM_BYTES: usize = 8;
+
+/// The maximum size of a [`RecordHead`]. Every complete record is longer.
+pub const HEAD_BYTES: usize = 25;
+
+/// The size up to which a state is never compressed.
+const UNCOMPRESSED_BYTES_MAX: usize = 256;
 
 /// Node-local metadata stored with a key. It is never replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +51,6 @@ pub enum LocalNote {
 }
 
 impl LocalNote {
-    /// The encoded size of a promise.
-    const PROMISE_BYTES: usize = 24;
-
-    /// A promise and one byte of padding: notes are distinguished by their length.
-    const COPIED_BYTES: usize = LocalNote::PROMISE_BYTES + 1;
-
     /// Returns the dot note, if this is one.
     pub fn dot(&self) -> Option<&DotNote> {
         match self {
@@ -53,7 +59,7 @@ impl LocalNote {
         }
     }
 
-    /// Returns the flag byte that precedes a note; 0 means no note.
+    /// Returns the type of a note as two bits; 0 means no note.
     pub(super) fn flag(note: Option<&LocalNote>) -> u8 {
         match note {
             None => 0,
@@ -63,51 +69,128 @@ impl LocalNote {
         }
     }
 
-    /// Returns the size of the note that follows a flag, or `None` if the flag is invalid.
-    pub(super) fn bytes(flag: u8) -> Option<usize> {
-        match flag {
-            0 => Some(0),
-            1 => Some(DotNote::BYTES),
-            2 => Some(LocalNote::PROMISE_BYTES),
-            3 => Some(LocalNote::COPIED_BYTES),
-            _ => None,
-        }
-    }
-
     pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
-        match self {
-            LocalNote::Dot(note) => out.extend_from_slice(&note.encode()),
+        let written = match self {
+            LocalNote::Dot(DotNote { actor, last, unclean_starts, role_changes }) => {
+                let fields = (actor.node, actor.incarnation, last, unclean_starts, role_changes);
+                postcard::to_io(&fields, out)
+            }
             LocalNote::Promise(ballot) | LocalNote::Copied(ballot) => {
                 let Ballot { partition_epoch, round, node, start } = ballot;
-                out.extend_from_slice(&partition_epoch.0.to_be_bytes());
-                out.extend_from_slice(&round.to_be_bytes());
-                out.extend_from_slice(&node.0.to_be_bytes());
-                out.extend_from_slice(&start.to_be_bytes());
-                out.extend(matches!(self, LocalNote::Copied(_)).then_some(0));
+                postcard::to_io(&(partition_epoch.0, round, node.0, start), out)
+            }
+        };
+        written.expect("serializing to memory cannot fail");
+    }
+
+    /// Decodes a note of the type `flag` from the start of `bytes`, and returns the rest too.
+    pub(super) fn take(flag: u8, bytes: &[u8]) -> Option<(Option<LocalNote>, &[u8])> {
+        match flag {
+            0 => Some((None, bytes)),
+            1 => {
+                let ((node, incarnation, last, unclean_starts, role_changes), rest) =
+                    postcard::take_from_bytes(bytes).ok()?;
+                let actor = Actor::new(node, incarnation);
+                let note = DotNote { actor, last, unclean_starts, role_changes };
+                Some((Some(LocalNote::Dot(note)), rest))
+            }
+            _ => {
+                let ((epoch, round, node, start), rest) = postcard::take_from_bytes(bytes).ok()?;
+                let (partition_epoch, node) = (Epoch(epoch), NodeId(node));
+                let note = if flag == 2 { LocalNote::Promise } else { LocalNote::Copied };
+                Some((Some(note(Ballot { partition_epoch, round, node, start })), rest))
             }
         }
     }
+}
 
-    /// Decodes a note. `bytes` must have the length indicated by the flag.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<LocalNote>, CorruptRecord> {
-        match bytes.len() {
-            0 => Ok(None),
-            length @ (LocalNote::PROMISE_BYTES | LocalNote::COPIED_BYTES) => {
-                let u64_at = |at| u64::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
-                let u32_at = |at| u32::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
-                let (partition_epoch, round, node) =
-                    (Epoch(u64_at(0)), u32_at(8), NodeId(u32_at(12)));
-                let note = if length == LocalNote::COPIED_BYTES {
-                    LocalNote::Copied
+/// The condition under which a read of a key returns a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Visibility {
+    Never,
+    Always,
+    /// The key has a value until this time, in milliseconds since the Unix epoch.
+    Until(u64),
+    /// The key has a value until this time, and values that expire later.
+    AtLeastUntil(u64),
+}
+
+/// The start of a record, which suffices to list its key and to compare it with another replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordHead {
+    /// The digest of the state.
+    pub digest: Digest,
+    visibility: Visibility,
+}
+
+impl RecordHead {
+    fn new(state: &CrdtState, summary: RecordSummary) -> RecordHead {
+        let visibility = match summary.lifetime {
+            _ if state.has_value(u64::MAX) => Visibility::Always,
+            _ if !state.has_value(0) => Visibility::Never,
+            Lifetime::Expires(end) if state.has_value(end.saturating_sub(1)) => {
+                if state.has_value(end) {
+                    Visibility::AtLeastUntil(end)
                 } else {
-                    LocalNote::Promise
-                };
-                Ok(Some(note(Ballot { partition_epoch, round, node, start: u64_at(16) })))
+                    Visibility::Until(end)
+                }
             }
-            _ => DotNote::decode(bytes)
-                .map(|note| Some(LocalNote::Dot(note)))
-                .map_err(|_| CorruptRecord),
+            _ => Visibility::AtLeastUntil(0),
+        };
+        RecordHead { digest: summary.digest, visibility }
+    }
+
+    /// Decodes a value returned by a scan of heads. A complete record is also verified.
+    ///
+    /// # Errors
+    /// The value is malformed, or it is complete and its checksum does not match.
+    pub fn read(row: &[u8], value: &[u8]) -> Result<RecordHead, CorruptRecord> {
+        let (head, rest) = RecordHead::take(value).ok_or(CorruptRecord)?;
+        if value.len() != HEAD_BYTES {
+            verify(row, value, rest)?;
         }
+        Ok(head)
+    }
+
+    /// Returns whether a read at this time finds a value, or `None` if a value has expired and only
+    /// the complete state shows whether another remains.
+    pub fn has_value(&self, now_ms: u64) -> Option<bool> {
+        match self.visibility {
+            Visibility::Never => Some(false),
+            Visibility::Always => Some(true),
+            Visibility::Until(end) => Some(now_ms < end),
+            Visibility::AtLeastUntil(end) => (now_ms < end).then_some(true),
+        }
+    }
+
+    /// Decodes the head from the start of a record, and returns the rest too.
+    fn take(value: &[u8]) -> Option<(RecordHead, &[u8])> {
+        let (flags, rest) = value.split_first()?;
+        let (digest, rest) = rest.split_first_chunk()?;
+        let (visibility, rest) = match (flags >> FORMAT_SHIFT, flags >> VISIBILITY_SHIFT & TWO_BITS)
+        {
+            (FORMAT, 0) => (Visibility::Never, rest),
+            (FORMAT, 1) => (Visibility::Always, rest),
+            (FORMAT, code) => {
+                let (end, rest) = rest.split_first_chunk()?;
+                let until = if code == 2 { Visibility::Until } else { Visibility::AtLeastUntil };
+                (until(u64::from_be_bytes(*end)), rest)
+            }
+            _ => return None,
+        };
+        Some((RecordHead { digest: Digest(*digest), visibility }, rest))
+    }
+
+    fn encode_into(&self, flags: u8, out: &mut Vec<u8>) {
+        let (visibility, end) = match self.visibility {
+            Visibility::Never => (0, None),
+            Visibility::Always => (1, None),
+            Visibility::Until(end) => (2, Some(end.to_be_bytes())),
+            Visibility::AtLeastUntil(end) => (3, Some(end.to_be_bytes())),
+        };
+        out.push(FORMAT << FORMAT_SHIFT | visibility << VISIBILITY_SHIFT | flags);
+        out.extend_from_slice(&self.digest.0);
+        out.extend(end.into_iter().flatten());
     }
 }
 
@@ -138,21 +221,35 @@ pub struct EncodedRecord {
 pub struct CorruptRecord;
 
 impl StoredRecord {
-    /// Encodes a state as a record and computes its summary.
-    pub fn build(row: &[u8], note: Option<&LocalNote>, state: &CrdtState) -> EncodedRecord {
-        let mut out = encode_header(note);
-        let state_at = out.len();
-        state.encode_into(&mut out);
-        let (summary, bytes) =
-            (RecordSummary::from_encoded(state, &out[state_at..]), out.len() - state_at);
-        EncodedRecord { value: seal(row, out), summary, bytes }
+    /// Encodes a state as a record and computes its summary. A state above 256 bytes is compressed
+    /// if `may_compress` returns true and compression saves at least an eighth.
+    pub fn build(
+        row: &[u8],
+        note: Option<&LocalNote>,
+        state: &CrdtState,
+        may_compress: impl FnOnce() -> bool,
+    ) -> EncodedRecord {
+        let encoded = state.encode();
+        let summary = RecordSummary::from_encoded(state, &encoded);
+        let compressed = (encoded.len() > UNCOMPRESSED_BYTES_MAX && may_compress())
+            .then(|| lz4_flex::compress_prepend_size(&encoded))
+            .filter(|compressed| compressed.len() <= encoded.len() - encoded.len() / 8);
+        let head = RecordHead::new(state, summary);
+        let value = match &compressed {
+            Some(compressed) => assemble(row, head, COMPRESSED, note, compressed),
+            None => assemble(row, head, 0, note, &encoded),
+        };
+        EncodedRecord { value, summary, bytes: encoded.len() }
     }
 
-    /// Builds a row's value from an encoded state without validating it.
+    /// Builds an uncompressed record from an encoded state. Fault injection and tests may pass an
+    /// invalid state.
     pub fn encode(row: &[u8], note: Option<&LocalNote>, state: &[u8]) -> Bytes {
-        let mut out = encode_header(note);
-        out.extend_from_slice(state);
-        seal(row, out)
+        let head = match CrdtState::decode(&Bytes::copy_from_slice(state)) {
+            Ok(decoded) => RecordHead::new(&decoded, RecordSummary::from_encoded(&decoded, state)),
+            Err(_) => RecordHead { digest: Digest([0; 16]), visibility: Visibility::Never },
+        };
+        assemble(row, head, 0, note, state)
     }
 
     /// Verifies and decodes a row's value.
@@ -160,16 +257,13 @@ impl StoredRecord {
     /// # Errors
     /// Returns [`CorruptRecord`] for any problem; no partial recovery is attempted.
     pub fn decode(row: &[u8], value: &Bytes) -> Result<StoredRecord, CorruptRecord> {
-        let note_bytes = value.get(NOTE_FLAG_AT).and_then(|flag| LocalNote::bytes(*flag));
-        let state_at = NOTE_AT + note_bytes.ok_or(CorruptRecord)?;
-        if value.len() < state_at
-            || value[0] != FORMAT
-            || value[CHECKSUM_AT] != record_checksum(row, &value[NOTE_FLAG_AT..])
-        {
-            return Err(CorruptRecord);
-        }
-        let note = LocalNote::decode(&value[NOTE_AT..state_at])?;
-        let bytes = value.slice(state_at..);
+        let (_, rest) = RecordHead::take(value).ok_or(CorruptRecord)?;
+        let body = verify(row, value, rest)?;
+        let (note, state) = LocalNote::take(value[0] & TWO_BITS, body).ok_or(CorruptRecord)?;
+        let bytes = match value[0] & COMPRESSED {
+            0 => value.slice_ref(state),
+            _ => lz4_flex::decompress_size_prepended(state).map_err(|_| CorruptRecord)?.into(),
+        };
         // A valid checksum with an invalid state indicates a bug. Treat it as corruption too.
         let state = CrdtState::decode(&bytes).map_err(|_| CorruptRecord)?;
         Ok(StoredRecord { note, state, bytes })
@@ -181,23 +275,36 @@ impl StoredRecord {
     }
 }
 
-/// Encodes everything that precedes the state, with a placeholder for the checksum.
-fn encode_header(note: Option<&LocalNote>) -> Vec<u8> {
-    let mut out = vec![0; NOTE_AT];
-    (out[0], out[NOTE_FLAG_AT]) = (FORMAT, LocalNote::flag(note));
+/// Concatenates the fields of a record and fills in its checksum.
+fn assemble(
+    row: &[u8],
+    head: RecordHead,
+    flags: u8,
+    note: Option<&LocalNote>,
+    state: &[u8],
+) -> Bytes {
+    const TYPICAL_NOTE_BYTES: usize = 20;
+    let mut out =
+        Vec::with_capacity(HEAD_BYTES + CHECKSUM_BYTES + TYPICAL_NOTE_BYTES + state.len());
+    head.encode_into(flags | LocalNote::flag(note), &mut out);
+    let (checksum_at, body_at) = (out.len(), out.len() + CHECKSUM_BYTES);
+    out.resize(body_at, 0);
     if let Some(note) = note {
         note.encode_into(&mut out);
     }
-    out
-}
-
-fn seal(row: &[u8], mut out: Vec<u8>) -> Bytes {
-    let checksum = record_checksum(row, &out[NOTE_FLAG_AT..]);
-    out[CHECKSUM_AT].copy_from_slice(&checksum);
+    out.extend_from_slice(state);
+    let checksum = record_checksum(row, &out[..checksum_at], &out[body_at..]);
+    out[checksum_at..body_at].copy_from_slice(&checksum);
     out.into()
 }
 
-/// Computes the checksum of a record's content, seeded with its row key.
-fn record_checksum(row: &[u8], content: &[u8]) -> [u8; 16] {
-    xxh3_128_with_seed(content, xxh3_64(row)).to_be_bytes()
+/// Verifies a record, of which `rest` is the part after the head. Returns its note and state.
+fn verify<'a>(row: &[u8], value: &[u8], rest: &'a [u8]) -> Result<&'a [u8], CorruptRecord> {
+    let head = &value[..value.len() - rest.len()];
+    let (checksum, body) = rest.split_first_chunk().ok_or(CorruptRecord)?;
+    if *checksum == record_checksum(row, head, body) { Ok(body) } else { Err(CorruptRecord) }
+}
+
+fn record_checksum(row: &[u8], head: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    xxh3_64_with_seed(body, xxh3_64_with_seed(head, xxh3_64(row))).to_be_bytes()
 }

@@ -1,7 +1,8 @@
 //! The encoding of row keys.
 //!
 //! ```text
-//! data    partition u16 | token u64 | bucket 16 bytes | key    big-endian: a partition is a range
+//! data    partition u16 | bucket 16 bytes | key                a bucket is a range per partition
+//! digest  partition u16 | token u64 | bucket 16 bytes | key    a Merkle tree cell is a range
 //! hints   target u32 | data row key                            a target's hints are a range
 //! meta    ASCII names
 //! ```
@@ -11,23 +12,41 @@ use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_wire::{BucketId, Shard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-/// The offset of the user's key in a data row key.
-const KEY_AT: usize = 2 + 8 + 16;
+/// The offset of the bucket ID in a data row key, and of the token in a digest row key.
+const BUCKET_AT: usize = 2;
 
-/// Returns the data row key for a key.
-pub fn data(partition: Partition, token: Token, bucket: BucketId, key: &[u8]) -> Bytes {
-    let mut row = BytesMut::with_capacity(KEY_AT + key.len());
-    row.put_u16(partition.0);
-    row.put_u64(token.0);
-    row.put_slice(&bucket.0);
-    row.put_slice(key);
-    row.freeze()
+/// The offset of the user's key in a data row key.
+const KEY_AT: usize = BUCKET_AT + 16;
+
+/// The offset of the bucket ID in a digest row key.
+const DIGEST_BUCKET_AT: usize = BUCKET_AT + 8;
+
+/// Returns the data row key for a key. With part of a key, the result is a scan prefix.
+pub fn data(partition: Partition, bucket: BucketId, key: &[u8]) -> Bytes {
+    [&partition.0.to_be_bytes(), &bucket.0[..], key].concat().into()
 }
 
 /// Returns the bucket and key in a data row key.
 pub fn bucket_and_key(row: &Bytes) -> Option<(BucketId, Bytes)> {
-    let bucket = row.get(10..KEY_AT)?.try_into().ok()?;
+    let bucket = row.get(BUCKET_AT..KEY_AT)?.try_into().ok()?;
     Some((BucketId(bucket), row.slice(KEY_AT..)))
+}
+
+/// Returns the digest row key for a data row key. A malformed one is returned unchanged.
+pub fn digest(data_row: &[u8]) -> Bytes {
+    let Some(token) = token_of_data(data_row) else { return Bytes::copy_from_slice(data_row) };
+    let (partition, name) = data_row.split_at(BUCKET_AT);
+    [partition, &token.0.to_be_bytes(), name].concat().into()
+}
+
+/// Returns the data row key for a digest row key. A malformed one is returned unchanged.
+pub fn data_of_digest(digest_row: &[u8]) -> Bytes {
+    match digest_row.split_at_checked(DIGEST_BUCKET_AT) {
+        Some((start, name)) if name.len() >= KEY_AT - BUCKET_AT => {
+            [&start[..BUCKET_AT], name].concat().into()
+        }
+        _ => Bytes::copy_from_slice(digest_row),
+    }
 }
 
 /// Returns the row key of a hint.
@@ -118,19 +137,24 @@ pub fn read_watermark(row: &[u8], sealed: &Bytes) -> Option<(Shard, GcWatermark)
     Some((Shard { partition: Partition(u16::from_be_bytes([high, low])), copies }, decoded))
 }
 
-/// Returns the partition in a data row key.
+/// Returns the partition in a data or digest row key.
 pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(*row.first_chunk()?)))
 }
 
-/// Returns the token in a data row key.
+/// Computes the token of the key in a data row key.
 pub fn token_of_data(row: &[u8]) -> Option<Token> {
-    Some(Token(u64::from_be_bytes(row.get(2..10)?.try_into().ok()?)))
+    Some(Token::for_key(row.get(BUCKET_AT..KEY_AT)?, &row[KEY_AT..]))
 }
 
-/// Returns a scan cursor that sorts before the partition's rows with this or a higher token, and
-/// after all its other rows.
-pub fn data_begin(partition: Partition, token: u64) -> Bytes {
+/// Returns the token in a digest row key.
+pub fn token_of_digest(row: &[u8]) -> Option<Token> {
+    Some(Token(u64::from_be_bytes(row.get(BUCKET_AT..DIGEST_BUCKET_AT)?.try_into().ok()?)))
+}
+
+/// Returns a scan cursor that sorts before the partition's digest rows with this or a higher token,
+/// and after all its other digest rows.
+pub fn digests_begin(partition: Partition, token: u64) -> Bytes {
     let mut row = BytesMut::with_capacity(10);
     row.put_u16(partition.0);
     row.put_u64(token);
@@ -166,6 +190,11 @@ pub fn bucket(id: BucketId) -> Bytes {
 /// Returns the row that records a dropped bucket after its definition is removed.
 pub fn retired(id: BucketId) -> Bytes {
     [RETIRED, &id.0].concat().into()
+}
+
+/// Returns the row that records that a dropped bucket's data has been removed.
+pub fn purged(id: BucketId) -> Bytes {
+    [PURGED, &id.0].concat().into()
 }
 
 /// Returns the row that records a quarantined range.
@@ -211,6 +240,8 @@ pub const RESERVATION: &[u8] = b"lease/";
 pub const BUCKET: &[u8] = b"bucket/";
 /// The prefix of the rows for retired buckets.
 pub const RETIRED: &[u8] = b"retired/";
+/// The prefix of the rows for purged buckets. Each holds the [`DAMAGE_COUNT`] of that time.
+pub const PURGED: &[u8] = b"purged/";
 /// The grants and revocations; absent means the defaults of a new cluster.
 pub const ACCESS: &[u8] = b"access";
 /// The prefix of the membership history rows.

@@ -10,14 +10,14 @@
 //!  lifetime: 0 alive, 1 tombstone, 2 permanent tombstone, 3 expires
 //! ```
 //!
-//! It is stored in [`Keyspace::Digests`] under the record's row key and written in the same batch,
+//! It is stored in [`Keyspace::Digests`] under [`rows::digest`] and written in the same batch,
 //! so a crash cannot separate them. It has no checksum of its own: a corrupt digest makes an equal
 //! key appear different, and the resulting comparison rewrites it.
 
 use atoll_antientropy::{CrdtState, Digest, Lifetime};
 use bytes::Bytes;
 
-use super::{Keyspace, RowWrite};
+use super::{Keyspace, RowWrite, rows};
 
 /// The digest and lifetime of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,16 @@ impl RecordSummary {
     }
 
     /// Returns the write of the digest row, which must be in the same batch as the record.
-    pub fn write(&self, row: &Bytes) -> RowWrite {
+    pub fn write(&self, data_row: &[u8]) -> RowWrite {
+        RowWrite {
+            space: Keyspace::Digests,
+            row: rows::digest(data_row),
+            value: Some(self.encode()),
+        }
+    }
+
+    /// Encodes the value of the digest row.
+    pub fn encode(&self) -> Bytes {
         let mut value = Vec::with_capacity(25);
         value.extend_from_slice(&self.digest.0);
         match self.lifetime {
@@ -66,6 +75,6 @@ impl RecordSummary {
             Lifetime::PermanentTombstone => value.push(2),
             Lifetime::Expires(end) => value.extend([3].into_iter().chain(end.to_be_bytes())),
         }
-        RowWrite { space: Keyspace::Digests, row: row.clone(), value: Some(value.into()) }
+        value.into()
     }
 }

@@ -224,7 +224,6 @@ mod tests {
     use std::sync::Arc;
 
     use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
-    use atoll_ring::Token;
     use atoll_wire::AckLevel;
 
     use super::*;
@@ -240,7 +239,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         for number in 0..records {
             let key = format!("key{number}");
-            let row = rows::data(Partition(3), Token(number), BucketId([1; 16]), key.as_bytes());
+            let row = rows::data(Partition(3), BucketId([1; 16]), key.as_bytes());
             let value = Bytes::from(vec![7; 900 * (number as usize % 3)]);
             let event = DotEvent::single(Actor::new(1, 0), number + 1);
             let state = CrdtState::put(&CausalContext::new(), event, value);

@@ -38,8 +38,8 @@ pub use atoll_wire::faults::MoveStep;
 use bytes::Bytes;
 
 use crate::storage::{
-    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
-    StoreSnapshot, VerifyProgress,
+    DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
+    StoreReadError, StoreSnapshot, VerifyProgress,
 };
 
 /// A store wrapper that injects [`StoreFaults`].
@@ -192,14 +192,8 @@ impl Store for FaultyStore {
         self.store.read(space, row)
     }
 
-    fn read_page(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<StorePage, StoreError> {
-        self.store.read_page(space, prefix, after, limit)
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
+        self.store.read_page(scan)
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

@@ -100,7 +100,7 @@ impl TestBucket {
 
     pub fn row(&self, key: &str) -> Bytes {
         let token = self.token(key);
-        rows::data(self.view.partition(token), token, self.id, key.as_bytes())
+        rows::data(self.view.partition(token), self.id, key.as_bytes())
     }
 
     /// Returns keys of this bucket that are in the same partition as `row`.

@@ -105,7 +105,7 @@ fn stored_values(
     key: &str,
 ) -> Option<Vec<String>> {
     let token = Token::for_key(&bucket.0, key.as_bytes());
-    let row = rows::data(cluster.view.partition(token), token, bucket, key.as_bytes());
+    let row = rows::data(cluster.view.partition(token), bucket, key.as_bytes());
     let value = cluster
         .store(node)
         .get(Keyspace::Data, &row)
@@ -133,7 +133,7 @@ fn count_rows(cluster: &TestCluster, node: NodeId, bucket: BucketId) -> usize {
         rows.iter().filter(|(row, _)| is_in_bucket(row)).count()
     };
     count(Keyspace::Data, Bytes::clone)
-        + count(Keyspace::Digests, Bytes::clone)
+        + count(Keyspace::Digests, |row| rows::data_of_digest(row))
         + count(Keyspace::Quarantine, Bytes::clone)
         + count(Keyspace::Hints, rows::data_of_hint)
 }

@@ -521,7 +521,7 @@ impl TestCluster {
     /// Returns the row key of a key.
     pub fn row(&self, key: &str) -> Bytes {
         let token = Token::for_key(&self.bucket().0, key.as_bytes());
-        rows::data(self.view.partition(token), token, self.bucket(), key.as_bytes())
+        rows::data(self.view.partition(token), self.bucket(), key.as_bytes())
     }
 
     /// Returns the raw record of a key on a node's disk.

@@ -32,7 +32,15 @@ pub fn lose_keys(
     older: Option<&MemoryStore>,
 ) {
     store.lose_rows(Keyspace::Data, first, last, older);
-    store.lose_rows(Keyspace::Digests, first, last, older);
+    for (row, _) in store.synced(Keyspace::Digests) {
+        let data_row = rows::data_of_digest(&row);
+        if *first <= *data_row && last.is_none_or(|last| *data_row <= *last) {
+            store.lose_rows(Keyspace::Digests, &row, Some(&row), older);
+        }
+    }
+    if last.is_none() {
+        store.lose_rows(Keyspace::Digests, first, None, older);
+    }
 }
 
 /// Writes keys of one partition to all replicas, and returns them in the order of their rows.

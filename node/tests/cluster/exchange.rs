@@ -67,7 +67,7 @@ fn recompute_roots(cluster: &TestCluster, id: NodeId) -> BTreeMap<(Partition, u8
     for (row, value) in rows(Keyspace::Data) {
         let record = StoredRecord::decode(&row, &value).expect("the record is intact");
         let summary = RecordSummary::from_state(&record.state);
-        expected_digests.push((row.clone(), summary.write(&row).value.expect("a value")));
+        expected_digests.push((rows::digest(&row), summary.encode()));
         let partition = rows::partition_of_data(&row).expect("a data row");
         let token = rows::token_of_data(&row).expect("a data row");
         let (bucket, _) = rows::bucket_and_key(&row).expect("a data row");
@@ -75,6 +75,7 @@ fn recompute_roots(cluster: &TestCluster, id: NodeId) -> BTreeMap<(Partition, u8
         let tree = tree.expect("only owners store records");
         tree.update(token.0, None, Some(key.fingerprint(&row, &summary.digest)));
     }
+    expected_digests.sort();
     assert_eq!(
         rows(Keyspace::Digests),
         expected_digests,
@@ -317,7 +318,7 @@ async fn corrupt_digest_is_rewritten() {
     let mut cluster = start(3).await;
     put(&cluster, NodeId(1), "k", "v", 3).await;
     cluster.crash(NodeId(2));
-    assert!(cluster.store(NodeId(2)).damage(Keyspace::Digests, &cluster.row("k")));
+    assert!(cluster.store(NodeId(2)).damage(Keyspace::Digests, &rows::digest(&cluster.row("k"))));
     cluster.boot(NodeId(2)).await;
     cluster.enable_anti_entropy();
     tokio::time::sleep(CONVERGENCE_TIME).await;

@@ -67,7 +67,7 @@ fn row(view: &View, number: u64) -> Bytes {
     let bucket = BucketId::default_bucket(2);
     let key = format!("key-{number:012}");
     let token = Token::for_key(&bucket.0, key.as_bytes());
-    rows::data(view.partition(token), token, bucket, key.as_bytes())
+    rows::data(view.partition(token), bucket, key.as_bytes())
 }
 
 /// A transport that counts comparison frames until the first key is fetched, at which point the

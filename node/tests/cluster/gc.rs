@@ -598,8 +598,9 @@ pub async fn silently_lost_record_is_repaired() {
     write(&cluster, KEY, "v").await;
     write_delete_and_collect(&cluster, &cluster.keys_in_same_partition(KEY, 2)[1]).await;
     cluster.crash(NodeId(2));
-    let removals = [Keyspace::Data, Keyspace::Digests];
-    let removals = removals.map(|space| RowWrite { space, row: cluster.row(KEY), value: None });
+    let removals =
+        [(Keyspace::Data, cluster.row(KEY)), (Keyspace::Digests, rows::digest(&cluster.row(KEY)))];
+    let removals = removals.map(|(space, row)| RowWrite { space, row, value: None });
     cluster.store(NodeId(2)).apply(&removals).expect("the in-memory store does not fail");
     cluster.boot(NodeId(2)).await;
     cluster.settle().await;

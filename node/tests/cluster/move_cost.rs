@@ -97,7 +97,7 @@ fn fill(store: &EngineStore, view: &View, value_bytes: usize) -> u64 {
         random.fill(&mut value);
         let event = DotEvent::single(Actor::new(1, 0), keys);
         let state = CrdtState::put(&CausalContext::new(), event, value.into());
-        let row = rows::data(partition, token, bucket, key.as_bytes());
+        let row = rows::data(partition, bucket, key.as_bytes());
         let record = StoredRecord::encode(&row, None, &state.encode());
         queued += record.len();
         writes.push(RecordSummary::from_state(&state).write(&row));

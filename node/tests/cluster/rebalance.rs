@@ -663,7 +663,10 @@ async fn move_waits_for_a_corrupt_record_that_is_in_neither_tree() {
     let removal = |space| RowWrite { space, row: row.clone(), value: None };
     let store = ring.cluster.store(ring.nodes[3]);
     store
-        .apply(&[removal(Keyspace::Data), removal(Keyspace::Digests)])
+        .apply(&[
+            removal(Keyspace::Data),
+            RowWrite { row: atoll_node::storage::rows::digest(&row), ..removal(Keyspace::Digests) },
+        ])
         .and_then(|()| store.sync())
         .expect("the in-memory store does not fail");
     ring.boot_paused(3, &[MoveStep::Clean]).await;

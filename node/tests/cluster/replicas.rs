@@ -191,7 +191,7 @@ async fn write_only_on_the_last_owner_survives_a_replica_decrease() {
     let (_, bucket) = ring.buckets[2];
     let token = Token::for_key(&bucket.0, b"alone");
     let partition = ring.cluster.view.partition(token);
-    let row = rows::data(partition, token, bucket, b"alone");
+    let row = rows::data(partition, bucket, b"alone");
     let event = DotEvent::single(Actor::new(77, 0), 1);
     let state = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"v"));
     let last = ring.cluster.view.owners(partition).all()[4];

@@ -105,15 +105,20 @@ async fn scrub_checks_records_against_their_digests() {
     let stored_digest = |cluster: &TestCluster, key: &str| {
         cluster
             .store(owners[1])
-            .get(Keyspace::Digests, &cluster.row(key))
+            .get(Keyspace::Digests, &rows::digest(&cluster.row(key)))
             .expect("the in-memory store does not fail")
     };
     let intact_digest = stored_digest(&cluster, &keys[0]);
-    assert!(cluster.store(owners[1]).damage(Keyspace::Digests, &cluster.row(&keys[0])));
+    assert!(
+        cluster.store(owners[1]).damage(Keyspace::Digests, &rows::digest(&cluster.row(&keys[0])))
+    );
     let removal = |space, key: &str| RowWrite { space, row: cluster.row(key), value: None };
     let mut lost: Vec<RowWrite> =
         keys[20..55].iter().map(|key| removal(Keyspace::Data, key)).collect();
-    lost.push(removal(Keyspace::Digests, &keys[1]));
+    lost.push(RowWrite {
+        row: rows::digest(&cluster.row(&keys[1])),
+        ..removal(Keyspace::Digests, &keys[1])
+    });
     cluster.store(owners[1]).apply(&lost).expect("the in-memory store does not fail");
     cluster.scrub_period = 5 * MINUTE;
     cluster.boot(owners[1]).await;

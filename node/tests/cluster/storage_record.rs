@@ -26,7 +26,7 @@ fn record_round_trips_through_encoding() {
     let promise =
         LocalNote::Promise(Ballot { partition_epoch, round: 2, node, start: u64::MAX - 1 });
     for note in [None, Some(note), Some(promise)] {
-        let sealed = StoredRecord::build(b"row", note.as_ref(), &state);
+        let sealed = StoredRecord::build(b"row", note.as_ref(), &state, || true);
         let record = StoredRecord::decode(b"row", &sealed.value).expect("untouched");
         assert_eq!(record.summary(), RecordSummary::from_state(&state));
         assert_eq!((record.summary(), record.bytes.len()), (sealed.summary, sealed.bytes));

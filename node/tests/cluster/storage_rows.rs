@@ -3,22 +3,35 @@
 use atoll_antientropy::Actor;
 use atoll_node::storage::rows::{
     CLEAN, INCARNATION, LOST, SCRUB, SEQUENCE, UNCLEAN_STARTS, VIEW, belongs_in_backup, bucket,
-    bucket_and_key, data, history_entry, partition_of_reservation, peer, reservation,
-    reservations_prefix, unverified,
+    bucket_and_key, data, data_of_digest, digest, history_entry, partition_of_reservation, peer,
+    reservation, reservations_prefix, unverified,
 };
 use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 
-/// A partition's rows are contiguous and in token order, regardless of their keys.
 #[test]
-fn rows_sort_by_partition_then_token() {
+fn records_sort_by_partition_then_bucket_then_key() {
+    let (low, high) = (BucketId([7; 16]), BucketId([8; 16]));
+    let sorted = [
+        data(Partition(1), high, b"zzz"),
+        data(Partition(2), low, b"a"),
+        data(Partition(2), low, b"ab"),
+        data(Partition(2), high, b"a"),
+    ];
+    assert!(sorted.is_sorted());
+    assert_eq!(bucket_and_key(&sorted[1]), Some((low, Bytes::from_static(b"a"))));
+}
+
+#[test]
+fn digests_sort_by_token_and_identify_their_record() {
     let bucket = BucketId([7; 16]);
-    let a = data(Partition(1), Token(u64::MAX), bucket, b"zzz");
-    let b = data(Partition(2), Token(0), bucket, b"a");
-    let c = data(Partition(2), Token(256), bucket, b"");
-    assert!(a < b && b < c);
-    assert_eq!(bucket_and_key(&b), Some((bucket, Bytes::from_static(b"a"))));
+    let mut digests: Vec<Bytes> =
+        (0..=u8::MAX).map(|key| digest(&data(Partition(2), bucket, &[key]))).collect();
+    digests.sort();
+    let key_of = |row: &Bytes| bucket_and_key(&data_of_digest(row)).expect("a data row").1;
+    assert!(digests.iter().map(|row| Token::for_key(&bucket.0, &key_of(row))).is_sorted());
+    assert!(digests.iter().all(|row| digest(&data_of_digest(row)) == *row));
 }
 
 /// Rows of one incarnation would let a restored node reuse its dots or vote twice.

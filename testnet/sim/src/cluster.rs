@@ -514,7 +514,7 @@ impl SimCluster {
     pub fn row(&self, key: &str) -> Bytes {
         let token = self.token(key);
         let (bucket, key) = self.locate(key);
-        rows::data(partitions().for_token(token), token, bucket, key.as_bytes())
+        rows::data(partitions().for_token(token), bucket, key.as_bytes())
     }
 }
 

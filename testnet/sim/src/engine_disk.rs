@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_engine::{Corruption, EngineSettings, MemoryFs, SECTOR_BYTES};
 use atoll_node::storage::{
-    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
-    StoreSnapshot, VerifyProgress, engine::EngineStore, memory::MemoryStore,
+    DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
+    StoreReadError, StoreSnapshot, VerifyProgress, engine::EngineStore, memory::MemoryStore,
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
@@ -219,7 +219,7 @@ impl EngineDisk {
         let read = |engine: EngineStore| {
             let (mut rows, mut damage) = (ModelRows::new(), engine.damage());
             for space in Keyspace::ALL {
-                let page = engine.read_page(space, b"", None, usize::MAX)?;
+                let page = engine.read_page(&RowScan::unbounded(space))?;
                 rows.extend(page.rows.into_iter().map(|(row, value)| ((space, row), value)));
                 damage.extend(page.damage);
             }
@@ -313,7 +313,7 @@ impl CheckedStore {
     ) -> Result<(), StoreError> {
         let mut writes = Vec::new();
         for space in Keyspace::ALL {
-            let page = self.with_engine(|engine| engine.read_page(space, b"", None, usize::MAX))?;
+            let page = self.with_engine(|engine| engine.read_page(&RowScan::unbounded(space)))?;
             let is_damaged =
                 |row: &Bytes| page.damage.iter().any(|damage| damage.covers(space, row));
             let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
@@ -356,16 +356,23 @@ impl Store for CheckedStore {
         Ok(value)
     }
 
-    fn read_page(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<StorePage, StoreError> {
-        let page = self.with_engine(|engine| engine.read_page(space, prefix, after, limit))?;
+    fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
+        let page = self.with_engine(|engine| engine.read_page(scan))?;
         if page.damage.is_empty() {
-            self.check(page.rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
+            // The engine may end a page earlier than the model, which has no deleted entries.
+            let rows_max = page.rows.len() + 1;
+            let scan = RowScan { rows_max, bytes_max: usize::MAX, ..scan.clone() };
+            let mut expected = self.model.read_page(&scan)?.rows;
+            expected
+                .retain(|(row, _)| page.next.as_ref().is_none_or(|end| !scan.follows(row, end)));
+            let matches = |(actual, expected): (&(Bytes, Bytes), &(Bytes, Bytes))| {
+                let is_head =
+                    actual.1.starts_with(&expected.1) || expected.1.starts_with(&actual.1);
+                actual == expected || (scan.heads_only && actual.0 == expected.0 && is_head)
+            };
+            let is_equal =
+                page.rows.len() == expected.len() && page.rows.iter().zip(&expected).all(matches);
+            self.check(is_equal, scan.space, &scan.prefix);
         }
         Ok(page)
     }

@@ -2,26 +2,27 @@
 //! independently.
 //!
 //! Once a node knows of a drop, it rejects all writes to the bucket, including those from nodes
-//! that do not know yet. One pass over the digest rows therefore finds everything. After a crash
-//! the pass starts again.
+//! that do not know yet. One pass over the bucket's rows therefore finds everything, at the cost of
+//! one seek per partition. A metadata row records that the pass is complete. It is valid until the
+//! store is found to be corrupt, because discarding corrupt data may expose older rows.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_wire::BucketId;
-use bytes::Bytes;
+use atoll_wire::{AckLevel, BucketId};
 
 use super::{CatalogState, bucket_of_row};
 use crate::{
     replica::{self, LocalReplica},
     request::activity::Activity,
-    storage::{Keyspace, StoreError, rows},
+    storage::{Keyspace, RowScan, StoreError, meta, rows},
+    threads::Scope,
 };
 
-/// Rows scanned without yielding.
+/// Rows removed in one step.
 const PAGE_ROWS: usize = 256;
 
-/// Pause after each page while the node is serving clients.
-const THROTTLE_PAUSE: Duration = Duration::from_millis(20);
+/// Pause after each full page while the node is serving clients.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Purges dropped buckets as the drops become known. Returns only if storage fails.
 pub(crate) async fn purge_loop(replica: Arc<LocalReplica>, activity: Arc<Activity>) {
@@ -29,10 +30,7 @@ pub(crate) async fn purge_loop(replica: Arc<LocalReplica>, activity: Arc<Activit
         let dropped = replica.buckets.dropped.notified();
         tokio::pin!(dropped);
         dropped.as_mut().enable(); // Register before checking so that no drop is missed.
-        let any = replica.buckets.read(|CatalogState { registry, .. }| {
-            !registry.retired().is_empty() || registry.entries().any(|(_, entry)| entry.dropped)
-        });
-        if any && purge(&replica, &activity).await.is_err() {
+        if purge(&replica, &activity).await.is_err() {
             return; // Storage failed; the node is stopping.
         }
         dropped.await;
@@ -40,41 +38,25 @@ pub(crate) async fn purge_loop(replica: Arc<LocalReplica>, activity: Arc<Activit
 }
 
 async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreError> {
-    let mut removed = 0u64;
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = replica.disk.scan_queued(Keyspace::Digests, b"", after.as_deref(), PAGE_ROWS)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(last.clone());
-        for (row, _) in page {
-            if is_dropped_bucket(replica, bucket_of_row(&row)) {
-                replica::remove(replica, &row)?;
-                removed += 1;
-            }
-        }
-        throttle(replica, activity).await;
+    let damage_count = replica.disk.guard().damage_count();
+    let buckets = unpurged_buckets(replica, damage_count).await?;
+    if buckets.is_empty() {
+        return Ok(());
+    }
+    let mut removed = 0;
+    for bucket in &buckets {
+        removed += purge_records(replica, activity, *bucket).await?;
     }
     for (row, corruption_id) in replica.quarantine.keys() {
-        if is_dropped_bucket(replica, bucket_of_row(&row)) {
+        if buckets.contains(&bucket_of_row(&row)) {
             replica.quarantine.release(&row, corruption_id).await?;
         }
     }
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = replica.disk.scan(Keyspace::Hints, b"", after.as_deref(), PAGE_ROWS)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(last.clone());
-        for (row, value) in page {
-            if is_dropped_bucket(replica, bucket_of_row(&rows::data_of_hint(&row))) {
-                replica.hints.discard(&row, &value)?;
-                removed += 1;
-            }
-        }
-        throttle(replica, activity).await;
-    }
-    replica.disk.synced().done().await?;
-    replica.disk_space.record_removal();
+    removed += purge_hints(replica, activity, &buckets).await?;
+    let marker = |bucket: &BucketId| meta::write_number(rows::purged(*bucket), damage_count);
+    replica.disk.write(buckets.iter().map(marker).collect(), AckLevel::Durable).done().await?;
     if removed > 0 {
+        replica.disk_space.record_removal();
         // Otherwise the space is freed only by later writes, which may never come.
         replica.disk.reclaim();
     }
@@ -82,13 +64,89 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     Ok(())
 }
 
-fn is_dropped_bucket(replica: &LocalReplica, bucket: BucketId) -> bool {
-    replica.buckets.is_dropped(bucket)
+/// Returns the dropped buckets that may still have rows.
+async fn unpurged_buckets(
+    replica: &LocalReplica,
+    damage_count: u64,
+) -> Result<BTreeSet<BucketId>, StoreError> {
+    let mut buckets: BTreeSet<BucketId> =
+        replica.buckets.read(|CatalogState { registry, .. }| {
+            let dropped = registry.entries().filter(|(_, entry)| entry.dropped).map(|(id, _)| id);
+            dropped.chain(registry.retired().keys().copied()).collect()
+        });
+    if buckets.is_empty() {
+        return Ok(buckets);
+    }
+    let scan = RowScan { prefix: rows::PURGED.into(), ..RowScan::unbounded(Keyspace::Meta) };
+    for (row, sealed) in replica.disk.read_page(scan).await?.rows {
+        if let Ok(id) = row[rows::PURGED.len()..].try_into()
+            && meta::open_number(&row, &sealed) == Ok(damage_count)
+        {
+            buckets.remove(&BucketId(id));
+        }
+    }
+    Ok(buckets)
 }
 
-async fn throttle(replica: &LocalReplica, activity: &Activity) {
-    if activity.is_busy(replica.clock.now()) || replica.disk.is_full() {
+/// Removes a bucket's records and returns their number.
+async fn purge_records(
+    replica: &LocalReplica,
+    activity: &Activity,
+    bucket: BucketId,
+) -> Result<u64, StoreError> {
+    let mut removed = 0;
+    for partition in replica.cluster.view().partitions().all() {
+        let scan = RowScan::new(Keyspace::Data, &rows::data(partition, bucket, b""), None);
+        let mut scan = RowScan { rows_max: PAGE_ROWS, heads_only: true, ..scan };
+        loop {
+            let page = replica.disk.read_page(scan.clone()).await?;
+            let names: Vec<_> = page.rows.into_iter().map(|(row, _)| row).collect();
+            if !names.is_empty() {
+                replica.disk.prefetch_digests(names.iter().cloned()).await;
+                Scope::Partition(partition)
+                    .run(|| names.iter().try_for_each(|row| replica::remove(replica, row)))?;
+                removed += names.len() as u64;
+                throttle(replica, activity).await?;
+            }
+            scan.after = page.next;
+            if scan.after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(removed)
+}
+
+/// Removes the hints of the buckets and returns their number.
+async fn purge_hints(
+    replica: &LocalReplica,
+    activity: &Activity,
+    buckets: &BTreeSet<BucketId>,
+) -> Result<u64, StoreError> {
+    let (mut removed, mut after) = (0, None);
+    loop {
+        let scan = RowScan { rows_max: PAGE_ROWS, ..RowScan::new(Keyspace::Hints, b"", after) };
+        let page = replica.disk.read_page(scan).await?;
+        for (row, value) in page.rows {
+            if let Some(partition) = rows::partition_of_hint(&row)
+                && buckets.contains(&bucket_of_row(&rows::data_of_hint(&row)))
+            {
+                Scope::Partition(partition).run(|| replica.hints.discard(&row, &value))?;
+                removed += 1;
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(removed);
+        }
+        throttle(replica, activity).await?;
+    }
+}
+
+async fn throttle(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreError> {
+    if activity.is_busy(replica.clock.now()) {
         tokio::time::sleep(THROTTLE_PAUSE).await;
     }
-    tokio::task::yield_now().await;
+    // Without this wait, the removals would fill the queue and client writes would be rejected.
+    replica.disk.all_queued(AckLevel::Written).done().await
 }

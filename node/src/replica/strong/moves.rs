@@ -15,8 +15,8 @@ use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
 
 use super::is_strong;
 use crate::{
-    replica::{LocalReplica, buckets::bucket_of_row},
-    storage::{Keyspace, RowWrite, StoreError, summary::RecordSummary},
+    replica::{LocalReplica, buckets::bucket_of_row, record_writes::removal_writes},
+    storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary},
 };
 
 /// Rows read per scan.
@@ -87,15 +87,15 @@ pub(crate) fn clear_regained_partitions(
             )?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            for (row, digest_value) in page {
+            for (digest_row, digest_value) in page {
+                let row = rows::data_of_digest(&digest_row);
                 let bucket = bucket_of_row(&row);
                 let n = replica.buckets.copies(bucket);
                 if is_strong(replica, bucket) && is_new(partition, n) {
                     // Remove them from the tree too, or the following copy would find no
                     // difference.
-                    replica.trees.update(&row, Some(RecordSummary::read(&digest_value)), None);
-                    let delete = |space| RowWrite { space, row: row.clone(), value: None };
-                    writes.extend([delete(Keyspace::Data), delete(Keyspace::Digests)]);
+                    let before = Some(RecordSummary::read(&digest_value));
+                    writes.extend(removal_writes(replica, &row, before));
                 }
             }
         }

@@ -12,13 +12,9 @@ use bytes::Bytes;
 use super::StrongState;
 use crate::{
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, PriorCopy, buckets, fence},
+    replica::{self, LocalReplica, PriorCopy, buckets, fence, record_writes::record_writes},
     storage::{
-        Keyspace, RowWrite, StoreError,
-        commit::CommitTicket,
-        record::{EncodedRecord, LocalNote, StoredRecord},
-        rows,
-        summary::RecordSummary,
+        RowWrite, StoreError, commit::CommitTicket, record::LocalNote, rows, summary::RecordSummary,
     },
 };
 
@@ -143,11 +139,8 @@ pub(crate) fn store_moved_record(
     // A slice would keep the entire page alive in the engine's memory.
     let row = &Bytes::copy_from_slice(row);
     replica.paxos.reserve_round(&replica.disk, acceptor.promised());
-    let EncodedRecord { value, summary: after, .. } =
-        StoredRecord::build(row, promise_note(&acceptor).as_ref(), &acceptor.record().0);
-    replica.trees.update(row, summary, Some(after));
-    let record = RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) };
-    Ok(vec![record, after.write(row)])
+    let note = promise_note(&acceptor);
+    Ok(record_writes(replica, row, note.as_ref(), summary, &acceptor.record().0).writes)
 }
 
 /// Promises to accept nothing below a ballot. The promise counts once it is on disk.

@@ -26,7 +26,10 @@ impl CommitQueue {
     ) -> T {
         match self.shared.wakes.get() {
             Some(_) => tokio::task::spawn_blocking(read).await.expect("reading does not panic"),
-            None => read(),
+            None => {
+                tokio::task::yield_now().await;
+                read()
+            }
         }
     }
 }

@@ -41,6 +41,13 @@ impl RowRange {
         RowRange::for_prefix(&partition.0.to_be_bytes())
     }
 
+    /// Extends a range of data or digest rows to the boundaries of its partitions.
+    pub fn whole_partitions(&self) -> RowRange {
+        let partition = |row: &Bytes| row.slice(..row.len().min(size_of::<u16>()));
+        let last = RowRange::for_prefix(&partition(&self.last)).last;
+        RowRange { after: partition(&self.after), last: last.min(RowRange::ALL.last) }
+    }
+
     /// Returns true if the range contains the row.
     pub fn contains(&self, row: &[u8]) -> bool {
         *self.after < *row && *row <= *self.last

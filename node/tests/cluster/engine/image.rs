@@ -14,7 +14,7 @@ use atoll_node::storage::{
     Keyspace, RowWrite, Store as _, StoreReadError, commit::CommitQueue, engine::EngineStore,
     mark::DurableMark, record::StoredRecord, rows,
 };
-use atoll_ring::{Partition, Token};
+use atoll_ring::Partition;
 use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -74,7 +74,7 @@ fn scratch() -> TempDir {
 
 /// Returns the row key of a key.
 pub fn row(key: usize) -> Bytes {
-    rows::data(Partition(7), Token(key as u64), BucketId([1; 16]), format!("key{key}").as_bytes())
+    rows::data(Partition(7), BucketId([1; 16]), format!("key{key}").as_bytes())
 }
 
 impl Image {

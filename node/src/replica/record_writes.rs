@@ -1,0 +1,66 @@
+//! The single write path of records, which keeps every index consistent with them.
+//!
+//! Each function updates the in-memory indexes immediately and returns the rows that must change.
+//! The caller must queue these rows in one batch, in the same step.
+
+use atoll_antientropy::CrdtState;
+use bytes::Bytes;
+
+use super::LocalReplica;
+use crate::storage::{
+    Keyspace, RowWrite,
+    record::{EncodedRecord, LocalNote, StoredRecord},
+    rows,
+    summary::RecordSummary,
+};
+
+/// The rows of a new record and its index entries.
+pub(crate) struct RecordWrites {
+    pub(crate) writes: Vec<RowWrite>,
+    pub(crate) summary: RecordSummary,
+    /// The encoded size of the state.
+    pub(crate) bytes: usize,
+}
+
+/// Returns the writes that store a state in place of the record summarized by `before`.
+pub(crate) fn record_writes(
+    replica: &LocalReplica,
+    row: &Bytes,
+    note: Option<&LocalNote>,
+    before: Option<RecordSummary>,
+    state: &CrdtState,
+) -> RecordWrites {
+    let EncodedRecord { value, summary, bytes } = StoredRecord::build(row, note, state, || true);
+    let mut writes = index_writes(replica, row, before, Some(summary));
+    writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) });
+    RecordWrites { writes, summary, bytes }
+}
+
+/// Returns the writes that remove the record summarized by `before`.
+pub(crate) fn removal_writes(
+    replica: &LocalReplica,
+    row: &Bytes,
+    before: Option<RecordSummary>,
+) -> Vec<RowWrite> {
+    let mut writes = index_writes(replica, row, before, None);
+    writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: None });
+    writes
+}
+
+/// Updates the Merkle tree and returns the index rows for a record whose summary changes. `None`
+/// means that there is no record.
+pub(crate) fn index_writes(
+    replica: &LocalReplica,
+    row: &Bytes,
+    before: Option<RecordSummary>,
+    after: Option<RecordSummary>,
+) -> Vec<RowWrite> {
+    let digest_row = rows::digest(row);
+    if let Some(token) = rows::token_of_digest(&digest_row) {
+        replica.trees.update(row, token, before, after);
+    }
+    let mut writes = Vec::with_capacity(2); // The caller usually adds the record.
+    let value = after.map(|summary| summary.encode());
+    writes.push(RowWrite { space: Keyspace::Digests, row: digest_row, value });
+    writes
+}

@@ -1,0 +1,117 @@
+//! Bounded scans of a range of rows.
+
+use bytes::Bytes;
+
+use super::{Keyspace, StoreDamage, StoreError, StoreReadError};
+
+/// The order in which a scan returns rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanDirection {
+    /// Ascending row keys.
+    Forward,
+    /// Descending row keys.
+    Reverse,
+}
+
+/// A request for one page of rows. The page ends as soon as it reaches any of the limits.
+#[derive(Clone, Debug)]
+pub struct RowScan {
+    /// The keyspace.
+    pub space: Keyspace,
+    /// The prefix of all returned row keys.
+    pub prefix: Bytes,
+    /// The position at which to resume, exclusive. A reverse scan returns the rows before it.
+    pub after: Option<Bytes>,
+    /// The maximum number of rows; at least 1.
+    pub rows_max: usize,
+    /// The size of row keys and values in bytes. The last row may exceed it.
+    pub bytes_max: usize,
+    /// The maximum number of stored entries to examine, including deleted and overwritten ones.
+    pub examined_max: usize,
+    /// The order of the rows.
+    pub direction: ScanDirection,
+    /// If true, a long value may be cut to its first [`HEAD_BYTES`](super::record::HEAD_BYTES)
+    /// bytes, which saves a disk read per row.
+    pub heads_only: bool,
+}
+
+impl RowScan {
+    /// Creates a forward scan of up to 1,024 rows, 1 MiB and 16,384 examined entries.
+    pub fn new(space: Keyspace, prefix: &[u8], after: Option<Bytes>) -> RowScan {
+        RowScan {
+            space,
+            prefix: Bytes::copy_from_slice(prefix),
+            after,
+            rows_max: 1024,
+            bytes_max: 1 << 20,
+            examined_max: 16_384,
+            direction: ScanDirection::Forward,
+            heads_only: false,
+        }
+    }
+
+    /// Creates a scan that returns an entire keyspace as one page.
+    pub fn unbounded(space: Keyspace) -> RowScan {
+        let (rows_max, bytes_max, examined_max) = (usize::MAX, usize::MAX, usize::MAX);
+        RowScan { rows_max, bytes_max, examined_max, ..RowScan::new(space, b"", None) }
+    }
+
+    /// Returns true if `row` comes after `position` in the direction of the scan.
+    pub fn follows(&self, row: &[u8], position: &[u8]) -> bool {
+        match self.direction {
+            ScanDirection::Forward => row > position,
+            ScanDirection::Reverse => row < position,
+        }
+    }
+
+    /// Returns true if the row has the prefix and lies beyond the resume position.
+    pub fn includes(&self, row: &[u8]) -> bool {
+        row.starts_with(&self.prefix)
+            && self.after.as_ref().is_none_or(|after| self.follows(row, after))
+    }
+
+    /// Builds a page from the scan's rows, which must be in order, up to the row and size limits.
+    pub(super) fn fill_page(
+        &self,
+        entries: impl Iterator<Item = Result<(Bytes, Bytes), StoreReadError>>,
+    ) -> Result<StorePage, StoreError> {
+        let (mut page, mut bytes) = (StorePage::default(), 0);
+        for entry in entries {
+            match entry {
+                Ok((row, value)) => {
+                    bytes += row.len() + value.len();
+                    let is_full = page.rows.len() + 1 >= self.rows_max || bytes >= self.bytes_max;
+                    page.next = is_full.then(|| row.clone());
+                    page.rows.push((row, value));
+                    if is_full {
+                        break;
+                    }
+                }
+                Err(StoreReadError::Damaged(damage)) => page.damage.push(damage),
+                Err(StoreReadError::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// The result of [`Store::read_page`](super::Store::read_page).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StorePage {
+    /// Intact rows in the order of the scan.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// See [`RowPage::next`].
+    pub next: Option<Bytes>,
+    /// The corruption that overlaps the key range of this page.
+    pub damage: Vec<StoreDamage>,
+}
+
+/// One page of a scan that met no corruption.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowPage {
+    /// Row keys and values in the order of the scan.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// The position up to which the page is complete, from which the scan resumes. Only `None`
+    /// marks the end: a page may be short or empty because it passed many deleted entries.
+    pub next: Option<Bytes>,
+}
