@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use crate::{
     Damage, EngineDir, EngineError, EngineMutation, EngineResult, VerifyProgress,
     damage::{self, SharedEngineState},
+    files::ReadFailure,
     io_error,
     key::{RowKey, StoredValue},
     log::{KeyLog, Segment, WalPosition},
@@ -165,6 +166,19 @@ impl Engine {
     /// The newest version of the row is, or may be, damaged; see [`EngineError::damage`].
     pub fn get(&self, key: &[u8]) -> EngineResult<Option<Bytes>> {
         Ok(self.core.version().read(&RowKey::new(key))?)
+    }
+
+    /// Like [`Engine::get`], but returns `None` instead of waiting for the disk.
+    ///
+    /// A failed read or check also returns `None`, because only [`Engine::get`] diagnoses damage.
+    /// The call does wait on file systems that cannot tell what is cached: those without
+    /// `RWF_NOWAIT`, and all outside Linux.
+    pub fn get_cached(&self, key: &[u8]) -> Option<EngineResult<Option<Bytes>>> {
+        match self.core.version().read_cached(&RowKey::new(key)) {
+            Ok(value) => Some(Ok(value)),
+            Err(ReadFailure::Damaged(damage)) => Some(Err(damage.into())),
+            Err(ReadFailure::WouldBlock) => None,
+        }
     }
 
     /// Returns all known damage that has not been resolved, also from before a restart.

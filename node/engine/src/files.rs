@@ -63,6 +63,12 @@ pub trait EngineFile: Send + Sync {
     /// The read failed, or the file ends before the buffer is full.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
+    /// Fills the buffer with the bytes at `offset` if that needs no disk access. Returns false if
+    /// it does, or if the read fails. A file that cannot tell reads as [`EngineFile::read_at`].
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.read_at(buffer, offset).is_ok()
+    }
+
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
@@ -125,6 +131,30 @@ pub(crate) fn open_or_missing(
     match dir.open(name) {
         Err(error) if is_lost(&error) => Ok(missing()),
         opened => opened.map_err(crate::io_error(format!("open {name}"))),
+    }
+}
+
+/// Whether a read may wait for the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    Blocking,
+    CachedOnly,
+}
+
+/// The reason why a point read has no result.
+pub(crate) enum ReadFailure {
+    Damaged(crate::Damage),
+    /// In [`ReadMode::CachedOnly`], the bytes are not cached or did not pass their check.
+    WouldBlock,
+}
+
+impl ReadFailure {
+    /// Returns the damage that made a read in [`ReadMode::Blocking`] fail.
+    pub fn into_damage(self) -> crate::Damage {
+        match self {
+            ReadFailure::Damaged(damage) => damage,
+            ReadFailure::WouldBlock => unreachable!("a blocking read waits for the disk"),
+        }
     }
 }
 
@@ -216,11 +246,11 @@ impl EngineDir for OsDirectory {
     fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         let mut options = fs::File::options();
         options.read(true).write(true).create(true).truncate(true);
-        Ok(Arc::new(options.open(self.0.join(name))?))
+        Ok(OsFile::wrap(options.open(self.0.join(name))?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
-        Ok(Arc::new(fs::File::options().read(true).write(true).open(self.0.join(name))?))
+        Ok(OsFile::wrap(fs::File::options().read(true).write(true).open(self.0.join(name))?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -236,20 +266,57 @@ impl EngineDir for OsDirectory {
     }
 }
 
-impl EngineFile for fs::File {
+/// A file in the operating system's file system.
+struct OsFile {
+    file: fs::File,
+    /// Cleared when the file system rejects `RWF_NOWAIT`, as tmpfs and overlayfs do.
+    #[cfg(target_os = "linux")]
+    supports_nowait: std::sync::atomic::AtomicBool,
+}
+
+impl OsFile {
+    /// Disables read-ahead: point reads are random, and sequential readers use large buffers.
+    fn wrap(file: fs::File) -> Arc<dyn EngineFile> {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random); // only a hint
+        Arc::new(OsFile {
+            file,
+            #[cfg(target_os = "linux")]
+            supports_nowait: true.into(),
+        })
+    }
+}
+
+impl EngineFile for OsFile {
+    #[cfg(target_os = "linux")]
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+        use std::sync::atomic::Ordering::Relaxed;
+        if self.supports_nowait.load(Relaxed) {
+            let buffers = &mut [io::IoSliceMut::new(buffer)];
+            match preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) {
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
+                    self.supports_nowait.store(false, Relaxed);
+                }
+                read => return read == Ok(buffer.len()),
+            }
+        }
+        self.read_at(buffer, offset).is_ok()
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_exact_at(buffer, offset)
+        self.file.read_exact_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn bytes(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.file.sync_data()
     }
 }

@@ -261,6 +261,13 @@ impl Segment {
         Ok(value.into())
     }
 
+    /// Returns a long value if it is in the page cache and intact.
+    pub fn cached_value(&self, pointer: ValuePointer) -> Option<Bytes> {
+        let mut value = vec![0; pointer.length as usize];
+        let is_read = self.file.read_cached_at(&mut value, pointer.offset.into());
+        (is_read && pointer.matches(&value)).then(|| value.into())
+    }
+
     /// Writes a batch at a position and queues the copy of its header and directory. Returns the
     /// stored value of each row and the end offset of the batch.
     pub fn append(

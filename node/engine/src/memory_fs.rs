@@ -5,7 +5,7 @@
 //! file systems give stronger guarantees.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     sync::{
@@ -56,6 +56,8 @@ struct FileContent {
     unsynced: Vec<(usize, Vec<u8>)>,
     /// Sectors that cannot be read until they are written again.
     bad_sectors: Vec<usize>,
+    /// Sectors that are not in the simulated page cache.
+    cold_sectors: BTreeSet<usize>,
 }
 
 struct OpenFile {
@@ -123,6 +125,15 @@ impl MemoryFs {
     pub fn bytes(&self) -> u64 {
         let directory = self.0.directory.lock();
         directory.current.values().map(|inode| inode.lock().current.len() as u64).sum()
+    }
+
+    /// Empties the simulated page cache. A sector returns to it when it is written, or read by a
+    /// call that may block.
+    pub fn evict(&self) {
+        for inode in self.0.directory.lock().current.values() {
+            let mut content = inode.lock();
+            content.cold_sectors = sectors(0, content.current.len()).collect();
+        }
     }
 
     /// Returns the number of bytes read so far.
@@ -207,6 +218,7 @@ impl MemoryFs {
                 synced: bytes,
                 unsynced: Vec::new(),
                 bad_sectors,
+                cold_sectors: BTreeSet::new(),
             };
             *inode = Arc::new(Mutex::new(new));
         }
@@ -241,6 +253,12 @@ impl MemoryFs {
 }
 
 impl FileContent {
+    fn warm(&mut self, sectors: Range<usize>) {
+        while let Some(&sector) = self.cold_sectors.range(sectors.clone()).next() {
+            self.cold_sectors.remove(&sector);
+        }
+    }
+
     fn after_crash(&self, rng: &mut FaultRng) -> Vec<u8> {
         let mut surviving = self.synced.clone();
         let surviving_percent = [0, 50, 90, 100][rng.below(4)];
@@ -328,14 +346,21 @@ impl EngineDir for MemoryFs {
 impl EngineFile for OpenFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.fs.0.bytes_read.fetch_add(buffer.len() as u64, Ordering::Relaxed);
-        let (content, offset) = (self.inode.lock(), offset as usize);
+        let (mut content, offset) = (self.inode.lock(), offset as usize);
         let touched = sectors(offset, buffer.len());
+        content.warm(touched.clone());
         if content.bad_sectors.iter().any(|sector| touched.contains(sector)) {
             return Err(io::Error::from_raw_os_error(5)); // EIO
         }
         let bytes = content.current.get(offset..offset + buffer.len());
         buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let touched = sectors(offset as usize, buffer.len());
+        let is_cached = self.inode.lock().cold_sectors.range(touched).next().is_none();
+        is_cached && self.read_at(buffer, offset).is_ok()
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -352,6 +377,7 @@ impl EngineFile for OpenFile {
         content.unsynced.push((offset, bytes.to_vec()));
         let touched = sectors(offset, bytes.len());
         content.bad_sectors.retain(|sector| !touched.contains(sector));
+        content.warm(touched);
         Ok(())
     }
 

@@ -38,7 +38,7 @@ pub(crate) use writer::write_table;
 use crate::{
     Damage, EngineDir, EngineFile, EngineMutation,
     damage::{SharedEngineState, correct_bit, damage_id},
-    files::{missing, open_or_missing, read_checked},
+    files::{ReadFailure, ReadMode, missing, open_or_missing, read_checked},
     filter::BloomFilter,
     key::{RowKey, StoredValue, decode_row, split_key},
     log::WalPosition,
@@ -182,7 +182,7 @@ impl SsTable {
     }
 
     /// Looks up a row.
-    pub fn get(&self, key: &RowKey) -> Result<Option<StoredValue>, Damage> {
+    pub fn get(&self, key: &RowKey, mode: ReadMode) -> Result<Option<StoredValue>, ReadFailure> {
         if !self.may_contain(key) {
             return Ok(None);
         }
@@ -201,7 +201,10 @@ impl SsTable {
             return Ok(find(&bytes));
         }
         READ_BUFFER.with_borrow_mut(|bytes| {
-            self.load(block, bytes)?;
+            match mode {
+                ReadMode::Blocking => self.load(block, bytes).map_err(ReadFailure::Damaged)?,
+                ReadMode::CachedOnly => self.load_cached(block, bytes)?,
+            }
             cache.offer((self.number, block), bytes);
             Ok(find(bytes))
         })
@@ -288,6 +291,21 @@ impl SsTable {
         let hole = self.new_hole(first, last, cause);
         holes.push(hole.clone());
         Err(hole.damage)
+    }
+
+    /// Reads a block from the page cache. Any fault is left to a blocking read to diagnose.
+    fn load_cached(&self, block: usize, bytes: &mut Vec<u8>) -> Result<(), ReadFailure> {
+        let hole = self.hole_at(&*self.holes.try_read().ok_or(ReadFailure::WouldBlock)?, block);
+        hole.map_or(Ok(()), |hole| Err(ReadFailure::Damaged(hole)))?;
+        let BlockHandle { offset, length, .. } = self.blocks[block];
+        if length != UNKNOWN_LENGTH {
+            bytes.resize(length as usize, 0);
+            if self.file.read_cached_at(bytes, offset) && is_intact(self.number, offset, bytes) {
+                bytes.truncate(length as usize - CHECKSUM_BYTES);
+                return Ok(());
+            }
+        }
+        Err(ReadFailure::WouldBlock)
     }
 
     fn new_hole(&self, first: usize, last: usize, cause: String) -> Hole {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crate::{
     Damage, EngineMutation,
     damage::SharedEngineState,
+    files::{ReadFailure, ReadMode},
     key::{RowKey, StoredValue, ValuePointer},
     log::{Segment, WalPosition},
     memtable::Memtable,
@@ -39,13 +40,29 @@ pub(crate) struct EngineVersion {
 impl EngineVersion {
     /// Looks up the latest version of a row.
     pub fn get(&self, key: &RowKey) -> Result<Option<StoredValue>, Damage> {
+        self.find(key, ReadMode::Blocking).map_err(ReadFailure::into_damage)
+    }
+
+    /// Returns the value of a row without waiting for the disk.
+    pub fn read_cached(&self, key: &RowKey) -> Result<Option<Bytes>, ReadFailure> {
+        match self.find(key, ReadMode::CachedOnly)? {
+            Some(StoredValue::Separated(pointer)) => {
+                let value = self.segment(pointer).and_then(|segment| segment.cached_value(pointer));
+                value.map(Some).ok_or(ReadFailure::WouldBlock)
+            }
+            Some(StoredValue::Inline(value)) => Ok(Some(value.into())),
+            Some(StoredValue::Tombstone) | None => Ok(None),
+        }
+    }
+
+    fn find(&self, key: &RowKey, mode: ReadMode) -> Result<Option<StoredValue>, ReadFailure> {
         if let Some(stored) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
             return Ok(Some(stored));
         }
         for table in &self.tables {
-            match table.get(key) {
+            match table.get(key, mode) {
                 Ok(None) => {}
-                Err(hole) if self.is_resolved(&hole) => {}
+                Err(ReadFailure::Damaged(hole)) if self.is_resolved(&hole) => {}
                 result => return result,
             }
         }

@@ -82,6 +82,16 @@ impl EngineStore {
         self.engine.maintain().map_err(to_store_error)
     }
 
+    /// Like [`Store::read`], but returns `None` instead of waiting for the disk; see
+    /// [`Engine::get_cached`].
+    pub fn get_cached(
+        &self,
+        space: Keyspace,
+        row: &[u8],
+    ) -> Option<Result<Option<Bytes>, StoreReadError>> {
+        Some(self.engine.get_cached(&engine_key(space, row))?.map_err(to_read_error))
+    }
+
     fn entries(
         &self,
         space: Keyspace,

@@ -221,3 +221,20 @@ fn second_lookup_in_a_block_hits_the_cache() {
     });
     assert_eq!(read, [true, false]);
 }
+
+#[test]
+fn cached_read_neither_waits_for_the_disk_nor_reports_new_damage() {
+    let disk = MemoryFs::default();
+    let rows = vec![RowChange::put("long", vec![7; 900]), RowChange::put("short", "1")];
+    open(&disk).apply(rows).expect("no I/O error");
+    let engine = open(&disk);
+    for key in [&b"long"[..], b"short"] {
+        disk.evict();
+        assert_eq!(engine.get_cached(b"absent"), Some(Ok(None)));
+        assert_eq!(engine.get_cached(key), None);
+        let value = engine.get(key);
+        assert_eq!(engine.get_cached(key), Some(value));
+    }
+    disk.corrupt(&disk.files("log-")[0].0, &Corruption::Truncate(500));
+    assert_eq!((engine.get_cached(b"long"), engine.damage_count()), (None, 0));
+}
