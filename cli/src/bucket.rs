@@ -182,6 +182,10 @@ pub struct PropertyFlags {
     /// Maximum number of set elements or map fields, at most 1000
     #[arg(long, value_name = "COUNT")]
     elements_max: Option<u16>,
+
+    /// Compression of values above 256 bytes on disk: lz4 or none [default: lz4]
+    #[arg(long, value_name = "ALGORITHM")]
+    compression: Option<atoll_wire::bucket::Compression>,
 }
 
 impl PropertyFlags {
@@ -200,6 +204,7 @@ impl PropertyFlags {
             ttl_ms: self.ttl.map(ms),
             value_bytes_max: self.value_bytes_max,
             elements_max: self.elements_max,
+            compression: self.compression,
         }
     }
 }

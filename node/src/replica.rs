@@ -17,6 +17,7 @@ pub(crate) mod buckets;
 pub(crate) mod fence;
 pub(crate) mod hints;
 pub(crate) mod lifecycle;
+pub(crate) mod listing;
 pub(crate) mod orphans;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;

@@ -112,7 +112,14 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             known_digest: None,
             ballot: None,
         }),
-        Request::Scan(ScanRequest { partition: 1, after: empty(), limit: 9, through: empty() }),
+        Request::Scan(ScanRequest {
+            partition: 1,
+            after: empty(),
+            limit: 9,
+            through: empty(),
+            prefix: Bytes::new(),
+            by_token: false,
+        }),
         Request::Copy(CopyRequest {
             partition: 1,
             session: 1,
@@ -180,6 +187,8 @@ fn random_request(rng: &mut SeededRng) -> Request {
         6 => Request::Scan(ScanRequest {
             partition,
             through: tail.slice(tail.len() / 2..),
+            prefix: Bytes::new(),
+            by_token: false,
             after: tail,
             limit: u16::MAX,
         }),

@@ -9,7 +9,7 @@ use crate::{Client, Options, RequestError, request::invalid_reply};
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
 pub struct KeysPage {
-    /// The keys that have a value, in ring order.
+    /// The keys that have a value, ordered by partition and then by key.
     pub keys: Vec<Bytes>,
     /// The token for the next page, or `None` if this is the last page. It is valid for as long as
     /// the bucket exists.

@@ -71,6 +71,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         ttl_ms,
         value_bytes_max,
         elements_max,
+        compression,
     } = properties;
     let duration = |ms: u64| humantime::format_duration(Duration::from_millis(ms)).to_string();
     let all = [
@@ -85,6 +86,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         (BucketProperty::Ttl, ttl_ms.map(duration)),
         (BucketProperty::ValueBytesMax, value_bytes_max.map(|bytes| bytes.to_string())),
         (BucketProperty::ElementsMax, elements_max.map(|elements| elements.to_string())),
+        (BucketProperty::Compression, compression.map(|algorithm| algorithm.to_string())),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.as_str(), value?))).collect()
 }

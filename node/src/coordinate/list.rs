@@ -1,6 +1,6 @@
 //! Lists the keys of a bucket. A listing costs one seek per partition plus its own keys.
 //!
-//! Keys are unordered in the ring, so a listing visits each partition in sequence. For each, it
+//! Keys are ordered only within a partition, so a listing visits each partition in sequence. For each, it
 //! scans as many owners as a read would query ([`scan`] is the owner side) and merges their rows.
 //! If the owners disagree on a key, that key is resolved with a normal read. A page therefore
 //! contains every key that a read with the same r would have found when the partition was scanned.
@@ -14,9 +14,8 @@ use std::{
 
 use atoll_ring::{NodeId, Partition, Quorum};
 use atoll_wire::{
-    BucketId, Channel, Envelope, ErrorCode, Failure, ListReply, ListRequest, PageToken,
-    ReadRepairMode, RecoveryStatus, Reply, Request, ScanReply, ScanRequest, ScannedRow,
-    limits::{LIST_KEYS_MAX, SCAN_ROWS_MAX},
+    Channel, ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, RecoveryStatus,
+    Reply, Request, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -26,22 +25,16 @@ use super::{
     get::{ReadOptions, read_state},
 };
 use crate::{
-    mutation::{self, Mutation},
-    replica::{self, LocalReplica, fence, quarantine, route::KeyRoute},
+    replica::{LocalReplica, listing::scan, route::KeyRoute},
     request::{RequestContext, failed},
-    storage::{
-        Keyspace, RowScan,
-        guard::{DamagedRange, RowRange},
-        record::RecordHead,
-        rows,
-    },
+    storage::rows,
 };
 
 /// Maximum number of rows scanned for one page. Most of them may be tombstones.
 const PAGE_ROWS_MAX: u32 = 20_000;
 
-/// Maximum number of reads of one page. A read is repeated if corruption was found meanwhile.
-const SCAN_ATTEMPTS_MAX: usize = 4;
+/// Minimum number of rows requested from an owner, so that tombstones cost few round trips.
+const SCAN_ROWS_MIN: u16 = 64;
 
 /// Time after which another owner is scanned in addition to one that has not responded. The failure
 /// detector takes several seconds to notice a crash.
@@ -73,13 +66,12 @@ async fn try_list(
     let halfway = started + ctx.deadline.saturating_duration_since(started) / 2;
     let (mut keys, mut scanned, mut cursor) = (Vec::new(), 0, page);
     while u32::from(cursor.partition) < count {
-        let partition = Partition(cursor.partition);
-        let partition_page =
-            list_partition(coordinator, list, partition, &cursor.after, ctx).await?;
+        let partition_page = list_partition(coordinator, list, &cursor, ctx).await?;
         scanned += partition_page.rows_scanned;
         let mut last_row = None;
         for (row, alive) in partition_page.rows {
-            let (_, key) = rows::bucket_and_key(&row).expect("the row key was validated");
+            let (_, key) =
+                rows::bucket_and_key(&data_row(&row, &cursor)).expect("the row key was validated");
             if alive && key.starts_with(&list.prefix) {
                 keys.push(key);
             }
@@ -99,7 +91,9 @@ async fn try_list(
                     keys: ListReply::encode_keys(&keys),
                 });
             }
-            (None, None) => PageToken { partition: cursor.partition + 1, after: Bytes::new() },
+            (None, None) => {
+                PageToken { partition: cursor.partition + 1, after: Bytes::new(), ..cursor }
+            }
         };
         if keys.len() == limit || scanned >= PAGE_ROWS_MAX || coordinator.clock.now() >= halfway {
             break;
@@ -125,14 +119,22 @@ struct PartitionPage {
 async fn list_partition(
     coordinator: &Arc<Coordinator>,
     list: &ListRequest,
-    partition: Partition,
-    after: &Bytes,
+    cursor: &PageToken,
     ctx: RequestContext,
 ) -> Result<PartitionPage, Failure> {
     // All keys of a partition have the same owners.
-    let route = KeyRoute::for_partition(&coordinator.replica, ctx.bucket, partition)?;
+    let route =
+        KeyRoute::for_partition(&coordinator.replica, ctx.bucket, Partition(cursor.partition))?;
     let quorum = super::quorum(&list.quorum, &route)?;
-    let responses = scan_quorum(&coordinator.replica, &route, &quorum, after, ctx).await?;
+    let request = ScanRequest {
+        partition: cursor.partition,
+        after: cursor.after.clone(),
+        limit: list.limit.max(SCAN_ROWS_MIN),
+        through: Bytes::new(),
+        prefix: list.prefix.clone(),
+        by_token: cursor.by_token,
+    };
+    let responses = scan_quorum(&coordinator.replica, &route, &quorum, &request, ctx).await?;
     let rows_scanned = responses.values().map(|response| response.examined).sum();
     let ends = responses.values().filter(|response| !response.last.is_empty());
     let complete_to: Option<Bytes> = ends.map(|response| response.last.clone()).min();
@@ -147,7 +149,7 @@ async fn list_partition(
             Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
         })?;
         for row in rows {
-            let is_listed = rows::bucket_and_key(&row.row)
+            let is_listed = rows::bucket_and_key(&data_row(&row.row, cursor))
                 .is_some_and(|(bucket, key)| bucket == ctx.bucket && !route.is_reserved(&key));
             if is_listed && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
                 entries_by_row.entry(row.row.clone()).or_default().push((counts, row));
@@ -164,11 +166,16 @@ async fn list_partition(
             && entries.iter().all(|(_, entry)| entry.digest == first.digest);
         let alive = match agree {
             true => first.alive,
-            false => has_value(coordinator, &route, quorum, &row, ctx).await?,
+            false => has_value(coordinator, &route, quorum, &data_row(&row, cursor), ctx).await?,
         };
         all.push((row, alive));
     }
     Ok(PartitionPage { rows: all, complete_to, rows_scanned })
+}
+
+/// Returns the data row key of a scanned row.
+fn data_row(scanned: &Bytes, cursor: &PageToken) -> Bytes {
+    if cursor.by_token { rows::data_of_digest(scanned) } else { scanned.clone() }
 }
 
 /// Resolves a key on which the owners disagree by reading it. Returns true if it has a value.
@@ -194,7 +201,7 @@ async fn scan_quorum(
     replica: &LocalReplica,
     route: &KeyRoute,
     quorum: &Quorum,
-    after: &Bytes,
+    request: &ScanRequest,
     ctx: RequestContext,
 ) -> Result<BTreeMap<NodeId, ScanReply>, Failure> {
     let owners = route.owners_to_read(quorum.n());
@@ -251,7 +258,8 @@ async fn scan_quorum(
             return Ok(responses);
         }
         tried.extend(&to_query);
-        pending.extend(to_query.iter().map(|owner| scan_owner(replica, route, *owner, after, ctx)));
+        pending
+            .extend(to_query.iter().map(|owner| scan_owner(replica, route, *owner, request, ctx)));
         let receive = async {
             for _ in 0..to_query.len().max(1) {
                 responses.extend(pending.next().await.flatten());
@@ -290,26 +298,19 @@ async fn scan_owner(
     replica: &LocalReplica,
     route: &KeyRoute,
     owner: NodeId,
-    after: &Bytes,
+    request: &ScanRequest,
     ctx: RequestContext,
 ) -> Option<(NodeId, ScanReply)> {
-    let limit = u16::try_from(SCAN_ROWS_MAX).expect("the limit fits in u16");
-    let request = ScanRequest {
-        partition: route.partition.0,
-        after: after.clone(),
-        limit,
-        through: Bytes::new(),
-    };
     let envelope = route.envelope(&replica.cluster, ctx);
     let reply = match owner == replica.cluster.id {
-        true => scan(replica, &envelope, &request).await,
+        true => scan(replica, &envelope, request).await,
         false if replica.cluster.failure_detector.is_down(owner) => return None,
         false => {
             let call = replica.cluster.transport.call(
                 owner,
                 Channel::Bulk,
                 envelope,
-                Request::Scan(request),
+                Request::Scan(request.clone()),
             );
             let response = tokio::time::timeout_at(ctx.deadline, call).await.ok()?;
             replica.cluster.failure_detector.record_result(owner, &response);
@@ -320,102 +321,4 @@ async fn scan_owner(
         Reply::Scanned(scanned) => Some((owner, scanned)),
         _ => None,
     }
-}
-
-/// Handles a scan on an owner: returns a bucket's rows in a partition, starting after a given row.
-pub(crate) async fn scan(replica: &LocalReplica, envelope: &Envelope, scan: &ScanRequest) -> Reply {
-    match try_scan(replica, envelope.bucket, envelope, scan).await {
-        Ok(scanned) => Reply::Scanned(scanned),
-        Err(failure) => failed(failure),
-    }
-}
-
-async fn try_scan(
-    replica: &LocalReplica,
-    bucket: BucketId,
-    envelope: &Envelope,
-    scan: &ScanRequest,
-) -> Result<ScanReply, Failure> {
-    let partition = Partition(scan.partition);
-    if !replica.cluster.view().partitions().contains(partition) {
-        let detail = format!("partition {partition} does not exist");
-        return Err(Failure::refused(ErrorCode::Malformed, detail));
-    }
-    let check_ownership = || {
-        fence::check_remote_plan(&replica.cluster, partition, envelope.epoch)?;
-        fence::require_ownership(replica, partition, bucket)
-    };
-    // The page is read without a lock, so the node's condition is sampled before the read. Repairs
-    // only improve it, and new corruption makes the scan start again.
-    for _ in 0..SCAN_ATTEMPTS_MAX {
-        check_ownership()?;
-        let corruption = replica.corruption_generation();
-        let reply = scan_page(replica, partition, bucket, scan).await?;
-        check_ownership()?;
-        if corruption == replica.corruption_generation() {
-            return Ok(reply);
-        }
-    }
-    Err(replica::verifying(&replica.cluster))
-}
-
-/// Reads the heads of one page of records.
-async fn scan_page(
-    replica: &LocalReplica,
-    partition: Partition,
-    bucket: BucketId,
-    scan: &ScanRequest,
-) -> Result<ScanReply, Failure> {
-    let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
-    let prefix = rows::data(partition, bucket, b"");
-    let mut covered = RowRange::for_partition(partition);
-    covered.after = covered.after.max(scan.after.clone());
-    let quarantined = replica.quarantine.keys_of(partition, &scan.after, usize::MAX);
-    let damaged_ranges = replica.quarantine.overlapping(&covered);
-    let mut recovery_status = match replica.unverified.covers_partition(partition) {
-        true => RecoveryStatus::Recovering,
-        false => replica::recovery_status_since_start(replica, partition, bucket),
-    };
-
-    let heads = RowScan::new(Keyspace::Data, &prefix, Some(covered.after.clone()));
-    let page = replica.disk.read_page(RowScan { rows_max: limit, heads_only: true, ..heads });
-    let page = page.await.map_err(|error| replica::storage_failure(&error))?;
-    let mut last = page.next.unwrap_or_default();
-    if !last.is_empty() {
-        covered.last = last.clone();
-    }
-
-    // A key whose head is corrupt or inconclusive makes the coordinator read it from the replicas.
-    let (now_ms, unknown) = (replica.clock.wall_ms(), (false, ScannedRow::DAMAGED));
-    let describe = |(row, value): (Bytes, Bytes)| {
-        let head = RecordHead::read(&row, &value).ok();
-        let known = head.and_then(|head| Some((head.has_value(now_ms)?, head.digest)));
-        (row, known.unwrap_or(unknown))
-    };
-    let mut found: BTreeMap<Bytes, _> = page.rows.into_iter().map(describe).collect();
-    let quarantined =
-        quarantined.into_iter().filter(|row| row.starts_with(&prefix) && covered.contains(row));
-    found.extend(quarantined.map(|row| (row, unknown)));
-    let copies = replica.buckets.copies(bucket);
-    let hides_keys = |range: &DamagedRange| {
-        quarantine::affects(range, copies) && range.rows.intersection(&covered).is_some()
-    };
-    if mutation::is_on(Mutation::ListingSkipsDamage) {
-        found.retain(|_, description| *description != unknown);
-    } else if damaged_ranges.iter().any(hides_keys) {
-        recovery_status = RecoveryStatus::Corrupt;
-    }
-    let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
-    let mut found: Vec<ScannedRow> = found.collect();
-    if found.len() > limit {
-        found.truncate(limit);
-        last = found[limit - 1].row.clone();
-    }
-    Ok(ScanReply {
-        last,
-        examined: u32::try_from(found.len()).expect("the limit fits in u32"),
-        recovery_status,
-        damaged_copies: 0,
-        rows: ScanReply::encode_rows(&found),
-    })
 }

@@ -19,13 +19,7 @@ use crate::{
         authorization::{self, AuthorizationDecision},
         catch_up,
     },
-    coordinate::{
-        explain::explain,
-        get::get,
-        list::{list, scan},
-        many::many,
-        write::write,
-    },
+    coordinate::{explain::explain, get::get, list::list, many::many, write::write},
     fast_paths,
     gc::{member, residual},
     membership::{self, startup},
@@ -242,7 +236,7 @@ impl Node {
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
             Request::Scan(args) => HandlerReply::Deferred(Box::pin(async move {
                 match args.through.is_empty() {
-                    true => scan(&self.replica, &envelope, &args).await,
+                    true => replica::listing::scan(&self.replica, &envelope, &args).await,
                     false => repair::ranges::handle_scan(&self.replica, &args).await,
                 }
             })),

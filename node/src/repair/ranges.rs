@@ -394,6 +394,8 @@ fn scan_request(partition: Partition, range: &RowRange, limit: usize) -> ScanReq
         after,
         limit: u16::try_from(limit).expect("the limit fits in u16"),
         through,
+        prefix: Bytes::new(),
+        by_token: false,
     }
 }
 

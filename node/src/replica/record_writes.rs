@@ -4,9 +4,10 @@
 //! The caller must queue these rows in one batch, in the same step.
 
 use atoll_antientropy::CrdtState;
+use atoll_wire::bucket::Compression;
 use bytes::Bytes;
 
-use super::LocalReplica;
+use super::{LocalReplica, buckets::bucket_of_row};
 use crate::storage::{
     Keyspace, RowWrite,
     record::{EncodedRecord, LocalNote, StoredRecord},
@@ -30,7 +31,12 @@ pub(crate) fn record_writes(
     before: Option<RecordSummary>,
     state: &CrdtState,
 ) -> RecordWrites {
-    let EncodedRecord { value, summary, bytes } = StoredRecord::build(row, note, state, || true);
+    let may_compress = || {
+        let entry = replica.buckets.entry(bucket_of_row(row));
+        entry.is_none_or(|entry| entry.definition.properties.compression != Some(Compression::None))
+    };
+    let EncodedRecord { value, summary, bytes } =
+        StoredRecord::build(row, note, state, may_compress);
     let mut writes = index_writes(replica, row, before, Some(summary));
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) });
     RecordWrites { writes, summary, bytes }

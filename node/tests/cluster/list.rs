@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use atoll_antientropy::Kind;
 use atoll_node::testing::faulty_store::MoveStep;
-use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Failure, ListReply, ListRequest, Reply, Request, WriteEffect};
+use atoll_ring::{NodeId, Token};
+use atoll_wire::{
+    ErrorCode, Failure, ListReply, ListRequest, PageToken, Reply, Request, WriteEffect,
+};
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::{
     bucket::{TestBucket, WriteParams, add, once, put, remove},
@@ -66,6 +69,47 @@ async fn write_all(bucket: &TestBucket, via: NodeId, keys: &BTreeSet<String>) {
     for key in keys {
         bucket.apply(via, key, &put("v")).await;
     }
+}
+
+/// Neither the keys of other buckets nor those without the prefix are scanned.
+#[tokio::test(start_paused = true)]
+async fn listing_scans_only_matching_keys() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    let other = TestBucket::create(&cluster, Kind::Lww).await;
+    write_all(&bucket, NodeId(1), &key_set("cart", 10)).await;
+    write_all(&bucket, NodeId(1), &key_set("user", 30)).await;
+    write_all(&other, NodeId(1), &key_set("cart", 30)).await;
+    cluster.settle().await;
+    let listed = page(&bucket, NodeId(1), "cart", &Bytes::new(), &r(1), 1000).await;
+    let listed = listed.expect("the owners are up");
+    assert_eq!((listed.decode_keys().expect("keys").len(), listed.scanned), (10, 10));
+}
+
+/// One partition has so many keys that its owners scan the digests. The others sort their records.
+#[tokio::test(start_paused = true)]
+async fn listing_by_token_returns_each_key_once_in_token_order() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    let other = TestBucket::create(&cluster, Kind::Lww).await;
+    let mut keys = key_set("cart", 30);
+    keys.extend(bucket.keys_in_same_partition(&bucket.row("k"), 520));
+    join_all(keys.iter().map(async |key| bucket.apply(NodeId(1), key, &put("v")).await)).await;
+    write_all(&other, NodeId(1), &key_set("other", 30)).await;
+    let deleted = bucket.keys_in_same_partition(&bucket.row("k"), 1).remove(0);
+    bucket.apply(NodeId(1), &deleted, &Operation::Clear).await;
+    keys.remove(&deleted);
+
+    let scope = PageToken::scope(cluster.view.cluster(), bucket.id);
+    let (mut listed, mut token) = (Vec::new(), PageToken::at(0, 0).encode(scope, b""));
+    while !token.is_empty() {
+        let next = page(&bucket, NodeId(2), "", &token, &r(2), 100).await.expect("all are up");
+        listed.extend(next.decode_keys().expect("keys"));
+        token = next.page;
+    }
+    let mut expected: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
+    expected.sort_by_key(|key| Token::for_key(&bucket.id.0, key));
+    assert_eq!(listed, expected);
 }
 
 /// This holds whichever node serves each page. A prefix filters the keys, and keys of other buckets

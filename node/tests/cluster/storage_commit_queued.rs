@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_node::storage::{Keyspace, RowWrite, commit::CommitQueue, memory::MemoryStore};
+use atoll_node::storage::{
+    Keyspace, RowScan, RowWrite, ScanDirection, commit::CommitQueue, memory::MemoryStore,
+};
 use atoll_wire::AckLevel;
 use bytes::Bytes;
 
@@ -46,5 +48,41 @@ async fn scan_merges_queued_writes_with_applied_ones() {
             scanned.extend(page.iter().map(|(row, value)| (row[1], value[0])));
         }
         assert_eq!(scanned, expected, "limit {limit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_include_queued_writes_in_both_directions() {
+    let write = |key: u8, value: Option<u8>| RowWrite {
+        space: Keyspace::Data,
+        row: Bytes::from(vec![1, key]),
+        value: value.map(|value| Bytes::from(vec![value])),
+    };
+    for direction in [ScanDirection::Forward, ScanDirection::Reverse] {
+        let store = Arc::new(MemoryStore::new());
+        let (disk, _writer) =
+            CommitQueue::on_task(store, Duration::from_secs(3600), None).expect("new");
+        let applied = (0..10).map(|key| write(2 * key, Some(0))).collect();
+        disk.write(applied, AckLevel::Written).done().await.expect("memory");
+        // The writer is busy with its sync, so these stay in the queue.
+        let queued = vec![write(2, None), write(4, Some(1)), write(5, Some(1)), write(30, Some(1))];
+        drop(disk.write(queued, AckLevel::Written));
+        let mut scan =
+            RowScan { rows_max: 3, direction, ..RowScan::new(Keyspace::Data, &[1], None) };
+        let mut found = Vec::new();
+        loop {
+            let page = disk.read_page(scan.clone()).await.expect("memory");
+            found.extend(page.rows.iter().map(|(row, value)| (row[1], value[0])));
+            scan.after = page.next;
+            if scan.after.is_none() {
+                break;
+            }
+        }
+        let mut expected = vec![(0, 0), (4, 1), (5, 1)];
+        expected.extend((3..10).map(|key| (2 * key, 0)).chain([(30, 1)]));
+        if direction == ScanDirection::Reverse {
+            expected.reverse();
+        }
+        assert_eq!(found, expected);
     }
 }

@@ -2,7 +2,7 @@
 
 use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, DotNote};
 use atoll_node::storage::{
-    record::{CorruptRecord, LocalNote, StoredRecord},
+    record::{CorruptRecord, HEAD_BYTES, LocalNote, RecordHead, StoredRecord},
     summary::RecordSummary,
 };
 use atoll_paxos::Ballot;
@@ -52,4 +52,26 @@ fn every_corruption_of_a_record_is_detected() {
     assert_eq!(StoredRecord::decode(b"other", &value), Err(CorruptRecord));
     let invalid = StoredRecord::encode(b"row", None, b"no state");
     assert_eq!(StoredRecord::decode(b"row", &invalid), Err(CorruptRecord));
+}
+
+#[test]
+fn only_large_compressible_states_are_compressed() {
+    let event = DotEvent::single(Actor::new(1, 0), 5);
+    let mut random = vec![0; 4000];
+    blake3::Hasher::new().finalize_xof().fill(&mut random);
+    let repetitive = b"abcd".repeat(1000);
+    for (payload, may_compress, is_compressed) in [
+        (&repetitive[..], true, true),
+        (&repetitive[..], false, false),
+        (&repetitive[..200], true, false),
+        (&random[..], true, false),
+    ] {
+        let state = CrdtState::put(&CausalContext::new(), event, Bytes::copy_from_slice(payload));
+        let value = StoredRecord::build(b"row", None, &state, || may_compress).value;
+        assert_eq!(value.len() < payload.len(), is_compressed);
+        let record = StoredRecord::decode(b"row", &value).expect("the record is intact");
+        assert_eq!(record.bytes, state.encode());
+        let head = RecordHead::read(b"row", &value[..HEAD_BYTES]).expect("the head is intact");
+        assert_eq!((head.digest, head.has_value(0)), (state.digest(), Some(true)));
+    }
 }

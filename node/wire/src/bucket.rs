@@ -21,7 +21,7 @@ pub mod registry;
 pub use atoll_antientropy::Kind;
 pub use definition::{BucketName, BucketSpec, Definition, DefinitionError};
 pub use min_revision::MinRevision;
-pub use properties::{BucketProperty, Properties, PropertyUpdate};
+pub use properties::{BucketProperty, Compression, Properties, PropertyUpdate};
 pub use registry::{
     BucketChangeError, PropertiesVersion, Registry, RegistryEntry, RegistryError,
     ResolveBucketError,

@@ -86,6 +86,11 @@ pub struct ScanRequest {
     /// the reply then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
     /// of 0 it only reports quarantined ranges, of any partition.
     pub through: Bytes,
+    /// For a listing: only keys with this prefix are returned.
+    pub prefix: Bytes,
+    /// For a listing: orders the rows by ring token instead of by key. All positions and rows are
+    /// then digest row keys.
+    pub by_token: bool,
 }
 
 /// The result of a scan, in row order.
@@ -93,7 +98,7 @@ pub struct ScanRequest {
 pub struct ScanReply {
     /// The last row examined if more may follow; empty at the end of the partition.
     pub last: Bytes,
-    /// The number of rows examined, including those of other buckets.
+    /// The number of rows examined.
     pub examined: u32,
     /// Indicates whether the owner may have lost data in this partition.
     pub recovery_status: RecoveryStatus,
@@ -157,7 +162,7 @@ impl ScanReply {
 /// The position at which a listing resumes.
 ///
 /// ```text
-///   format (1) | bucket id (16) | fingerprint of the prefix (4) | partition u16, big endian | row
+///   order (1)  | bucket id (16) | fingerprint of the prefix (4) | partition u16, big endian | row
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageToken {
@@ -165,6 +170,8 @@ pub struct PageToken {
     pub partition: u16,
     /// The last listed row of the partition; empty if there is none yet.
     pub after: Bytes,
+    /// True if the partition's keys are listed by ring token instead of by key.
+    pub by_token: bool,
 }
 
 /// The reason why a page token is invalid.
@@ -183,7 +190,8 @@ pub enum PageError {
     OtherPrefix,
 }
 
-const FORMAT: u8 = 1;
+const BY_KEY: u8 = 2;
+const BY_TOKEN: u8 = 3;
 const BUCKET_RANGE: std::ops::Range<usize> = 1..17;
 const PREFIX_RANGE: std::ops::Range<usize> = 17..21;
 const PARTITION_RANGE: std::ops::Range<usize> = 21..23;
@@ -191,18 +199,18 @@ const PARTITION_RANGE: std::ops::Range<usize> = 21..23;
 impl PageToken {
     /// Returns the start of a listing.
     pub fn first() -> Self {
-        PageToken { partition: 0, after: Bytes::new() }
+        PageToken { partition: 0, after: Bytes::new(), by_token: false }
     }
 
-    /// Returns the position before the first key with this ring token. A storage key starts with
-    /// its partition and token, both big endian.
+    /// Returns the position before the first key with this ring token, in a listing by token. A
+    /// digest row key starts with its partition and token, both big endian.
     pub fn at(partition: u16, token: u64) -> Self {
         let after = [&partition.to_be_bytes()[..], &token.to_be_bytes()].concat();
-        PageToken { partition, after: after.into() }
+        PageToken { partition, after: after.into(), by_token: true }
     }
 
-    /// Returns the ring token that the listing has reached, given the partition count. Keys with
-    /// exactly this token may still follow.
+    /// Returns the ring token that a listing by token has reached, given the partition count. Keys
+    /// with exactly this token may still follow.
     pub fn token(&self, partitions: u32) -> u64 {
         match self.after.get(2..).and_then(<[u8]>::first_chunk) {
             Some(token) => u64::from_be_bytes(*token),
@@ -218,7 +226,7 @@ impl PageToken {
 
     /// Encodes the token for the given bucket and prefix.
     pub fn encode(&self, bucket: BucketId, prefix: &[u8]) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = vec![if self.by_token { BY_TOKEN } else { BY_KEY }];
         out.extend_from_slice(&bucket.0);
         out.extend_from_slice(&fingerprint(prefix));
         out.extend_from_slice(&self.partition.to_be_bytes());
@@ -235,7 +243,7 @@ impl PageToken {
         if token.is_empty() {
             return Ok(Self::first());
         }
-        if token.len() < PARTITION_RANGE.end || token[0] != FORMAT {
+        if token.len() < PARTITION_RANGE.end || ![BY_KEY, BY_TOKEN].contains(&token[0]) {
             return Err(PageError::Malformed);
         }
         if token[BUCKET_RANGE] != bucket.0 {
@@ -246,7 +254,11 @@ impl PageToken {
         }
         let partition = [token[PARTITION_RANGE.start], token[PARTITION_RANGE.start + 1]];
         let after = token.slice(PARTITION_RANGE.end..);
-        Ok(PageToken { partition: u16::from_be_bytes(partition), after })
+        Ok(PageToken {
+            partition: u16::from_be_bytes(partition),
+            after,
+            by_token: token[0] == BY_TOKEN,
+        })
     }
 }
 
@@ -261,7 +273,7 @@ mod tests {
     #[test]
     fn page_token_is_valid_only_for_its_bucket_and_prefix() {
         let (bucket, other_bucket) = (BucketId([1; 16]), BucketId([2; 16]));
-        let page = PageToken { partition: 515, after: Bytes::from_static(b"row") };
+        let page = PageToken { partition: 515, after: Bytes::from_static(b"row"), by_token: true };
         let token = page.encode(bucket, b"cart:");
         assert_eq!(PageToken::decode(&token, bucket, b"cart:"), Ok(page));
         assert_eq!(PageToken::decode(&Bytes::new(), bucket, b""), Ok(PageToken::first()));

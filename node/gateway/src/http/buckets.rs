@@ -193,6 +193,7 @@ fn set(properties: &mut Properties, property: BucketProperty, text: &str) -> Res
         BucketProperty::Ttl => properties.ttl_ms = Some(ms()?),
         BucketProperty::ValueBytesMax => properties.value_bytes_max = Some(parse(text)?),
         BucketProperty::ElementsMax => properties.elements_max = Some(parse(text)?),
+        BucketProperty::Compression => properties.compression = Some(parse(text)?),
     }
     Ok(())
 }

@@ -45,6 +45,39 @@ pub struct Properties {
     pub value_bytes_max: Option<u32>,
     /// The maximum number of set elements or map fields, 1 to 1,000. Default: 1,000.
     pub elements_max: Option<u16>,
+    /// The compression of records above 256 bytes on disk. It applies only to values written after
+    /// it is set. Default: LZ4.
+    pub compression: Option<Compression>,
+}
+
+/// The algorithm that compresses the records of a bucket on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Compression {
+    /// The LZ4 block format. A record that shrinks by less than an eighth is stored uncompressed.
+    Lz4,
+    /// No compression, which saves CPU time for values that are already compressed or encrypted.
+    None,
+}
+
+impl fmt::Display for Compression {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Compression::Lz4 => "lz4",
+            Compression::None => "none",
+        })
+    }
+}
+
+impl std::str::FromStr for Compression {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "lz4" => Ok(Compression::Lz4),
+            "none" => Ok(Compression::None),
+            _ => Err("expected lz4 or none"),
+        }
+    }
 }
 
 impl Properties {
@@ -158,6 +191,7 @@ impl Properties {
             ttl_ms: set.ttl_ms.or(self.ttl_ms),
             value_bytes_max: set.value_bytes_max.or(self.value_bytes_max),
             elements_max: set.elements_max.or(self.elements_max),
+            compression: set.compression.or(self.compression),
         };
         for property in &update.unset {
             match property {
@@ -172,6 +206,7 @@ impl Properties {
                 BucketProperty::Ttl => after.ttl_ms = None,
                 BucketProperty::ValueBytesMax => after.value_bytes_max = None,
                 BucketProperty::ElementsMax => after.elements_max = None,
+                BucketProperty::Compression => after.compression = None,
             }
         }
         after
@@ -212,11 +247,13 @@ pub enum BucketProperty {
     ValueBytesMax,
     /// See [`Properties::elements_max`].
     ElementsMax,
+    /// See [`Properties::compression`].
+    Compression,
 }
 
 impl BucketProperty {
     /// All properties.
-    pub const ALL: [BucketProperty; 11] = [
+    pub const ALL: [BucketProperty; 12] = [
         BucketProperty::R,
         BucketProperty::W,
         BucketProperty::Pr,
@@ -228,6 +265,7 @@ impl BucketProperty {
         BucketProperty::Ttl,
         BucketProperty::ValueBytesMax,
         BucketProperty::ElementsMax,
+        BucketProperty::Compression,
     ];
 
     /// Returns the name used in settings.
@@ -244,6 +282,7 @@ impl BucketProperty {
             BucketProperty::Ttl => "ttl",
             BucketProperty::ValueBytesMax => "value-bytes-max",
             BucketProperty::ElementsMax => "elements-max",
+            BucketProperty::Compression => "compression",
         }
     }
 }

@@ -664,6 +664,8 @@ fn request() -> impl Strategy<Value = Request> {
             Request::Scan(ScanRequest {
                 partition,
                 through: after.slice(after.len() / 2..),
+                prefix: after.slice(..after.len() / 2),
+                by_token: limit % 2 == 0,
                 after,
                 limit,
             })
@@ -797,6 +799,7 @@ fn properties() -> BoxedStrategy<Properties> {
                 ttl_ms,
                 value_bytes_max,
                 elements_max,
+                compression: elements_max.map(|_| atoll_wire::bucket::Compression::None),
             }
         })
         .boxed()

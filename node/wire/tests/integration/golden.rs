@@ -263,6 +263,8 @@ fn requests() -> Vec<Request> {
             after: Bytes::from_static(b"a row"),
             limit: 998,
             through: Bytes::from_static(b"the end"),
+            prefix: Bytes::from_static(b"user:"),
+            by_token: true,
         }),
         Request::Batch(InternodeBatch { requests: Bytes::from_static(b"frames, as they are") }),
         Request::Many(ManyRequest::new(&[
@@ -626,6 +628,7 @@ fn bucket_spec() -> BucketSpec {
             ttl_ms: Some(321),
             value_bytes_max: Some(322),
             elements_max: Some(323),
+            compression: Some(atoll_wire::bucket::Compression::None),
         },
     }
 }
