@@ -331,10 +331,11 @@ impl Node {
     /// cluster.
     fn start_repair_tasks(self: &Arc<Self>, other: NodeId) {
         self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
-        let collector = self.collector.clone();
+        let subsystems = (self.rebalance.clone(), self.repair.clone(), self.collector.clone());
         let catch_up = move |unverified_partitions| {
-            let collector = collector.clone();
+            let (rebalance, repair, collector) = subsystems.clone();
             async move {
+                rebalance::rebuild::from_peer(&rebalance, &repair, other).await;
                 catch_up::with_peer(
                     &collector,
                     other,

@@ -12,8 +12,8 @@
 //! is everything that must be copied. A page is joined only while this node's view has the session,
 //! and a copy from one session does not count for another.
 //!
-//! Copy progress is not persisted. After a crash, the Merkle trees show which rows are already
-//! present.
+//! After a crash, the Merkle trees show which rows are already present. An owner that has lost its
+//! data uses the same streaming to refill its partitions ([`rebuild`]).
 //!
 //! This module tracks the progress of moves and limits their concurrency.
 
@@ -24,7 +24,8 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View, leaving};
-use atoll_wire::{MoveReport, MovesReport};
+use atoll_wire::{BucketId, MoveReport, MovesReport, limits::KEY_BYTES_MAX};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -36,6 +37,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::LocalReplica,
     request::{activity::Activity, load_shedding::LoadShedder},
+    storage::rows,
     testing::faulty_store::{MoveStep, StoreFaults},
 };
 
@@ -46,6 +48,7 @@ mod diff;
 pub(crate) mod job;
 mod join;
 pub(crate) mod rebalancer;
+pub(crate) mod rebuild;
 mod send;
 
 pub(crate) use cover::covers;
@@ -91,6 +94,7 @@ pub(crate) struct Rebalance {
     partition_permits: Semaphore,
     page_permits: Semaphore,
     send_permits: Semaphore,
+    rebuilds: rebuild::PartitionRebuilds,
     faults: OnceLock<Arc<StoreFaults>>,
 }
 
@@ -100,6 +104,8 @@ struct RebalanceState {
     moves: BTreeMap<Partition, MoveSessionProgress>,
     /// The last completely copied session of each partition.
     copied: BTreeMap<Partition, Epoch>,
+    /// The number of keys in the last complete copy. All partitions are about equally large.
+    keys_per_copy: u64,
     /// The node that took over this node's replica slot in each partition.
     successors: BTreeMap<Partition, NodeId>,
     /// The reason that a pending change of voters is blocked, as set by the rebalancer.
@@ -112,8 +118,6 @@ struct MoveSessionProgress {
     is_joining: bool,
     keys: u64,
     bytes: u64,
-    /// The total number of tokens to copy, and the number copied so far.
-    tokens: (u128, u128),
     waits_for: Option<NodeId>,
 }
 
@@ -124,8 +128,10 @@ pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
     rebalance.follow(&view, rebalance.cluster.id);
     let state = rebalance.state.lock();
     let move_report = |(partition, progress): (&Partition, &MoveSessionProgress)| {
+        let done = progress.is_joining && state.has_copied(*partition, progress.session);
         let total = match progress.is_joining {
-            true => progress.total(),
+            true if done => progress.keys,
+            true => state.keys_per_copy,
             false => rebalance.replica.trees.keys(*partition),
         };
         MoveReport {
@@ -134,7 +140,7 @@ pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
             is_joining: progress.is_joining,
             keys: (progress.keys, total.max(progress.keys)),
             bytes: progress.bytes,
-            done: progress.is_joining && state.has_copied(*partition, progress.session),
+            done,
             waits_for: progress.waits_for.map(|node| node.0),
         }
     };
@@ -174,6 +180,7 @@ impl Rebalance {
             partition_permits: Semaphore::new(CONCURRENT_PARTITIONS_MAX),
             page_permits: Semaphore::new(CONCURRENT_PAGES_MAX as usize),
             send_permits: Semaphore::new(CONCURRENT_SENDS_MAX as usize),
+            rebuilds: rebuild::PartitionRebuilds::default(),
             faults: OnceLock::new(),
         }
     }
@@ -236,7 +243,9 @@ impl Rebalance {
 
     /// Records that all data of this session is on local stable storage.
     fn mark_copied(&self, partition: Partition, session: Epoch) {
-        self.state.lock().copied.insert(partition, session);
+        let mut state = self.state.lock();
+        state.copied.insert(partition, session);
+        state.keys_per_copy = state.moves.get(&partition).map_or(0, |progress| progress.keys);
     }
 
     fn has_copied(&self, partition: Partition, session: Epoch) -> bool {
@@ -271,23 +280,13 @@ impl RebalanceState {
 
 impl MoveSessionProgress {
     fn new(session: Epoch, is_joining: bool) -> MoveSessionProgress {
-        MoveSessionProgress {
-            session,
-            is_joining,
-            keys: 0,
-            bytes: 0,
-            tokens: (0, 0),
-            waits_for: None,
-        }
+        MoveSessionProgress { session, is_joining, keys: 0, bytes: 0, waits_for: None }
     }
+}
 
-    /// Estimates the total number of keys to copy. Tokens are hashes, so keys are evenly
-    /// distributed.
-    fn total(&self) -> u64 {
-        let (all, copied) = self.tokens;
-        let total = (u128::from(self.keys) * (all >> 16)).checked_div(copied >> 16);
-        total.map_or(self.keys, |total| u64::try_from(total).unwrap_or(u64::MAX))
-    }
+/// Returns a scan position that is not below any data row of a bucket in a partition.
+fn end_of_bucket(partition: Partition, bucket: BucketId) -> Bytes {
+    rows::data(partition, bucket, &[0xff; KEY_BYTES_MAX])
 }
 
 /// Acquires one permit, or all of them while the node is serving clients.

@@ -458,6 +458,14 @@ impl AntiEntropy {
         state.peers.iter().map(summarize).max().unwrap_or(0)
     }
 
+    /// Counts keys that a bulk rebuild has streamed as repaired.
+    pub(crate) fn count_streamed(&self, partition: Partition, keys: u64, bytes: u64) {
+        self.update_stats(partition, |stats| {
+            stats.keys_repaired += keys;
+            stats.bytes += bytes;
+        });
+    }
+
     /// Returns the number of keys repaired since startup.
     pub(crate) fn exchanged(&self) -> u64 {
         self.state.lock().stats.values().map(|stats| stats.keys_repaired).sum()

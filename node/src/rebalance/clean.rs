@@ -22,8 +22,9 @@ use crate::{
         LocalCopy, LocalReplica, buckets::bucket_of_row, fence, record_writes::removal_writes,
         strong::is_strong,
     },
-    storage::{Keyspace, StoreError, rows, summary::RecordSummary},
+    storage::{Keyspace, RowScan, StoreError, rows, summary::RecordSummary},
     testing::faulty_store::MoveStep,
+    threads::Scope,
 };
 
 /// Maximum number of rows per request, and maximum total size of their keys.
@@ -41,6 +42,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Interval at which all partitions are rescanned, including those believed to be clean.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A data row key and the digest of its record.
+type DigestedRow = (Bytes, [u8; 16]);
 
 /// Partitions checked before yielding.
 const SURVEY_BATCH: usize = 64;
@@ -139,34 +143,65 @@ async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, Stor
     let quarantined = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
     let mut count =
         quarantined.iter().filter(|row| is_orphan(replica, partition, row)).count() as u64;
-    let mut after = Bytes::new();
+    let is_owner = replica.cluster.view().owners(partition).contains(replica.cluster.id);
+    if is_owner && !has_orphaned_record(replica, partition).await? {
+        return Ok(count);
+    }
+    let mut after = None;
     loop {
-        let page = scan_digests(replica, partition, &after)?;
-        let Some((last, _)) = page.last() else { return Ok(count) };
-        after = last.clone();
-        count += page.iter().filter(|(row, _)| is_orphan(replica, partition, row)).count() as u64;
-        tokio::task::yield_now().await;
+        let (page, next) = scan_orphans(replica, partition, after).await?;
+        count += page.len() as u64;
+        after = next;
+        if after.is_none() {
+            return Ok(count);
+        }
     }
 }
 
-/// Returns the next page of a partition's row keys with their digests, in token order.
-fn scan_digests(
+/// Returns true if a partition has an orphaned record. Reads one row of each bucket.
+async fn has_orphaned_record(
     replica: &LocalReplica,
     partition: Partition,
-    after: &Bytes,
-) -> Result<Vec<(Bytes, [u8; 16])>, StoreError> {
-    let after = (!after.is_empty()).then(|| rows::digest(after));
-    let prefix = partition.0.to_be_bytes();
-    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after.as_deref(), PAGE_ROWS)?;
-    let mut bytes = 0;
-    let fits = |(row, _): &(Bytes, Bytes)| {
-        bytes += row.len();
-        bytes <= PAGE_BYTES
-    };
-    let digest = |(row, digest_value): (Bytes, Bytes)| {
-        (rows::data_of_digest(&row), RecordSummary::read(&digest_value).digest.0)
-    };
-    Ok(page.into_iter().take_while(fits).map(digest).collect())
+) -> Result<bool, StoreError> {
+    let mut after = None;
+    loop {
+        let scan = RowScan::new(Keyspace::Data, &partition.0.to_be_bytes(), after);
+        let page =
+            replica.disk.read_page(RowScan { rows_max: 1, heads_only: true, ..scan }).await?;
+        if page.rows.iter().any(|(row, _)| is_orphan(replica, partition, row)) {
+            return Ok(true);
+        }
+        let Some(next) = page.next else { return Ok(false) };
+        after = Some(match page.rows.last() {
+            Some((row, _)) => super::end_of_bucket(partition, bucket_of_row(row)).max(next),
+            None => next,
+        });
+    }
+}
+
+/// Returns the orphaned rows in the next page of a partition's digests, and the position of the
+/// following page.
+async fn scan_orphans(
+    replica: &LocalReplica,
+    partition: Partition,
+    after: Option<Bytes>,
+) -> Result<(Vec<DigestedRow>, Option<Bytes>), StoreError> {
+    let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), after);
+    let scan = RowScan { rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES, ..scan };
+    let page = replica.disk.read_page(scan).await?;
+    let (mut orphans, mut bytes) = (Vec::new(), 0);
+    for (digest_row, value) in page.rows {
+        let row = rows::data_of_digest(&digest_row);
+        if is_orphan(replica, partition, &row) {
+            bytes += row.len();
+            orphans.push((row, RecordSummary::read(&value).digest.0));
+        }
+        // Queued rows can make a page exceed the limits of a request.
+        if orphans.len() == PAGE_ROWS || bytes >= PAGE_BYTES {
+            return Ok((orphans, Some(digest_row)));
+        }
+    }
+    Ok((orphans, page.next))
 }
 
 /// Hands off one partition. Returns true if no orphaned rows remain or this node owns the partition
@@ -180,32 +215,31 @@ async fn hand_off_partition(
     }
     release_quarantined(&rebalance.replica, partition).await?;
     let mut complete = true;
-    let mut after = Bytes::new();
+    let mut after = None;
     loop {
         rebalance.hold(partition, MoveStep::Clean).await;
         if !may_have_orphans(&rebalance.replica, partition) {
             return Ok(true);
         }
         let started_at = rebalance.clock.now();
-        let page = scan_digests(&rebalance.replica, partition, &after)?;
-        let Some((last, _)) = page.last() else { break };
-        after = last.clone();
-        let mut by_copies: BTreeMap<u8, Vec<(Bytes, [u8; 16])>> = BTreeMap::new();
-        for (row, digest) in page {
-            if is_orphan(&rebalance.replica, partition, &row) {
-                if is_strong(&rebalance.replica, bucket_of_row(&row)) {
-                    // The successor already has it.
-                    delete_orphan(&rebalance.replica, partition, &row, &digest)?;
-                    continue;
-                }
-                let copies = rebalance.replica.buckets.copies(bucket_of_row(&row));
-                by_copies.entry(copies).or_default().push((row, digest));
-            }
+        let (page, next) = scan_orphans(&rebalance.replica, partition, after).await?;
+        let (strong, others): (Vec<_>, Vec<_>) = page
+            .into_iter()
+            .partition(|(row, _)| is_strong(&rebalance.replica, bucket_of_row(row)));
+        delete_orphans(&rebalance.replica, partition, &strong).await?; // The successor has them.
+        let mut by_copies: BTreeMap<u8, Vec<DigestedRow>> = BTreeMap::new();
+        for (row, digest) in others {
+            let copies = rebalance.replica.buckets.copies(bucket_of_row(&row));
+            by_copies.entry(copies).or_default().push((row, digest));
         }
         for (copies, page) in by_copies {
             complete &= hand_off_page(rebalance, partition, copies, page).await?;
         }
         super::throttle(rebalance, rebalance.clock.now() - started_at).await;
+        after = next;
+        if after.is_none() {
+            break;
+        }
     }
     rebalance.replica.disk.synced().done().await?;
     Ok(complete)
@@ -221,7 +255,8 @@ async fn release_quarantined(
     }
     for (row, corruption_id) in replica.quarantine.keys() {
         if rows::partition_of_data(&row) == Some(partition) && is_orphan(replica, partition, &row) {
-            replica.quarantine.release(&row, corruption_id).await?;
+            let release = replica.quarantine.release(&row, corruption_id);
+            Scope::Partition(partition).wrap(release).await?;
         }
     }
     Ok(())
@@ -233,12 +268,10 @@ async fn hand_off_page(
     rebalance: &Rebalance,
     partition: Partition,
     copies: u8,
-    page: Vec<(Bytes, [u8; 16])>,
+    page: Vec<DigestedRow>,
 ) -> Result<bool, StoreError> {
     if mutation::is_on(Mutation::DeleteEarly) {
-        for (row, digest) in &page {
-            delete_orphan(&rebalance.replica, partition, row, digest)?;
-        }
+        delete_orphans(&rebalance.replica, partition, &page).await?;
         return Ok(true);
     }
     let Some(owner) = handoff_target(rebalance, partition, copies) else { return Ok(false) };
@@ -253,13 +286,11 @@ async fn hand_off_page(
     if coverage.flags.len() != page.len() {
         return Ok(false);
     }
-    let mut missing = Vec::new();
-    for ((row, digest), flag) in page.into_iter().zip(coverage.flags) {
-        match flag {
-            1 => delete_orphan(&rebalance.replica, partition, &row, &digest)?,
-            _ => missing.push((row, digest)),
-        }
+    let (mut covered, mut missing) = (Vec::new(), Vec::new());
+    for (orphan, flag) in page.into_iter().zip(coverage.flags) {
+        if flag == 1 { &mut covered } else { &mut missing }.push(orphan);
     }
+    delete_orphans(&rebalance.replica, partition, &covered).await?;
     let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
         .map(|(row, digest)| send(rebalance, partition, owner, row, digest))
         .buffered(CONCURRENT_SENDS_MAX)
@@ -277,11 +308,12 @@ async fn send(
     row: Bytes,
     digest: [u8; 16],
 ) -> Result<bool, StoreError> {
-    let Some(record) =
-        LocalCopy::decode(&row, rebalance.replica.disk.get(Keyspace::Data, &row)?).record()
-    else {
+    rebalance.replica.disk.prefetch([row.clone()]).await;
+    let read = || rebalance.replica.disk.get(Keyspace::Data, &row);
+    let value = Scope::Partition(partition).run(read)?;
+    let Some(record) = LocalCopy::decode(&row, value).record() else {
         // The row has no readable data to hand off.
-        delete_orphan(&rebalance.replica, partition, &row, &digest)?;
+        delete_orphans(&rebalance.replica, partition, &[(row, digest)]).await?;
         return Ok(true);
     };
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(false) };
@@ -293,10 +325,25 @@ async fn send(
     let is_durable = matches!(response, Some(Reply::Replicated(ack)) if ack.durable);
     // An acknowledgement does not count if the node is no longer an owner.
     if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
-        delete_orphan(&rebalance.replica, partition, &row, &digest)?;
+        delete_orphans(&rebalance.replica, partition, &[(row, digest)]).await?;
         return Ok(true);
     }
     Ok(false)
+}
+
+/// Deletes the handed-off rows that are unchanged and still orphaned.
+async fn delete_orphans(
+    replica: &LocalReplica,
+    partition: Partition,
+    orphans: &[DigestedRow],
+) -> Result<(), StoreError> {
+    if !orphans.is_empty() {
+        let rows: Vec<Bytes> = orphans.iter().map(|(row, _)| row.clone()).collect();
+        replica.disk.prefetch_digests(rows).await;
+    }
+    orphans.iter().try_for_each(|(row, digest)| {
+        Scope::Partition(partition).run(|| delete_orphan(replica, partition, row, digest))
+    })
 }
 
 /// Deletes a handed-off row if it is unchanged and still orphaned.

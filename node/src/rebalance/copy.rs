@@ -1,10 +1,17 @@
 //! Bootstrap: a joining owner copies each partition from the previous owner of its replica slot.
 //!
-//! A copy first requests the source's list of corrupt rows, then fetches the token ranges in which
-//! the Merkle trees differ, page by page, and finally adopts the source's GC watermarks. The
-//! session is done when everything is fsynced locally. If the source is down, behind or recovering,
-//! the copy retries later and resumes where it stopped. A copy is cancelled when its session ends
-//! or its sources change.
+//! If most of the partition differs, a copy first streams all records in key order. It then fetches
+//! the token ranges in which the Merkle trees still differ and the rows that are corrupt on the
+//! source, and finally adopts the source's GC watermarks. Only the second phase establishes that
+//! the copy is complete, so the first may resume from a stored position:
+//!
+//! ```text
+//!   meta   copy/<partition>   session u64 | the last data row that was joined
+//! ```
+//!
+//! The session is done when everything is fsynced locally. If the source is down, behind or
+//! recovering, the copy retries later and resumes where it stopped. A copy is cancelled when its
+//! session ends or its sources change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +21,7 @@ use std::{
 
 use atoll_ring::{NodeId, Partition};
 use atoll_transport::BoxFuture;
-use atoll_wire::{Channel, CopyRequest, DumpedRow, Reply, Request};
+use atoll_wire::{AckLevel, Channel, CopyRequest, DumpedRow, Reply, Request};
 use bytes::Bytes;
 use futures_util::{
     future::{AbortHandle, abortable},
@@ -23,7 +30,7 @@ use futures_util::{
 
 use super::{
     Rebalance,
-    diff::{TokenInterval, differing_ranges},
+    diff::{TokenInterval, differing_ranges, is_most_of_partition},
     job::CopyJob,
     join::{JoinPageError, join},
 };
@@ -36,14 +43,15 @@ use crate::{
         buckets::{bucket_of_row, gossip},
         strong::moves,
     },
-    storage::rows,
+    storage::{Keyspace, RowWrite, meta, rows},
     testing::faulty_store::MoveStep,
+    threads::Scope,
 };
 
 /// Maximum number of token ranges of one partition that are copied concurrently.
 const CONCURRENT_RANGES_MAX: usize = 4;
 
-/// Bytes joined without yielding, unless a single row is larger. Joining blocks all other tasks.
+/// Bytes joined without yielding, unless a single row is larger. Joining locks the partition.
 const SLICE_BYTES: usize = 128 << 10;
 
 /// Timeout for a source's response.
@@ -67,6 +75,8 @@ pub(super) enum CopyInterruption {
 /// The data that remains to be copied from one source.
 #[derive(Default)]
 struct RemainingCopy {
+    /// True once the records have been streamed, or were found not to need it.
+    is_streamed: bool,
     /// The ranges to copy, or `None` before the trees have been compared.
     parts: Option<Vec<RangeCopy>>,
     /// The tokens of rows that were corrupt at the source.
@@ -84,15 +94,6 @@ struct RangeCopy {
 impl RangeCopy {
     fn new(tokens: TokenInterval) -> RangeCopy {
         RangeCopy { tokens, after: Bytes::new(), ended: false, corrupt_tokens: Vec::new() }
-    }
-
-    /// Returns the number of tokens not yet copied.
-    fn remaining_tokens(&self) -> u128 {
-        match rows::token_of_data(&self.after) {
-            _ if self.ended => 0,
-            Some(token) => u128::from(self.tokens.1.saturating_sub(token.0)),
-            None => u128::from(self.tokens.1 - self.tokens.0) + 1,
-        }
     }
 }
 
@@ -236,16 +237,27 @@ async fn copy_from(
         return Err(CopyInterruption::WaitFor(source));
     }
     if remaining.parts.is_none() {
-        remaining.corrupt_tokens = remote_corrupt_tokens(&rebalance.replica, job, source).await?;
-        let parts: Vec<RangeCopy> = differing_ranges(&rebalance.replica, job, source)
-            .await?
-            .into_iter()
-            .map(RangeCopy::new)
-            .collect();
-        let tokens: u128 = parts.iter().map(RangeCopy::remaining_tokens).sum();
-        rebalance
-            .update_progress(job.partition, job.session, |progress| progress.tokens.0 += tokens);
-        remaining.parts = Some(parts);
+        let replica = &rebalance.replica;
+        remaining.corrupt_tokens = remote_corrupt_tokens(replica, job, source).await?;
+        let skips_comparison = mutation::is_on(Mutation::SkipBarrier);
+        let mut ranges = match skips_comparison {
+            true => vec![CopyRequest::ALL_RECORDS],
+            false => differing_ranges(replica, job, source).await?,
+        };
+        if !remaining.is_streamed && is_most_of_partition(replica, &ranges) {
+            stream_records(rebalance, job, source, |_, _| {}).await?;
+            remaining.is_streamed = true;
+            ranges.clear();
+            if !skips_comparison {
+                ranges = differing_ranges(replica, job, source).await?;
+            }
+        }
+        if ranges == [CopyRequest::ALL_RECORDS] {
+            ranges = vec![(0, u64::MAX / 2), (u64::MAX / 2 + 1, u64::MAX)]; // Read via the digests.
+        }
+        // A key that the source has quarantined in the meantime was missing from its tree.
+        remaining.corrupt_tokens.extend(remote_corrupt_tokens(replica, job, source).await?);
+        remaining.parts = Some(ranges.into_iter().map(RangeCopy::new).collect());
     }
     let parts = remaining.parts.take().expect("the ranges were computed above");
     let copied: Vec<(RangeCopy, Result<(), CopyInterruption>)> = stream::iter(parts)
@@ -299,7 +311,8 @@ async fn remote_corrupt_tokens(
     let mut corrupt_tokens = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
-        let (rows, more) = fetch_page(replica, job, source, (u64::MAX, 0), &after).await?;
+        let (rows, more) =
+            fetch_page(replica, job, source, CopyRequest::QUARANTINED, &after).await?;
         corrupt_tokens
             .extend(rows.iter().filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
         match rows.last() {
@@ -307,6 +320,40 @@ async fn remote_corrupt_tokens(
             _ => return Ok(corrupt_tokens),
         }
     }
+}
+
+/// Streams the partition's records in key order, from the stored position if there is one. Passes
+/// the number of keys and bytes of each page to `on_page`.
+pub(super) async fn stream_records(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    on_page: impl Fn(u64, u64),
+) -> Result<(), CopyInterruption> {
+    let (disk, row) = (&rebalance.replica.disk, rows::copy_position(job.partition));
+    let session = job.session.0.to_be_bytes();
+    let stored = disk.get(Keyspace::Meta, &row).ok().flatten();
+    let mut is_stored = stored.is_some();
+    let position = stored.and_then(|sealed| meta::open(&row, &sealed).ok());
+    let mut part = RangeCopy::new(CopyRequest::ALL_RECORDS);
+    if let Some(position) = position.filter(|position| position.starts_with(&session)) {
+        part.after = position.slice(session.len()..);
+    }
+    while !part.ended {
+        let (keys, bytes) = copy_page(rebalance, job, source, &mut part).await?;
+        on_page(keys, bytes);
+        part.corrupt_tokens.clear(); // The comparison that follows finds them again.
+        if !part.ended {
+            let position = meta::write(row.clone(), &[&session[..], &part.after].concat());
+            drop(disk.write(vec![position], AckLevel::Written));
+            is_stored = true;
+        }
+    }
+    if is_stored {
+        let removal = RowWrite { space: Keyspace::Meta, row, value: None };
+        drop(disk.write(vec![removal], AckLevel::Written));
+    }
+    Ok(())
 }
 
 /// Copies one token range, resuming where it stopped.
@@ -324,34 +371,33 @@ async fn copy_part(
     (part, Ok(()))
 }
 
-/// Copies the next page of a token range.
+/// Copies the next page of a token range. Returns its number of keys and bytes.
 async fn copy_page(
     rebalance: &Rebalance,
     job: &CopyJob,
     source: NodeId,
     part: &mut RangeCopy,
-) -> Result<(), CopyInterruption> {
+) -> Result<(u64, u64), CopyInterruption> {
     let _permit = rebalance.acquire_page_permit().await;
-    rebalance.hold(job.partition, MoveStep::Page).await;
+    if !job.is_rebuild() {
+        rebalance.hold(job.partition, MoveStep::Page).await;
+    }
     let (page, more) =
         fetch_page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
     join_page(rebalance, job, source, &page).await?;
     let unreliable = page.iter().filter(|dumped| dumped.unverified || dumped.state.is_none());
     part.corrupt_tokens
         .extend(unreliable.filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
-    let tokens_before = part.remaining_tokens();
     match page.last() {
-        Some(last) if more => part.after = last.row.clone(),
+        Some(last) if more => part.after = Bytes::copy_from_slice(&last.row),
         _ => part.ended = true,
     }
-    let copied = tokens_before.saturating_sub(part.remaining_tokens());
-    let bytes: usize = page.iter().map(bytes_of).sum();
+    let (keys, bytes) = (page.len() as u64, page.iter().map(bytes_of).sum::<usize>() as u64);
     rebalance.update_progress(job.partition, job.session, |progress| {
-        progress.keys += page.len() as u64;
-        progress.bytes += bytes as u64;
-        progress.tokens.1 += copied;
+        progress.keys += keys;
+        progress.bytes += bytes;
     });
-    Ok(())
+    Ok((keys, bytes))
 }
 
 fn bytes_of(row: &DumpedRow) -> usize {
@@ -382,7 +428,9 @@ async fn join_page(
         let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         rest = later;
         let started_at = rebalance.clock.now();
-        ticket = Some(join(&rebalance.replica, job, slice).map_err(|refused| match refused {
+        rebalance.replica.disk.prefetch(slice.iter().map(|dumped| dumped.row.clone())).await;
+        let joined = Scope::Partition(job.partition).run(|| join(&rebalance.replica, job, slice));
+        ticket = Some(joined.map_err(|refused| match refused {
             JoinPageError::Cancelled => CopyInterruption::Cancelled,
             JoinPageError::RetryLater => CopyInterruption::WaitFor(rebalance.cluster.id),
             JoinPageError::InvalidRows => {
@@ -418,7 +466,10 @@ async fn fetch_page(
         return Err(CopyInterruption::WaitFor(source));
     };
     let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
-    let should_continue = rows.last().is_some_and(|last| last.row > *after);
+    let should_continue = rows.last().is_some_and(|last| match tokens {
+        CopyRequest::ALL_RECORDS | CopyRequest::QUARANTINED => last.row > *after,
+        _ => rows::digest(&last.row) > rows::digest(after),
+    });
     match should_continue || !page.more {
         true => Ok((rows, page.more)),
         false => Err(CopyInterruption::WaitFor(source)),

@@ -12,10 +12,14 @@ use crate::{
     replica::{self, buckets::bucket_of_row, fence},
     request::failed,
     storage::{StoreError, rows},
+    threads::Scope,
 };
 
 /// Bytes of records read without yielding.
 const SLICE_BYTES: usize = 256 << 10;
+
+/// Records read concurrently. Few, because each may be large.
+const BATCH_ROWS: usize = 32;
 
 /// Reports which of a former owner's rows this node has. It reads the full records, because the
 /// caller will delete its copies, and replies only after they are committed.
@@ -68,22 +72,27 @@ async fn compare(
     let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
     let (mut bytes, mut started_at) = (0, rebalance.clock.now());
-    for (row, digest) in rows {
-        let bucket = bucket_of_row(&row);
-        let is_owned = rows::partition_of_data(&row) == Some(partition)
-            && fence::stores_bucket(&rebalance.replica, partition, bucket);
-        let local = match is_owned {
-            true => replica::read(&rebalance.replica, &row)?,
-            false => None,
-        };
-        let summary = rebalance.replica.trees.summary(&row)?;
-        let is_identical =
-            local.is_some() && summary.is_some_and(|summary| summary.digest.0 == digest);
-        flags.push(u8::from(is_identical));
-        if is_identical {
-            buckets.insert(bucket);
+    let replica = &rebalance.replica;
+    let is_owned = |row: &Bytes| {
+        rows::partition_of_data(row) == Some(partition)
+            && fence::stores_bucket(replica, partition, bucket_of_row(row))
+    };
+    for batch in rows.chunks(BATCH_ROWS) {
+        let owned: Vec<Bytes> = batch.iter().map(|(row, _)| row.clone()).filter(is_owned).collect();
+        replica.disk.prefetch(owned).await;
+        for (row, digest) in batch {
+            let local = match is_owned(row) {
+                true => Scope::Partition(partition).run(|| replica::read(replica, row))?,
+                false => None,
+            };
+            let is_identical =
+                local.as_ref().is_some_and(|local| local.summary().digest.0 == *digest);
+            flags.push(u8::from(is_identical));
+            if is_identical {
+                buckets.insert(bucket_of_row(row));
+            }
+            bytes += row.len() + local.map_or(0, |local| local.bytes.len());
         }
-        bytes += row.len() + local.map_or(0, |local| local.bytes.len());
         if bytes >= SLICE_BYTES {
             let worked: Duration = rebalance.clock.now() - started_at;
             super::throttle(rebalance, worked).await;

@@ -14,7 +14,6 @@ use super::{
     job::CopyJob,
 };
 use crate::{
-    mutation::{self, Mutation},
     replica::{LocalReplica, trees::TreeName},
     storage::StoreError,
 };
@@ -25,9 +24,6 @@ const CELLS_PER_CALL: usize = 256;
 /// Maximum number of differing cells to descend into. If more differ, they are copied entirely, as
 /// most of their content would be anyway.
 const CELLS_MAX: usize = 4096;
-
-/// Number of ranges that a partition is split into for a full copy.
-const PARTS: u32 = 4;
 
 /// An inclusive range of tokens.
 pub(super) type TokenInterval = (u64, u64);
@@ -46,19 +42,18 @@ pub(super) async fn differing_ranges(
         (*tokens.start(), *tokens.end())
     };
     let trees = &replica.trees;
-    if trees.keys(partition) == 0 || mutation::is_on(Mutation::SkipBarrier) {
-        let quarter = |part: u32| {
-            let child = |index: u32| tokens(CellId::ROOT.child(index));
-            let width = 16 / PARTS;
-            (child(part * width).0, child(part * width + width - 1).1)
-        };
-        return Ok((0..PARTS).map(quarter).collect());
-    }
     let mut parts: Vec<TokenInterval> = Vec::new();
     for name in trees.shared_of(source, partition) {
         parts.extend(differing_in(replica, name, source).await?.into_iter().map(tokens));
     }
     Ok(merge_adjacent(parts))
+}
+
+/// Returns true if the ranges contain more than half of a partition's tokens. Reading all records
+/// sequentially is then cheaper than reading those of the ranges individually.
+pub(super) fn is_most_of_partition(replica: &LocalReplica, ranges: &[TokenInterval]) -> bool {
+    let tokens: u128 = ranges.iter().map(|(first, last)| u128::from(last - first) + 1).sum();
+    tokens * u128::from(replica.cluster.view().partitions().count()) > 1 << 63
 }
 
 /// Returns the cells of one tree that differ, descending only as far as necessary.
@@ -113,13 +108,13 @@ async fn differing_in(
     Ok(to_copy)
 }
 
-/// Sorts token ranges and merges adjacent ones.
+/// Sorts token ranges and merges those that overlap or are adjacent.
 fn merge_adjacent(mut parts: Vec<TokenInterval>) -> Vec<TokenInterval> {
     parts.sort_unstable();
     let mut joined: Vec<TokenInterval> = Vec::new();
     for (first, last) in parts {
         match joined.last_mut() {
-            Some(before) if before.1.checked_add(1) == Some(first) => before.1 = last,
+            Some(before) if before.1.saturating_add(1) >= first => before.1 = before.1.max(last),
             _ => joined.push((first, last)),
         }
     }
@@ -132,7 +127,7 @@ mod tests {
 
     #[test]
     fn adjacent_ranges_are_merged_and_gaps_preserved() {
-        let parts = vec![(20, 29), (0, 9), (10, 19), (40, u64::MAX)];
+        let parts = vec![(20, 29), (0, 9), (10, 19), (12, 13), (40, u64::MAX)];
         assert_eq!(merge_adjacent(parts), [(0, 29), (40, u64::MAX)]);
         assert_eq!(merge_adjacent(Vec::new()), []);
     }

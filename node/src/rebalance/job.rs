@@ -1,6 +1,7 @@
 //! Derives from a view which data a node must copy. Does no I/O.
 
 use atoll_ring::{Epoch, MemberState, NodeId, Partition, PartitionOwners, View, copies};
+use atoll_wire::CopyRequest;
 
 use crate::{
     mutation::{self, Mutation},
@@ -49,9 +50,22 @@ impl CopyJob {
         Some(CopyJob { partition, session: view.last_changed(partition), sources })
     }
 
+    /// Returns the copy by which an owner that has lost data refills a partition from `source`.
+    pub(super) fn rebuild(partition: Partition, source: NodeId) -> CopyJob {
+        CopyJob { partition, session: Epoch(CopyRequest::REBUILD_SESSION), sources: vec![source] }
+    }
+
+    pub(super) fn is_rebuild(&self) -> bool {
+        self.session.0 == CopyRequest::REBUILD_SESSION
+    }
+
     /// Returns true if the current view still requires exactly this copy.
     pub(super) fn is_required(&self, replica: &LocalReplica) -> bool {
         let view = replica.cluster.view();
+        if self.is_rebuild() {
+            return replica.unverified.covers_partition(self.partition)
+                && matches!(view.owners(self.partition), PartitionOwners::One(_));
+        }
         view.last_changed(self.partition) == self.session
             && CopyJob::for_partition(
                 &view,

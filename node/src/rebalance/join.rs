@@ -1,6 +1,6 @@
 //! Joins a copied page into the local replica, writing all its rows in one batch.
 
-use atoll_antientropy::{Kind, WatermarkedState};
+use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
 use atoll_ring::Token;
 use atoll_wire::{AckLevel, DumpedRow, limits::KEY_BYTES_MAX};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use crate::{
         strong::{StrongState, moves, owner},
         watermarks::KeyWatermark,
     },
-    storage::{commit::CommitTicket, record::StoredRecord, rows},
+    storage::{RowWrite, commit::CommitTicket, record::StoredRecord, rows},
 };
 
 /// The reason that rows were not joined.
@@ -29,9 +29,11 @@ pub(super) enum JoinPageError {
     InvalidRows,
 }
 
-/// Joins rows of a page. No other task runs between the view check and queuing the batch, so a late
-/// page from a finished session has no effect. The ticket completes when the rows are visible to
-/// store reads.
+/// Joins rows of a page in one step of the partition's scope, so a late page from a finished
+/// session has no effect. The ticket completes when the rows are visible to store reads.
+///
+/// A rebuild skips the rows that are quarantined on the source or affected by a GC watermark, and
+/// leaves them to anti-entropy.
 pub(super) fn join(
     replica: &LocalReplica,
     job: &CopyJob,
@@ -41,7 +43,8 @@ pub(super) fn join(
         return Err(JoinPageError::Cancelled);
     }
     replica.check_writable().map_err(|_| JoinPageError::RetryLater)?;
-    let states = page.iter().filter_map(|dumped| Some((&dumped.row, dumped.state.as_ref()?)));
+    let usable = page.iter().filter(|dumped| !(dumped.unverified && job.is_rebuild()));
+    let states = usable.filter_map(|dumped| Some((&dumped.row, dumped.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
     for (row, state) in states {
         let bucket = bucket_of_row(row);
@@ -49,53 +52,70 @@ pub(super) fn join(
             continue; // The source does not know of the drop yet.
         }
         if !belongs_to_job(&replica.cluster, job, row)
-            || incoming.last().is_some_and(|(last, _)| *last >= row)
+            || !fence::stores_bucket(replica, job.partition, bucket)
         {
-            return Err(JoinPageError::InvalidRows);
-        }
-        if !fence::stores_bucket(replica, job.partition, bucket) {
             return Err(JoinPageError::InvalidRows);
         }
         incoming
             .push((row, replica.decode_state(bucket, state).ok_or(JoinPageError::InvalidRows)?));
     }
-    let mut writes = Vec::with_capacity(2 * incoming.len());
-    let (view, mut is_complete) = (replica.cluster.view(), true);
+    // A second state of a key would not see the first, which is not queued yet.
+    incoming.sort_by(|(a, _), (b, _)| a.cmp(b));
+    if incoming.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+        return Err(JoinPageError::InvalidRows);
+    }
+    let (mut writes, mut is_complete) = (Vec::with_capacity(3 * incoming.len()), true);
     for (row, incoming) in incoming {
-        if incoming.kind() == Kind::Strong {
-            let n = replica.buckets.copies(bucket_of_row(row));
-            if !moves::sources(&view, replica.cluster.id, job.partition, n).is_empty() {
-                let copied = owner::store_moved_record(replica, row, StrongState(incoming));
-                writes.extend(copied.map_err(|_| JoinPageError::RetryLater)?);
-            }
-            continue;
-        }
-        let incoming = WatermarkedState::from(incoming);
-        if !KeyWatermark::for_row(replica, row).is_irrelevant_to(&incoming) {
-            is_complete &= replica::join(replica, row, incoming, AckLevel::Written).is_ok();
-            continue;
-        }
-        let incoming = incoming.state;
-        let local = replica::read(replica, row).map_err(|_| JoinPageError::RetryLater)?;
-        let (note, before, state) = match local {
-            None => (None, None, incoming),
-            Some(record) => {
-                if record.state.covers(&incoming) {
-                    continue;
-                }
-                let before = record.summary();
-                let StoredRecord { note, state: mut local, .. } = record;
-                local.join(incoming);
-                (note, Some(before), local)
-            }
-        };
         // A slice would keep the entire page alive in the engine's memory.
-        let row = &Bytes::copy_from_slice(row);
-        writes.extend(record_writes(replica, row, note.as_ref(), before, &state).writes);
+        match join_row(replica, job, &Bytes::copy_from_slice(row), incoming) {
+            Some(row_writes) => writes.extend(row_writes),
+            None => is_complete = false,
+        }
     }
     // Write even if incomplete: the trees were already updated.
     let written = replica.disk.write(writes, AckLevel::Written);
     if is_complete { Ok(written) } else { Err(JoinPageError::RetryLater) }
+}
+
+/// Joins one state. Returns the writes that remain to be queued, or `None` if it must be retried.
+fn join_row(
+    replica: &LocalReplica,
+    job: &CopyJob,
+    row: &Bytes,
+    incoming: CrdtState,
+) -> Option<Vec<RowWrite>> {
+    let incoming = WatermarkedState::from(incoming);
+    if incoming.state.kind() == Kind::Strong && !job.is_rebuild() {
+        let (view, n) = (replica.cluster.view(), replica.buckets.copies(bucket_of_row(row)));
+        if moves::sources(&view, replica.cluster.id, job.partition, n).is_empty() {
+            return Some(Vec::new());
+        }
+        return owner::store_moved_record(replica, row, StrongState(incoming.state)).ok();
+    }
+    let local = replica::read(replica, row).ok()?;
+    let watermark = KeyWatermark::for_row(replica, row);
+    if !watermark.is_irrelevant_to(&incoming) {
+        if !job.is_rebuild() {
+            drop(replica::join(replica, row, incoming, AckLevel::Written).ok()?);
+        }
+        return Some(Vec::new());
+    }
+    let incoming = incoming.state;
+    if incoming.kind() == Kind::Strong {
+        return owner::recover(replica, row, StrongState(incoming)).ok().map(|()| Vec::new());
+    }
+    let (note, before, state) = match local {
+        None if watermark.current.subsumes(&incoming) => return Some(Vec::new()),
+        None => (None, None, incoming),
+        Some(record) if record.state.covers(&incoming) => return Some(Vec::new()),
+        Some(record) => {
+            let before = record.summary();
+            let StoredRecord { note, state: mut local, .. } = record;
+            local.join(incoming);
+            (note, Some(before), local)
+        }
+    };
+    Some(record_writes(replica, row, note.as_ref(), before, &state).writes)
 }
 
 /// Returns true if `row` is a valid row key in the job's partition.

@@ -1,21 +1,24 @@
-//! Streaming: the source side of a bootstrap. Sends pages of rows, including writes that are still
-//! queued.
+//! Streaming: the source side of a bootstrap or a rebuild. Sends pages of rows, including writes
+//! that are still queued. All reads run on the I/O pool.
 //!
-//! A response also guarantees that this node's fsynced view contains the requested session, so it
-//! rejects all requests planned earlier. A locally corrupt row is marked as such, and the receiver
-//! retries until it has been repaired.
+//! A response to a bootstrap also guarantees that this node's fsynced view contains the requested
+//! session, so it rejects all requests planned earlier.
+//!
+//! An entire partition is read sequentially, in key order. A token range is read through its
+//! digests, which reveals lost records. A corrupt or lost record is marked as such, and the
+//! receiver retries until it has been repaired.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
-    CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
+    BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
     limits::{DUMP_ROWS_MAX, KEY_BYTES_MAX},
 };
 use bytes::Bytes;
 
-use super::{Rebalance, job::CopyJob};
+use super::{Rebalance, end_of_bucket, job::CopyJob};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -25,19 +28,20 @@ use crate::{
         strong::{is_strong, moves},
     },
     request::failed,
-    storage::{Keyspace, StoreError, guard::RowRange, rows},
+    storage::{Keyspace, RowScan, StoreError, guard::RowRange, rows},
+    threads::Scope,
 };
 
 /// Maximum page size, unless a single row is larger. Pages are smaller under client load, because
-/// building one blocks other tasks.
+/// the receiver locks the partition while it joins them.
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_BYTES_BUSY: usize = 32 << 10;
 
-/// The minimum number of rows per scan, and the maximum when rows are small.
-const SCAN_BATCH_ROWS: usize = 16;
-const SCAN_BATCH_ROWS_MAX: usize = 128;
+/// The minimum number of records read concurrently, and the maximum when they are small.
+const BATCH_ROWS_MIN: usize = 16;
+const BATCH_ROWS_MAX: usize = 128;
 
-/// Handles a joining owner's request for a page of rows.
+/// Handles another owner's request for a page of rows.
 pub(crate) fn send_page(
     rebalance: &Arc<Rebalance>,
     caller: Caller,
@@ -52,29 +56,38 @@ pub(crate) fn send_page(
     }
     let (rebalance, request) = (rebalance.clone(), request.clone());
     HandlerReply::Deferred(Box::pin(async move {
-        let _permit = rebalance.acquire_send_permit().await;
-        if let Err(failure) = may_send(&rebalance.replica, peer, &request) {
-            return failed(failure); // The state changed while waiting for the permit.
-        }
-        let started_at = rebalance.clock.now();
-        let page = match build_page(&rebalance, peer, &request) {
-            Ok(page) => page,
-            Err(error) => return failed(replica::storage_failure(&error)),
-        };
-        if let Err(failure) = may_send(&rebalance.replica, peer, &request) {
-            // The scan found so much corruption that the entire partition is unverified.
-            return failed(failure);
-        }
-        let session = atoll_ring::Epoch(request.session);
-        rebalance.update_progress(Partition(request.partition), session, |progress| {
-            if !progress.is_joining {
-                progress.keys += page.rows.len() as u64;
-                progress.bytes += page.bytes as u64;
-            }
-        });
-        super::throttle(&rebalance, rebalance.clock.now() - started_at).await;
-        Reply::Copied(DumpReply::new(&page.rows, page.full))
+        try_send_page(&rebalance, peer, &request).await.map_or_else(failed, Reply::Copied)
     }))
+}
+
+async fn try_send_page(
+    rebalance: &Rebalance,
+    peer: NodeId,
+    request: &CopyRequest,
+) -> Result<DumpReply, Failure> {
+    let (replica, partition) = (&*rebalance.replica, Partition(request.partition));
+    let _permit = rebalance.acquire_send_permit().await;
+    may_send(replica, peer, request)?; // The state may have changed while waiting for the permit.
+    let (started_at, damage_count) = (rebalance.clock.now(), replica.disk.guard().damage_count());
+    let bytes_max = if super::is_busy(rebalance) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
+    let page = CopyPage::build(replica, peer, request, bytes_max).await;
+    let page = page.map_err(|error| replica::storage_failure(&error))?;
+    may_send(replica, peer, request)?;
+    if replica.disk.guard().damage_count() != damage_count {
+        return Err(replica::verifying(&replica.cluster)); // The scan may have missed rows.
+    }
+    rebalance.update_progress(partition, atoll_ring::Epoch(request.session), |progress| {
+        if !progress.is_joining {
+            progress.keys += page.rows.len() as u64;
+            progress.bytes += page.bytes as u64;
+        }
+    });
+    super::throttle(rebalance, rebalance.clock.now() - started_at).await;
+    if request.session == CopyRequest::REBUILD_SESSION {
+        // Like anti-entropy, a rebuild spreads only durable states.
+        replica.disk.synced().done().await.map_err(|error| replica::storage_failure(&error))?;
+    }
+    Ok(DumpReply::new(&page.rows, page.full))
 }
 
 /// Checks that this node is currently a valid source for the copy.
@@ -83,6 +96,16 @@ fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Resu
     let malformed = |detail: String| Failure::refused(ErrorCode::Malformed, detail);
     if !view.partitions().contains(partition) || request.after.len() > 2 * KEY_BYTES_MAX {
         return Err(malformed("copy request names an invalid partition or row".into()));
+    }
+    if request.session == CopyRequest::REBUILD_SESSION {
+        // The receiver concludes nothing from the pages, so they need not be complete.
+        let owners = view.owners(partition);
+        if owners.contains(peer) && owners.contains(replica.cluster.id) {
+            return Ok(());
+        }
+        let me = replica.cluster.id;
+        let detail = format!("{peer} and {me} do not both own partition {partition}");
+        return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
     if mutation::is_on(Mutation::SkipBarrier) {
         return Ok(());
@@ -153,7 +176,11 @@ fn is_barred_from_strong_copy(
 }
 
 /// A page under construction.
-struct CopyPage {
+struct CopyPage<'a> {
+    replica: &'a LocalReplica,
+    peer: NodeId,
+    request: &'a CopyRequest,
+    partition: Partition,
     rows: Vec<DumpedRow>,
     bytes: usize,
     bytes_max: usize,
@@ -163,104 +190,157 @@ struct CopyPage {
     full: bool,
 }
 
-impl CopyPage {
-    /// Adds a row if it fits.
-    fn add(
-        &mut self,
-        replica: &LocalReplica,
-        row: Bytes,
-        value: Option<Bytes>,
-    ) -> Result<(), StoreError> {
-        let state = match LocalCopy::decode(&row, value.clone()) {
-            LocalCopy::Present(record) => Some(record.bytes),
-            LocalCopy::Missing => None,
-            LocalCopy::Corrupt => {
-                replica::quarantine_record(replica, &row, value.unwrap_or_default())?;
-                None
+impl<'a> CopyPage<'a> {
+    /// Builds the next page of the requested rows.
+    async fn build(
+        replica: &'a LocalReplica,
+        peer: NodeId,
+        request: &'a CopyRequest,
+        bytes_max: usize,
+    ) -> Result<CopyPage<'a>, StoreError> {
+        let (partition, rows) = (Partition(request.partition), Vec::new());
+        let (bytes, largest, full) = (0, 0, false);
+        let mut page =
+            CopyPage { replica, peer, request, partition, rows, bytes, bytes_max, largest, full };
+        let from = replica.cluster.view().owners(partition).min_n(peer).unwrap_or(u8::MAX);
+        match request.tokens {
+            // In most clusters, no bucket uses a newly added slot.
+            _ if !replica.buckets.any_with_copies(from..u8::MAX) => {}
+            CopyRequest::ALL_RECORDS => page.add_all_records().await?,
+            (first, last) if first <= last => page.add_token_range(first, last).await?,
+            _ => {
+                let keys = replica.quarantine.keys_of(partition, &request.after, usize::MAX);
+                page.add_keys(keys).await?;
             }
+        }
+        Ok(page)
+    }
+
+    /// Adds the readable records in key order.
+    async fn add_all_records(&mut self) -> Result<(), StoreError> {
+        let prefix = self.partition.0.to_be_bytes();
+        let mut after = Some(self.request.after.clone()).filter(|after| !after.is_empty());
+        let mut last_bucket: Option<(BucketId, bool)> = None;
+        loop {
+            let (rows_max, bytes_max) = (DUMP_ROWS_MAX, self.bytes_max);
+            let scan =
+                RowScan { rows_max, bytes_max, ..RowScan::new(Keyspace::Data, &prefix, after) };
+            let scanned = self.replica.disk.read_page(scan).await?;
+            for (row, value) in scanned.rows {
+                let bucket = bucket_of_row(&row);
+                if last_bucket.is_none_or(|(last, _)| last != bucket) {
+                    last_bucket = Some((bucket, self.should_send(bucket)));
+                }
+                if last_bucket == Some((bucket, false)) {
+                    continue;
+                }
+                match LocalCopy::decode(&row, Some(value)).record() {
+                    Some(record) => self.add(row, Some(record.bytes)),
+                    // The page may be stale, so read the record again before quarantining it.
+                    None => self.add_keys(vec![row]).await?,
+                }
+                if self.full {
+                    return Ok(());
+                }
+            }
+            let Some(next) = scanned.next else { return Ok(()) };
+            if !self.rows.is_empty() {
+                self.full = true;
+                return Ok(());
+            }
+            after = Some(match last_bucket {
+                Some((bucket, false)) => end_of_bucket(self.partition, bucket).max(next),
+                _ => next,
+            });
+        }
+    }
+
+    /// Adds the keys with a digest or in quarantine whose tokens are in a range, in token order.
+    async fn add_token_range(&mut self, first: u64, last: u64) -> Result<(), StoreError> {
+        let prefix = self.partition.0.to_be_bytes();
+        let mut after = match self.request.after.is_empty() {
+            true => rows::digests_begin(self.partition, first),
+            false => rows::digest(&self.request.after),
         };
+        let is_in_range =
+            |row: &Bytes| rows::token_of_digest(row).is_some_and(|token| token.0 <= last);
+        let (replica, partition) = (self.replica, self.partition);
+        let quarantined = || replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
+        while !self.full {
+            // A key may enter or leave the quarantine during the scan.
+            let quarantined_before = quarantined();
+            let scan = RowScan::new(Keyspace::Digests, &prefix, Some(after.clone()));
+            let scanned =
+                replica.disk.read_page(RowScan { rows_max: self.batch_rows(), ..scan }).await?;
+            let digest_rows = quarantined_before.into_iter().chain(quarantined());
+            let digest_rows = digest_rows
+                .map(|row| rows::digest(&row))
+                .filter(|row| *row > after && scanned.next.as_ref().is_none_or(|next| row <= next))
+                .chain(scanned.rows.into_iter().map(|(row, _)| row));
+            let keys: BTreeMap<Bytes, Bytes> = digest_rows
+                .filter(is_in_range)
+                .map(|row| (row.clone(), rows::data_of_digest(&row)))
+                .collect();
+            self.add_keys(keys.into_values().collect()).await?;
+            match scanned.next.filter(is_in_range) {
+                Some(next) => after = next,
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads these keys concurrently and adds those that exist or are quarantined.
+    async fn add_keys(&mut self, mut keys: Vec<Bytes>) -> Result<(), StoreError> {
+        keys.retain(|row| self.should_send(bucket_of_row(row)));
+        let mut rest = &keys[..];
+        while !rest.is_empty() && !self.full {
+            let (batch, later) = rest.split_at(self.batch_rows().min(rest.len()));
+            rest = later;
+            self.replica.disk.prefetch(batch.iter().cloned()).await;
+            for row in batch {
+                let read = || replica::read(self.replica, row);
+                let state = Scope::Partition(self.partition).run(read)?.map(|record| record.bytes);
+                if state.is_some() || self.replica.quarantine.covers(row) {
+                    self.add(row.clone(), state);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a row if it fits. Without a state, the row is reported as corrupt.
+    fn add(&mut self, row: Bytes, state: Option<Bytes>) {
         let bytes = row.len() + state.as_ref().map_or(0, Bytes::len);
         let fits = self.bytes + bytes <= self.bytes_max && self.rows.len() < DUMP_ROWS_MAX;
         if self.full || (!fits && !self.rows.is_empty()) {
             self.full = true;
-            return Ok(());
+            return;
         }
         self.bytes += bytes;
         self.largest = self.largest.max(bytes);
-        let unverified = replica.quarantine.covers(&row);
+        let unverified = self.replica.quarantine.covers(&row);
         self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, unverified, state });
-        Ok(())
     }
 
-    /// Returns the number of rows to read in the next scan.
+    /// Returns the number of records to read next.
     fn batch_rows(&self) -> usize {
-        match self.largest {
-            0 => SCAN_BATCH_ROWS,
-            largest => ((self.bytes_max - self.bytes) / largest + 1)
-                .clamp(SCAN_BATCH_ROWS, SCAN_BATCH_ROWS_MAX),
-        }
+        let fitting = self.bytes_max.saturating_sub(self.bytes).checked_div(self.largest);
+        (fitting.unwrap_or(0) + 1).clamp(BATCH_ROWS_MIN, BATCH_ROWS_MAX)
     }
-}
 
-/// Builds the next page of the requested range, including corrupt rows. Blocks all other tasks.
-fn build_page(
-    rebalance: &Rebalance,
-    peer: NodeId,
-    request: &CopyRequest,
-) -> Result<CopyPage, StoreError> {
-    let partition = Partition(request.partition);
-    let (first, last) = request.tokens;
-    let bytes_max = if super::is_busy(rebalance) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
-    let mut page = CopyPage { rows: Vec::new(), bytes: 0, bytes_max, largest: 0, full: false };
-    // Skip dropped buckets, and buckets whose replication factor does not include the peer.
-    let view = rebalance.cluster.view();
-    let should_send = |row: &Bytes| {
-        let bucket = bucket_of_row(row);
-        let is_source = || {
-            let n = rebalance.replica.buckets.copies(bucket);
-            moves::sources(&view, peer, partition, n).contains(&rebalance.cluster.id)
+    /// Returns true if the peer stores the bucket and may copy it from this node.
+    fn should_send(&self, bucket: BucketId) -> bool {
+        let CopyPage { replica, peer, partition, .. } = *self;
+        let is_source = if self.request.session == CopyRequest::REBUILD_SESSION {
+            fence::stores_bucket(replica, partition, bucket)
+        } else {
+            let (view, n) = (replica.cluster.view(), replica.buckets.copies(bucket));
+            !is_strong(replica, bucket)
+                || moves::sources(&view, peer, partition, n).contains(&replica.cluster.id)
         };
-        !rebalance.replica.buckets.is_dropped(bucket)
-            && fence::node_stores_bucket(&rebalance.replica, peer, partition, bucket)
-            && (!is_strong(&rebalance.replica, bucket) || is_source())
-    };
-    let from = rebalance.cluster.view().owners(partition).min_n(peer).unwrap_or(u8::MAX);
-    if !rebalance.replica.buckets.any_with_copies(from..u8::MAX) {
-        return Ok(page); // In most clusters, no bucket uses a newly added slot.
+        is_source
+            && !replica.buckets.is_dropped(bucket)
+            && fence::node_stores_bucket(replica, peer, partition, bucket)
     }
-    let mut after = request.after.clone();
-    if first > last {
-        let unverified =
-            rebalance.replica.quarantine.keys_of(partition, &request.after, DUMP_ROWS_MAX + 1);
-        for row in unverified.into_iter().filter(should_send) {
-            let value = rebalance.replica.disk.get(Keyspace::Data, &row)?;
-            page.add(&rebalance.replica, row, value)?;
-        }
-        return Ok(page);
-    }
-    let prefix = partition.0.to_be_bytes();
-    while !page.full {
-        let step = page.batch_rows();
-        let from = (!after.is_empty()).then_some(&after[..]);
-        let records = rebalance.replica.disk.scan_queued(Keyspace::Data, &prefix, from, step)?;
-        // More rows may follow the last row of a full scan.
-        let batch_end = records.get(step - 1).map(|(row, _)| row.clone());
-        let in_batch = |row: &Bytes| batch_end.as_ref().is_none_or(|batch_end| row <= batch_end);
-        let unverified = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
-        let mut all: BTreeMap<Bytes, Option<Bytes>> =
-            unverified.into_iter().filter(in_batch).map(|row| (row, None)).collect();
-        let records = records.into_iter().filter(|(row, _)| in_batch(row));
-        all.extend(records.map(|(row, value)| (row, Some(value))));
-        for (row, value) in all {
-            let token = rows::token_of_data(&row);
-            if token.is_some_and(|token| (first..=last).contains(&token.0)) && should_send(&row) {
-                page.add(&rebalance.replica, row, value)?;
-            }
-        }
-        match batch_end {
-            Some(batch_end) => after = batch_end,
-            None => break,
-        }
-    }
-    Ok(page)
 }

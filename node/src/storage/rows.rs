@@ -197,6 +197,11 @@ pub fn purged(id: BucketId) -> Bytes {
     [PURGED, &id.0].concat().into()
 }
 
+/// Returns the row that stores how far a partition has been copied in key order.
+pub fn copy_position(partition: Partition) -> Bytes {
+    [b"copy/", &partition.0.to_be_bytes()[..]].concat().into()
+}
+
 /// Returns the row that records a quarantined range.
 pub fn range(id: u64) -> Bytes {
     [RANGE, &id.to_be_bytes()].concat().into()

@@ -686,3 +686,24 @@ async fn move_waits_for_a_corrupt_record_that_is_in_neither_tree() {
     ring.wait_until_done(3).await;
     assert!(ring.cluster.state(ring.nodes[3], KEY).is_some(), "copied after it was repaired");
 }
+
+/// The record is not in the stream of records, and only its digest shows that it existed.
+#[tokio::test(start_paused = true)]
+async fn move_waits_until_a_lost_source_record_is_repaired() {
+    let mut ring = RebalanceFixture::start().await;
+    let removal = RowWrite { space: Keyspace::Data, row: ring.cluster.row(KEY), value: None };
+    ring.cluster.store(ring.nodes[0]).apply(&[removal]).expect("the in-memory store does not fail");
+    for position in [1, 2] {
+        ring.cluster.network.cut(ring.nodes[0], ring.nodes[position]); // Prevent its repair.
+    }
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
+        .await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let waiting = ring.move_report(3).await.expect("the node is part of the move");
+    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.nodes[0].0)));
+    ring.cluster.heal();
+    tokio::time::sleep(Duration::from_secs(150)).await;
+    ring.wait_until_done(3).await;
+    assert!(ring.cluster.state(ring.nodes[3], KEY).is_some(), "copied after it was repaired");
+}

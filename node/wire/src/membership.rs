@@ -92,13 +92,23 @@ pub struct RaftReply {
 pub struct CopyRequest {
     /// The partition.
     pub partition: u16,
-    /// The epoch in which the partition entered joint ownership.
+    /// The epoch in which the partition entered joint ownership, or
+    /// [`CopyRequest::REBUILD_SESSION`].
     pub session: u64,
-    /// The first and last token of the range. An inverted range selects only the unverified rows,
-    /// of all tokens.
+    /// The first and last token of the range, whose rows are sent in token order.
+    /// [`CopyRequest::ALL_RECORDS`] and [`CopyRequest::QUARANTINED`] select rows in key order.
     pub tokens: (u64, u64),
-    /// The row after which to resume; empty to start at the first token.
+    /// The data row after which to resume; empty for the first page.
     pub after: Bytes,
+}
+
+impl CopyRequest {
+    /// The session of an owner that refills a partition after data loss, outside any move.
+    pub const REBUILD_SESSION: u64 = u64::MAX;
+    /// Selects every readable record. Lost and corrupt records are not reported.
+    pub const ALL_RECORDS: (u64, u64) = (0, u64::MAX);
+    /// Selects only the quarantined keys, as does every inverted range.
+    pub const QUARANTINED: (u64, u64) = (u64::MAX, 0);
 }
 
 /// Sent by a former owner of a partition to check which of these rows a current owner has durably
