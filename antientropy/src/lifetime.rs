@@ -39,6 +39,7 @@ impl CrdtState {
                 values.iter().filter_map(|(_, cell)| cell.expires_ms).min()
             }
             ValueStore::Lww(Some(latest)) => latest.value.as_ref().and_then(|cell| cell.expires_ms),
+            ValueStore::Strong(Some(record)) => record.expires_ms,
             _ => None,
         };
         first_expiry.map_or(Lifetime::Alive, Lifetime::Expires)
@@ -85,6 +86,7 @@ impl CrdtState {
                 let deleted = Lww { at: latest.at, dot: latest.dot.clone(), value: None };
                 (ValueStore::Lww(Some(Box::new(deleted))), self.context().clone())
             }
+            ValueStore::Strong(_) => return None, // Strong keys change only through consensus.
             _ => unreachable!("no other kind expires"),
         };
         Some(CrdtState::delta(event, content, covered, CausalContext::new()))

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::codec::{ByteReader, DecodeError, write_bytes, write_varint};
 
 /// The record of a strong key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PaxosRecord {
     /// The version. A lexicographically greater stamp is newer.
     pub stamp: [u8; 32],
@@ -18,6 +18,9 @@ pub struct PaxosRecord {
     pub revision: u64,
     /// The value, or `None` if it was deleted or never written.
     pub value: Option<Bytes>,
+    /// The time at which the value expires, in milliseconds since the Unix epoch. `None` if there
+    /// is no value or it does not expire.
+    pub expires_ms: Option<u64>,
     /// The history of recent operations, which is opaque to this crate.
     pub operations: Bytes,
 }
@@ -26,14 +29,15 @@ impl PaxosRecord {
     /// Appends the canonical encoding of an optional record.
     ///
     /// ```text
-    ///   tag: 0 (no record, nothing follows), 1 (record without a value) or 2 (with a value)
-    ///   stamp (32 bytes) | revision | value, if any | operations
+    ///   tag: 0 (no record, nothing follows), 1 (no value), 2 (value) or 3 (value that expires)
+    ///   stamp (32 bytes) | revision | expiry time, if any | value, if any | operations
     /// ```
     pub(crate) fn encode(record: Option<&PaxosRecord>, out: &mut Vec<u8>) {
         let Some(record) = record else { return out.push(0) };
         record.encode_digest(out);
         write_varint(out, record.revision);
         if let Some(value) = &record.value {
+            record.expires_ms.iter().for_each(|expires_ms| write_varint(out, *expires_ms));
             write_bytes(out, value);
         }
         write_bytes(out, &record.operations);
@@ -41,26 +45,31 @@ impl PaxosRecord {
 
     /// Appends the digest input. The stamp uniquely identifies the record.
     pub(crate) fn encode_digest(&self, out: &mut Vec<u8>) {
-        out.push(if self.value.is_some() { 2 } else { 1 });
+        out.push(match (&self.value, self.expires_ms) {
+            (None, _) => 1,
+            (Some(_), None) => 2,
+            (Some(_), Some(_)) => 3,
+        });
         out.extend_from_slice(&self.stamp);
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Option<Box<PaxosRecord>>, DecodeError> {
-        let has_value = match reader.byte()? {
+        let tag = match reader.byte()? {
             0 => return Ok(None),
-            1 => false,
-            2 => true,
+            tag @ 1..=3 => tag,
             other => return Err(DecodeError::Tag(other)),
         };
         let stamp = reader.array()?;
         let revision = reader.varint()?;
-        let value = has_value.then(|| reader.bytes()).transpose()?;
-        Ok(Some(Box::new(PaxosRecord { stamp, revision, value, operations: reader.bytes()? })))
+        let expires_ms = (tag == 3).then(|| reader.varint()).transpose()?;
+        let value = matches!(tag, 2 | 3).then(|| reader.bytes()).transpose()?;
+        let operations = reader.bytes()?;
+        Ok(Some(Box::new(PaxosRecord { stamp, revision, value, expires_ms, operations })))
     }
 
     /// Returns a copy with an empty value and operation history.
     pub(crate) fn without_payload(&self) -> PaxosRecord {
         let value = self.value.as_ref().map(|_| Bytes::new());
-        PaxosRecord { stamp: self.stamp, revision: self.revision, value, operations: Bytes::new() }
+        PaxosRecord { value, operations: Bytes::new(), ..*self }
     }
 }

@@ -31,10 +31,13 @@ pub enum ReadValue {
     Map(Vec<(MapField, ReadValue)>),
     /// The value of a strong key.
     Strong {
-        /// The revision of the value or deletion, or 0 if the key never had a value.
+        /// The revision of the value or deletion. It is 0 if the key never had a value, or if its
+        /// tombstone was collected.
         revision: u64,
         /// The value.
         value: Option<Bytes>,
+        /// The time at which the value expires, in milliseconds since the Unix epoch.
+        expires_ms: Option<u64>,
     },
 }
 
@@ -97,9 +100,16 @@ impl ValueStore {
                 };
                 ReadValue::Map(fields.iter().filter_map(visible).collect())
             }
-            ValueStore::Strong(None) => ReadValue::Strong { revision: 0, value: None },
+            ValueStore::Strong(None) => {
+                ReadValue::Strong { revision: 0, value: None, expires_ms: None }
+            }
             ValueStore::Strong(Some(record)) => {
-                ReadValue::Strong { revision: record.revision, value: record.value.clone() }
+                let is_live = record.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms);
+                ReadValue::Strong {
+                    revision: record.revision,
+                    value: record.value.clone().filter(|_| is_live),
+                    expires_ms: record.expires_ms.filter(|_| is_live),
+                }
             }
         }
     }
@@ -223,10 +233,12 @@ impl ReadValue {
                     value.encode_into(out);
                 }
             }
-            ReadValue::Strong { revision, value } => {
+            ReadValue::Strong { revision, value, expires_ms } => {
                 write_varint(out, *revision);
                 out.push(value.is_some().into());
                 value.iter().for_each(|value| write_bytes(out, value));
+                out.push(expires_ms.is_some().into());
+                expires_ms.iter().for_each(|expires_ms| write_varint(out, *expires_ms));
             }
         }
     }
@@ -284,6 +296,7 @@ impl ReadValue {
             Kind::Strong => ReadValue::Strong {
                 revision: reader.varint()?,
                 value: read_bool(reader)?.then(|| reader.bytes()).transpose()?,
+                expires_ms: read_bool(reader)?.then(|| reader.varint()).transpose()?,
             },
         })
     }

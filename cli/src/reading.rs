@@ -37,8 +37,8 @@ pub fn print_read_result(
         return Ok(());
     }
     let reason = match &read.value {
-        ReadValue::Strong { revision: 1.., .. } => "deleted",
-        ReadValue::Strong { .. } => "never written",
+        ReadValue::Strong { revision: 1.., .. } => "deleted or expired",
+        ReadValue::Strong { .. } => "never written, or deleted and garbage-collected",
         _ if read.context.is_some() => "deleted or expired",
         _ => "never written, or deleted and garbage-collected",
     };
@@ -105,7 +105,7 @@ fn lines(read_value: &ReadValue) -> Vec<String> {
         }
         ReadValue::Flag(on) => vec![on_off(*on).into()],
         ReadValue::Max(value) => value.iter().map(ToString::to_string).collect(),
-        ReadValue::Strong { revision, value } => {
+        ReadValue::Strong { revision, value, .. } => {
             value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
         }
         ReadValue::Map(_) => {

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use atoll_client::{ConsensusResult, Options, Transaction};
+use atoll_client::{ConsensusResult, Options, Transaction, Ttl};
 use atoll_output::{
     key,
-    options::{parse_fencing_token, parse_operation},
+    options::{parse_fencing_token, parse_operation, parse_ttl},
 };
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
@@ -33,7 +33,7 @@ Statements (one per line; lines that start with # are ignored):
   incr KEY [BY]     add to a number; BY may be negative
   check KEY         only check a condition
 Each statement may have one condition: --if-revision REVISION, --if-absent, --if-value VALUE or
---if-at-least NUMBER.
+--if-at-least NUMBER. A put or an incr may have its own --ttl.
 
 Examples:
   atoll tx --bucket accounts -e 'incr ann -30 --if-at-least 30' -e 'incr ben 30'
@@ -71,6 +71,11 @@ pub struct TxArgs {
     #[arg(long, value_name = "HEX", value_parser = parse_operation)]
     operation: Option<u128>,
 
+    /// Time to live of the written values, e.g. 1h; "forever" disables expiry [default: the
+    /// bucket's TTL]
+    #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl)]
+    ttl: Option<Ttl>,
+
     /// Transaction timeout
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
     timeout: std::time::Duration,
@@ -90,6 +95,8 @@ enum TxStatement {
         key: ByteName,
         #[arg(allow_negative_numbers = true)]
         value: String,
+        #[arg(long, value_parser = parse_ttl)]
+        ttl: Option<Ttl>,
         #[command(flatten)]
         only_if: ConditionFlags,
     },
@@ -102,6 +109,8 @@ enum TxStatement {
         key: ByteName,
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
+        #[arg(long, value_parser = parse_ttl)]
+        ttl: Option<Ttl>,
         #[command(flatten)]
         only_if: ConditionFlags,
     },
@@ -129,6 +138,7 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
         token: args.fencing_token.unwrap_or(0),
         operation: args.operation,
         timeout: Some(args.timeout),
+        ttl: args.ttl.unwrap_or_default(),
         ..Options::default()
     };
     let transaction = statements.iter().try_fold(client.transaction(), add_statement)?;
@@ -168,21 +178,25 @@ fn add_statement<'a>(
     statement: &TxStatement,
 ) -> CliResult<Transaction<'a>> {
     Ok(match statement {
-        TxStatement::Put { key, value, only_if } => {
+        TxStatement::Put { key, value, ttl, only_if } => {
             let value = reading::decode_line(value.as_bytes()).map_err(|error| {
                 let message = format!(
                     "the value of `{key}` starts with base64: but is not valid base64: {error}"
                 );
                 CliError::unchanged(message)
             })?;
-            transaction.put(key.as_bytes(), value).only_if(only_if.condition())
+            transaction
+                .put(key.as_bytes(), value)
+                .ttl(ttl.unwrap_or_default())
+                .only_if(only_if.condition())
         }
         TxStatement::Del { key, only_if } => {
             transaction.delete(key.as_bytes()).only_if(only_if.condition())
         }
-        TxStatement::Incr { key, by, only_if } => {
-            transaction.add(key.as_bytes(), *by).only_if(only_if.condition())
-        }
+        TxStatement::Incr { key, by, ttl, only_if } => transaction
+            .add(key.as_bytes(), *by)
+            .ttl(ttl.unwrap_or_default())
+            .only_if(only_if.condition()),
         TxStatement::Check { key, only_if } => {
             transaction.check(key.as_bytes(), only_if.condition())
         }

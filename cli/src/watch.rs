@@ -206,7 +206,7 @@ async fn execute(
     key: &ByteName,
     read_reply: &ReadReply,
 ) -> CliResult<()> {
-    let ReadValue::Strong { revision, value } = &read_reply.value else { return Ok(()) };
+    let ReadValue::Strong { revision, value, .. } = &read_reply.value else { return Ok(()) };
     let mut job = supervisor.start(&["sh", "-c", command], |command| {
         command
             .envs(shell::child_env(cluster))

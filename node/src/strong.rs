@@ -11,6 +11,7 @@
 //!   proposer.rs   batches pending changes into one round and sends it to a majority
 //!   proposers.rs  the in-memory proposer state of each key
 //!   read.rs       reads from a majority, first replicating the record if they differ
+//!   expiry.rs     deletes expired values through consensus
 //!   transact.rs   multi-key transactions
 //!   intents.rs    reads and writes of keys that a transaction has locked
 //!   watch.rs      long-polling reads that wait for a newer revision
@@ -47,6 +48,7 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod expiry;
 mod intents;
 pub(crate) mod proposer;
 pub(crate) mod proposers;

@@ -13,6 +13,7 @@ fn paxos_state(age: u8) -> CrdtState {
         revision: age.into(),
         value,
         operations: Bytes::from(vec![9; usize::from(age)]),
+        ..PaxosRecord::default()
     })
 }
 
@@ -36,9 +37,9 @@ fn newer_paxos_record_wins_the_join() {
     }
     assert!(nothing.is_unknown() && !nothing.is_tombstone());
     assert!(paxos_state(2).is_tombstone() && !paxos_state(1).is_tombstone());
-    assert_eq!(nothing.read(0), ReadValue::Strong { revision: 0, value: None });
+    assert_eq!(nothing.read(0), ReadValue::Strong { revision: 0, value: None, expires_ms: None });
     let value = Some(Bytes::from_static(&[3; 3]));
-    assert_eq!(paxos_state(3).read(0), ReadValue::Strong { revision: 3, value });
+    assert_eq!(paxos_state(3).read(0), ReadValue::Strong { revision: 3, value, expires_ms: None });
 }
 
 #[test]

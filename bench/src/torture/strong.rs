@@ -131,7 +131,7 @@ fn commit_result(commit: Option<ConsensusResult>) -> StrongResult {
 }
 
 fn read_result(read_value: &ReadValue) -> StrongResult {
-    let ReadValue::Strong { revision, value } = read_value else {
+    let ReadValue::Strong { revision, value, .. } = read_value else {
         panic!("unexpected value for a strong key: {read_value:?}")
     };
     StrongResult::Found {

@@ -334,7 +334,7 @@ impl FakeClusterNode {
         Reply::Found(ReadResponse {
             context: seal(b"", &CausalContext::new()),
             receipt: self.strong_receipt(revision, 1),
-            reading: ReadValue::Strong { revision, value }.encode().into(),
+            reading: ReadValue::Strong { revision, value, expires_ms: None }.encode().into(),
         })
     }
 

@@ -244,7 +244,7 @@ class Bucket:
         Args:
             idempotency_key: An ID that also deduplicates across processes. Default: a new UUID.
         """
-        path = with_query(f"{self._path}/tx", self._select(("timeout", "token")))
+        path = with_query(f"{self._path}/tx", self._select(("timeout", "token", "ttl")))
         return Transaction(self._transport, path, idempotency_key)
 
     def watch(

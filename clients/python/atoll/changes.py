@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Callable
 from typing import TypeVar
 
-from ._encoding import Data, Document, integer, to_json
+from ._encoding import Data, Document, Duration, duration_text, integer, to_json
 from ._transport import Transport
 from .values import WriteResult, optional_int
 
@@ -116,14 +116,18 @@ class Transaction:
         self._is_sent = False
         self.results: dict[Data, WriteResult] = {}
 
-    def put(self, key: Data, value: Data, **condition: int | Data) -> Transaction:
-        return self._append(key, {"put": to_json(value)}, condition)
+    def put(
+        self, key: Data, value: Data, *, ttl: Duration | str | None = None, **condition: int | Data
+    ) -> Transaction:
+        return self._append(key, {"put": to_json(value), **_ttl_field(ttl)}, condition)
 
     def delete(self, key: Data, **condition: int | Data) -> Transaction:
         return self._append(key, {"delete": True}, condition)
 
-    def increment(self, key: Data, by: int = 1, **condition: int | Data) -> Transaction:
-        return self._append(key, {"increment": integer(by)}, condition)
+    def increment(
+        self, key: Data, by: int = 1, *, ttl: Duration | str | None = None, **condition: int | Data
+    ) -> Transaction:
+        return self._append(key, {"increment": integer(by), **_ttl_field(ttl)}, condition)
 
     def check(self, key: Data, **condition: int | Data) -> Transaction:
         """Adds a condition on a key that the transaction does not change."""
@@ -168,6 +172,10 @@ class Transaction:
                 entry["if-absent"] = True
         self._entries.append((key, entry))
         return self
+
+
+def _ttl_field(ttl: Duration | str | None) -> Document:
+    return {} if ttl is None else {"ttl": duration_text(ttl)}
 
 
 def only_increments(operation: Document) -> Document | None:

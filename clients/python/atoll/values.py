@@ -16,6 +16,7 @@ class GetResult:
     values: list[bytes]
     context: str | None
     revision: int | None = None  # strong keys only
+    expires: str | None = None  # strong keys only; an RFC 3339 time
 
     @property
     def value(self) -> bytes | None:
@@ -62,7 +63,8 @@ class Reading:
         document = self._expect("get", "register", "lww", "strong")
         entries = document.get("values", [document] if "base64" in document else [])
         values = [from_json(entry) for entry in entries]
-        return GetResult(values, document.get("context"), optional_int(document, "revision"))
+        revision = optional_int(document, "revision")
+        return GetResult(values, document.get("context"), revision, document.get("expires"))
 
     def count(self) -> int:
         if self._expect("count", "counter", "strong")["kind"] == "counter":

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
-    Client, Options, RequestError,
+    Client, Options, RequestError, Ttl,
     attempt::{AttemptPlan, ChangeTarget, StrongChange, is_transient, time_until},
     strong::into_indeterminate,
 };
@@ -176,18 +176,20 @@ impl<'a> OperationShard<'a> {
         let mut id = blake3::Hasher::new();
         id.update(&operation.to_be_bytes());
         let mut fingerprint = blake3::Hasher::new();
-        let mut add = |key: &Bytes, condition: ChangeCondition, operation: &Bytes| {
-            let header = (key, condition, change.options.token, operation.len());
+        let mut add = |key: &Bytes, condition: ChangeCondition, ttl_ms, operation: &Bytes| {
+            let header = (key, condition, change.options.token, ttl_ms, operation.len());
             fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
             fingerprint.update(operation);
         };
         match change.target {
             ChangeTarget::Write { write, .. } => {
                 id.update(&write.key);
-                add(&write.key, write.condition, &write.operation);
+                add(&write.key, write.condition, write.ttl_ms, &write.operation);
             }
             ChangeTarget::Transaction(parts) => {
-                parts.iter().for_each(|part| add(&part.key, part.condition, &part.operation));
+                for part in parts {
+                    add(&part.key, part.condition, part.ttl_ms, &part.operation);
+                }
             }
         }
         let id: [u8; 16] = *id.finalize().as_bytes().first_chunk().expect("32 bytes");
@@ -237,7 +239,7 @@ impl<'a> OperationShard<'a> {
             node: "the cluster".into(),
             reason: format!("the reserved key `{}` is malformed", self.key.escape_ascii()),
         };
-        let ReadValue::Strong { revision, value } = read.value else { return Err(malformed()) };
+        let ReadValue::Strong { revision, value, .. } = read.value else { return Err(malformed()) };
         let entries = value.map(|value| postcard::from_bytes(&value)).transpose();
         self.entries = entries.map_err(|_| malformed())?.unwrap_or_default();
         (self.revision, self.receipt) = (revision, Some(read.receipt));
@@ -262,6 +264,8 @@ impl<'a> OperationShard<'a> {
         let put = Operation::Put { value: value.into(), expires_ms: None };
         let write = WriteRequest {
             condition: ChangeCondition::Revision(self.revision),
+            // An idle shard expires with its newest entry, whatever the bucket's TTL.
+            ttl_ms: Ttl::For(RETENTION).to_wire(),
             ..WriteRequest::new(self.key.clone(), self.options.quorum, &put)
         };
         let target = ChangeTarget::Write { write: &write, value_bytes: 0 };

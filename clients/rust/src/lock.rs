@@ -297,15 +297,16 @@ impl<'a> LockKey<'a> {
         LockKey {
             client,
             key: Bytes::copy_from_slice(key),
-            // These options describe a single write, but a lock makes many.
-            options: Options { operation: None, token: 0, ttl: Ttl::default(), ..options.clone() },
+            // These options describe a single write, but a lock makes many. Its lease replaces the
+            // bucket's TTL.
+            options: Options { operation: None, token: 0, ttl: Ttl::Forever, ..options.clone() },
             number: LockNumber::for_key(bucket, key),
         }
     }
 
     async fn read(&self) -> Result<LockRecord, LockError> {
         let reply = self.client.read(&self.key, &self.options).await?;
-        let ReadValue::Strong { revision, value } = reply.value else {
+        let ReadValue::Strong { revision, value, .. } = reply.value else {
             return Err(LockError::NotALock { revision: 0 });
         };
         let decode = |value: Bytes| {

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 pub(crate) use self::append::AppendGroups;
 use self::layout::{Gap, Layout};
-use crate::{Client, ErrorCode, Options, ReadReply, ReadValue, RequestError};
+use crate::{Client, ErrorCode, Options, ReadReply, ReadValue, RequestError, Ttl};
 
 mod append;
 mod layout;
@@ -87,8 +87,10 @@ impl Client {
     /// # }
     /// ```
     pub fn log(&self, name: &str, options: &Options) -> Log<'_> {
-        // An append makes several writes, which cannot share an operation ID or a condition.
-        let options = Options { operation: None, only_if: Default::default(), ..options.clone() };
+        // An append makes several writes, which cannot share an operation ID or a condition. The
+        // keys of a log do not expire, whatever the bucket's TTL; entries are removed by trimming.
+        let (only_if, ttl) = (Default::default(), Ttl::Forever);
+        let options = Options { operation: None, only_if, ttl, ..options.clone() };
         Log { client: self, name: name.to_owned(), options }
     }
 }
@@ -287,7 +289,7 @@ fn parse_number(reply: &ReadReply, sign: i64) -> Result<(u64, u64), RequestError
 
 fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> {
     match &reply.value {
-        ReadValue::Strong { revision, value } => Ok((*revision, value.clone())),
+        ReadValue::Strong { revision, value, .. } => Ok((*revision, value.clone())),
         other => Err(RequestError::OtherKind(other.kind())),
     }
 }

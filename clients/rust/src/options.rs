@@ -67,16 +67,23 @@ pub enum Ttl {
     For(Duration),
 }
 
-impl Options {
+impl Ttl {
     /// Returns the time to live in its wire representation.
-    pub(crate) fn ttl_ms(&self) -> Option<u64> {
-        match self.ttl {
+    pub(crate) fn to_wire(self) -> Option<u64> {
+        match self {
             Ttl::BucketDefault => None,
             Ttl::Forever => Some(WriteRequest::NO_EXPIRY),
             Ttl::For(time) => {
                 Some(u64::try_from(time.as_millis()).unwrap_or(WriteRequest::NO_EXPIRY))
             }
         }
+    }
+}
+
+impl Options {
+    /// Returns the time to live in its wire representation.
+    pub(crate) fn ttl_ms(&self) -> Option<u64> {
+        self.ttl.to_wire()
     }
 
     /// Returns the effective timeout in milliseconds.

@@ -52,10 +52,10 @@ impl ReadReply {
         let siblings = match self.value {
             ReadValue::Register(siblings) => siblings,
             ReadValue::Lww(value) => value.into_iter().collect(),
-            ReadValue::Strong { revision, value } => {
+            ReadValue::Strong { revision, value, expires_ms } => {
                 let node = self.receipt.coordinator;
                 let dot = Dot { actor: Actor::new(node, 0), counter: revision };
-                let sibling = |value| Sibling { dot, written_ms: 0, expires_ms: None, value };
+                let sibling = |value| Sibling { dot, written_ms: 0, expires_ms, value };
                 value.map(sibling).into_iter().collect()
             }
             other => return Err(RequestError::OtherKind(other.kind())),

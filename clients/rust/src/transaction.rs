@@ -4,7 +4,9 @@ use atoll_antientropy::{Increment, Kind, Operation};
 use atoll_wire::{ConsensusResult, Reply, TransactionPart, limits::TRANSACTION_KEYS_MAX};
 use bytes::Bytes;
 
-use crate::{ChangeCondition, Client, Options, ReadReply, RequestError, attempt::ChangeTarget};
+use crate::{
+    ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, attempt::ChangeTarget,
+};
 
 /// The maximum number of times a snapshot read is retried because a key changed.
 const MAX_SNAPSHOT_RETRIES: usize = 5;
@@ -113,12 +115,22 @@ impl Transaction<'_> {
         self
     }
 
+    /// Sets the time to live of the most recently added key. Default: [`Options::ttl`].
+    #[must_use]
+    pub fn ttl(mut self, ttl: Ttl) -> Self {
+        if let Some(last) = self.parts.last_mut() {
+            last.ttl_ms = ttl.to_wire();
+        }
+        self
+    }
+
     fn push(&mut self, key: &[u8], operation: Bytes) {
         let key = Bytes::copy_from_slice(key);
         self.parts.push(TransactionPart {
             key,
             condition: ChangeCondition::None,
             token: 0,
+            ttl_ms: None,
             operation,
         });
     }
@@ -138,7 +150,9 @@ impl Transaction<'_> {
         options: &Options,
     ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
         let client = self.client;
-        self.parts.iter_mut().for_each(|part| part.token = options.token);
+        for part in &mut self.parts {
+            (part.token, part.ttl_ms) = (options.token, part.ttl_ms.or(options.ttl_ms()));
+        }
         let bucket = client.bucket(options).await?;
         if bucket.definition().kind != Kind::Strong {
             return Err(RequestError::Limit(TRANSACTIONS_NEED_STRONG_BUCKET.into()));

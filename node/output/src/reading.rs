@@ -18,9 +18,10 @@ pub fn document(read_value: &ReadValue) -> Map<String, Value> {
         ReadValue::Set(elements) => ("elements", elements.iter().map(name_document).collect()),
         ReadValue::Flag(on) => ("on", json!(on)),
         ReadValue::Max(value) => ("value", json!(value)),
-        ReadValue::Strong { revision, value } => {
+        ReadValue::Strong { revision, value, expires_ms } => {
             let mut fields = value.as_ref().map(bytes_fields).unwrap_or_default();
             fields.insert("revision".into(), json!(revision));
+            fields.extend(expires_ms.map(|ms| ("expires".into(), json!(format_timestamp(ms)))));
             return fields;
         }
         ReadValue::Map(fields) => ("fields", {

@@ -85,6 +85,7 @@ pub use reading::{PaxosRead, ReadStep};
 pub use record::{RecordHeader, RegisterRecord};
 pub use request::{
     ChangeCondition, ChangeOutcome, ChangeRequest, ProposalError, TransactionPhase, ValueChange,
+    ValueExpiry,
 };
 pub use token::LockNumber;
 pub use transaction::{CommittedTransaction, Intent, TransactionStatus};

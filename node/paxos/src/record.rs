@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, LockNumber, Stamp, ValueChange,
-    transaction::Transactions,
+    ValueExpiry, transaction::Transactions,
 };
 
 /// The value of a strong key and the history of its recent operations.
@@ -22,6 +22,9 @@ pub struct RegisterRecord {
     pub before: u64,
     /// The value, or `None` if it was deleted.
     pub value: Option<Bytes>,
+    /// The time at which the value expires, in milliseconds since the Unix epoch. The value remains
+    /// valid until [`RegisterRecord::expire`] deletes it.
+    pub expires_ms: Option<u64>,
     /// The highest fencing token presented to the key, or 0 if there was none.
     pub token: u64,
     /// The ID, step and outcome of recent operations, oldest first.
@@ -30,6 +33,9 @@ pub struct RegisterRecord {
     max_evicted_step: u64,
     pub(crate) transactions: Transactions,
 }
+
+/// A value, or `None` for a deletion, and its expiry time.
+pub(crate) type WrittenValue = (Option<Bytes>, Option<u64>);
 
 /// The metadata that a reader needs in addition to the value and revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,8 +109,8 @@ impl RegisterRecord {
         RecordHeader { before, has_intent: transactions.intent.is_some() }
     }
 
-    /// Rebuilds a record from its stored parts. Returns `None` if the operation history is
-    /// malformed.
+    /// Rebuilds a record from its stored parts, except for the expiry time. Returns `None` if the
+    /// operation history is malformed.
     #[must_use]
     pub fn from_parts(
         stamp: Stamp,
@@ -147,11 +153,24 @@ impl RegisterRecord {
             revision,
             before,
             value,
+            expires_ms: None,
             token,
             recent_operations,
             max_evicted_step,
             transactions,
         })
+    }
+
+    /// Deletes the value if it has expired by `now_ms`. The deletion takes a step above `max_step`
+    /// and is valid once a majority has accepted the record, like any other change.
+    ///
+    /// A value under an intent does not expire, because its transaction has checked a condition on
+    /// it and may already have committed.
+    pub fn expire(&mut self, now_ms: u64, max_step: u64) {
+        if self.expires_ms.is_some_and(|end| end <= now_ms) && self.intent().is_none() {
+            (self.before, self.revision) = (self.revision, self.take_step(max_step));
+            (self.value, self.expires_ms) = (None, None);
+        }
     }
 
     /// Returns the same record with another ballot.
@@ -188,9 +207,10 @@ impl RegisterRecord {
     }
 
     /// Stores the new value if the outcome is a successful change.
-    pub(crate) fn apply_value(&mut self, value: Option<Option<Bytes>>, outcome: ChangeOutcome) {
+    pub(crate) fn apply_value(&mut self, value: Option<WrittenValue>, outcome: ChangeOutcome) {
         if let (Some(value), ChangeOutcome::Done { revision, .. }) = (value, outcome) {
-            (self.value, self.before, self.revision) = (value, self.revision, revision);
+            (self.value, self.expires_ms) = value;
+            (self.before, self.revision) = (self.revision, revision);
         }
     }
 
@@ -199,7 +219,7 @@ impl RegisterRecord {
         &self,
         request: &ChangeRequest,
         step: u64,
-    ) -> (ChangeOutcome, Option<Option<Bytes>>) {
+    ) -> (ChangeOutcome, Option<WrittenValue>) {
         let (revision, token) = (self.revision, self.token);
         if request.token != 0
             && (request.token < token || LockNumber::are_different_locks(request.token, token))
@@ -225,7 +245,13 @@ impl RegisterRecord {
             }
             None => (ChangeOutcome::NotNumeric { revision }, None),
             Some((value, sum)) => {
-                (ChangeOutcome::Done { revision: step, before: revision, sum }, Some(value))
+                let expires_ms = match request.expiry {
+                    _ if value.is_none() => None,
+                    ValueExpiry::KeepOr(_) if self.value.is_some() => self.expires_ms,
+                    ValueExpiry::Set(expires_ms) | ValueExpiry::KeepOr(expires_ms) => expires_ms,
+                };
+                let outcome = ChangeOutcome::Done { revision: step, before: revision, sum };
+                (outcome, Some((value, expires_ms)))
             }
         }
     }

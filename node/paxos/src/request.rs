@@ -17,6 +17,8 @@ pub struct ChangeRequest {
     pub token: u64,
     /// The change to apply if the condition is met.
     pub change: ValueChange,
+    /// The expiry of the value that the change writes.
+    pub expiry: ValueExpiry,
     /// The transaction phase, if the request is part of a transaction.
     pub phase: TransactionPhase,
 }
@@ -62,6 +64,7 @@ impl ChangeRequest {
             condition,
             token: 0,
             change,
+            expiry: ValueExpiry::Set(None),
             phase: TransactionPhase::Standalone,
         }
     }
@@ -152,6 +155,17 @@ pub enum ValueChange {
     /// Leaves the value unchanged. Used to present a fencing token, or to hold a key in a
     /// transaction.
     Keep,
+}
+
+/// The time at which a written value expires, in milliseconds since the Unix epoch. `None` means
+/// never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueExpiry {
+    /// The value expires at this time.
+    Set(Option<u64>),
+    /// The value inherits the expiry of the one that it replaces, or gets this one if the key has
+    /// no value.
+    KeepOr(Option<u64>),
 }
 
 /// The outcome of a request. It is stored with the key, so it refers to values by revision.

@@ -26,7 +26,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{ChangeOutcome, ChangeRequest, ProposalError, RegisterRecord, TransactionPhase};
+use crate::{
+    ChangeOutcome, ChangeRequest, ProposalError, RegisterRecord, TransactionPhase,
+    record::WrittenValue,
+};
 
 /// The maximum number of committed but unfinished transactions per anchor. At the limit, the anchor
 /// rejects further commits.
@@ -54,7 +57,7 @@ pub struct Intent {
     /// The key at which the transaction is decided.
     pub anchor: Bytes,
     /// The new value, or `None` if it is unchanged.
-    value: Option<Option<Bytes>>,
+    value: Option<WrittenValue>,
     outcome: ChangeOutcome,
 }
 

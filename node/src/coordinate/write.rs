@@ -116,6 +116,9 @@ pub(crate) async fn write(
 /// Deletes the expired values of a key that this node owns, replicating it like any other delete.
 /// Returns true if there were expired values and the delete is fsynced.
 pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key: Bytes) -> bool {
+    if is_strong(&coordinator.replica, bucket) {
+        return Box::pin(strong::expiry::expire(&coordinator.strong, bucket, key)).await;
+    }
     let expired_by_ms = coordinator
         .cluster
         .hybrid_clock

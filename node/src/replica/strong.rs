@@ -47,26 +47,37 @@ impl StrongState {
             stamp: record.stamp.to_bytes(),
             revision: record.revision,
             value: record.value.clone(),
+            expires_ms: record.expires_ms,
             operations: record.encode_history().into(),
         }))
     }
 
     /// Decodes the full record, including its operation history.
     pub(crate) fn record(&self) -> Result<RegisterRecord, Failure> {
-        let Some(PaxosRecord { stamp, revision, value, operations }) = self.0.paxos_record() else {
+        let Some(PaxosRecord { stamp, revision, value, expires_ms, operations }) =
+            self.0.paxos_record()
+        else {
             return Ok(RegisterRecord::default());
         };
         let stamp = Stamp::from_bytes(stamp);
-        RegisterRecord::from_parts(stamp, *revision, value.clone(), operations).ok_or_else(|| {
+        let record = RegisterRecord::from_parts(stamp, *revision, value.clone(), operations);
+        let mut record = record.ok_or_else(|| {
             Failure::refused(
                 ErrorCode::Internal,
                 "the stored operation history of the strong key is malformed",
             )
-        })
+        })?;
+        record.expires_ms = *expires_ms;
+        Ok(record)
     }
 
     pub(crate) fn revision(&self) -> u64 {
         self.0.paxos_record().map_or(0, |record| record.revision)
+    }
+
+    /// Returns the time at which the value expires, in milliseconds since the Unix epoch.
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        self.0.paxos_record()?.expires_ms
     }
 
     /// Returns the record's header, which a reader needs in addition to the value.

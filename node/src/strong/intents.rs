@@ -188,7 +188,7 @@ fn monitor_intent(strong: &Arc<StrongCoordinator>, route: &KeyRoute, holder: u12
 
 /// Aborts the transaction that locks a key unless it is already decided, then releases the key.
 /// If `yields` is true, fails with [`STILL_RUNNING`] instead of aborting a running transaction.
-async fn resolve_intent(
+pub(super) async fn resolve_intent(
     strong: &Arc<StrongCoordinator>,
     route: &KeyRoute,
     intent: &Intent,

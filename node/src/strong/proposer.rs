@@ -30,7 +30,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ReplicaReports, StrongCoordinator, proposers::PendingProposal};
+use super::{ReplicaReports, StrongCoordinator, expiry, proposers::PendingProposal};
 use crate::{
     cluster::{Cluster, restart_fence::FenceMark},
     mutation::{self, Mutation},
@@ -442,7 +442,7 @@ impl<'a> ProposerRound<'a> {
         if local.promised() != ballot && !mutation::is_on(Mutation::IgnoreOwnPromise) {
             return Err(AttemptError::Retry);
         }
-        let base = base.record()?;
+        let mut base = base.record()?;
         let min_revision = min_revision::for_key(&strong.replica, route)?;
         let log_min_revision =
             if mutation::is_on(Mutation::ReuseLogOffsets) { 0 } else { min_revision };
@@ -454,6 +454,9 @@ impl<'a> ProposerRound<'a> {
             })
             .collect();
         let highest_step = strong.replica.paxos.highest_step().max(min_revision);
+        if base.expires_ms.is_some() {
+            base.expire(expiry::now_ms(&strong.cluster), highest_step);
+        }
         let (record, results) = strong
             .proposers
             .with(row, |key| key.proposer.next(ballot, &base, &proposals, highest_step));

@@ -19,7 +19,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    ReplicaReports, StrongCoordinator, intents,
+    ReplicaReports, StrongCoordinator, expiry, intents,
     proposer::{self, OwnerVote},
     reject_quorum_options,
 };
@@ -36,6 +36,10 @@ use crate::{
 /// The number of read attempts after which the read forces a new Paxos round.
 const MAX_PLAIN_READ_ATTEMPTS: u32 = 2;
 
+/// The number of rounds that a read starts to delete an expired value. If the value remains, for
+/// example because a running transaction has locked it, the read returns it.
+const MAX_EXPIRY_ROUNDS: u32 = 2;
+
 /// The base delay before another attempt.
 const RETRY_BACKOFF: Duration = Duration::from_millis(2);
 
@@ -47,9 +51,11 @@ pub(crate) async fn get(
 ) -> Result<ReadResponse, Failure> {
     reject_quorum_options(&get.quorum)?;
     let (started_at, mut round_trips) = (strong.clock.now(), 0);
+    let mut expiry_rounds = 0;
     loop {
-        let (read, record) = read_newest(strong, get.key.clone(), ctx, started_at).await?;
+        let (read, stored) = read_newest(strong, get.key.clone(), ctx, started_at).await?;
         round_trips += read.round_trips;
+        let record = stored.clone();
         let header = record.header();
         let (record, previous_revision) = match header.has_intent {
             false => (record, header.before),
@@ -61,6 +67,11 @@ pub(crate) async fn get(
                 None => continue,
             },
         };
+        if expiry_rounds < MAX_EXPIRY_ROUNDS && expiry::is_due(&strong.cluster, &record) {
+            expiry_rounds += 1;
+            Box::pin(expiry::commit(strong, &read.route, &stored, ctx)).await;
+            continue;
+        }
         strong.request_stats.count_read();
         return Ok(read.into_response(&record, previous_revision, round_trips));
     }
@@ -115,7 +126,11 @@ async fn read_newest(
 
 /// Makes an owner run a new round based on the newest record, which the owners no longer accept
 /// under its current ballot.
-async fn force_new_round(strong: &Arc<StrongCoordinator>, route: &KeyRoute, ctx: RequestContext) {
+pub(super) async fn force_new_round(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    ctx: RequestContext,
+) {
     if proposer::check_can_propose(&strong.replica, route).is_ok() {
         drop(proposer::decide(strong, route, None, ctx).await);
         return;

@@ -234,7 +234,7 @@ fn validate(
             return refuse(ErrorCode::BadOperation, detail);
         }
         let route = KeyRoute::new(replica, ctx.bucket, part.key.clone())?;
-        write::decode_change(&route, &part.operation)
+        write::decode_change(replica, &route, &part.operation, part.ttl_ms)
             .map_err(|failure| with_key(&part.key, failure))?;
     }
     replica.check_change_allowed(false)
@@ -297,6 +297,7 @@ impl TransactionHandle {
             key,
             condition: ChangeCondition::None,
             token: 0,
+            ttl_ms: None,
             operation: Bytes::new(),
         };
         self.execute(strong, part, phase).await
@@ -313,7 +314,7 @@ impl TransactionHandle {
             context: Bytes::new(),
             session: None,
             quorum: QuorumRequest::default(),
-            ttl_ms: None,
+            ttl_ms: part.ttl_ms,
             hops: 0,
             user: 0,
             condition: part.condition,

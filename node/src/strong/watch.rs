@@ -15,6 +15,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use atoll_antientropy::ReadValue;
 use atoll_wire::{BucketId, ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply};
 use bytes::Bytes;
 use tokio::{
@@ -22,7 +23,7 @@ use tokio::{
     time::{sleep, timeout_at},
 };
 
-use super::{StrongCoordinator, read};
+use super::{StrongCoordinator, expiry, read};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -49,6 +50,9 @@ const WATCHERS_UNPACED: usize = 16;
 
 /// The maximum delay, well below the timeout of a watch request.
 const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
+
+/// The minimum delay before a key is polled because its value expires.
+const EXPIRY_POLL_DELAY_MIN: Duration = Duration::from_millis(20);
 
 /// The time before its deadline at which a watch request returns if there is no newer revision.
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
@@ -166,14 +170,25 @@ async fn poll_key(
         };
         let response = read::get(&strong, get, ctx).await;
         let is_notified = response.is_ok() && is_acceptor(&strong.replica, bucket, &key);
+        let expires_ms = response.as_ref().ok().and_then(expires_ms);
         let watcher_count = strong.replica.watches.publish(&row, response, strong.clock.now());
         let excess_watchers = watcher_count.saturating_sub(WATCHERS_UNPACED);
         if excess_watchers > 0 {
             sleep(MAX_POLL_DELAY.min(DELAY_PER_WATCHER * excess_watchers as u32)).await;
         }
-        let next_poll_at =
-            strong.clock.now() + if is_notified { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
-        let _ = timeout_at(next_poll_at, poll_trigger.notified()).await;
+        let mut delay = if is_notified { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
+        if let Some(end) = expires_ms {
+            let left = Duration::from_millis(end.saturating_sub(expiry::now_ms(&strong.cluster)));
+            delay = delay.min(left.max(EXPIRY_POLL_DELAY_MIN));
+        }
+        let _ = timeout_at(strong.clock.now() + delay, poll_trigger.notified()).await;
+    }
+}
+
+fn expires_ms(response: &ReadResponse) -> Option<u64> {
+    match ReadValue::decode(&response.reading).ok()? {
+        ReadValue::Strong { expires_ms, .. } => expires_ms,
+        _ => None,
     }
 }
 

@@ -16,17 +16,17 @@ use std::{sync::Arc, time::Duration};
 use atoll_antientropy::{ChangeError, Increment, Operation};
 use atoll_paxos::{
     ChangeCondition, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest,
-    LockNumber, ProposalError, TransactionPhase, ValueChange,
+    LockNumber, ProposalError, TransactionPhase, ValueChange, ValueExpiry,
 };
 use atoll_ring::NodeId;
 use atoll_wire::{
     Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, Request, StrongWrite, TraceEvent,
-    ViewQuery, WriteEffect, WriteRequest, WriteResponse,
+    ViewQuery, WriteEffect, WriteResponse,
 };
 use bytes::Bytes;
 
 use super::{
-    StrongCoordinator, intents,
+    StrongCoordinator, expiry, intents,
     proposer::{self, RoundDecision},
     reject_quorum_options, transact,
 };
@@ -204,12 +204,7 @@ fn build_proposal(
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     reject_quorum_options(&write.quorum)?;
-    if write.ttl_ms.is_some_and(|ttl| ttl != WriteRequest::NO_EXPIRY) {
-        let detail = "values in a strong bucket cannot have a TTL, because expiry depends on \
-                      clocks; use a delete that is conditional on the revision instead";
-        return Err(Failure::refused(ErrorCode::BadOperation, detail));
-    }
-    let change = decode_change(route, &write.operation)?;
+    let (change, expiry) = decode_change(replica, route, &write.operation, write.ttl_ms)?;
     if matches!(phase, TransactionPhase::Prepare { .. } | TransactionPhase::Commit { .. }) {
         replica.check_change_allowed(false)?;
     }
@@ -221,6 +216,7 @@ fn build_proposal(
             condition,
             token,
             change,
+            expiry,
             phase,
         });
     }
@@ -230,20 +226,29 @@ fn build_proposal(
         false => PaxosCounters::step_from_token(&replica.cluster, write.context.clone())?,
     };
     let id = ProposalRequest::id(ctx.operation, condition, token, &change);
-    Ok(ProposalRequest { token, ..ProposalRequest::new(id, since, condition, change) })
+    Ok(ProposalRequest { token, expiry, ..ProposalRequest::new(id, since, condition, change) })
 }
 
-/// Decodes an operation into the change that it makes to a strong key.
-pub(super) fn decode_change(route: &KeyRoute, operation: &Bytes) -> Result<ValueChange, Failure> {
+/// Decodes an operation into the change that it makes to a strong key, and the expiry of the new
+/// value. An expiry time in the operation takes precedence over `ttl_ms`.
+pub(super) fn decode_change(
+    replica: &LocalReplica,
+    route: &KeyRoute,
+    operation: &Bytes,
+    ttl_ms: Option<u64>,
+) -> Result<(ValueChange, ValueExpiry), Failure> {
     if operation.is_empty() {
-        return Ok(ValueChange::Keep);
+        return Ok((ValueChange::Keep, ValueExpiry::Set(None)));
     }
     let operation = Operation::decode(operation).map_err(|error| {
         Failure::refused(ErrorCode::BadOperation, format!("cannot decode the operation: {error}"))
     })?;
-    Ok(match operation {
-        Operation::Put { value, .. } => {
+    let change = match operation {
+        Operation::Put { value, expires_ms } => {
             check_value(&value, route)?;
+            if expires_ms.is_some() {
+                return Ok((ValueChange::Put(value), ValueExpiry::Set(expires_ms)));
+            }
             ValueChange::Put(value)
         }
         Operation::Clear => ValueChange::Delete,
@@ -252,7 +257,9 @@ pub(super) fn decode_change(route: &KeyRoute, operation: &Bytes) -> Result<Value
             let detail = "a strong key supports only put, delete and increment";
             return Err(Failure::refused(ErrorCode::WrongKind, detail));
         }
-    })
+    };
+    let expiry = expiry::from_ttl(replica, route.bucket, &change, ttl_ms)?;
+    Ok((change, expiry))
 }
 
 /// Returns the owners to try, in order: those that are up in preference order, with unresponsive

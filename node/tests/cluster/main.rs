@@ -66,6 +66,7 @@ mod storage_meta;
 mod storage_record;
 mod storage_rows;
 mod strong;
+mod strong_expiry;
 mod testing_faulty_store;
 mod tombstones;
 mod trace;

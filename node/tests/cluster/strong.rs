@@ -30,6 +30,7 @@ pub(crate) struct StrongBucket(pub(crate) TestBucket);
 pub(crate) struct StrongChange {
     operation: Operation,
     condition: ChangeCondition,
+    ttl_ms: Option<u64>,
     /// For a retry: the operation ID and the client's original context.
     retry_of: Option<(u128, Bytes)>,
 }
@@ -44,12 +45,16 @@ pub(crate) fn add(number: i64) -> StrongChange {
 }
 
 pub(crate) fn unconditional(operation: Operation) -> StrongChange {
-    StrongChange { operation, condition: ChangeCondition::None, retry_of: None }
+    StrongChange { operation, condition: ChangeCondition::None, ttl_ms: None, retry_of: None }
 }
 
 impl StrongChange {
     pub(crate) fn only_if(self, condition: ChangeCondition) -> StrongChange {
         StrongChange { condition, ..self }
+    }
+
+    pub(crate) fn ttl_ms(self, ttl_ms: u64) -> StrongChange {
+        StrongChange { ttl_ms: Some(ttl_ms), ..self }
     }
 }
 
@@ -72,6 +77,7 @@ impl StrongBucket {
         let quorum = QuorumRequest::default();
         let write = WriteRequest {
             condition: change_request.condition,
+            ttl_ms: change_request.ttl_ms,
             context,
             is_retry,
             ..WriteRequest::new(key, quorum, &change_request.operation)
@@ -112,7 +118,7 @@ impl StrongBucket {
             Reply::Found(found) => {
                 assert_eq!(found.receipt.guarantee(), Guarantee::Linearizable);
                 let read_value = ReadValue::decode(&found.reading).expect("a valid read value");
-                let ReadValue::Strong { revision, value } = read_value else {
+                let ReadValue::Strong { revision, value, .. } = read_value else {
                     panic!("{read_value:?}")
                 };
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
@@ -124,7 +130,7 @@ impl StrongBucket {
 
     /// Waits for a revision after `after_revision`. Returns the new revision, the previous one and
     /// the value.
-    async fn wait_for_newer(
+    pub(crate) async fn wait_for_newer(
         &self,
         via: NodeId,
         key: &str,
@@ -146,7 +152,7 @@ impl StrongBucket {
             .previous_revision
             .expect("the previous revision is set");
         match ReadValue::decode(&found.reading).expect("a valid read value") {
-            ReadValue::Strong { revision, value } => {
+            ReadValue::Strong { revision, value, .. } => {
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
                 Ok((revision, before, value.map(text)))
             }

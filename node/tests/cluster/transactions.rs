@@ -23,7 +23,13 @@ pub(crate) fn part(
     operation: Option<Operation>,
 ) -> TransactionPart {
     let operation = operation.map_or_else(Bytes::new, |operation| operation.encode().into());
-    TransactionPart { key: Bytes::copy_from_slice(key.as_bytes()), condition, token: 0, operation }
+    TransactionPart {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        condition,
+        token: 0,
+        ttl_ms: None,
+        operation,
+    }
 }
 
 fn text(value: &str) -> Option<Operation> {

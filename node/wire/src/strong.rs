@@ -56,6 +56,8 @@ pub struct TransactionPart {
     pub condition: ChangeCondition,
     /// As [`StrongWrite::token`].
     pub token: u64,
+    /// As [`WriteRequest::ttl_ms`].
+    pub ttl_ms: Option<u64>,
     /// The canonical encoding of the operation; empty leaves the value unchanged.
     #[serde(skip)]
     pub operation: Bytes,

@@ -209,6 +209,7 @@ impl StrongClient {
                 key: Bytes::copy_from_slice(world.cluster.locate(key).1.as_bytes()),
                 condition: generator::to_condition(strong_op),
                 token: 0,
+                ttl_ms: None,
                 operation: operation.map_or_else(Bytes::new, |change| change.encode().into()),
             });
         }
@@ -315,7 +316,7 @@ impl StrongClient {
                 world.stats.strong_reads += 1;
                 self.progress_token = response.context;
                 let read_value = ReadValue::decode(&response.reading).expect("valid read value");
-                let ReadValue::Strong { revision, value } = read_value else {
+                let ReadValue::Strong { revision, value, .. } = read_value else {
                     panic!("unexpected value for a strong key: {read_value:?}")
                 };
                 let value = value.map(|value| generator::decode_number(&value));

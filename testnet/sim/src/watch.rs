@@ -128,7 +128,7 @@ impl Watcher {
             return None;
         };
         match ReadValue::decode(&found.reading).expect("valid read value") {
-            ReadValue::Strong { revision, value } => {
+            ReadValue::Strong { revision, value, .. } => {
                 Some((revision, value.map(|value| decode_number(&value))))
             }
             other => panic!("unexpected value for a strong key: {other:?}"),

@@ -263,7 +263,7 @@ impl<'a> Acquisition<'a, '_> {
         loop {
             match client.read_newer(key, Some(revision), &options).await.map(|reply| reply.value) {
                 // The holder has renewed its lease.
-                Ok(ReadValue::Strong { revision: newer, value: Some(value) })
+                Ok(ReadValue::Strong { revision: newer, value: Some(value), .. })
                     if newer > revision
                         && holder
                             .as_ref()

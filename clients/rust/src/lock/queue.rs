@@ -66,7 +66,7 @@ impl LockKey<'_> {
 
     pub(super) async fn read_queue(&self) -> Result<LockQueue, RequestError> {
         let reply = self.client.read(self.queue_key().as_bytes(), &self.options).await?;
-        let ReadValue::Strong { revision, value } = reply.value else {
+        let ReadValue::Strong { revision, value, .. } = reply.value else {
             return Ok(LockQueue::default());
         };
         let text = String::from_utf8_lossy(value.as_deref().unwrap_or_default());

@@ -23,7 +23,7 @@ use super::{
     parse_number, revisioned_value,
 };
 use crate::{
-    ChangeCondition, ErrorCode, Options, RequestError,
+    ChangeCondition, ErrorCode, Options, RequestError, Ttl,
     strong::{into_indeterminate, step_of},
 };
 
@@ -39,6 +39,9 @@ const OFFSETS_MAX: usize = 8;
 
 /// The maximum number of attempts to publish an entry that was written.
 const PUBLISH_ATTEMPTS: usize = 3;
+
+/// The time for which an append's operation ID is remembered.
+const OPERATION_TTL: Ttl = Ttl::For(Duration::from_secs(24 * 60 * 60));
 
 /// The bucket and the name of a log.
 type LogName = (Option<String>, String);
@@ -80,7 +83,7 @@ impl Log<'_> {
     }
 
     /// Like [`Log::append`], but all calls with the same operation ID append one entry and return
-    /// the same offset. The ID occupies one small key permanently.
+    /// the same offset. The ID occupies one small key, which expires after 24 hours.
     ///
     /// # Errors
     /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::OperationIdReused`] if
@@ -133,7 +136,7 @@ impl Log<'_> {
                     .map(drop),
                 Some((record, digest)) => {
                     let entry = self.client.transaction().put(&key, value.clone()).only_if(unused);
-                    let both = entry.put(record, format!("{offset} {digest}"));
+                    let both = entry.put(record, format!("{offset} {digest}")).ttl(OPERATION_TTL);
                     both.only_if(ChangeCondition::Absent).commit(&self.options).await.map(drop)
                 }
             };

@@ -121,7 +121,7 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
         return Ok(response);
     }
     Ok(match (&read.value, siblings) {
-        (ReadValue::Strong { revision, value: Some(value) }, _) => {
+        (ReadValue::Strong { revision, value: Some(value), .. }, _) => {
             raw_response(value, &EntityTag::from_revision(*revision))
         }
         (_, [single]) => raw_response(&single.value, &EntityTag::from_dots([single])),

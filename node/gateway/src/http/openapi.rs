@@ -300,6 +300,7 @@ fn change(bytes: &Value) -> Value {
             "key": bytes, "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
+            "ttl": {"type": "string"},
         },
         "allOf": contradictions,
     })

@@ -327,7 +327,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/tx",
         endpoint: Endpoint::Transact,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[&["timeout", "token"]],
+        parameter_groups: &[&["timeout", "token", "ttl"]],
         headers: &[IDEMPOTENCY],
         body: Some(BodyKind::Transaction),
         description: "Update several strong keys atomically",

@@ -3,7 +3,7 @@
 //! ```text
 //!   {"changes": [{"key": "ann", "increment": -30, "if-at-least": 30},
 //!                {"key": "ben", "increment": 30},
-//!                {"key": "note", "put": "rent"},
+//!                {"key": "note", "put": "rent", "ttl": "30d"},
 //!                {"key": "old", "delete": true},
 //!                {"key": "closed", "if-absent": true}]}
 //! ```
@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use atoll_client::{ChangeCondition, Kind, Options, Transaction};
-use atoll_output::{key::transaction_result, name::ByteName};
+use atoll_output::{key::transaction_result, name::ByteName, options::parse_ttl};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
@@ -43,6 +43,7 @@ struct TransactionEntry {
     put: Option<JsonBytes>,
     increment: Option<JsonInteger<i64>>,
     delete: Option<TrueOnly>,
+    ttl: Option<String>,
     if_revision: Option<JsonInteger<u64>>,
     if_absent: Option<TrueOnly>,
     if_value: Option<JsonBytes>,
@@ -99,7 +100,9 @@ fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transac
             ));
         }
     };
-    Ok(transaction.only_if(condition))
+    let ttl = change.ttl.as_deref().map(parse_ttl).transpose();
+    let ttl = ttl.map_err(|error| format!("key `{}`: `ttl`: {error}", ByteName::from(key)))?;
+    Ok(transaction.ttl(ttl.unwrap_or_default()).only_if(condition))
 }
 
 impl TransactionEntry {

@@ -102,7 +102,7 @@ impl Properties {
             (None, _) => {}
             (Some(0), _) => return Err(DefinitionError::TtlZero),
             (Some(ms), _) if ms > TTL_MS_MAX => return Err(DefinitionError::TtlTooLong),
-            (Some(_), Kind::Register | Kind::Lww) => {}
+            (Some(_), Kind::Register | Kind::Lww | Kind::Strong) => {}
             (Some(_), _) => return Err(DefinitionError::TtlUnsupported { kind }),
         }
         match self.value_bytes_max {

@@ -357,6 +357,7 @@ fn requests() -> Vec<Request> {
                 key: key.clone(),
                 condition: ChangeCondition::Revision(308),
                 token: 309,
+                ttl_ms: None,
                 operation: Bytes::from_static(b"an operation, as it is"),
             }],
         )),

@@ -159,6 +159,7 @@ fn anchor_retains_a_commit_until_all_keys_have_applied_it() {
             key: Bytes::copy_from_slice(key.as_bytes()),
             condition: ChangeCondition::None,
             token: 0,
+            ttl_ms: None,
             operation: put("ann").encode().into(),
         });
         let transact = |parts: &[TransactionPart]| {
@@ -189,6 +190,7 @@ fn transaction_with_a_damaged_first_key_does_not_block_its_other_keys() {
             key: Bytes::copy_from_slice(key.as_bytes()),
             condition: ChangeCondition::None,
             token: 0,
+            ttl_ms: None,
             operation: put("ben").encode().into(),
         });
         let transact = Request::Transact(TransactRequest::new(Bytes::new(), false, &parts));

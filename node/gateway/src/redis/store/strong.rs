@@ -88,7 +88,7 @@ impl DatabaseHandle<'_> {
                     Ok(written) => {
                         let revision =
                             written.receipt.consensus.map_or(0, |result| result.revision);
-                        read.value = ReadValue::Strong { revision, value: None };
+                        read.value = ReadValue::Strong { revision, value: None, expires_ms: None };
                         return Ok(read);
                     }
                     Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}

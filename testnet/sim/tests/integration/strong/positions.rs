@@ -142,6 +142,7 @@ fn recreated_bucket_continues_above_a_long_history() {
             revision: record.revision,
             value: record.value.clone(),
             operations: record.encode_history().into(),
+            ..PaxosRecord::default()
         });
         for owner in [b, c] {
             let accept = ReplicateRequest::durable(KEY.into(), state.encode().into());

@@ -26,6 +26,7 @@ async fn propose_late(fixture: &StrongFixture, ballot: Ballot, from: NodeId, to:
         revision: record.revision,
         operations: record.encode_history().into(),
         value: record.value,
+        ..PaxosRecord::default()
     });
     let accept = ReplicateRequest::durable(KEY.into(), state.encode().into());
     fixture.as_peer(from, to, Request::Replicate(accept)).await;

@@ -1,0 +1,95 @@
+//! Expiry of strong keys.
+//!
+//! A value does not disappear when its expiry time passes. The proposer deletes it at the start of
+//! its next round, and the deletion is reported only after a majority has accepted it. Clocks thus
+//! decide when a key is deleted, but not the order of its changes: an expiry cannot undo a later
+//! refresh, and no client sees a value after another has seen it expired.
+//!
+//! A round is started by the next write, by a read or a watch that finds an expired value, or by
+//! the sweep of garbage collection.
+
+use std::sync::Arc;
+
+use atoll_paxos::{ValueChange, ValueExpiry};
+use atoll_wire::{BucketId, ErrorCode, Failure, WriteRequest, limits::TTL_MS_MAX};
+use bytes::Bytes;
+
+use super::{StrongCoordinator, intents, proposer, read, transact::background_context};
+use crate::{
+    cluster::Cluster,
+    replica::{
+        LocalReplica,
+        route::KeyRoute,
+        strong::{StrongState, owner},
+    },
+    request::RequestContext,
+};
+
+/// Returns the time by which values expire: the median of the members' wall clocks, so that one
+/// wrong clock neither shortens nor extends a TTL.
+pub(super) fn now_ms(cluster: &Cluster) -> u64 {
+    let ahead_ms = cluster.hybrid_clock.ahead_ms(&*cluster.clock);
+    cluster.clock.wall_ms().saturating_add_signed(ahead_ms.saturating_neg())
+}
+
+/// Returns true if the record has a value whose expiry time has passed.
+pub(super) fn is_due(cluster: &Cluster, record: &StrongState) -> bool {
+    record.expires_ms().is_some_and(|end| end <= now_ms(cluster))
+}
+
+/// Returns the expiry of a change without an explicit expiry time. `ttl_ms` is as in
+/// [`WriteRequest::ttl_ms`]. An increment without a TTL keeps the value's expiry.
+pub(super) fn from_ttl(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    change: &ValueChange,
+    ttl_ms: Option<u64>,
+) -> Result<ValueExpiry, Failure> {
+    let bucket_ttl = || replica.buckets.entry(bucket)?.definition.properties.ttl_ms;
+    let expires_ms = match ttl_ms.or_else(bucket_ttl) {
+        None | Some(WriteRequest::NO_EXPIRY) => None,
+        Some(ttl) if ttl == 0 || ttl > TTL_MS_MAX => {
+            let detail = "the TTL must be greater than 0 and at most 100 years";
+            return Err(Failure::refused(ErrorCode::BadOperation, detail));
+        }
+        Some(ttl) => Some(now_ms(&replica.cluster).saturating_add(ttl)),
+    };
+    Ok(match (change, ttl_ms) {
+        (ValueChange::Add(_), None) => ValueExpiry::KeepOr(expires_ms),
+        _ => ValueExpiry::Set(expires_ms),
+    })
+}
+
+/// Starts the round that deletes the expired value in `record`, and waits for it. If a transaction
+/// has locked the key, tries to resolve that transaction first.
+pub(super) async fn commit(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    record: &StrongState,
+    ctx: RequestContext,
+) {
+    if let Some(intent) = record.record().ok().and_then(|record| record.intent().cloned()) {
+        drop(intents::resolve_intent(strong, route, &intent, true, ctx).await);
+    }
+    read::force_new_round(strong, route, ctx).await;
+}
+
+/// Deletes the expired value of a key that this node owns. Returns true if the local record has no
+/// expired value afterwards.
+pub(crate) async fn expire(strong: &Arc<StrongCoordinator>, bucket: BucketId, key: Bytes) -> bool {
+    let Ok(route) = KeyRoute::new(&strong.replica, bucket, key) else { return false };
+    let expire = async {
+        let local = async || {
+            strong.replica.disk.prefetch([route.row.clone()]).await;
+            proposer::check_can_propose(&strong.replica, &route).ok()?;
+            let (_, local) = owner::load_for_voting(&strong.replica, &route.row).ok()?;
+            Some(local.record().clone())
+        };
+        let Some(record) = local().await else { return false };
+        if is_due(&strong.cluster, &record) {
+            commit(strong, &route, &record, background_context(&strong.cluster, &route)).await;
+        }
+        local().await.is_some_and(|after| after != record && !is_due(&strong.cluster, &after))
+    };
+    route.scope().wrap(expire).await
+}
