@@ -9,7 +9,8 @@
 //!                             register and no client context: nothing)
 //!   remove, disable, clear    removes the dots in the client's context
 //!   add, enable               replaces the dots known to the coordinator with the new dot
-//!   counter, lww, max         removes nothing: these join without contexts
+//!   raise                     replaces the known numbers that are not greater
+//!   counter, lww              removes nothing: these join without contexts
 //! ```
 //!
 //! If the client sends no context, the coordinator performs a strict read and uses its result.
@@ -21,11 +22,11 @@
 //! updates, and concurrent updates survive:
 //!
 //! ```text
-//!   register, set, flag   observed dots are removed, others remain
+//!   register, set, flag,  observed dots are removed, others remain
+//!   max
 //!   counter               the totals known to the coordinator are subtracted; concurrent
 //!                         increments remain
 //!   lww                   a timestamped delete, if the latest value was observed
-//!   max                   cannot be removed: the operation is rejected
 //!   map                   each of its fields is removed
 //! ```
 //!
@@ -37,8 +38,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    CausalContext, ChangeError, CrdtState, DEPTH_MAX, DotEvent, ELEMENTS_MAX, FIELDS_MAX,
-    FieldChange, HybridTimestamp, Kind, MapField, NAME_BYTES_MAX, Operation,
+    CausalContext, ChangeError, CrdtState, DEPTH_MAX, DotEvent, ELEMENTS_MAX, ExpiryRule,
+    FIELDS_MAX, FieldChange, HybridTimestamp, Kind, MapField, NAME_BYTES_MAX, Operation,
     cell::ValueCell,
     dots::{CausalContent, DotFun, DotItem, DotMap, DotSet},
     store::{Lww, ValueStore},
@@ -51,7 +52,7 @@ pub struct WriteStamp {
     pub event: DotEvent,
     /// The hybrid timestamp that orders last-write-wins values.
     pub at: HybridTimestamp,
-    /// The wall clock time, for display.
+    /// The wall clock time, which determines the content that has expired.
     pub wall_ms: u64,
     /// The client's operation ID, which is the same for all retries, or 0 if there is none.
     pub operation: u128,
@@ -74,6 +75,17 @@ impl CrdtState {
         observed: Option<&CausalContext>,
         stamp: &WriteStamp,
     ) -> Result<CrdtState, ChangeError> {
+        self.change_with_expiry(operation, observed, stamp, ExpiryRule::Keep)
+    }
+
+    /// Returns the delta for `operation` without deadlines. `store` is the content that it sees.
+    pub(crate) fn content_delta(
+        &self,
+        store: &ValueStore,
+        operation: &Operation,
+        observed: Option<&CausalContext>,
+        stamp: &WriteStamp,
+    ) -> Result<CrdtState, ChangeError> {
         let dot = stamp.event.dot();
         assert!(
             observed.is_none_or(|observed| !observed.contains(&dot)),
@@ -81,7 +93,7 @@ impl CrdtState {
         );
         let builder = DeltaBuilder { context: self.context(), observed, stamp };
         let PartialDelta { content, removed } =
-            builder.apply(self.store(), &self.effective_context(), operation, 1)?;
+            builder.apply(store, &self.effective_context(), operation, 1)?;
         let empty = CausalContext::new();
         let (context, extra_context) = match (self.kind(), operation) {
             (Kind::Register, Operation::Put { .. }) => {
@@ -141,7 +153,7 @@ impl DeltaBuilder<'_> {
                 PartialDelta::with_content(self.lww(current, None))
             }
             (ValueStore::Counter(counter), Operation::Increment(increment)) => {
-                let added = counter.increment(self.context, &self.stamp.event, increment)?;
+                let added = counter.increment(self.context, self.stamp, increment)?;
                 PartialDelta::with_content(ValueStore::Counter(added))
             }
             (ValueStore::Set(current), Operation::Add(elements)) => {
@@ -158,17 +170,20 @@ impl DeltaBuilder<'_> {
                 content: ValueStore::Flag(DotSet::single(dot, ())),
                 removed: current.dots(),
             },
-            (ValueStore::Max(_), Operation::Raise(value)) => {
-                PartialDelta::with_content(ValueStore::Max(Some(*value)))
-            }
+            (ValueStore::Max(current), Operation::Raise(number)) => PartialDelta {
+                content: ValueStore::Max(DotFun::single(dot, *number)),
+                removed: replaced_numbers(current, *number),
+            },
             (ValueStore::Map(current), Operation::Update(fields)) => {
                 self.update(current, known, fields, depth)?
             }
-            (ValueStore::Max(_), Operation::Clear) => return Err(ChangeError::MaxNotRemovable),
+            (_, Operation::Touch) if depth == 1 && current.kind().expires_as_a_whole() => {
+                PartialDelta::with_content(ValueStore::empty(current.kind()))
+            }
             // Strong keys change only through consensus.
             (ValueStore::Strong(_), operation) => return Err(wrong_kind(operation, Kind::Strong)),
             (ValueStore::Flag(_), Operation::Disable) | (_, Operation::Clear) => {
-                self.removal(current, known)?
+                self.removal(current, known)
             }
             (other, operation) => {
                 return Err(wrong_kind(operation, other.kind()));
@@ -260,10 +275,7 @@ impl DeltaBuilder<'_> {
             let known = current.context_at(field, known);
             let part = match change {
                 FieldChange::Remove | FieldChange::Change(Operation::Clear) => {
-                    if field.kind == Kind::Max {
-                        return Err(ChangeError::MaxNotRemovable);
-                    }
-                    self.removal(store, &known)?
+                    self.removal(store, &known)
                 }
                 FieldChange::Change(operation) => {
                     self.apply(store, &known, operation, depth + 1)?
@@ -287,28 +299,24 @@ impl DeltaBuilder<'_> {
     }
 
     /// Removes everything observed at this position.
-    fn removal(
-        &self,
-        current: &ValueStore,
-        known: &CausalContext,
-    ) -> Result<PartialDelta, ChangeError> {
+    fn removal(&self, current: &ValueStore, known: &CausalContext) -> PartialDelta {
         let removed = match current {
-            ValueStore::Lww(_)
-            | ValueStore::Counter(_)
-            | ValueStore::Max(_)
-            | ValueStore::Strong(_) => CausalContext::new(),
+            ValueStore::Lww(_) | ValueStore::Counter(_) | ValueStore::Strong(_) => {
+                CausalContext::new()
+            }
             ValueStore::Register(_)
+            | ValueStore::Max(_)
             | ValueStore::Set(_)
             | ValueStore::Flag(_)
             | ValueStore::Map(_) => self.observed_or(known),
         };
-        Ok(PartialDelta { content: self.nested_removal(current)?, removed })
+        PartialDelta { content: self.nested_removal(current), removed }
     }
 
     /// Returns the content of a removal: counter resets, LWW deletes and, if the client sent no
     /// context, the extra contexts of nested positions.
-    fn nested_removal(&self, current: &ValueStore) -> Result<ValueStore, ChangeError> {
-        Ok(match current {
+    fn nested_removal(&self, current: &ValueStore) -> ValueStore {
+        match current {
             ValueStore::Lww(current)
                 if current.as_ref().is_some_and(|latest| self.has_observed(latest)) =>
             {
@@ -317,19 +325,17 @@ impl DeltaBuilder<'_> {
             // Repeat an existing delete, because other replicas may not have received it.
             ValueStore::Lww(Some(latest)) if latest.value.is_none() => current.clone(),
             ValueStore::Counter(counter) => ValueStore::Counter(counter.reset()),
-            ValueStore::Max(Some(_)) => return Err(ChangeError::MaxNotRemovable),
             ValueStore::Set(elements) => {
                 ValueStore::Set(DotMap::from_sorted([], self.observed_extra_contexts(elements)))
             }
             ValueStore::Map(fields) => {
                 let parts = fields
                     .iter()
-                    .map(|(field, current)| Ok((field.clone(), self.nested_removal(current)?)));
-                let parts = parts.collect::<Result<Vec<_>, ChangeError>>()?;
+                    .map(|(field, current)| (field.clone(), self.nested_removal(current)));
                 ValueStore::Map(DotMap::from_sorted(parts, self.observed_extra_contexts(fields)))
             }
             other => ValueStore::empty(other.kind()),
-        })
+        }
     }
 
     fn observed_extra_contexts<K: DotItem, S: CausalContent>(
@@ -368,6 +374,20 @@ impl DeltaBuilder<'_> {
         let (at, dot) = (self.stamp.at.max(latest.next_after(0)), self.stamp.event.dot());
         ValueStore::Lww(Some(Box::new(Lww { at, dot, value })))
     }
+}
+
+/// The number of greater numbers that a maximum keeps beside a new one.
+const GREATER_NUMBERS_MAX: usize = 15;
+
+/// Returns the dots that raising a maximum to `number` replaces. A smaller number is stored beside
+/// the greater ones, because these may have been deleted on another replica.
+fn replaced_numbers(current: &DotFun<i64>, number: i64) -> CausalContext {
+    let mut numbers: Vec<_> = current.iter().map(|(dot, number)| (*number, dot)).collect();
+    numbers.sort_unstable_by(|a, b| b.cmp(a));
+    let greater = numbers.iter().take_while(|(other, _)| *other > number).count();
+    let mut replaced = CausalContext::new();
+    numbers[greater.min(GREATER_NUMBERS_MAX)..].iter().for_each(|(_, dot)| replaced.add_dot(dot));
+    replaced
 }
 
 fn wrong_kind(operation: &Operation, kind: Kind) -> ChangeError {

@@ -63,16 +63,17 @@ pub enum ChangeError {
          use a new one for each change, and reuse it only for retries"
     )]
     OperationIdReused,
+    /// A resumed session is unknown to the counter.
+    #[error(
+        "the counter no longer knows this session, because it was deleted or has expired: repeat \
+         the increment in a new session, or prepare it again"
+    )]
+    SessionEnded,
     /// A counter or a session's total would overflow 64 bits.
     #[error(
         "the counter would overflow a signed 64-bit integer: reset it or use a smaller increment"
     )]
     CounterOverflow,
-    /// A maximum cannot be removed, either directly or with the map that contains it.
-    #[error(
-        "a max value cannot be removed: if it is in a map, remove the other fields individually"
-    )]
-    MaxNotRemovable,
     /// An element or the name of a field is too long.
     #[error("an element or field name has {bytes} bytes, but the limit is {bytes_max}")]
     NameTooLong {

@@ -86,6 +86,11 @@ impl CausalContext {
         self.add_interval(event.actor, event.after, event.counter);
     }
 
+    /// Adds a single dot.
+    pub(crate) fn add_dot(&mut self, dot: &Dot) {
+        self.add_interval(dot.actor, dot.counter.saturating_sub(1), dot.counter);
+    }
+
     /// Adds the events (lo, hi] of `actor`. Panics unless `lo < hi`.
     pub fn add_interval(&mut self, actor: Actor, lo: u64, hi: u64) {
         assert!(lo < hi, "an interval holds at least one event");

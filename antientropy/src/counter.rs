@@ -22,11 +22,19 @@
 //! contains *all* events since the last link, the chain has not been extended. After a crash, a
 //! role change or data loss, the event covers only itself or the context has a gap. A new chain
 //! then starts, and the old one remains unchanged.
+//!
+//! **Collection.** Each total has the dot of its latest increment, so a GC watermark recognizes a
+//! stale copy of a collected counter. An increment repeats the reset that its coordinator knows,
+//! for replicas that have already collected it. A tombstone is kept for [`RETRY_WINDOW_MS`] after
+//! the last increment of a client session. A client that continues a session later must use
+//! [`Increment::Resumed`].
 
 use crate::{
-    CausalContext, ChangeError, Dot, DotEvent, Increment, SESSIONS_FREE, SESSIONS_MAX,
+    COUNTER_MAX, CausalContext, ChangeError, Dot, DotEvent, Increment, RETRY_WINDOW_MS,
+    SESSIONS_FREE, SESSIONS_MAX, WriteStamp,
     codec::{ByteReader, DecodeError, write_signed, write_varint},
     dots::{DOT_BYTES_MIN, PREALLOCATED_MAX, decode_dot, encode_dot, find, merge_sorted},
+    expiry::ContentEvents,
 };
 
 /// A map from each session to its totals.
@@ -46,11 +54,22 @@ enum CounterSource {
 }
 
 /// The current total of a session and its total at the last reset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct CounterSessionTotals {
     current: SequencedTotal,
+    origin: TotalOrigin,
     /// The total observed by the last reset. Never newer than `current`.
     reset: Option<SequencedTotal>,
+}
+
+/// The write that stored a running total. Of the retries of one increment, the greatest is kept.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TotalOrigin {
+    /// The coordinator's wall clock for a client session, and 0 for a chain.
+    written_ms: u64,
+    dot: Dot,
+    /// The first increment since the last reset that the coordinator knew.
+    first: Dot,
 }
 
 /// A running total, ordered by sequence number. Ties are broken by the total so that replicas
@@ -63,13 +82,15 @@ struct SequencedTotal {
 }
 
 impl CounterSessionTotals {
-    fn new(sequence: u64, total: i64) -> CounterSessionTotals {
-        CounterSessionTotals { current: SequencedTotal { sequence, total }, reset: None }
+    fn join(&mut self, other: CounterSessionTotals) {
+        if (other.current, &other.origin) > (self.current, &self.origin) {
+            (self.current, self.origin) = (other.current, other.origin);
+        }
+        self.reset = self.reset.max(other.reset);
     }
 
-    fn join(&mut self, other: CounterSessionTotals) {
-        self.current = self.current.max(other.current);
-        self.reset = self.reset.max(other.reset);
+    fn events(&self) -> ContentEvents<'_> {
+        ContentEvents { latest: &self.origin.dot, first: Some(&self.origin.first) }
     }
 
     /// Returns this session's contribution to the counter.
@@ -103,25 +124,33 @@ impl Counter {
     pub fn increment(
         &self,
         context: &CausalContext,
-        event: &DotEvent,
+        stamp: &WriteStamp,
         increment: &Increment,
     ) -> Result<Counter, ChangeError> {
-        let (session, totals) = match *increment {
-            Increment::Session { session, sequence, total } => {
-                (CounterSource::Client(session), CounterSessionTotals::new(sequence, total))
+        let event = &stamp.event;
+        let (session, sequence, total, written_ms) = match *increment {
+            Increment::Resumed { session, .. } if self.written_ms(session).is_none() => {
+                return Err(ChangeError::SessionEnded);
             }
-            Increment::Once(number) => match self.chain(context, event) {
-                Some((first, total)) => {
-                    let total = total.checked_add(number).ok_or(ChangeError::CounterOverflow)?;
-                    (CounterSource::Chain(first), CounterSessionTotals::new(event.counter, total))
-                }
-                None => (
-                    CounterSource::Chain(event.dot()),
-                    CounterSessionTotals::new(event.counter, number),
-                ),
-            },
+            Increment::Session { session, sequence, total }
+            | Increment::Resumed { session, sequence, total } => {
+                (CounterSource::Client(session), sequence, total, stamp.wall_ms)
+            }
+            Increment::Once(number) => {
+                let (first, total) = self.chain(context, event).unwrap_or((event.dot(), 0));
+                let total = total.checked_add(number).ok_or(ChangeError::CounterOverflow)?;
+                (CounterSource::Chain(first), event.counter, total, 0)
+            }
         };
         let before = find(&self.sessions, &session);
+        let current = SequencedTotal { sequence, total };
+        let continued = before.filter(|before| before.is_beyond_reset());
+        let first = continued.map_or_else(|| event.dot(), |before| before.origin.first.clone());
+        let totals = CounterSessionTotals {
+            current,
+            origin: TotalOrigin { written_ms, dot: event.dot(), first },
+            reset: before.and_then(|before| before.reset).map(|reset| reset.min(current)),
+        };
         if before.is_none() && !self.has_capacity(&session) {
             return Err(ChangeError::TooManySessions { sessions_max: SESSIONS_MAX });
         }
@@ -132,8 +161,8 @@ impl Counter {
         if before.is_some_and(other_total) {
             return Err(ChangeError::OperationIdReused);
         }
-        let mut after = totals;
-        before.into_iter().for_each(|before| after.join(*before));
+        let mut after = totals.clone();
+        before.into_iter().for_each(|before| after.join(before.clone()));
         let value_before = self.value();
         let value = value_before - before.map_or(0, CounterSessionTotals::value) + after.value();
         let range = i128::from(i64::MIN)..=i128::from(i64::MAX);
@@ -191,13 +220,60 @@ impl Counter {
     /// Returns the delta that resets the observed totals. It includes the totals themselves, so
     /// that a replica that receives the reset first does not become negative.
     pub fn reset(&self) -> Counter {
-        let to_reset = |(session, totals): &(CounterSource, CounterSessionTotals)| {
-            (
-                session.clone(),
-                CounterSessionTotals { current: totals.current, reset: Some(totals.current) },
-            )
-        };
-        Counter { sessions: self.sessions.iter().map(to_reset).collect() }
+        self.reset_where(&|_| true)
+    }
+
+    /// Like [`reset`](Counter::reset), but only for the totals that satisfy `should_reset`.
+    pub fn reset_where(&self, should_reset: &dyn Fn(ContentEvents) -> bool) -> Counter {
+        let selected = self.sessions.iter().filter(|(_, totals)| should_reset(totals.events()));
+        let mut sessions: Vec<_> = selected.cloned().collect();
+        sessions.iter_mut().for_each(|(_, totals)| totals.reset = Some(totals.current));
+        Counter { sessions }
+    }
+
+    /// Returns the events of each total that has increments since its last reset.
+    pub fn content(&self) -> impl Iterator<Item = ContentEvents<'_>> {
+        let totals = self.sessions.iter().map(|(_, totals)| totals);
+        totals.filter(|totals| totals.is_beyond_reset()).map(CounterSessionTotals::events)
+    }
+
+    /// Returns the dot of the latest increment of each total.
+    pub fn dots(&self) -> impl Iterator<Item = &Dot> {
+        self.sessions.iter().map(|(_, totals)| &totals.origin.dot)
+    }
+
+    /// Hides the expired totals from reads and increments. A chain is omitted, so that its
+    /// coordinator uses another. A client will continue its total, which is therefore reset.
+    pub fn hide(&mut self, has_expired: &dyn Fn(ContentEvents) -> bool) {
+        self.sessions.retain_mut(|(session, totals)| {
+            if !totals.is_beyond_reset() || !has_expired(totals.events()) {
+                return true;
+            }
+            totals.reset = Some(totals.current);
+            matches!(session, CounterSource::Client(_))
+        });
+    }
+
+    /// Returns the time of a client session's latest increment.
+    pub fn written_ms(&self, session: u128) -> Option<u64> {
+        find(&self.sessions, &CounterSource::Client(session)).map(|totals| totals.origin.written_ms)
+    }
+
+    /// Returns the time until which a client may resend one of the totals.
+    pub fn retry_window_end_ms(&self) -> Option<u64> {
+        let latest_ms = self.sessions.iter().map(|(_, totals)| totals.origin.written_ms).max()?;
+        (latest_ms > 0).then(|| latest_ms.saturating_add(RETRY_WINDOW_MS))
+    }
+
+    /// Returns true if a replica with the counter `other` and the watermark `covered` has collected
+    /// a total that still counts here.
+    pub fn has_obsolete(&self, other: Option<&Counter>, covered: &CausalContext) -> bool {
+        self.sessions.iter().any(|entry| is_obsolete(entry, other, covered))
+    }
+
+    /// Drops the totals that [`has_obsolete`](Counter::has_obsolete) finds.
+    pub fn drop_obsolete(&mut self, other: Option<&Counter>, covered: &CausalContext) {
+        self.sessions.retain(|entry| !is_obsolete(entry, other, covered));
     }
 
     pub fn join(&mut self, other: Counter) {
@@ -214,8 +290,10 @@ impl Counter {
     /// Returns true if a join with `other` would change nothing.
     pub fn absorbs(&self, other: &Counter) -> bool {
         other.sessions.iter().all(|(session, remote)| {
-            find(&self.sessions, session)
-                .is_some_and(|local| remote.current <= local.current && remote.reset <= local.reset)
+            find(&self.sessions, session).is_some_and(|local| {
+                (remote.current, &remote.origin) <= (local.current, &local.origin)
+                    && remote.reset <= local.reset
+            })
         })
     }
 
@@ -226,6 +304,7 @@ impl Counter {
     ///   per session:
     ///     source   0 | first dot of a chain, or 1 | client session ID (16 bytes)
     ///     current  sequence number | total (signed)
+    ///     origin   written (client sessions only) | latest dot | first dot since the reset
     ///     reset    0 (none), 1 (equal to current), or 2 | sequence number | total (signed)
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -242,6 +321,11 @@ impl Counter {
                 }
             }
             totals.current.encode(out);
+            if matches!(session, CounterSource::Client(_)) {
+                write_varint(out, totals.origin.written_ms);
+            }
+            encode_dot(&totals.origin.dot, out);
+            encode_dot(&totals.origin.first, out);
             match totals.reset {
                 None => out.push(0),
                 Some(reset) if reset == totals.current => out.push(1),
@@ -268,6 +352,15 @@ impl Counter {
                 return Err(DecodeError::Order);
             }
             let now = SequencedTotal::decode(reader)?;
+            let written_ms = match session {
+                CounterSource::Chain(_) => 0,
+                CounterSource::Client(_) => reader.varint()?,
+            };
+            let (dot, first) = (decode_dot(reader)?, decode_dot(reader)?);
+            if [&dot, &first].iter().any(|dot| !(1..=COUNTER_MAX).contains(&dot.counter)) {
+                return Err(DecodeError::Interval);
+            }
+            let origin = TotalOrigin { written_ms, dot, first };
             let reset = match reader.byte()? {
                 0 => None,
                 1 => Some(now),
@@ -277,10 +370,20 @@ impl Counter {
                 },
                 other => return Err(DecodeError::Tag(other)),
             };
-            sessions.push((session, CounterSessionTotals { current: now, reset }));
+            sessions.push((session, CounterSessionTotals { current: now, origin, reset }));
         }
         Ok(Counter { sessions })
     }
+}
+
+fn is_obsolete(
+    (session, totals): &(CounterSource, CounterSessionTotals),
+    other: Option<&Counter>,
+    covered: &CausalContext,
+) -> bool {
+    totals.is_beyond_reset()
+        && covered.contains(&totals.origin.dot)
+        && other.is_none_or(|other| find(&other.sessions, session).is_none())
 }
 
 impl SequencedTotal {
@@ -294,5 +397,5 @@ impl SequencedTotal {
     }
 }
 
-/// The minimum size of a tag, first dot, sequence number, total and reset marker.
-const SESSION_BYTES_MIN: usize = 1 + DOT_BYTES_MIN + 3;
+/// The minimum size of a tag, three dots, a sequence number, a total and a reset marker.
+const SESSION_BYTES_MIN: usize = 1 + 3 * DOT_BYTES_MIN + 3;

@@ -38,7 +38,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::{
     Actor, CausalContext, Dot,
-    codec::{ByteReader, DecodeError, write_bytes, write_varint},
+    codec::{ByteReader, DecodeError, write_bytes, write_signed, write_varint},
 };
 
 /// The content of a state at one position. Equal contents have equal encodings.
@@ -127,6 +127,19 @@ impl DotItem for () {
     }
 }
 
+/// A number written to a maximum.
+impl DotItem for i64 {
+    const BYTES_MIN: usize = 1;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        write_signed(out, *self);
+    }
+
+    fn decode(reader: &mut ByteReader) -> Result<i64, DecodeError> {
+        reader.signed()
+    }
+}
+
 /// A map from dots to values: a multi-value register whose concurrent writes are siblings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DotFun<V> {
@@ -157,6 +170,11 @@ impl<V> DotFun<V> {
     /// Returns true if this dot is live.
     pub fn contains(&self, dot: &Dot) -> bool {
         find(&self.entries, dot).is_some()
+    }
+
+    /// Drops the values whose dots do not satisfy `keep`.
+    pub fn retain(&mut self, keep: impl Fn(&Dot) -> bool) {
+        self.entries.retain(|(dot, _)| keep(dot));
     }
 
     /// Returns a store with the same dots and transformed values.

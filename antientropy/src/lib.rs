@@ -15,6 +15,7 @@
 //!   read_view.rs     ReadValue      the value returned to a client
 //!   store.rs         ValueStore     the content of each kind, built from dots.rs, cell.rs,
 //!                                   counter.rs and paxos_record.rs
+//!   expiry.rs        ExpiryRule     the time to live of a whole key, stored by deadlines.rs
 //!   lifetime.rs      Lifetime       record expiry and eligibility for garbage collection
 //!   watermark.rs     GcWatermark    the summary that replaces collected tombstones
 //!   merkle.rs        MerkleTree     finds the keys that differ between two replicas
@@ -70,10 +71,12 @@ mod codec;
 mod context;
 mod context_token;
 mod counter;
+mod deadlines;
 mod digest;
 mod dot;
 mod dot_note;
 mod dots;
+mod expiry;
 mod hybrid_clock;
 mod kind;
 mod lifetime;
@@ -96,11 +99,13 @@ pub use context_token::{ClusterSecret, ContextToken, INTERVALS_MAX, TokenError};
 pub use digest::Digest;
 pub use dot::{Actor, Dot, DotEvent};
 pub use dot_note::{ActorState, DotNote};
+pub use expiry::ExpiryRule;
 pub use hybrid_clock::HybridTimestamp;
 pub use kind::{Kind, UnknownKind};
 pub use lifetime::Lifetime;
 pub use limits::{
-    DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, SESSIONS_FREE, SESSIONS_MAX,
+    DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, RETRY_WINDOW_MS, SESSIONS_FREE,
+    SESSIONS_MAX,
 };
 pub use operation::{FieldChange, Increment, MapField, Operation};
 pub use paxos_record::PaxosRecord;

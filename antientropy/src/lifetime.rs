@@ -20,7 +20,7 @@ pub enum Lifetime {
     Expires(u64),
     /// It is deleted and will be removed once the GC watermark covers it.
     Tombstone,
-    /// It is deleted but never collected: a counter, a map containing one, or a strong key (see
+    /// It is deleted but never collected: a strong key (see
     /// [`Kind::is_collectable`](crate::Kind::is_collectable)).
     PermanentTombstone,
 }
@@ -40,7 +40,7 @@ impl CrdtState {
             }
             ValueStore::Lww(Some(latest)) => latest.value.as_ref().and_then(|cell| cell.expires_ms),
             ValueStore::Strong(Some(record)) => record.expires_ms,
-            _ => None,
+            _ => self.first_deadline_ms(),
         };
         first_expiry.map_or(Lifetime::Alive, Lifetime::Expires)
     }
@@ -57,6 +57,8 @@ impl CrdtState {
 
     /// Returns the wall clock time of the latest LWW timestamp, if any. A tombstone must be kept
     /// until then, because without the record only the clock orders a later put after the delete.
+    /// For a counter, returns the end of the [retry window](crate::RETRY_WINDOW_MS) of its
+    /// sessions.
     pub fn latest_stamp_ms(&self) -> Option<u64> {
         self.store().latest_stamp_ms()
     }
@@ -87,7 +89,7 @@ impl CrdtState {
                 (ValueStore::Lww(Some(Box::new(deleted))), self.context().clone())
             }
             ValueStore::Strong(_) => return None, // Strong keys change only through consensus.
-            _ => unreachable!("no other kind expires"),
+            _ => return Some(self.removal_of_expired(wall_ms, event)),
         };
         Some(CrdtState::delta(event, content, covered, CausalContext::new()))
     }
@@ -104,6 +106,7 @@ impl ValueStore {
     fn latest_stamp_ms(&self) -> Option<u64> {
         match self {
             ValueStore::Lww(latest) => latest.as_ref().map(|latest| latest.at.ms()),
+            ValueStore::Counter(counter) => counter.retry_window_end_ms(),
             ValueStore::Map(fields) => {
                 fields.iter().filter_map(|(_, field)| field.latest_stamp_ms()).max()
             }
@@ -111,9 +114,11 @@ impl ValueStore {
         }
     }
 
-    /// Adds the extra contexts of all nested positions.
+    /// Adds the extra contexts of all nested positions, and the increments that counters have
+    /// reset, which may not have arrived either.
     fn add_extra_contexts(&self, known: &mut CausalContext) {
         match self {
+            ValueStore::Counter(counter) => counter.dots().for_each(|dot| known.add_dot(dot)),
             ValueStore::Set(elements) => {
                 elements.iter_extra_contexts().for_each(|(_, extra)| known.join(extra))
             }

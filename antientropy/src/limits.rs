@@ -17,13 +17,18 @@ pub const FIELDS_MAX: usize = 1000;
 pub const DEPTH_MAX: usize = 8;
 
 /// The maximum number of sessions of a counter, including reset ones. The same limit applies
-/// separately to coordinator chains. Each permanently takes about 30 bytes, because folding it into
-/// a sum would count a late retry twice.
+/// separately to coordinator chains. Each takes about 50 bytes until the key is collected, because
+/// folding it into a sum would count a late retry twice.
 pub const SESSIONS_MAX: usize = 10_000;
 
 /// The session count above which a counter's remaining sessions are rationed among users (see
 /// [`CrdtState::reserved_sessions_needed`](crate::CrdtState::reserved_sessions_needed)).
 pub const SESSIONS_FREE: usize = SESSIONS_MAX / 2;
+
+/// The time after its last increment for which a deleted or expired counter remembers a session or
+/// an operation ID. A session that may be older continues with
+/// [`Increment::Resumed`](crate::Increment::Resumed).
+pub const RETRY_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The maximum length of a set element or field name, the same as for a key.
 pub const NAME_BYTES_MAX: usize = 1024;

@@ -38,10 +38,12 @@ pub enum Operation {
     Raise(i64),
     /// Changes distinct fields of a map in one event.
     Update(Vec<(MapField, FieldChange)>),
-    /// Deletes a value of any kind except max. It removes the observed content of a register, set,
-    /// flag or map, resets the observed increments of a counter, and writes a timestamped delete to
-    /// an LWW value.
+    /// Deletes a value. It removes the observed content of a register, set, flag, max or map,
+    /// resets the observed increments of a counter, and writes a timestamped delete to an LWW
+    /// value.
     Clear,
+    /// Changes only the time to live of a key that [expires as a whole](Kind::expires_as_a_whole).
+    Touch,
 }
 
 /// A change of a counter.
@@ -57,6 +59,17 @@ pub enum Increment {
         sequence: u64,
         /// The session's running total for this counter, including this change. Resets do not
         /// affect it.
+        total: i64,
+    },
+    /// Like `Session`, for a session that has an acknowledged increment in this counter, possibly
+    /// older than [`RETRY_WINDOW_MS`](crate::RETRY_WINDOW_MS). It is rejected if the counter does
+    /// not know the session, whose total may then include increments that were deleted.
+    Resumed {
+        /// The session ID.
+        session: u128,
+        /// The sequence number.
+        sequence: u64,
+        /// The running total.
         total: i64,
     },
     /// An increment without a session. A retry counts again.
@@ -90,8 +103,9 @@ impl Operation {
     pub fn is_valid_for(&self, kind: Kind) -> bool {
         let fields_valid = match self {
             Operation::Update(fields) => fields.iter().all(|(field, change)| match change {
+                FieldChange::Change(Operation::Touch) => false,
                 FieldChange::Change(operation) => operation.is_valid_for(field.kind),
-                FieldChange::Remove => field.kind != Kind::Max,
+                FieldChange::Remove => true,
             }),
             _ => true,
         };
@@ -102,7 +116,8 @@ impl Operation {
     /// and maxima. A retried set addition could restore an element that was removed in between.
     pub fn is_idempotent(&self) -> bool {
         match self {
-            Operation::Increment(Increment::Session { .. }) | Operation::Raise(_) => true,
+            Operation::Increment(Increment::Session { .. } | Increment::Resumed { .. })
+            | Operation::Raise(_) => true,
             Operation::Update(fields) => fields.iter().all(|(_, change)| match change {
                 FieldChange::Change(operation) => operation.is_idempotent(),
                 FieldChange::Remove => false,
@@ -113,7 +128,19 @@ impl Operation {
             | Operation::Remove(_)
             | Operation::Enable
             | Operation::Disable
+            | Operation::Touch
             | Operation::Clear => false,
+        }
+    }
+
+    /// Returns true if the operation contains an [`Increment::Resumed`].
+    pub fn resumes_session(&self) -> bool {
+        match self {
+            Operation::Increment(increment) => matches!(increment, Increment::Resumed { .. }),
+            Operation::Update(fields) => fields.iter().any(|(_, change)| {
+                matches!(change, FieldChange::Change(operation) if operation.resumes_session())
+            }),
+            _ => false,
         }
     }
 
@@ -131,6 +158,7 @@ impl Operation {
             | Operation::Remove(_)
             | Operation::Enable
             | Operation::Disable
+            | Operation::Touch
             | Operation::Raise(_) => false,
         }
     }
@@ -142,12 +170,13 @@ impl Operation {
             Operation::Increment(Increment::Once(_)) => {
                 matches!(kind, Kind::Counter | Kind::Strong)
             }
-            Operation::Increment(Increment::Session { .. }) => kind == Kind::Counter,
+            Operation::Increment(_) => kind == Kind::Counter,
             Operation::Add(_) | Operation::Remove(_) => kind == Kind::Set,
             Operation::Enable | Operation::Disable => kind == Kind::Flag,
             Operation::Raise(_) => kind == Kind::Max,
             Operation::Update(_) => kind == Kind::Map,
-            Operation::Clear => kind != Kind::Max,
+            Operation::Clear => true,
+            Operation::Touch => kind.expires_as_a_whole(),
         }
     }
 
@@ -169,6 +198,7 @@ impl Operation {
             | Operation::Increment(_)
             | Operation::Add(_)
             | Operation::Enable
+            | Operation::Touch
             | Operation::Raise(_) => false,
         }
     }
@@ -186,6 +216,7 @@ impl Operation {
             | Operation::Increment(_)
             | Operation::Add(_)
             | Operation::Enable
+            | Operation::Touch
             | Operation::Raise(_) => false,
         }
     }
@@ -202,6 +233,7 @@ impl Operation {
             Operation::Raise(_) => "raise",
             Operation::Update(_) => "update",
             Operation::Clear => "clear",
+            Operation::Touch => "touch",
         }
     }
 
@@ -215,7 +247,8 @@ impl Operation {
     ///   6 enable  7 disable
     ///   8 raise                number (with sign)
     ///   9 update               list of: name | kind | 0 (remove), or 1 | operation
-    ///  10 clear
+    ///  10 clear  11 touch
+    ///  12 resumed increment    as 2
     /// ```
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -237,8 +270,11 @@ impl Operation {
                 }
                 write_bytes(out, value);
             }
-            Operation::Increment(Increment::Session { session, sequence, total }) => {
-                out.push(2);
+            Operation::Increment(
+                Increment::Session { session, sequence, total }
+                | Increment::Resumed { session, sequence, total },
+            ) => {
+                out.push(if self.resumes_session() { 12 } else { 2 });
                 out.extend_from_slice(&session.to_be_bytes());
                 write_varint(out, *sequence);
                 write_signed(out, *total);
@@ -276,6 +312,7 @@ impl Operation {
                 }
             }
             Operation::Clear => out.push(10),
+            Operation::Touch => out.push(11),
         }
     }
 
@@ -345,6 +382,12 @@ impl Operation {
                 Operation::Update(fields)
             }
             10 => Operation::Clear,
+            11 => Operation::Touch,
+            12 => Operation::Increment(Increment::Resumed {
+                session: reader.u128()?,
+                sequence: reader.varint()?,
+                total: reader.signed()?,
+            }),
             other => return Err(DecodeError::Tag(other)),
         })
     }

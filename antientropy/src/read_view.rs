@@ -59,13 +59,14 @@ impl CrdtState {
     /// the same value twice, only the smallest dot is returned. Different values with the same
     /// operation ID are both returned.
     pub fn read(&self, now_ms: u64) -> ReadValue {
-        self.store().read(now_ms)
+        self.unexpired_store(now_ms).read(now_ms)
     }
 
     /// Returns true if the key has a value at `now_ms` that is neither deleted nor expired. A
     /// counter whose increments sum to 0 has a value; a reset counter and a disabled flag do not.
     pub fn has_value(&self, now_ms: u64) -> bool {
-        self.store().is_alive() && !self.read(now_ms).is_absent()
+        let store = self.unexpired_store(now_ms);
+        store.is_alive() && !store.read(now_ms).is_absent()
     }
 }
 
@@ -92,7 +93,7 @@ impl ValueStore {
                 ReadValue::Set(elements.iter().map(|(element, _)| element.clone()).collect())
             }
             ValueStore::Flag(_) => ReadValue::Flag(self.is_alive()),
-            ValueStore::Max(greatest) => ReadValue::Max(*greatest),
+            ValueStore::Max(numbers) => ReadValue::Max(numbers.iter().map(|(_, each)| *each).max()),
             ValueStore::Map(fields) => {
                 let visible = |(field, store): (&MapField, &ValueStore)| {
                     let value = store.is_alive().then(|| store.read(now_ms))?;

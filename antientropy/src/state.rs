@@ -17,7 +17,7 @@
 //! The context contains only complete events. If a removal arrives before the event that it
 //! removes, that event is recorded in an extra context until it arrives (see `dots.rs`).
 //!
-//! Counters, last-write-wins values and maxima are not dot stores and join by taking the maximum.
+//! Counters and last-write-wins values are not dot stores and join by taking the maximum.
 //! Their context only lets sessions check which writes have been applied. A strong key has no
 //! context.
 
@@ -28,8 +28,9 @@ use bytes::Bytes;
 
 use crate::{
     CausalContext, Digest, Dot, DotEvent, HybridTimestamp, Kind, Operation, PaxosRecord,
-    WriteStamp,
+    RETRY_WINDOW_MS, WriteStamp,
     codec::{ByteReader, DecodeError},
+    deadlines::Deadlines,
     dots::CausalContent,
     store::ValueStore,
 };
@@ -45,6 +46,8 @@ pub struct CrdtState {
     context: CausalContext,
     /// Dots that were removed at all positions before their events arrived. Almost always empty.
     extra_context: CausalContext,
+    /// Empty unless the kind expires as a whole and the key was given a time to live.
+    pub(crate) deadlines: Deadlines,
 }
 
 impl CrdtState {
@@ -54,6 +57,7 @@ impl CrdtState {
             store: ValueStore::empty(kind),
             context: CausalContext::new(),
             extra_context: CausalContext::new(),
+            deadlines: Deadlines::default(),
         }
     }
 
@@ -64,7 +68,8 @@ impl CrdtState {
         context: CausalContext,
         extra_context: CausalContext,
     ) -> CrdtState {
-        let mut delta = CrdtState { store, context, extra_context };
+        let mut delta =
+            CrdtState { store, context, extra_context, deadlines: Deadlines::default() };
         delta.context.add(event);
         delta.prune_extra_context();
         let joined = delta.effective_context().into_owned();
@@ -123,6 +128,7 @@ impl CrdtState {
             store,
             context: self.context.clone(),
             extra_context: self.extra_context.clone(),
+            deadlines: self.deadlines.clone(),
         }
     }
 
@@ -131,7 +137,7 @@ impl CrdtState {
         self.context = self.context.without(events);
         let known = self.effective_context().into_owned();
         self.store.remove_observed(events, &known);
-        self
+        if self.is_unknown() { CrdtState::unknown(self.kind()) } else { self }
     }
 
     /// Merges `other` into this state. The join is commutative, associative and idempotent.
@@ -140,6 +146,7 @@ impl CrdtState {
     pub fn join(&mut self, other: CrdtState) {
         let (own_context, other_context) =
             (self.effective_context().into_owned(), other.effective_context().into_owned());
+        self.deadlines.join(other.deadlines);
         self.context.join(&other.context);
         self.extra_context.join(&other.extra_context);
         self.prune_extra_context();
@@ -160,6 +167,7 @@ impl CrdtState {
         let (own_context, other_context) = (self.effective_context(), other.effective_context());
         self.context.covers(&other.context)
             && own_context.covers(&other_context)
+            && self.deadlines.covers(&other.deadlines)
             && self.store.absorbs(&own_context, &other.store, &other_context)
     }
 
@@ -186,11 +194,7 @@ impl CrdtState {
     /// Returns the number of set elements or top-level map fields, including fields that retain
     /// only metadata. Returns 0 for other kinds.
     pub fn elements(&self) -> usize {
-        match &self.store {
-            ValueStore::Set(elements) => elements.len(),
-            ValueStore::Map(fields) => fields.len(),
-            _ => 0,
-        }
+        self.store.elements()
     }
 
     /// Returns the number of new sessions that the operation would add to counters that already
@@ -198,6 +202,12 @@ impl CrdtState {
     /// users.
     pub fn reserved_sessions_needed(&self, operation: &Operation) -> usize {
         self.store.reserved_sessions_needed(operation)
+    }
+
+    /// Returns true if every session that the operation [resumes](Operation::resumes_session) is
+    /// known here and so recent that no replica can have collected it.
+    pub fn has_recent_sessions(&self, operation: &Operation, now_ms: u64) -> bool {
+        self.store.knows_sessions_since(operation, now_ms.saturating_sub(RETRY_WINDOW_MS / 2))
     }
 
     /// Returns all siblings of a register in dot order, unfiltered. Empty for other kinds.
@@ -236,7 +246,8 @@ impl CrdtState {
     /// Returns the canonical encoding. Equal states have equal bytes.
     ///
     /// ```text
-    ///   0x20 + kind's number (1 byte) | context | extra context (set, flag and map only) | content
+    ///   0x20 + kind's number, plus 0x10 if there are deadlines (1 byte) | context
+    ///   | extra context (set, flag, max and map only) | deadlines, if any | content
     /// ```
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -252,10 +263,14 @@ impl CrdtState {
     }
 
     fn encode_contexts(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT | self.kind().number());
+        let has_deadlines = !self.deadlines.is_empty();
+        out.push(FORMAT | if has_deadlines { HAS_DEADLINES } else { 0 } | self.kind().number());
         self.context.encode_into(out);
         if has_extra_context(self.kind()) {
             self.extra_context.encode_into(out);
+        }
+        if has_deadlines {
+            self.deadlines.encode(out);
         }
     }
 
@@ -264,20 +279,26 @@ impl CrdtState {
     pub fn decode(input: &Bytes) -> Result<CrdtState, DecodeError> {
         let mut reader = ByteReader::new(input.clone());
         let first = reader.byte()?;
-        let number = (first & 0xf0 == FORMAT).then_some(first & 0x0f);
+        let number = (first & 0xe0 == FORMAT).then_some(first & 0x0f);
         let kind = number.and_then(Kind::from_number).ok_or(DecodeError::Tag(first))?;
         let context = CausalContext::decode_from(&mut reader)?;
         let extra_context = match has_extra_context(kind) {
             true => CausalContext::decode_from(&mut reader)?,
             false => CausalContext::new(),
         };
+        let deadlines = match first & HAS_DEADLINES {
+            0 => Deadlines::default(),
+            _ if kind.expires_as_a_whole() => Deadlines::decode(&mut reader)?,
+            _ => return Err(DecodeError::Tag(first)),
+        };
         let store = ValueStore::decode(&mut reader, kind, 1)?;
         reader.finish()?;
-        let state = CrdtState { store, context, extra_context };
+        let state = CrdtState { store, context, extra_context, deadlines };
         let contexts_disjoint = state.extra_context.without(&state.context) == state.extra_context;
         let is_strong_with_context = state.kind() == Kind::Strong && !state.context.is_empty();
         if !contexts_disjoint
             || is_strong_with_context
+            || (state.is_unknown() && !state.deadlines.is_empty())
             || !state.store.is_consistent(&state.effective_context())
         {
             return Err(DecodeError::Uncovered);
@@ -308,16 +329,17 @@ impl CrdtState {
 const ESTIMATED_BYTES: usize = 128;
 const ESTIMATED_ELEMENT_BYTES: usize = 32;
 
-/// The upper four bits of the first byte. The first format supported only registers and used the
+/// The upper three bits of the first byte. The first format supported only registers and used the
 /// byte 0x01.
 const FORMAT: u8 = 0x20;
+const HAS_DEADLINES: u8 = 0x10;
 
 /// Returns true if events of this kind can be partially known. A top-level register has one
 /// position and replaces complete events, and the other kinds join without contexts.
 fn has_extra_context(kind: Kind) -> bool {
     match kind {
-        Kind::Set | Kind::Flag | Kind::Map => true,
-        Kind::Register | Kind::Lww | Kind::Counter | Kind::Max | Kind::Strong => false,
+        Kind::Set | Kind::Flag | Kind::Max | Kind::Map => true,
+        Kind::Register | Kind::Lww | Kind::Counter | Kind::Strong => false,
     }
 }
 

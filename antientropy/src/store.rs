@@ -19,7 +19,7 @@ use crate::{
     CausalContext, DEPTH_MAX, Dot, FieldChange, HybridTimestamp, Increment, Kind, MapField,
     Operation,
     cell::ValueCell,
-    codec::{ByteReader, DecodeError, write_signed, write_varint},
+    codec::{ByteReader, DecodeError, write_varint},
     counter::Counter,
     dots::{CausalContent, DotFun, DotItem, DotMap, DotSet, decode_dot, encode_dot},
     paxos_record::PaxosRecord,
@@ -33,7 +33,8 @@ pub(crate) enum ValueStore {
     Counter(Counter),
     Set(DotMap<Bytes, DotSet>),
     Flag(DotSet),
-    Max(Option<i64>),
+    /// The value is the greatest of these numbers.
+    Max(DotFun<i64>),
     Map(DotMap<MapField, ValueStore>),
     Strong(Option<Box<PaxosRecord>>),
 }
@@ -57,7 +58,7 @@ impl ValueStore {
             Kind::Counter => ValueStore::Counter(Counter::default()),
             Kind::Set => ValueStore::Set(DotMap::default()),
             Kind::Flag => ValueStore::Flag(DotSet::default()),
-            Kind::Max => ValueStore::Max(None),
+            Kind::Max => ValueStore::Max(DotFun::default()),
             Kind::Map => ValueStore::Map(DotMap::default()),
             Kind::Strong => ValueStore::Strong(None),
         }
@@ -73,6 +74,15 @@ impl ValueStore {
             ValueStore::Max(_) => Kind::Max,
             ValueStore::Map(_) => Kind::Map,
             ValueStore::Strong(_) => Kind::Strong,
+        }
+    }
+
+    /// Returns the number of set elements or map fields, or 0 for other kinds.
+    pub fn elements(&self) -> usize {
+        match self {
+            ValueStore::Set(elements) => elements.len(),
+            ValueStore::Map(fields) => fields.len(),
+            _ => 0,
         }
     }
 
@@ -106,6 +116,27 @@ impl ValueStore {
         }
     }
 
+    /// Returns true if every session that the operation resumes has an increment from `since_ms`
+    /// or later.
+    pub fn knows_sessions_since(&self, operation: &Operation, since_ms: u64) -> bool {
+        match (self, operation) {
+            (
+                ValueStore::Counter(counter),
+                Operation::Increment(Increment::Resumed { session, .. }),
+            ) => counter.written_ms(*session) >= Some(since_ms),
+            (ValueStore::Map(stored), Operation::Update(fields)) => {
+                fields.iter().all(|(field, change)| match (stored.get(field), change) {
+                    (_, FieldChange::Remove) => true,
+                    (None, FieldChange::Change(change)) => !change.resumes_session(),
+                    (Some(store), FieldChange::Change(change)) => {
+                        store.knows_sessions_since(change, since_ms)
+                    }
+                })
+            }
+            _ => true,
+        }
+    }
+
     /// Returns true if there is a value, even an expired one.
     pub fn is_alive(&self) -> bool {
         match self {
@@ -114,7 +145,7 @@ impl ValueStore {
             ValueStore::Counter(counter) => counter.is_alive(),
             ValueStore::Set(elements) => elements.len() > 0,
             ValueStore::Flag(dots) => !dots.is_empty(),
-            ValueStore::Max(greatest) => greatest.is_some(),
+            ValueStore::Max(numbers) => !numbers.is_empty(),
             ValueStore::Map(fields) => fields.iter().any(|(_, store)| store.is_alive()),
             ValueStore::Strong(record) => {
                 record.as_ref().is_some_and(|record| record.value.is_some())
@@ -138,11 +169,7 @@ impl ValueStore {
                 ValueStore::Set(DotMap::decode(reader, DotSet::BYTES_MIN, dots)?)
             }
             Kind::Flag => ValueStore::Flag(DotSet::decode(reader)?),
-            Kind::Max => ValueStore::Max(match reader.byte()? {
-                0 => None,
-                1 => Some(reader.signed()?),
-                other => return Err(DecodeError::Tag(other)),
-            }),
+            Kind::Max => ValueStore::Max(DotFun::decode(reader)?),
             Kind::Map if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             Kind::Map => {
                 let field = |reader: &mut ByteReader, field: &MapField| {
@@ -186,7 +213,9 @@ impl CausalContent for ValueStore {
                     *local = remote;
                 }
             }
-            (ValueStore::Max(local), ValueStore::Max(remote)) => *local = (*local).max(remote),
+            (ValueStore::Max(local), ValueStore::Max(remote)) => {
+                local.join(own_context, remote, other_context, joined)
+            }
             (ValueStore::Strong(local), ValueStore::Strong(remote)) => {
                 if stamp(&remote) > stamp(local) {
                     *local = remote;
@@ -201,11 +230,9 @@ impl CausalContent for ValueStore {
             ValueStore::Register(values) => values.remove_observed(other_context, joined),
             ValueStore::Set(elements) => elements.remove_observed(other_context, joined),
             ValueStore::Flag(dots) => dots.remove_observed(other_context, joined),
+            ValueStore::Max(numbers) => numbers.remove_observed(other_context, joined),
             ValueStore::Map(fields) => fields.remove_observed(other_context, joined),
-            ValueStore::Lww(_)
-            | ValueStore::Counter(_)
-            | ValueStore::Max(_)
-            | ValueStore::Strong(_) => {}
+            ValueStore::Lww(_) | ValueStore::Counter(_) | ValueStore::Strong(_) => {}
         }
     }
 
@@ -230,7 +257,9 @@ impl CausalContent for ValueStore {
             }
             (ValueStore::Counter(local), ValueStore::Counter(remote)) => local.absorbs(remote),
             (ValueStore::Lww(local), ValueStore::Lww(remote)) => remote <= local,
-            (ValueStore::Max(local), ValueStore::Max(remote)) => remote <= local,
+            (ValueStore::Max(local), ValueStore::Max(remote)) => {
+                local.absorbs(own_context, remote, other_context)
+            }
             (ValueStore::Strong(local), ValueStore::Strong(remote)) => {
                 stamp(remote) <= stamp(local)
             }
@@ -243,11 +272,9 @@ impl CausalContent for ValueStore {
             ValueStore::Register(values) => values.survives(other_context),
             ValueStore::Set(elements) => elements.survives(other_context),
             ValueStore::Flag(dots) => dots.survives(other_context),
+            ValueStore::Max(numbers) => numbers.survives(other_context),
             ValueStore::Map(fields) => fields.survives(other_context),
-            ValueStore::Lww(_)
-            | ValueStore::Counter(_)
-            | ValueStore::Max(_)
-            | ValueStore::Strong(_) => true,
+            ValueStore::Lww(_) | ValueStore::Counter(_) | ValueStore::Strong(_) => true,
         }
     }
 
@@ -257,11 +284,9 @@ impl CausalContent for ValueStore {
             ValueStore::Register(values) => values.is_known(context),
             ValueStore::Set(elements) => elements.is_known(context),
             ValueStore::Flag(dots) => dots.is_known(context),
+            ValueStore::Max(numbers) => numbers.is_known(context),
             ValueStore::Map(fields) => fields.is_known(context),
-            ValueStore::Lww(_)
-            | ValueStore::Counter(_)
-            | ValueStore::Max(_)
-            | ValueStore::Strong(_) => self.is_empty(),
+            ValueStore::Lww(_) | ValueStore::Counter(_) | ValueStore::Strong(_) => self.is_empty(),
         }
     }
 
@@ -270,11 +295,9 @@ impl CausalContent for ValueStore {
             ValueStore::Register(values) => values.is_consistent(context),
             ValueStore::Set(elements) => elements.is_consistent(context),
             ValueStore::Flag(dots) => dots.is_consistent(context),
+            ValueStore::Max(numbers) => numbers.is_consistent(context),
             ValueStore::Map(fields) => fields.is_consistent(context),
-            ValueStore::Lww(_)
-            | ValueStore::Counter(_)
-            | ValueStore::Max(_)
-            | ValueStore::Strong(_) => true,
+            ValueStore::Lww(_) | ValueStore::Counter(_) | ValueStore::Strong(_) => true,
         }
     }
 
@@ -285,7 +308,7 @@ impl CausalContent for ValueStore {
             ValueStore::Counter(counter) => counter.is_empty(),
             ValueStore::Set(elements) => elements.is_empty(),
             ValueStore::Flag(dots) => dots.is_empty(),
-            ValueStore::Max(greatest) => greatest.is_none(),
+            ValueStore::Max(numbers) => numbers.is_empty(),
             ValueStore::Map(fields) => fields.is_empty(),
             ValueStore::Strong(record) => record.is_none(),
         }
@@ -298,11 +321,7 @@ impl CausalContent for ValueStore {
             ValueStore::Counter(counter) => counter.encode(out),
             ValueStore::Set(elements) => elements.encode(out),
             ValueStore::Flag(dots) => dots.encode(out),
-            ValueStore::Max(None) => out.push(0),
-            ValueStore::Max(Some(greatest)) => {
-                out.push(1);
-                write_signed(out, *greatest);
-            }
+            ValueStore::Max(numbers) => numbers.encode(out),
             ValueStore::Map(fields) => fields.encode(out),
             ValueStore::Strong(record) => PaxosRecord::encode(record.as_deref(), out),
         }

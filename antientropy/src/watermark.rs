@@ -22,7 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    CausalContext, CrdtState, DecodeError, Dot, Kind, dots::CausalContent as _, store::ValueStore,
+    CausalContext, CrdtState, DecodeError, Dot, Kind, counter::Counter, dots::CausalContent as _,
+    store::ValueStore,
 };
 
 /// For each actor, the counter up to which all events of a partition are known. Cheap to clone.
@@ -64,7 +65,7 @@ impl WatermarkedState {
             return false;
         }
         let (store, covered) = (self.state.store(), watermark.context());
-        store.has_obsolete_lww(Some(state.store()), covered)
+        store.has_obsolete_undotted(Some(state.store()), covered)
             || !(store.survives(covered) || store.survives(&covered.without(state.context())))
     }
 
@@ -81,7 +82,7 @@ impl WatermarkedState {
             return Some(CrdtState::unknown(self.state.kind()));
         }
         let mut store = self.state.store().clone();
-        store.drop_obsolete_lww(Some(other.state.store()), covered);
+        store.drop_obsolete_undotted(Some(other.state.store()), covered);
         Some(self.state.with_store(store).without(&covered.without(other.state.context())))
     }
 }
@@ -139,7 +140,9 @@ impl GcWatermark {
     /// arrive, so these contexts would accumulate.
     pub fn without_collected(&self, observed: CausalContext, state: &CrdtState) -> CausalContext {
         match state.kind() {
-            Kind::Set | Kind::Map => observed.without(&self.context().without(state.context())),
+            Kind::Set | Kind::Max | Kind::Map => {
+                observed.without(&self.context().without(state.context()))
+            }
             _ => observed,
         }
     }
@@ -184,22 +187,22 @@ impl<'de> serde::Deserialize<'de> for GcWatermark {
 }
 
 impl Kind {
-    /// Returns true if tombstones of this kind can be collected. Counters cannot, because clients
-    /// resend running totals that would count again without the reset. A maximum cannot be deleted,
-    /// and a strong key must keep its revision.
+    /// Returns true if tombstones of this kind can be collected. A strong key must keep its
+    /// revision.
     pub fn is_collectable(self) -> bool {
         match self {
             Kind::Register | Kind::Lww | Kind::Set | Kind::Flag | Kind::Map => true,
-            Kind::Counter | Kind::Max | Kind::Strong => false,
+            Kind::Counter | Kind::Max => true,
+            Kind::Strong => false,
         }
     }
 }
 
-/// Contexts do not remove last-write-wins values, so these are compared field by field.
+/// Contexts do not remove last-write-wins values and counters, so these are compared field by field.
 impl ValueStore {
-    /// Returns true if the watermark covers an LWW value that `other` does not have at the same
-    /// position.
-    fn has_obsolete_lww(&self, other: Option<&ValueStore>, covered: &CausalContext) -> bool {
+    /// Returns true if the watermark covers an LWW value or a running total that `other` does not
+    /// have at the same position.
+    fn has_obsolete_undotted(&self, other: Option<&ValueStore>, covered: &CausalContext) -> bool {
         match (self, other) {
             (ValueStore::Lww(Some(local)), Some(ValueStore::Lww(Some(remote))))
                 if local.dot == remote.dot =>
@@ -209,20 +212,27 @@ impl ValueStore {
             (ValueStore::Lww(Some(local)), _) => {
                 local.value.is_some() && covered.contains(&local.dot)
             }
+            (ValueStore::Counter(local), _) => local.has_obsolete(counter_of(other), covered),
             (ValueStore::Map(fields), _) => fields.iter().any(|(field, local)| {
-                local.has_obsolete_lww(other.and_then(|other| other.field(field)), covered)
+                local.has_obsolete_undotted(other.and_then(|other| other.field(field)), covered)
             }),
             _ => false,
         }
     }
 
-    fn drop_obsolete_lww(&mut self, other: Option<&ValueStore>, covered: &CausalContext) {
+    fn drop_obsolete_undotted(&mut self, other: Option<&ValueStore>, covered: &CausalContext) {
         if let ValueStore::Map(fields) = self {
             fields.update(|field, local| {
-                local.drop_obsolete_lww(other.and_then(|other| other.field(field)), covered);
+                local.drop_obsolete_undotted(other.and_then(|other| other.field(field)), covered);
             });
-        } else if self.has_obsolete_lww(other, covered) {
+        } else if let ValueStore::Counter(counter) = self {
+            counter.drop_obsolete(counter_of(other), covered);
+        } else if self.has_obsolete_undotted(other, covered) {
             *self = ValueStore::Lww(None);
         }
     }
+}
+
+fn counter_of(store: Option<&ValueStore>) -> Option<&Counter> {
+    if let Some(ValueStore::Counter(counter)) = store { Some(counter) } else { None }
 }

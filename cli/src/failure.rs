@@ -238,7 +238,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         | E::RingRejected
         | E::BadOperation
         | E::OperationIdReused
-        | E::MaxCannotDecrease
+        | E::CounterSessionEnded
         | E::BadBucket
         | E::BadFaults
         | E::BadGrant => (Exit::Refused, ""),
@@ -381,7 +381,7 @@ mod tests {
             (E::TooManyElements, 8, no_hint),
             (E::TooManySessions, 8, no_hint),
             (E::CounterOverflow, 8, no_hint),
-            (E::MaxCannotDecrease, 2, no_hint),
+            (E::CounterSessionEnded, 2, no_hint),
             (E::NothingToDelete, 3, no_hint),
             (E::BadPage, 2, with_hint),
             (E::FaultsNotAllowed, 2, with_hint),

@@ -8,10 +8,10 @@
 //! | `max` | max | the greatest number wins |
 //! | `map` | map | each field merges according to its kind |
 //!
-//! `atoll get` reads every kind; `atoll del` deletes every kind but `max`.
+//! `atoll get` reads every kind, and `atoll del` deletes every kind.
 
-use atoll_client::{ContextToken, Kind, Operation, WriteReply};
-use atoll_output::options::parse_context;
+use atoll_client::{ContextToken, Kind, Operation, Options, Ttl, WriteReply};
+use atoll_output::options::{parse_context, parse_ttl};
 use clap::{Args, Subcommand};
 
 use crate::{
@@ -34,6 +34,7 @@ Examples:
   atoll counter incr index 5 --bucket visits --session mine   later reads in the session include it
   atoll counter get index --bucket visits -r 1
   atoll counter incr index --bucket visits --operation $(openssl rand -hex 16)   safe to retry
+  atoll counter incr ann --bucket visits --ttl 1m --keep-ttl   count in windows of one minute
 
 The cluster sums the increments, so the client keeps no state. An increment with an unknown outcome
 may have been applied. Retry it only if it had an operation ID (--operation): all attempts with the
@@ -53,6 +54,7 @@ pub enum CounterCommand {
 Examples:
   atoll bucket create tags --kind set
   atoll set add photo:7 sea sunset --bucket tags
+  atoll set add online ann --bucket tags --ttl 30s   the set expires 30 s after this write
   atoll set rem photo:7 sunset --bucket tags     does a strict read, then removes what it observed
   atoll set has photo:7 sea --bucket tags        exits with 3 if the element is absent
   atoll set members photo:7 --bucket tags")]
@@ -76,9 +78,9 @@ Examples:
   atoll flag get dark-mode --bucket switches")]
 pub enum FlagCommand {
     /// Enable a flag
-    On(KeyArgs),
+    On(SwitchArgs),
     /// Disable a flag; a concurrent enable wins
-    Off(KeyArgs),
+    Off(SwitchArgs),
     /// Read a flag
     Get(KeyArgs),
 }
@@ -106,6 +108,35 @@ pub struct KeyArgs {
     request_flags: RequestFlags,
 }
 
+/// The options of a write that change the expiry time of its key.
+#[derive(Args)]
+pub struct ExpiryFlags {
+    /// Time to live of the whole key from now, e.g. 1h; "forever" disables expiry [default: the
+    /// bucket's TTL, or else the key's current expiry time]
+    #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl)]
+    ttl: Option<Ttl>,
+    /// Keep the key's expiry time if it has one, so that the TTL counts from the first write
+    #[arg(long)]
+    keep_ttl: bool,
+}
+
+impl ExpiryFlags {
+    fn apply(&self, options: &mut Options) {
+        (options.ttl, options.keep_ttl) = (self.ttl.unwrap_or_default(), self.keep_ttl);
+    }
+}
+
+/// The arguments of `flag on` and `flag off`.
+#[derive(Args)]
+pub struct SwitchArgs {
+    /// Key of the flag
+    key: ByteName,
+    #[command(flatten)]
+    expiry: ExpiryFlags,
+    #[command(flatten)]
+    request_flags: RequestFlags,
+}
+
 /// The arguments of `counter incr` and `counter decr`.
 #[derive(Args)]
 pub struct IncrementArgs {
@@ -119,6 +150,8 @@ pub struct IncrementArgs {
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context, requires = "operation")]
     context: Option<ContextToken>,
     #[command(flatten)]
+    expiry: ExpiryFlags,
+    #[command(flatten)]
     request_flags: RequestFlags,
 }
 
@@ -131,6 +164,8 @@ pub struct NumberArgs {
     #[arg(allow_negative_numbers = true)]
     number: i64,
     #[command(flatten)]
+    expiry: ExpiryFlags,
+    #[command(flatten)]
     request_flags: RequestFlags,
 }
 
@@ -142,6 +177,8 @@ pub struct ElementsArgs {
     /// One or more elements
     #[arg(required = true)]
     elements: Vec<ByteName>,
+    #[command(flatten)]
+    expiry: ExpiryFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -163,7 +200,7 @@ pub async fn counter(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let (sign, IncrementArgs { key, by, context, request_flags }) = match command {
+    let (sign, IncrementArgs { key, by, context, expiry, request_flags }) = match command {
         CounterCommand::Incr(args) => (1, args),
         CounterCommand::Decr(args) => (-1, args),
         CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
@@ -171,6 +208,7 @@ pub async fn counter(
     let increment = Operation::Increment(atoll_client::Increment::Once(sign * by));
     let mut session = SessionClient::connect(&request_flags, cluster).await?;
     session.options.returning = true;
+    expiry.apply(&mut session.options);
     let reply = session.change(&key, &increment, context.as_ref()).await;
     session.close().await;
     put::print_write_result(
@@ -190,12 +228,13 @@ pub async fn set(
 ) -> CliResult<()> {
     let bytes = |elements: Vec<ByteName>| elements.iter().map(ByteName::bytes).collect();
     match command {
-        SetCommand::Add(ElementsArgs { key, elements, request_flags }) => {
-            change(&key, Operation::Add(bytes(elements)), &request_flags, cluster, format).await
+        SetCommand::Add(ElementsArgs { key, elements, expiry, request_flags }) => {
+            change(&key, Operation::Add(bytes(elements)), &expiry, &request_flags, cluster, format)
+                .await
         }
-        SetCommand::Rem(ElementsArgs { key, elements, request_flags }) => {
+        SetCommand::Rem(ElementsArgs { key, elements, expiry, request_flags }) => {
             let remove = Operation::Remove(bytes(elements));
-            change(&key, remove, &request_flags, cluster, format).await
+            change(&key, remove, &expiry, &request_flags, cluster, format).await
         }
         SetCommand::Has(args) => has(args, cluster).await,
         SetCommand::Members(args) => read(args, Kind::Set, cluster, format).await,
@@ -209,11 +248,11 @@ pub async fn flag(
     format: OutputFormat,
 ) -> CliResult<()> {
     match command {
-        FlagCommand::On(KeyArgs { key, request_flags }) => {
-            change(&key, Operation::Enable, &request_flags, cluster, format).await
+        FlagCommand::On(SwitchArgs { key, expiry, request_flags }) => {
+            change(&key, Operation::Enable, &expiry, &request_flags, cluster, format).await
         }
-        FlagCommand::Off(KeyArgs { key, request_flags }) => {
-            change(&key, Operation::Disable, &request_flags, cluster, format).await
+        FlagCommand::Off(SwitchArgs { key, expiry, request_flags }) => {
+            change(&key, Operation::Disable, &expiry, &request_flags, cluster, format).await
         }
         FlagCommand::Get(args) => read(args, Kind::Flag, cluster, format).await,
     }
@@ -226,8 +265,8 @@ pub async fn max(
     format: OutputFormat,
 ) -> CliResult<()> {
     match command {
-        MaxCommand::Put(NumberArgs { key, number, request_flags }) => {
-            change(&key, Operation::Raise(number), &request_flags, cluster, format).await
+        MaxCommand::Put(NumberArgs { key, number, expiry, request_flags }) => {
+            change(&key, Operation::Raise(number), &expiry, &request_flags, cluster, format).await
         }
         MaxCommand::Get(args) => read(args, Kind::Max, cluster, format).await,
     }
@@ -236,12 +275,14 @@ pub async fn max(
 async fn change(
     key: &ByteName,
     operation: Operation,
+    expiry: &ExpiryFlags,
     request_flags: &RequestFlags,
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
     let mut session = SessionClient::connect(request_flags, cluster).await?;
     session.options.returning = true;
+    expiry.apply(&mut session.options);
     let reply: CliResult<WriteReply> = session.change(key, &operation, None).await;
     session.close().await;
     let reply = reply?;
@@ -316,7 +357,7 @@ mod tests {
     #[test]
     fn set_updates_report_only_the_relevant_count() {
         let value = atoll_client::ReadValue::Set(Vec::new());
-        let after = atoll_client::UpdatedValue { value, added: 0, removed: 1 };
+        let after = atoll_client::UpdatedValue { value, added: 0, removed: 1, expires_ms: None };
         let action = |operation| describe_action(&operation, Some(&after));
         assert_eq!(action(Operation::Add(Vec::new())), "added 0 elements to");
         assert_eq!(action(Operation::Remove(Vec::new())), "removed 1 element from");

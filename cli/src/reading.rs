@@ -29,6 +29,9 @@ pub fn print_read_result(
         OutputFormat::Plain => lines(&read.value).iter().for_each(|line| println!("{line}")),
         OutputFormat::Table => table(&read.value, output_options.verbose),
     }
+    if let (OutputFormat::Table, Some(end_ms)) = (format, read.expires_ms) {
+        eprintln!("expires {}", format_timestamp(end_ms));
+    }
     if output_options.verbose && format != OutputFormat::Json {
         causality::clock_lines(read).iter().for_each(|line| eprintln!("\x1b[2m{line}\x1b[0m"));
     }

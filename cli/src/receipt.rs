@@ -240,6 +240,7 @@ impl RequestClass {
             | Operation::Enable
             | Operation::Disable
             | Operation::Raise(_)
+            | Operation::Touch
             | Operation::Update(_) => RequestClass::Idempotent,
         }
     }

@@ -115,7 +115,7 @@ Examples:
         name: String,
 
         /// Permission on the buckets; write includes read, and manage also allows creating,
-        /// altering and dropping buckets, and ATOLL.PURGE
+        /// altering and dropping buckets
         #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = right_parser())]
         allow: Right,
 

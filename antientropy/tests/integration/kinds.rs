@@ -2,7 +2,7 @@
 
 use atoll_antientropy::{
     Actor, CausalContext, ChangeError, CrdtState, DotEvent, FieldChange, HybridTimestamp,
-    Increment, Kind, MapField, Operation, ReadValue, WriteStamp,
+    Increment, Kind, Lifetime, MapField, Operation, ReadValue, WriteStamp,
 };
 use bytes::Bytes;
 
@@ -330,7 +330,12 @@ fn a_max_keeps_its_greatest_value() {
     b.apply(&Operation::Raise(-9), None);
     b.receive(&a.state);
     assert_eq!(b.read(), ReadValue::Max(Some(-7)));
-    assert_eq!(a.rejection(&Operation::Clear), ChangeError::MaxNotRemovable);
+    // A smaller number survives the delete of a greater one, even if its coordinator missed that.
+    a.apply(&Operation::Clear, None);
+    assert!(a.state.is_tombstone());
+    b.apply(&Operation::Raise(-8), None);
+    b.receive(&a.state);
+    assert_eq!(b.read(), ReadValue::Max(Some(-8)));
 }
 
 // --- Flags and sets ------------------------------------------------------------------------------
@@ -555,15 +560,16 @@ fn clearing_a_map_removes_observed_updates_at_every_depth() {
 
 /// This applies both to the field and to the map that contains it.
 #[test]
-fn a_max_in_a_map_cannot_be_removed() {
+fn a_max_in_a_map_can_be_removed() {
     let mut a = TestReplica::new(1, Kind::Map);
-    a.apply(&update("deep", Kind::Map, update("best", Kind::Max, Operation::Raise(3))), None);
     for operation in [
         Operation::Clear,
         remove_field("deep", Kind::Map),
         update("deep", Kind::Map, remove_field("best", Kind::Max)),
         update("deep", Kind::Map, update("best", Kind::Max, Operation::Clear)),
     ] {
-        assert_eq!(a.rejection(&operation), ChangeError::MaxNotRemovable);
+        a.apply(&update("deep", Kind::Map, update("best", Kind::Max, Operation::Raise(3))), None);
+        a.apply(&operation, None);
+        assert_eq!(a.state.lifetime(), Lifetime::Tombstone);
     }
 }

@@ -6,7 +6,9 @@
 
 mod world;
 
-use atoll_antientropy::{Actor, CrdtState, DotEvent, HybridTimestamp, Kind, Operation, WriteStamp};
+use atoll_antientropy::{
+    Actor, CrdtState, DotEvent, ExpiryRule, HybridTimestamp, Kind, Operation, WriteStamp,
+};
 use proptest::prelude::*;
 
 use world::{LawModel, LawStep, check_associative, check_pair, joined, operations};
@@ -112,8 +114,15 @@ fn steps(kind: Kind) -> impl Strategy<Value = Vec<LawStep>> {
     let repair = (0..3usize, 0..3usize).prop_map(|(from, to)| LawStep::Repair { from, to });
     let deliver = (0..99usize, 0..3usize).prop_map(|(delta, to)| LawStep::Deliver { delta, to });
     let lose_record = (0..3usize).prop_map(|at| LawStep::LoseRecord { at });
+    let rule = prop_oneof![
+        Just(ExpiryRule::Keep),
+        prop::option::of(1..5u64).prop_map(ExpiryRule::Set),
+        (1..5u64).prop_map(ExpiryRule::Extend),
+        (1..5u64).prop_map(ExpiryRule::Initial),
+    ];
+    let rule = rule.prop_map(LawStep::UseRule);
     prop::collection::vec(
-        prop_oneof![5 => change, 2 => repair, 4 => deliver, 1 => lose_record],
+        prop_oneof![5 => change, 1 => rule, 2 => repair, 4 => deliver, 1 => lose_record],
         1..30,
     )
 }

@@ -165,15 +165,14 @@ fn an_operation_for_another_kind_is_refused() {
         (Operation::Disable, "disable", &[Flag]),
         (Operation::Raise(3), "raise", &[Max]),
         (update, "update", &[Map]),
-        (Operation::Clear, "clear", &[Register, Lww, Counter, Set, Flag, Map]),
+        (Operation::Clear, "clear", &[Register, Lww, Counter, Set, Flag, Max, Map]),
     ];
     for (operation, name, kinds) in table {
         for kind in Kind::MERGEABLE {
             let is_valid = kinds.contains(&kind);
-            let expected = match (is_valid, &operation) {
-                (true, _) => Ok(()),
-                (false, Operation::Clear) => Err(ChangeError::MaxNotRemovable),
-                (false, _) => Err(ChangeError::WrongKind { operation: name, kind }),
+            let expected = match is_valid {
+                true => Ok(()),
+                false => Err(ChangeError::WrongKind { operation: name, kind }),
             };
             assert_eq!(operation.is_valid_for(kind), is_valid, "{name} {kind}");
             assert_eq!(apply(&mut CrdtState::unknown(kind), 1, &operation), expected);

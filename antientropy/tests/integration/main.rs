@@ -5,6 +5,7 @@ mod causal_part;
 mod context;
 mod cost;
 mod dot_note;
+mod expiry;
 mod hybrid_clock;
 mod kind;
 mod kinds;

@@ -7,13 +7,13 @@
 //! run more histories.
 
 use atoll_antientropy::{
-    Actor, CausalContext, CrdtState, DotEvent, FieldChange, GcWatermark, HybridTimestamp,
-    Increment, Kind, Lifetime, MapField, Operation, WatermarkedState, WriteStamp,
+    Actor, CausalContext, CrdtState, DotEvent, ExpiryRule, FieldChange, GcWatermark,
+    HybridTimestamp, Increment, Kind, Lifetime, MapField, Operation, WatermarkedState, WriteStamp,
 };
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 
-const KINDS: [Kind; 5] = [Kind::Register, Kind::Lww, Kind::Set, Kind::Flag, Kind::Map];
+const KINDS: [Kind; 7] = Kind::MERGEABLE;
 
 #[derive(Clone, Copy, Debug)]
 enum GcModelStep {
@@ -62,8 +62,13 @@ impl GcModel {
                 let observed = observed.map(|observed| {
                     self.owners[at].watermark.without_collected(observed.clone(), state)
                 });
+                let rule = match random / 128 % 5 {
+                    0 => ExpiryRule::Set(Some(self.now + 3)),
+                    1 => ExpiryRule::Initial(self.now + 6),
+                    _ => ExpiryRule::Keep,
+                };
                 let delta = state
-                    .change(&operation, observed.as_ref(), &stamp(event))
+                    .change_with_expiry(&operation, observed.as_ref(), &stamp(event), rule)
                     .expect("valid for the kind");
                 self.send(at, delta, random);
             }
@@ -166,8 +171,9 @@ fn operation(kind: Kind, random: usize, now: u64) -> Operation {
         Kind::Set if is_rare => Operation::Remove(names.collect()),
         Kind::Set => Operation::Add(names.collect()),
         Kind::Flag => Operation::Enable,
+        Kind::Max => Operation::Raise(random as i64 % 5),
         Kind::Map => {
-            let kind = if random % 31 == 1 { Kind::Counter } else { KINDS[random / 12 % 5] };
+            let kind = KINDS[random / 12 % 7];
             let change = match is_rare {
                 true => FieldChange::Remove,
                 false => FieldChange::Change(operation(kind, random / 60, now)),
@@ -195,7 +201,7 @@ proptest! {
         }
         model.round(usize::MAX);
         for owner in &model.owners {
-            prop_assert_eq!(owner.state.read(0), model.oracle.read(0));
+            prop_assert_eq!(owner.state.read(model.now), model.oracle.read(model.now));
             prop_assert!(owner.covers_events(model.oracle.context()));
             prop_assert_ne!(owner.state.lifetime(), Lifetime::Tombstone);
         }

@@ -295,7 +295,12 @@ impl FakeClusterNode {
             true => Bytes::new(),
             false => seal(&get.key, visible.context()),
         };
-        ReadResponse { context, receipt: self.receipt(), reading: visible.read(0).encode().into() }
+        ReadResponse {
+            context,
+            receipt: self.receipt(),
+            expires_ms: None,
+            reading: visible.read(0).encode().into(),
+        }
     }
 
     /// Writes a strong key. Every tenth write reports contention.
@@ -334,6 +339,7 @@ impl FakeClusterNode {
         Reply::Found(ReadResponse {
             context: seal(b"", &CausalContext::new()),
             receipt: self.strong_receipt(revision, 1),
+            expires_ms: None,
             reading: ReadValue::Strong { revision, value, expires_ms: None }.encode().into(),
         })
     }

@@ -10,7 +10,7 @@ use atoll_client::{FieldChange, Increment, Kind, MapField, Operation};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
-use super::KeyArgs;
+use super::{ExpiryFlags, KeyArgs};
 use crate::{
     exit::{CliError, CliResult},
     name::ByteName,
@@ -50,6 +50,9 @@ pub struct UpdateArgs {
     remove: Vec<FieldPath>,
 
     #[command(flatten)]
+    expiry: ExpiryFlags,
+
+    #[command(flatten)]
     request_flags: RequestFlags,
 }
 
@@ -75,7 +78,7 @@ pub async fn run(
         MapCommand::Get(args) => return super::read(args, Kind::Map, cluster, format).await,
     };
     let operation = operation(args.changes, args.remove).map_err(CliError::refused)?;
-    super::change(&args.key, operation, &args.request_flags, cluster, format).await
+    super::change(&args.key, operation, &args.expiry, &args.request_flags, cluster, format).await
 }
 
 /// Combines the updates and removals into one operation.

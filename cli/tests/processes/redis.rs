@@ -39,7 +39,6 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
         ("GET k", "_"),
         ("FLUSHDB", "+OK"),
         ("ATOLL.USE r 9", "-ERR no database allows these options…"),
-        ("ATOLL.PURGE 0", "-NOPERM…"),
     ]);
     testnet.ok(&["serve", "token", "revoke", "writer"]);
     until("the token is refused", || client.command("GET k").starts_with("-NOAUTH"));
@@ -177,18 +176,33 @@ fn removed_hash_fields_free_capacity() {
 
 /// Regression test: expired keys were hidden, and only FLUSHDB could free their space.
 #[test]
-fn purge_deletes_expired_keys() {
+fn nodes_delete_expired_keys_without_a_gateway() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_680, 16);
-    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map", "strong"]);
     let mut client = gateway.client();
-    client.check(&[("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
-    until("the key has expired", || client.command("EXISTS a") == ":0");
-    client.check(&[
-        ("ATOLL.PURGE 9999", ":0"),
-        ("ATOLL.PURGE 0", ":1"),
-        ("ATOLL.PURGE 0", ":0"),
-        ("KEYS *", "*1 b"),
-    ]);
+    for select in ["SELECT 0", "SELECT 1"] {
+        client.check(&[
+            (select, "+OK"),
+            ("SET kept v EX 9999", "+OK"),
+            ("PEXPIREAT kept 4000000000001", ":1"),
+            ("SET kept w KEEPTTL", "+OK"),
+            ("PEXPIRETIME kept", ":4000000000001"),
+            ("PERSIST kept", ":1"),
+            ("TTL kept", ":-1"),
+            ("SET string v PX 50", "+OK"),
+            ("INCR count", ":1"),
+            ("PEXPIRE count 50", ":1"),
+            ("HINCRBY hash f 1", ":1"),
+            ("PEXPIRE hash 50", ":1"),
+        ]);
+    }
+    drop(gateway);
+    for bucket in ["map", "strong"] {
+        for key in ["string", "count", "hash"] {
+            testnet.until_ok(&["debug", "residuals", key, "--bucket", bucket]);
+        }
+        assert_eq!(testnet.ok(&["keys", "--bucket", bucket, "-o", "plain"]).trim(), "kept");
+    }
 }
 
 /// Each page is requested on a new connection, as a connection pool might do.

@@ -33,15 +33,16 @@ from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
 _Key = TypeVar("_Key", bound=Data)
 
 _QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via")
-_OPTIONS = (*_QUORUM, "repair", "trace", "ttl", "token")
+_OPTIONS = (*_QUORUM, "repair", "trace", "ttl", "keep_ttl", "token")
 _OPTIONS_BY_METHOD = {
     "GET": (*_QUORUM, "token", "trace", "repair"),
     "PUT": (*_QUORUM, "token", "trace", "ttl"),
-    "POST": (*_QUORUM, "token", "trace"),
+    "POST": (*_QUORUM, "token", "trace", "ttl", "keep_ttl"),
     "DELETE": (*_QUORUM, "token", "trace"),
 }
 
 _TOO_MANY_SESSIONS = 20
+_SESSION_ENDED = 22
 
 # The number of attempts to return a counter session to its gateway through a load balancer.
 _RELEASE_ATTEMPTS = 16
@@ -51,6 +52,9 @@ class Bucket:
     """A bucket with a fixed set of request options. Create one with `Atoll.bucket`.
 
     A method for another kind of bucket raises `WrongKindError`.
+
+    The `ttl` of a write to a counter, set, flag, maximum or map applies to the whole key and counts
+    from that write. With `keep_ttl`, a key that already has an expiry time keeps it.
     """
 
     def __init__(
@@ -141,12 +145,22 @@ class Bucket:
         """Returns the value of a counter or of a strong integer, which is 0 if there is none."""
         return self.read(key).count()
 
-    def increment(self, key: Data, by: int = 1, *, if_at_least: int | None = None) -> int:
+    def increment(
+        self,
+        key: Data,
+        by: int = 1,
+        *,
+        if_at_least: int | None = None,
+        ttl: Duration | str | None = None,
+        keep_ttl: bool = False,
+    ) -> int:
         """Adds to a counter or a strong integer exactly once, and returns the new value.
 
         For a counter, that value is one replica's and may lack concurrent increments.
         """
-        query = {} if if_at_least is None else {"if-at-least": integer(if_at_least)}
+        query = _expiry(ttl, keep_ttl)
+        if if_at_least is not None:
+            query["if-at-least"] = integer(if_at_least)
         document = self._count_once(key, {"increment": integer(by)}, query)
         if "sum" in document or "after" in document:
             return int(document["sum"] if "sum" in document else document["after"]["value"])
@@ -160,9 +174,12 @@ class Bucket:
         """Returns the elements of a set."""
         return self.read(key).members()
 
-    def add(self, key: Data, *elements: Data) -> None:
+    def add(
+        self, key: Data, *elements: Data, ttl: Duration | str | None = None, keep_ttl: bool = False
+    ) -> None:
         """Adds elements to a set."""
-        self._request("POST", key, {"add": [to_json(element) for element in elements]})
+        operation = {"add": [to_json(element) for element in elements]}
+        self._request("POST", key, operation, query=_expiry(ttl, keep_ttl))
 
     def remove(self, key: Data, *elements: Data) -> None:
         """Removes elements from a set. A concurrent addition of the same element wins."""
@@ -172,9 +189,11 @@ class Bucket:
         """Returns the state of a flag."""
         return self.read(key).is_enabled()
 
-    def enable(self, key: Data) -> None:
+    def enable(
+        self, key: Data, *, ttl: Duration | str | None = None, keep_ttl: bool = False
+    ) -> None:
         """Turns a flag on."""
-        self._request("POST", key, {"enable": True})
+        self._request("POST", key, {"enable": True}, query=_expiry(ttl, keep_ttl))
 
     def disable(self, key: Data) -> None:
         """Turns a flag off. A concurrent `enable` wins."""
@@ -184,21 +203,30 @@ class Bucket:
         """Returns the value of a maximum, or None if there is none."""
         return self.read(key).maximum()
 
-    def raise_to(self, key: Data, number: int) -> None:
+    def raise_to(
+        self, key: Data, number: int, *, ttl: Duration | str | None = None, keep_ttl: bool = False
+    ) -> None:
         """Raises a maximum to at least `number`."""
-        self._request("POST", key, {"raise": integer(number)})
+        self._request("POST", key, {"raise": integer(number)}, query=_expiry(ttl, keep_ttl))
 
     def get_map(self, key: Data) -> MapValue:
         """Returns the fields of a map."""
         return self.read(key).get_map()
 
-    def update(self, key: Data, update: MapUpdate) -> None:
+    def update(
+        self,
+        key: Data,
+        update: MapUpdate,
+        *,
+        ttl: Duration | str | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
         """Applies changes to the fields of a map. Increments count exactly once."""
-        operation = {"update": list(update._fields)}
+        operation, query = {"update": list(update._fields)}, _expiry(ttl, keep_ttl)
         if only_increments(operation):
-            self._count_once(key, operation, {})
+            self._count_once(key, operation, query)
         else:
-            self._request("POST", key, operation, _write_headers(None, None))
+            self._request("POST", key, operation, _write_headers(None, None), query)
 
     def keys(self, prefix: Data = b"") -> Iterator[bytes]:
         """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
@@ -303,18 +331,21 @@ class Bucket:
                     raise
                 continue
             except AtollError as error:
+                if error.code == _SESSION_ENDED and not error.maybe_applied:
+                    continue
                 if error.code != _TOO_MANY_SESSIONS or error.maybe_applied:
                     raise
                 break
             if not is_strong and not response.headers["Atoll-Prepared"]:
-                self._release_sessions(key, bucket, counted)
+                self._release_sessions(key, bucket, counted, query)
             return response.document
         # A plain increment needs no session, but cannot be repeated after an unknown outcome.
         return self._request("POST", key, operation, prefer, query, is_idempotent=False).document
 
-    def _release_sessions(self, key: Data, bucket: str, operation: Document) -> None:
+    def _release_sessions(self, key: Data, bucket: str, operation: Document, query: Document) -> None:
         """Repeats acknowledged increments until they reach the gateway that prepared them."""
-        path = key_url(bucket, "keys", key, self._select(_QUORUM))
+        query = {**self._select((*_QUORUM, "ttl", "keep_ttl")), **query}
+        path = key_url(bucket, "keys", key, query)
         body, timeout = only_increments(operation) or {}, min(self._transport.timeout, 1.0)
         with contextlib.suppress(AtollError):
             for _ in range(_RELEASE_ATTEMPTS):
@@ -327,13 +358,15 @@ class Bucket:
         return bool(document["kind"] == "strong")
 
     def _select(self, names: Iterable[str]) -> Document:
-        return {name: self._options[name] for name in names if name in self._options}
+        selected = (name for name in names if name in self._options)
+        return {name.replace("_", "-"): self._options[name] for name in selected}
 
     def _batch_path(self) -> str:
         if self._session_tokens is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
         # The gateway rejects a fencing token here. Omitting it would bypass the fence.
-        return with_query(f"{self._path}/many", self._select((*_QUORUM, "ttl", "repair", "token")))
+        names = (*_QUORUM, "ttl", "keep_ttl", "repair", "token")
+        return with_query(f"{self._path}/many", self._select(names))
 
     def _request(
         self,
@@ -367,6 +400,11 @@ def _write_headers(previous: GetResult | None, if_revision: int | None) -> dict[
     if if_revision is not None:
         headers["If-Match"] = f'"{integer(if_revision)}"'
     return headers
+
+
+def _expiry(ttl: Duration | str | None, keep_ttl: bool) -> Document:
+    query: Document = {} if ttl is None else {"ttl": duration_text(ttl)}
+    return {**query, "keep-ttl": True} if keep_ttl else query
 
 
 def _value_condition(if_value: Data | None) -> Document:

@@ -149,7 +149,6 @@ _BY_TITLE: dict[str, type[AtollError]] = {
     "bucket exists": BucketExistsError,
     "lock held": LockHeldError,
     "lock lost": LockLostError,
-    "maximum cannot decrease": WrongKindError,
     "no compare-and-set": WrongKindError,
     "not a number": NotANumberError,
     "position lost": PositionLostError,

@@ -87,7 +87,13 @@ impl Client {
             let operation = tagged.as_ref().unwrap_or(&change.operation);
             let write = WriteRequest::new(change.key.clone(), options.quorum, operation);
             let context = token_bytes(change.context.as_ref());
-            KeyRequest::Write(WriteRequest { context, ttl_ms: options.ttl_ms(), ..write })
+            KeyRequest::Write(WriteRequest {
+                context,
+                ttl_ms: options.ttl_ms(),
+                expires_ms: options.expires_ms(),
+                keep_ttl: options.keep_ttl,
+                ..write
+            })
         };
         let requests: Vec<(Bytes, KeyRequest)> =
             changes.iter().map(|change| (change.key.clone(), make_request(change))).collect();

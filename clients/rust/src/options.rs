@@ -21,13 +21,18 @@ pub struct Options {
     pub repair: Option<ReadRepairMode>,
     /// The timeout for the entire request, including forwarding. Default: 1 s. Maximum: 60 s.
     pub timeout: Option<Duration>,
-    /// The time to live of a written value. Default: no expiry.
+    /// The time to live of a written value. For a counter, set, flag, max or map it applies to the
+    /// whole key and replaces its expiry time. Default: the bucket's TTL.
     pub ttl: Ttl,
+    /// If true, a counter, set, flag, max or map that already has an expiry time keeps it, as a
+    /// fixed-window rate limiter needs. Default: false.
+    pub keep_ttl: bool,
     /// The node that coordinates the request. Default: a random owner of the key.
     pub via: Option<NodeId>,
     /// The operation ID, which makes retries idempotent. If a retry uses the same ID, a value that
     /// was stored twice is returned once and an increment counts once. An increment with an ID
-    /// occupies an entry in its counter permanently. In a strong bucket, a write or transaction
+    /// occupies an entry in its counter until the counter is deleted or expires and 10 minutes have
+    /// passed since the increment. In a strong bucket, a write or transaction
     /// that is repeated within 10 minutes returns its first outcome, and a different one with the
     /// same ID is rejected. Default: a random ID, which is not stored.
     pub operation: Option<u128>,
@@ -57,7 +62,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// The time to live of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ttl {
-    /// Use the bucket's TTL. If the bucket has none, the value does not expire.
+    /// Use the bucket's TTL. If the bucket has none, a new value does not expire, and a counter,
+    /// set, flag, max or map keeps its expiry time.
     #[default]
     BucketDefault,
     /// The value does not expire.
@@ -65,13 +71,15 @@ pub enum Ttl {
     /// The value expires this long after the coordinator receives it, measured by the coordinator's
     /// clock.
     For(Duration),
+    /// The value expires at this time, in milliseconds since the Unix epoch.
+    Until(u64),
 }
 
 impl Ttl {
     /// Returns the time to live in its wire representation.
     pub(crate) fn to_wire(self) -> Option<u64> {
         match self {
-            Ttl::BucketDefault => None,
+            Ttl::BucketDefault | Ttl::Until(_) => None,
             Ttl::Forever => Some(WriteRequest::NO_EXPIRY),
             Ttl::For(time) => {
                 Some(u64::try_from(time.as_millis()).unwrap_or(WriteRequest::NO_EXPIRY))
@@ -84,6 +92,11 @@ impl Options {
     /// Returns the time to live in its wire representation.
     pub(crate) fn ttl_ms(&self) -> Option<u64> {
         self.ttl.to_wire()
+    }
+
+    /// Returns the absolute expiry time, if there is one.
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        if let Ttl::Until(end_ms) = self.ttl { Some(end_ms) } else { None }
     }
 
     /// Returns the effective timeout in milliseconds.

@@ -31,6 +31,9 @@ pub struct ReadReply {
     pub value: ReadValue,
     /// The causal context of this read. Pass it to a change to supersede the values that were read.
     pub context: Option<ContextToken>,
+    /// The expiry time of a counter, set, flag, max or map, in milliseconds since the Unix epoch.
+    /// The other kinds carry it in `value`.
+    pub expires_ms: Option<u64>,
     /// The replicas that responded.
     pub receipt: Receipt,
 }
@@ -127,6 +130,8 @@ pub struct UpdatedValue {
     pub added: u32,
     /// The number of elements that the change removed.
     pub removed: u32,
+    /// See [`ReadReply::expires_ms`].
+    pub expires_ms: Option<u64>,
 }
 
 /// A description of how a request would be executed.
@@ -268,6 +273,7 @@ impl Client {
             value: read_value
                 .map_err(|error| invalid_reply(node, &format!("malformed value: {error}")))?,
             context: (!found.context.is_empty()).then(|| ContextToken::from(found.context)),
+            expires_ms: found.expires_ms,
             receipt: found.receipt,
         })
     }
@@ -296,6 +302,8 @@ impl Client {
             context: token_bytes(context),
             session,
             ttl_ms: options.ttl_ms(),
+            expires_ms: options.expires_ms(),
+            keep_ttl: options.keep_ttl,
             ..WriteRequest::new(key.clone(), options.quorum, operation)
         };
         if is_strong {
@@ -453,7 +461,7 @@ pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {
 }
 
 pub(crate) fn write_reply(stored: WriteResponse) -> WriteReply {
-    let ReturnedValue { added, removed, reading: read_value } = stored.returned;
+    let ReturnedValue { added, removed, expires_ms, reading: read_value } = stored.returned;
     WriteReply {
         context: ContextToken::from(stored.context),
         session: (!stored.session.is_empty()).then(|| ContextToken::from(stored.session)),
@@ -463,6 +471,7 @@ pub(crate) fn write_reply(stored: WriteResponse) -> WriteReply {
             value: read_value,
             added,
             removed,
+            expires_ms,
         }),
     }
 }

@@ -455,7 +455,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::TooManyElements
         | ErrorCode::TooManySessions
         | ErrorCode::CounterOverflow
-        | ErrorCode::MaxCannotDecrease
+        | ErrorCode::CounterSessionEnded
         | ErrorCode::NothingToDelete
         | ErrorCode::BadPage
         | ErrorCode::FaultsNotAllowed

@@ -41,7 +41,7 @@ use atoll_wire::{ErrorCode, WriteEffect};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use counting::{RunningTotals, is_increment_only};
+use counting::{RunningTotals, SendTime, is_increment_only};
 
 use crate::{
     Client, GetReply, Options, ReadReply, RequestError, SessionFile, SessionFileError, WriteReply,
@@ -221,7 +221,8 @@ impl Session<'_> {
     ///
     /// # Errors
     /// See [`RequestError`]. Do not retry an increment whose outcome is `unknown`. An in-memory
-    /// session has already sent it twice, and its next increment resolves the outcome. In a
+    /// session has already sent it twice, and its next increment resolves the outcome if it follows
+    /// within five minutes of the last acknowledged one. In a
     /// file-backed session the outcome stays unknown, unless the increment has an operation ID
     /// ([`Options::operation`]), in which case it may be retried with the same ID.
     pub async fn increment(
@@ -276,20 +277,27 @@ impl Session<'_> {
             client.change_after(key, operation, context, session_context.clone(), options).await
         };
         let outcome = match &mut self.totals {
-            Some(totals) if options.operation.is_none() && !is_strong => {
+            Some(totals) if options.operation.is_none() && !is_strong => loop {
+                let sent = SendTime::now();
                 let (counted, added) = totals.add(&session_key, operation);
-                match send(&counted).await {
-                    Err(error) if !added.is_empty() && is_counter_full(&error) => {
-                        totals.delegate_to_coordinators(added);
-                        send(&totals.add(&session_key, operation).0).await
-                    }
-                    Err(error) if error.effect() == WriteEffect::NotApplied => {
-                        totals.roll_back(&added);
-                        Err(error)
-                    }
-                    outcome => outcome,
+                let outcome = send(&counted).await;
+                match &outcome {
+                    Ok(_) => totals.confirm(&added, sent),
+                    Err(error) if error.effect() == WriteEffect::NotApplied => match error.code() {
+                        Some(ErrorCode::TooManySessions) if !added.is_empty() => {
+                            totals.delegate_to_coordinators(added);
+                            continue;
+                        }
+                        Some(ErrorCode::CounterSessionEnded) if !operation.resumes_session() => {
+                            totals.restart(&added);
+                            continue;
+                        }
+                        _ => totals.roll_back(&added),
+                    },
+                    Err(_) => {}
                 }
-            }
+                break outcome;
+            },
             _ => send(operation).await,
         };
         if let Ok(reply) = &outcome {
@@ -321,13 +329,6 @@ impl Session<'_> {
             self.unsaved = file.save(&self.state).err();
         }
     }
-}
-
-/// Returns true if a counter rejected the increment because it tracks too many sessions. Nothing
-/// was applied.
-fn is_counter_full(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure)
-        if failure.code == ErrorCode::TooManySessions && failure.effect == WriteEffect::NotApplied)
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ pub fn read_with(
         key,
         kind: read.value.kind().as_str(),
         ..found,
+        ?expires: read.expires_ms.map(reading::format_timestamp),
         context: read.context.as_ref().map(context_text),
         ?vector_clock: crate::vector_clock::document(read),
         receipt: receipt::for_read(&read.receipt),
@@ -42,7 +43,13 @@ pub fn written(
     let is_merged = consensus.is_none();
     let after = written.after.as_ref().map(|after| {
         let found = reading::document(&after.value);
-        object! { kind: after.value.kind().as_str(), ..found, added: after.added, removed: after.removed }
+        object! {
+            kind: after.value.kind().as_str(),
+            ..found,
+            ?expires: after.expires_ms.map(reading::format_timestamp),
+            added: after.added,
+            removed: after.removed,
+        }
     });
     object! {
         schema,

@@ -100,6 +100,17 @@ impl PlannedWrite<'_> {
         }
     }
 
+    /// Returns true if the change resumes a counter session of which the local copy may be
+    /// outdated: it lacks the session, or other replicas may have collected it.
+    pub(super) fn resumes_doubtful_session(&self) -> Result<bool, Failure> {
+        let (operation, now_ms) = (&self.change.operation, self.coordinator.clock.wall_ms());
+        if !operation.resumes_session() {
+            return Ok(false);
+        }
+        let local = self.read_local_copy(|part| part.for_change(operation, None, 0))?;
+        Ok(local.is_none_or(|local| !local.state.has_recent_sessions(operation, now_ms)))
+    }
+
     /// Returns the GC watermark of the local copy. A hint has none.
     pub(super) fn local_watermark(&self) -> KeyWatermark {
         match self.slot {
@@ -153,8 +164,9 @@ impl PlannedWrite<'_> {
             None => (None, None, 0, CrdtState::unknown(self.route.kind)),
             Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
-        let mut before =
-            RecordSize { bytes, siblings: state.siblings(), elements: state.elements() };
+        let now_ms = self.coordinator.clock.wall_ms();
+        let elements = state.unexpired_elements(now_ms);
+        let mut before = RecordSize { bytes, siblings: state.siblings(), elements };
         let must_read = prior.others.is_none() && self.returns_corrupt_copy();
         let local = match prior.others {
             Some(others) => {
@@ -171,6 +183,11 @@ impl PlannedWrite<'_> {
         }
         let WatermarkedState { mut state, watermark } = local;
         self.check_session_quota(&state)?;
+        if self.change.expired_by_ms.is_none() && state.has_expired_content(now_ms) {
+            // The change may remove content that has expired only by this node's clock.
+            let (cluster, clock) = (&self.coordinator.cluster, &*self.coordinator.clock);
+            cluster.hybrid_clock.check(cluster.id, clock)?;
+        }
         let (event, note) = self.next_event(
             note.as_ref().and_then(LocalNote::dot),
             &state,
@@ -178,13 +195,11 @@ impl PlannedWrite<'_> {
         )?;
         // If the change is rejected after this point, its counter is simply never used.
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
-        let delta = self.delta(&state, observed.as_ref(), event)?;
-        let read_at_ms = self.change.request.returning.then(|| self.coordinator.clock.wall_ms());
-        let value_before = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
+        let delta = self.delta(&state, observed.as_ref(), event, now_ms)?;
+        let value_before = self.change.request.returning.then(|| state.read(now_ms));
         state.join(delta.clone());
-        let returned =
-            value_before.map(|(before, now_ms)| build_returned(&before, &state.read(now_ms)));
-        self.check_limits(&before, &state)?;
+        let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
+        self.check_limits(&before, &state, now_ms)?;
         let on_disk = self.queue(&note, summary, &state)?;
         // A replica that has the change must also have everything the writer's session observed
         // before it. An expiry also covers the values that live siblings replaced, so those
@@ -288,6 +303,7 @@ impl PlannedWrite<'_> {
         state: &CrdtState,
         observed: Option<&CausalContext>,
         event: DotEvent,
+        wall_ms: u64,
     ) -> Result<CrdtState, Failure> {
         if let Some(wall_ms) = self.change.expired_by_ms {
             let nothing = || Failure::refused(ErrorCode::NothingToDelete, "no value has expired");
@@ -296,16 +312,22 @@ impl PlannedWrite<'_> {
                 false => state.expire(wall_ms, &event).ok_or_else(nothing),
             };
         }
-        let wall_ms = self.coordinator.clock.wall_ms();
         let at = self.coordinator.cluster.hybrid_clock.stamp(wall_ms);
         let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
         let operation = &self.change.operation;
         mutation::wrong_delta(state, operation, observed, &stamp)
-            .unwrap_or_else(|| state.change(operation, observed, &stamp))
+            .unwrap_or_else(|| {
+                state.change_with_expiry(operation, observed, &stamp, self.change.expiry)
+            })
             .map_err(refusal_to_failure)
     }
 
-    fn check_limits(&self, before: &RecordSize, after: &CrdtState) -> Result<(), Failure> {
+    fn check_limits(
+        &self,
+        before: &RecordSize,
+        after: &CrdtState,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
         if after.siblings() > SIBLINGS_MAX.max(before.siblings) {
             let detail = format!(
                 "the key has {} siblings (limit {SIBLINGS_MAX}) and the context does not replace \
@@ -316,12 +338,12 @@ impl PlannedWrite<'_> {
         }
         let definition = self.route.definition();
         let elements_max = definition.properties.elements_max();
-        if after.elements() > elements_max.max(before.elements) {
+        let elements = after.unexpired_elements(now_ms);
+        if elements > elements_max.max(before.elements) {
             let detail = format!(
                 "the value would have {} elements, but bucket `{}` allows at most {elements_max}; \
                  remove some or spread them over several keys",
-                after.elements(),
-                definition.name
+                elements, definition.name
             );
             return Err(Failure::refused(ErrorCode::TooManyElements, detail));
         }
@@ -359,11 +381,13 @@ impl PlannedWrite<'_> {
 }
 
 /// Builds the result for a client that requested the value after the write.
-fn build_returned(before: &ReadValue, after: &ReadValue) -> ReturnedValue {
+fn build_returned(before: &ReadValue, state: &CrdtState, now_ms: u64) -> ReturnedValue {
+    let after = &state.read(now_ms);
     let count = |elements| u32::try_from(elements).expect("a state is smaller than 4 GiB");
     ReturnedValue {
         added: count(after.elements_not_in(before)),
         removed: count(before.elements_not_in(after)),
+        expires_ms: state.expires_ms(now_ms),
         reading: after.encode().into(),
     }
 }
@@ -405,8 +429,8 @@ fn refusal_to_failure(refusal: ChangeError) -> Failure {
             ErrorCode::TooManyElements
         }
         ChangeError::TooManySessions { .. } => ErrorCode::TooManySessions,
+        ChangeError::SessionEnded => ErrorCode::CounterSessionEnded,
         ChangeError::CounterOverflow => ErrorCode::CounterOverflow,
-        ChangeError::MaxNotRemovable => ErrorCode::MaxCannotDecrease,
         ChangeError::OperationIdReused => ErrorCode::OperationIdReused,
         ChangeError::TooDeep { .. }
         | ChangeError::NameTooLong { .. }

@@ -6,8 +6,12 @@
 //! it finds. If that read fails, nothing is changed. With a context, or in a session, the local
 //! copy must cover everything that the client has observed; if it does not, other replicas are read
 //! until it does.
+//!
+//! A change of a key's deadline affects only the writes that the coordinator knows, so it is
+//! preceded by a read too. The removal of an expired key reads all owners, because any of them may
+//! hold an extension.
 
-use atoll_antientropy::{CausalContext, Kind, Operation, WatermarkedState};
+use atoll_antientropy::{CausalContext, ExpiryRule, Kind, Operation, WatermarkedState};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{ErrorCode, Failure, ReadRepairMode, TraceEvent};
 
@@ -36,7 +40,14 @@ impl PlannedWrite<'_> {
     /// Reads from other replicas if the change requires it.
     pub(super) async fn read_before(&self) -> Result<PriorRead, Failure> {
         if self.change.expired_by_ms.is_some() {
-            return Ok(PriorRead::default());
+            let others = match self.route.kind.expires_as_a_whole() {
+                true => {
+                    let all = self.read_quorum(ConsistencyLevel::All, false)?;
+                    Some(self.read_unrepaired(all, CausalContext::new()).await?)
+                }
+                false => None,
+            };
+            return Ok(PriorRead { others, ..PriorRead::default() });
         }
         let (operation, kind) = (&self.change.operation, self.route.kind);
         let removes_data = operation.removes_observed(kind);
@@ -55,10 +66,20 @@ impl PlannedWrite<'_> {
         // With timestamp-ordered values, a write must get a later timestamp than any value that it
         // observed.
         let by_time = operation.depends_on_clock(kind);
-        if by_time || (removes_data && !needs_only_context(operation, kind)) {
+        let sets_deadline = self.change.expiry != ExpiryRule::Keep;
+        if by_time || sets_deadline || (removes_data && !needs_only_context(operation, kind)) {
             required_context.join(&self.context);
         }
-        let others = self.read_missing_context(&required_context).await?;
+        // Read no more replicas than the write needs, so that the read costs no availability.
+        let r = self.quorum.r().min(self.quorum.w());
+        let needs_quorum =
+            (sets_deadline && self.context.is_empty()) || self.resumes_doubtful_session()?;
+        let others = if needs_quorum && r > 1 {
+            let quorum = self.read_quorum(ConsistencyLevel::Count(r), self.quorum.sloppy())?;
+            Some(self.read_unrepaired(quorum, required_context.clone()).await?)
+        } else {
+            self.read_missing_context(&required_context).await?
+        };
         if others.is_some() {
             self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
         }
@@ -106,15 +127,21 @@ impl PlannedWrite<'_> {
             }
         }
         let quorum = self.read_quorum(ConsistencyLevel::Count(1), self.quorum.sloppy())?;
-        let required_context = required_context.clone();
+        self.read_unrepaired(quorum, required_context.clone()).await.map(Some)
+    }
+
+    async fn read_unrepaired(
+        &self,
+        quorum: Quorum,
+        required_context: CausalContext,
+    ) -> Result<WatermarkedState, Failure> {
         let options = ReadOptions {
             quorum,
             repair: ReadRepairMode::None,
             in_session: false,
             required_context,
         };
-        let read =
-            Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await.map(Some);
+        let read = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
         read.map_err(|failure| Failure {
             detail: format!("nothing was changed: {}", failure.detail),
             ..failure
@@ -137,7 +164,7 @@ impl PlannedWrite<'_> {
 /// entire dotted values.
 fn needs_only_context(operation: &Operation, kind: Kind) -> bool {
     let removes_all = matches!(operation, Operation::Clear | Operation::Disable);
-    removes_all && matches!(kind, Kind::Register | Kind::Set | Kind::Flag)
+    removes_all && matches!(kind, Kind::Register | Kind::Set | Kind::Flag | Kind::Max)
 }
 
 /// Wraps the failure of the strict read that precedes a removal.

@@ -19,7 +19,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, FieldChange, Kind, Operation};
+use atoll_antientropy::{CausalContext, ExpiryRule, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
@@ -47,6 +47,8 @@ use crate::{
 pub(crate) struct PendingWrite {
     pub(crate) request: WriteRequest,
     pub(crate) operation: Operation,
+    /// The effect on the deadline of a key that expires as a whole.
+    pub(crate) expiry: ExpiryRule,
     /// Set for an internal delete that removes only the values that expired by this time.
     pub(crate) expired_by_ms: Option<u64>,
 }
@@ -61,20 +63,36 @@ impl PendingWrite {
             let detail = format!("cannot decode the operation: {error}");
             Failure::refused(ErrorCode::BadOperation, detail)
         })?;
+        let bucket_ttl = || replica.buckets.entry(ctx.bucket)?.definition.properties.ttl_ms;
+        let after = |ttl: u64| replica.clock.wall_ms().saturating_add(ttl);
+        let mut expiry = match (request.expires_ms, request.ttl_ms) {
+            (Some(end_ms), _) => ExpiryRule::Set(Some(end_ms)),
+            (None, Some(WriteRequest::NO_EXPIRY)) => ExpiryRule::Set(None),
+            (None, Some(ttl)) if ttl == 0 || ttl > TTL_MS_MAX => {
+                let detail = "the TTL must be greater than 0 and at most 100 years";
+                return Err(Failure::refused(ErrorCode::BadOperation, detail));
+            }
+            (None, Some(ttl)) => ExpiryRule::Set(Some(after(ttl))),
+            (None, None) if operation.only_removes() => ExpiryRule::Keep,
+            (None, None) => bucket_ttl().map(after).map_or(ExpiryRule::Keep, ExpiryRule::Extend),
+        };
         if let Operation::Put { expires_ms, .. } = &mut operation {
-            let bucket_ttl = || replica.buckets.entry(ctx.bucket)?.definition.properties.ttl_ms;
-            match request.ttl_ms.or_else(bucket_ttl) {
-                // Keep the operation's expiry, so that a rewritten value retains its expiry time.
-                None => {}
-                Some(WriteRequest::NO_EXPIRY) => *expires_ms = None,
-                Some(ttl) if ttl == 0 || ttl > TTL_MS_MAX => {
-                    let detail = "the TTL must be greater than 0 and at most 100 years";
-                    return Err(Failure::refused(ErrorCode::BadOperation, detail));
-                }
-                Some(ttl) => *expires_ms = Some(replica.clock.wall_ms().saturating_add(ttl)),
+            match std::mem::take(&mut expiry) {
+                ExpiryRule::Set(end_ms) => *expires_ms = end_ms,
+                // A rewritten value retains its own expiry time.
+                ExpiryRule::Extend(end_ms) => *expires_ms = expires_ms.or(Some(end_ms)),
+                ExpiryRule::Keep | ExpiryRule::Initial(_) => {}
             }
         }
-        Ok(PendingWrite { request, operation, expired_by_ms: None })
+        let expiry = match expiry {
+            _ if operation == Operation::Clear => ExpiryRule::Keep,
+            ExpiryRule::Set(Some(end_ms)) | ExpiryRule::Extend(end_ms) if request.keep_ttl => {
+                ExpiryRule::Initial(end_ms)
+            }
+            ExpiryRule::Set(None) if request.keep_ttl => ExpiryRule::Keep,
+            expiry => expiry,
+        };
+        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None })
     }
 
     /// Returns the approximate size of a state that contains only this change.
@@ -126,7 +144,12 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
     let (w, sloppy) = (Some(ConsistencyLevel::Count(1)), Some(false));
     let quorum = QuorumRequest { w, dw: w, sloppy, ..QuorumRequest::default() };
     let request = WriteRequest::new(key, quorum, &Operation::Clear);
-    let change = PendingWrite { request, operation: Operation::Clear, expired_by_ms };
+    let change = PendingWrite {
+        request,
+        operation: Operation::Clear,
+        expiry: ExpiryRule::Keep,
+        expired_by_ms,
+    };
     let deadline = coordinator.clock.now() + HOP_TIMEOUT;
     let ctx = RequestContext { deadline, operation: 0, bucket, traced: TraceHandle::Off };
     expired_by_ms.is_some() && try_write(coordinator, change, ctx).await.is_ok()
@@ -250,7 +273,9 @@ impl<'a> PlannedWrite<'a> {
     fn check_local_acceptance(&self) -> Result<(), Failure> {
         let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
-        let clock_check = match operation.depends_on_clock(self.route.kind) && !is_expiry {
+        let uses_clock =
+            operation.depends_on_clock(self.route.kind) || self.change.expiry != ExpiryRule::Keep;
+        let clock_check = match uses_clock && !is_expiry {
             true => {
                 coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)
             }
@@ -275,26 +300,8 @@ impl<'a> PlannedWrite<'a> {
     }
 }
 
-/// Returns true if the operation deletes a max register, or removes one from a map by name.
-fn removes_max(operation: &Operation, kind: Kind) -> bool {
-    match (operation, kind) {
-        (Operation::Clear, Kind::Max) => true,
-        (Operation::Update(fields), Kind::Map) => {
-            fields.iter().any(|(field, change)| match change {
-                FieldChange::Change(operation) => removes_max(operation, field.kind),
-                FieldChange::Remove => field.kind == Kind::Max,
-            })
-        }
-        _ => false,
-    }
-}
-
 /// Checks that an operation matches the bucket's kind and is not too large.
 fn check(route: &KeyRoute, operation: &Operation) -> Result<(), Failure> {
-    if removes_max(operation, route.kind) {
-        let detail = "a max register cannot be deleted; it exists until its bucket is dropped";
-        return Err(Failure::refused(ErrorCode::MaxCannotDecrease, detail));
-    }
     if !operation.is_valid_for(route.kind) {
         let detail = format!(
             "the operation is not valid for this bucket, whose values are all of kind `{}`",

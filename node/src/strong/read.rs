@@ -433,6 +433,7 @@ impl<'a> MajorityRead<'a> {
         ReadResponse {
             context: self.strong.replica.paxos.seal(&self.strong.cluster),
             receipt,
+            expires_ms: None,
             reading: record.0.read(0).encode().into(),
         }
     }

@@ -315,6 +315,8 @@ impl TransactionHandle {
             session: None,
             quorum: QuorumRequest::default(),
             ttl_ms: part.ttl_ms,
+            expires_ms: None,
+            keep_ttl: false,
             hops: 0,
             user: 0,
             condition: part.condition,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{ELEMENTS_MAX, FieldChange, Kind, MapField, Operation, ReadValue};
+use atoll_antientropy::{ELEMENTS_MAX, Kind, Operation, ReadValue};
 use atoll_node::{
     HintLimits,
     storage::{Keyspace, Store as _},
@@ -549,7 +549,6 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
     for _ in 1..9 {
         nested = update(&[("in", Kind::Map, nested)]);
     }
-    let max_field = MapField { name: Bytes::from_static(b"max"), kind: Kind::Max };
     let cases: Vec<(Kind, Option<Operation>, Operation, ErrorCode)> = vec![
         (Kind::Counter, Some(once(1)), put("v"), ErrorCode::WrongKind),
         (Kind::Set, Some(add(&["a"])), once(1), ErrorCode::WrongKind),
@@ -557,19 +556,6 @@ async fn invalid_operations_are_rejected_and_change_nothing() {
         (Kind::Counter, Some(once(i64::MAX)), once(1), ErrorCode::CounterOverflow),
         (Kind::Set, Some(Operation::Add(full)), add(&["one more"]), ErrorCode::TooManyElements),
         (Kind::Set, None, add(&[]), ErrorCode::BadOperation),
-        (Kind::Max, Some(Operation::Raise(1)), Operation::Clear, ErrorCode::MaxCannotDecrease),
-        (
-            Kind::Map,
-            Some(update(&[("max", Kind::Max, Operation::Raise(1))])),
-            Operation::Update(vec![(max_field, FieldChange::Remove)]),
-            ErrorCode::MaxCannotDecrease,
-        ),
-        (
-            Kind::Map,
-            Some(update(&[("max", Kind::Max, Operation::Raise(1))])),
-            Operation::Clear,
-            ErrorCode::MaxCannotDecrease,
-        ),
         (Kind::Map, None, nested, ErrorCode::BadOperation),
     ];
     for (number, (kind, first, refused, code)) in cases.into_iter().enumerate() {

@@ -34,6 +34,7 @@ mod full_disk;
 mod gc;
 mod hedge;
 mod hints;
+mod key_expiry;
 mod kinds;
 mod large;
 mod layering;

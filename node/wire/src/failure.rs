@@ -89,8 +89,9 @@ codes! {
     TooManySessions = 20, "too many sessions";
     /// The counter would overflow.
     CounterOverflow = 21, "counter overflow";
-    /// The value of a maximum cannot be decreased or deleted.
-    MaxCannotDecrease = 22, "maximum cannot decrease";
+    /// The counter was deleted or has expired since the session's last increment. Repeat the
+    /// increment in a new session.
+    CounterSessionEnded = 22, "counter session ended";
     /// A delete without a context found no value to delete.
     NothingToDelete = 23, "nothing to delete";
     /// The page token is not valid for this listing.

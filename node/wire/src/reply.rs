@@ -296,6 +296,8 @@ pub struct ReturnedValue {
     pub added: u32,
     /// The number that it removed.
     pub removed: u32,
+    /// See [`ReadResponse::expires_ms`].
+    pub expires_ms: Option<u64>,
     /// Tail: the canonical encoding of the value; empty if nothing is returned.
     #[serde(skip)]
     pub reading: Bytes,
@@ -310,6 +312,9 @@ pub struct ReadResponse {
     pub context: Bytes,
     /// The replicas that responded.
     pub receipt: Receipt,
+    /// The expiry time of a counter, set, flag, max or map, in milliseconds since the Unix epoch.
+    /// The other kinds carry it in their values.
+    pub expires_ms: Option<u64>,
     /// Tail: the canonical encoding of the value, as defined by `antientropy`.
     #[serde(skip)]
     pub reading: Bytes,

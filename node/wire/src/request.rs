@@ -163,6 +163,10 @@ pub struct WriteRequest {
     /// The time to live in milliseconds, counted from arrival at the coordinator. `None` selects
     /// the bucket's TTL, and [`WriteRequest::NO_EXPIRY`] overrides it.
     pub ttl_ms: Option<u64>,
+    /// The expiry time in milliseconds since the Unix epoch. It takes precedence over `ttl_ms`.
+    pub expires_ms: Option<u64>,
+    /// If true, a counter, set, flag, max or map that already has an expiry time keeps it.
+    pub keep_ttl: bool,
     /// The number of times the request has been forwarded.
     pub hops: u8,
     /// The user ID, derived from the name in the certificate. Nodes set it when forwarding. For
@@ -193,6 +197,8 @@ impl WriteRequest {
             session: None,
             quorum,
             ttl_ms: None,
+            expires_ms: None,
+            keep_ttl: false,
             hops: 0,
             user: 0,
             condition: ChangeCondition::None,

@@ -59,7 +59,10 @@ fn collect_updates(operation: &Operation, path: &str, kind: Kind, updates: &mut 
         Operation::Put { .. } if kind == Kind::Lww => CrdtAction::PutLww,
         Operation::Put { .. } => CrdtAction::Put,
         Operation::Increment(Increment::Once(by)) => CrdtAction::Once(*by),
-        Operation::Increment(Increment::Session { session, sequence, total }) => {
+        Operation::Increment(
+            Increment::Session { session, sequence, total }
+            | Increment::Resumed { session, sequence, total },
+        ) => {
             let by =
                 u64::try_from(*session).expect("recorders use session IDs that fit in 64 bits");
             CrdtAction::Count { by, sequence: *sequence, total: *total }
@@ -70,6 +73,7 @@ fn collect_updates(operation: &Operation, path: &str, kind: Kind, updates: &mut 
         Operation::Disable => CrdtAction::Disable,
         Operation::Raise(number) => CrdtAction::Raise(*number),
         Operation::Clear => CrdtAction::Clear,
+        Operation::Touch => return,
         Operation::Update(changes) => {
             for (field, change) in changes {
                 let path = child_path(path, field);

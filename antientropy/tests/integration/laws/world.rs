@@ -2,8 +2,8 @@
 //! like those of a real coordinator.
 
 use atoll_antientropy::{
-    Actor, CausalContext, CausalPart, CrdtState, DotEvent, FieldChange, HybridTimestamp, Increment,
-    Kind, MapField, Operation, WriteStamp,
+    Actor, CausalContext, CausalPart, CrdtState, DotEvent, ExpiryRule, FieldChange,
+    HybridTimestamp, Increment, Kind, MapField, Operation, WriteStamp,
 };
 use bytes::Bytes;
 
@@ -16,6 +16,8 @@ pub enum LawStep {
     Repair { from: usize, to: usize },
     /// `to` joins an earlier delta.
     Deliver { delta: usize, to: usize },
+    /// Sets the rule for the deadlines of the following changes, relative to their time.
+    UseRule(ExpiryRule),
     /// A replica loses its record but not its counters.
     LoseRecord { at: usize },
 }
@@ -28,6 +30,7 @@ pub struct LawModel {
     last: Vec<u64>,
     issued: Vec<u64>,
     clock: u64,
+    rule: ExpiryRule,
 }
 
 impl LawModel {
@@ -38,6 +41,7 @@ impl LawModel {
             last: vec![0; replicas],
             issued: vec![0; replicas],
             clock: 1,
+            rule: ExpiryRule::Keep,
         }
     }
 
@@ -61,7 +65,20 @@ impl LawModel {
                     operation: 0,
                 };
                 check_part_changes(&self.records[at], operation, context_from.as_ref(), &stamp);
-                match self.records[at].change(operation, context_from.as_ref(), &stamp) {
+                let rule = match self.rule {
+                    ExpiryRule::Keep => ExpiryRule::Keep,
+                    ExpiryRule::Set(ttl) => ExpiryRule::Set(ttl.map(|ttl| self.clock + ttl)),
+                    ExpiryRule::Extend(ttl) => ExpiryRule::Extend(self.clock + ttl),
+                    ExpiryRule::Initial(ttl) => ExpiryRule::Initial(self.clock + ttl),
+                };
+                let record = &self.records[at];
+                let delta = match record.expire(self.clock, &event).filter(|_| !extends) {
+                    Some(removal) => Ok(removal),
+                    None => {
+                        record.change_with_expiry(operation, context_from.as_ref(), &stamp, rule)
+                    }
+                };
+                match delta {
                     Ok(delta) => {
                         self.last[at] = self.issued[at];
                         self.records[at].join(delta.clone());
@@ -69,7 +86,7 @@ impl LawModel {
                         self.deltas.push(delta.clone());
                         vec![delta, self.records[at].clone()]
                     }
-                    Err(_) => Vec::new(), // a max that cannot be removed
+                    Err(error) => panic!("{operation:?} is valid: {error}"),
                 }
             }
             LawStep::Repair { from, to } => {
@@ -83,6 +100,10 @@ impl LawModel {
                 vec![self.records[to].clone()]
             }
             LawStep::Deliver { .. } => Vec::new(),
+            LawStep::UseRule(rule) => {
+                self.rule = rule;
+                Vec::new()
+            }
             LawStep::LoseRecord { at } => {
                 self.records[at] = CrdtState::unknown(self.records[at].kind());
                 Vec::new()
@@ -187,7 +208,7 @@ pub fn operations(kind: Kind) -> Vec<Operation> {
         ],
         Kind::Flag => vec![Operation::Enable, Operation::Disable],
         Kind::Strong => panic!("strong keys change only through consensus"),
-        Kind::Max => vec![Operation::Raise(3), Operation::Raise(-3), Operation::Raise(8)],
+        Kind::Max => vec![Operation::Raise(3), Operation::Raise(-3), Operation::Clear],
         Kind::Map => {
             let change =
                 |name, kind, operation| (field(name, kind), FieldChange::Change(operation));

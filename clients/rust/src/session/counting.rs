@@ -2,16 +2,17 @@
 //!
 //! An increment must not count twice if its request is resent, and must not be lost because its
 //! identifier was already used. The guarantees depend on how the increment is identified. Each
-//! entry in a counter takes about 30 bytes.
+//! entry in a counter takes about 50 bytes.
 //!
 //! - A plain increment, or one from a file-backed session, is added to its coordinator's running
 //!   total. It is not retried if its outcome is unknown. The counter stores one entry per node,
 //!   plus one after each crash of a node.
 //! - An increment with an operation ID ([`Options::operation`](crate::Options::operation)) is
-//!   identified by that ID. It may be retried at any time and on any node. The counter stores one
-//!   entry per increment.
+//!   identified by that ID. It may be retried on any node, at any time while the counter exists
+//!   and for [`RETRY_WINDOW_MS`] otherwise. The counter stores one entry per increment.
 //! - An increment from an in-memory session is sent as the session's running total, and is retried.
-//!   The counter stores one entry per session.
+//!   The counter stores one entry per session. After a pause, the counter may have been deleted and
+//!   collected. It then rejects the total, and the session starts a new one.
 //!
 //! **Running totals are never stored in a file.** An earlier version did so. After the file was
 //! restored from a backup, the session reused sequence numbers that the cluster had already seen,
@@ -25,9 +26,12 @@
 //! One undetectable case remains: a virtual machine snapshot that includes the memory of a running
 //! process.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::{Duration, Instant, SystemTime},
+};
 
-use atoll_antientropy::{FieldChange, Increment, Operation};
+use atoll_antientropy::{FieldChange, Increment, Operation, RETRY_WINDOW_MS};
 use bytes::Bytes;
 
 use super::{SESSION_KEYS_MAX, SessionKey};
@@ -39,18 +43,38 @@ type CounterPath = Vec<(Bytes, u8)>;
 /// Identifies a counter by its key and its path within that key.
 type CounterId = (SessionKey, CounterPath);
 
+/// The age of its last acknowledged increment up to which a counter is certain to remember a
+/// running total. The rest of the retry window allows for request timeouts and clock differences.
+const CONTINUATION_MAX: Duration = Duration::from_millis(RETRY_WINDOW_MS / 2);
+
+/// A reading of both clocks, because the monotonic clock may stop while a machine is suspended.
+#[derive(Clone, Copy)]
+pub(super) struct SendTime(Instant, SystemTime);
+
+impl SendTime {
+    pub(super) fn now() -> Self {
+        SendTime(Instant::now(), SystemTime::now())
+    }
+
+    fn is_recent(&self) -> bool {
+        self.0.elapsed().max(self.1.elapsed().unwrap_or_default()) < CONTINUATION_MAX
+    }
+}
+
 /// The running totals of an in-memory session.
 pub(super) struct RunningTotals {
-    /// The random, unique ID of this session in counters.
-    session: u128,
     shares: BTreeMap<CounterId, CounterShare>,
 }
 
 /// A session's contribution to one counter.
 enum CounterShare {
     Own {
+        /// The random, unique ID of the total.
+        session: u128,
         sequence: u64,
         total: i64,
+        /// A time before the last acknowledged increment, or before the first attempt.
+        confirmed: SendTime,
     },
     /// The counter cannot track another session, so coordinators total the increments.
     Delegated,
@@ -62,7 +86,7 @@ pub(super) type AddedIncrements = Vec<(CounterId, i64)>;
 
 impl RunningTotals {
     pub(super) fn new() -> Self {
-        RunningTotals { session: rand::random(), shares: BTreeMap::new() }
+        RunningTotals { shares: BTreeMap::new() }
     }
 
     /// Adds an operation's increments to the totals and returns the rewritten operation. Increments
@@ -86,14 +110,37 @@ impl RunningTotals {
 
     fn increment(&mut self, counter: CounterId, by: i64) -> Increment {
         let is_full = self.shares.len() >= SESSION_KEYS_MAX;
+        let new = || {
+            let confirmed = SendTime::now();
+            CounterShare::Own { session: rand::random(), sequence: 0, total: 0, confirmed }
+        };
         let share = match self.shares.entry(counter) {
             Entry::Vacant(_) if is_full => return Increment::Once(by),
-            entry => entry.or_insert(CounterShare::Own { sequence: 0, total: 0 }),
+            entry => entry.or_insert_with(new),
         };
-        let CounterShare::Own { sequence, total } = share else { return Increment::Once(by) };
+        let CounterShare::Own { session, sequence, total, confirmed } = share else {
+            return Increment::Once(by);
+        };
         let Some(sum) = total.checked_add(by) else { return Increment::Once(by) };
         (*sequence, *total) = (*sequence + 1, sum);
-        Increment::Session { session: self.session, sequence: *sequence, total: sum }
+        match confirmed.is_recent() {
+            true => Increment::Session { session: *session, sequence: *sequence, total: sum },
+            false => Increment::Resumed { session: *session, sequence: *sequence, total: sum },
+        }
+    }
+
+    /// Records that increments were acknowledged. `sent` is a time before they were sent.
+    pub(super) fn confirm(&mut self, added: &AddedIncrements, sent: SendTime) {
+        for (counter, _) in added {
+            if let Some(CounterShare::Own { confirmed, .. }) = self.shares.get_mut(counter) {
+                *confirmed = sent;
+            }
+        }
+    }
+
+    /// Forgets totals that their counters no longer know.
+    pub(super) fn restart(&mut self, added: &AddedIncrements) {
+        added.iter().for_each(|(counter, _)| drop(self.shares.remove(counter)));
     }
 
     /// Removes unapplied increments from the totals, so that the next increment does not include
@@ -195,6 +242,18 @@ mod tests {
         totals.roll_back(&added);
         assert_eq!(sent(&totals.add(&session_key(1), &once(1)).0), Some((3, 6)));
         assert_eq!(sent(&totals.add(&session_key(2), &once(1)).0), Some((1, 1)), "another counter");
+    }
+
+    #[test]
+    fn total_is_resumed_after_a_pause_and_restarts_if_rejected() {
+        let mut totals = RunningTotals::new();
+        let (_, added) = totals.add(&session_key(1), &once(5));
+        let suspended_at = SystemTime::now() - CONTINUATION_MAX - Duration::from_secs(1);
+        totals.confirm(&added, SendTime(Instant::now(), suspended_at));
+        let (resumed, added) = totals.add(&session_key(1), &once(3));
+        assert!(resumed.resumes_session());
+        totals.restart(&added);
+        assert_eq!(sent(&totals.add(&session_key(1), &once(3)).0), Some((1, 3)));
     }
 
     /// The coordinator takes over if the session tracks 10,000 counters, if a counter cannot accept

@@ -11,8 +11,8 @@
 //! carries the causal context to send with the next write.
 
 use atoll_client::{
-    ChangeCondition, ContextToken, Kind, Operation, Options, PrewriteRead, ReadReply, ReadValue,
-    Receipt, ReplicaOutcome, RequestError, Sibling, WriteReply,
+    ChangeCondition, ContextToken, ErrorCode, Kind, Operation, Options, PrewriteRead, ReadReply,
+    ReadValue, Receipt, ReplicaOutcome, RequestError, Sibling, WriteReply,
 };
 use atoll_output::{compact, key, options::context_text, reading};
 use atoll_wire::Right;
@@ -252,6 +252,9 @@ async fn write(
         }
     };
     let written = run_to_completion(request, options, change).await;
+    if written.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::CounterSessionEnded)) {
+        prepare::forget(request, operation).await;
+    }
     let mut written: WriteReply = written.map_err(|error| {
         let problem = HttpProblem::from_error(RequestKind::Write, &error);
         match error.revision() {

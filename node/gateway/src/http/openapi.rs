@@ -239,6 +239,7 @@ fn operations() -> Value {
             "session": {"type": "string", "pattern": "^0*[1-9a-fA-F][0-9a-fA-F]{0,15}$"},
             "sequence": {"type": "integer", "format": "int64", "minimum": 1, "maximum": u64::MAX},
             "total": number,
+            "resumes": {"type": "boolean"},
         },
     });
     json!({

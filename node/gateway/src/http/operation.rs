@@ -134,13 +134,19 @@ fn increment(name: &str, value: Value) -> Result<Increment, String> {
         session: String,
         sequence: JsonInteger<u64>,
         total: JsonInteger<i64>,
+        #[serde(default)]
+        resumes: bool,
     }
     if !value.is_object() {
         return Ok(Increment::Once(read::<JsonInteger<i64>>(name, value)?.0));
     }
-    let RunningTotal { session, sequence, total } = read(name, value)?;
+    let RunningTotal { session, sequence, total, resumes } = read(name, value)?;
     let session = parse_operation(&session).map_err(|reason| format!("`session`: {reason}"))?;
-    Ok(Increment::Session { session, sequence: sequence.0, total: total.0 })
+    let (sequence, total) = (sequence.0, total.0);
+    Ok(match resumes {
+        true => Increment::Resumed { session, sequence, total },
+        false => Increment::Session { session, sequence, total },
+    })
 }
 
 fn field_change(

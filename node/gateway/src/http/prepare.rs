@@ -1,7 +1,7 @@
 //! Prepared increments: counter updates that can be resent freely without filling the counter.
 //!
 //! An increment is idempotent only as the running total of a session, and a counter keeps every
-//! session permanently. Short-lived clients that each start a session would soon reach the limit.
+//! session until it is deleted. Short-lived clients that each start a session would soon reach the limit.
 //! The gateway therefore lends them its own sessions, for one increment at a time.
 //!
 //! ```text
@@ -15,6 +15,9 @@
 //! total therefore includes only acknowledged increments, and a late retry loses to the higher
 //! sequence number. A session that is never returned, or that the gateway forgets, is never used
 //! again and costs at most one entry in the counter.
+//!
+//! A total with earlier increments is marked with `"resumes": true`, so that a counter that has been
+//! deleted and collected since rejects it instead of counting those increments again.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +87,11 @@ impl CounterSessionPool {
     /// Frees the session of an acknowledged increment. Returns false unless the session is
     /// currently lent for exactly this increment.
     fn release(&self, counter: CounterDigest, increment: &Increment) -> bool {
-        let Increment::Session { session, sequence, total } = *increment else { return false };
+        let (Increment::Session { session, sequence, total }
+        | Increment::Resumed { session, sequence, total }) = *increment
+        else {
+            return false;
+        };
         let (mut sessions, lent) = (self.sessions.lock(), (counter, LoanState::Lent, session));
         let is_lent = sessions.get(&lent) == Some(&(sequence, total));
         if is_lent {
@@ -92,6 +99,15 @@ impl CounterSessionPool {
             sessions.insert((counter, LoanState::Free, session), (sequence, total));
         }
         is_lent
+    }
+
+    /// Forgets the free sessions of a counter.
+    fn forget(&self, counter: CounterDigest) {
+        let mut sessions = self.sessions.lock();
+        let free = (counter, LoanState::Free, 0)..(counter, LoanState::Lent, 0);
+        while let Some(key) = sessions.range(free.clone()).next().map(|(key, _)| *key) {
+            sessions.remove(&key);
+        }
     }
 }
 
@@ -114,6 +130,9 @@ pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpPro
                     request.gateway.counter_sessions.lend(counter, *by);
                 let (session, total) = (format!("{session:x}"), total.to_string());
                 *field = json!({"session": session, "sequence": sequence, "total": total});
+                if sequence > 1 {
+                    field["resumes"] = true.into();
+                }
             }
         }
     }
@@ -141,6 +160,15 @@ pub(crate) async fn release(
         if gateway.counter_sessions.release(counter, increment) {
             response.headers_mut().insert(PREPARED, HeaderValue::from_static("released"));
         }
+    }
+}
+
+/// Stops lending the sessions of counters that have rejected a resumed session.
+pub(crate) async fn forget(request: &GatewayRequest, operation: &Operation) {
+    let (gateway, target) = (&request.gateway, &request.target);
+    let Ok((id, _)) = gateway.client.bucket_named(&target.bucket).await else { return };
+    for (counter, _) in increments(id, &target.key, operation) {
+        gateway.counter_sessions.forget(counter);
     }
 }
 

@@ -225,7 +225,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::TooManyElements
         | E::TooManySessions
         | E::CounterOverflow
-        | E::MaxCannotDecrease
+        | E::CounterSessionEnded
         | E::BucketExists
         | E::TooManyBuckets
         | E::TokenTooOld

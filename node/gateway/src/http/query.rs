@@ -125,6 +125,11 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
     ),
     parameter("ttl", TTL, "Time to live, e.g. `1h`; `forever` disables expiry."),
     parameter(
+        "keep-ttl",
+        ParameterFormat::Flag,
+        "Keep the expiry time of a counter, set, flag, maximum or map that already has one.",
+    ),
+    parameter(
         "token",
         ParameterFormat::Number(1, u64::MAX),
         "Fencing token of the lock that guards this request. Strong buckets only.",
@@ -231,6 +236,7 @@ impl Query {
                 let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == text);
                 self.options.repair = Some(mode.ok_or("expected async, blocking or none")?);
             }
+            "keep-ttl" => self.options.keep_ttl = parse_flag(text)?,
             "ttl" => self.options.ttl = parse_ttl(text)?,
             "token" => self.options.token = parse_fencing_token(text)?,
             "if-at-least" => self.options.only_if = ChangeCondition::AtLeast(number(text)?),

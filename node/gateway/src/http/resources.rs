@@ -207,7 +207,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Change,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[QUORUM, KEY, &["trace"], CONDITIONS],
+        parameter_groups: &[QUORUM, KEY, &["trace", "ttl", "keep-ttl"], CONDITIONS],
         headers: WRITE_HEADERS,
         body: Some(BodyKind::Operation),
         description: "Update a counter, set, flag, maximum or map, or increment a strong key",
@@ -338,7 +338,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/many",
         endpoint: Endpoint::Many,
         access: RequiredAccess::Right(Right::Read), // changes also require the write permission
-        parameter_groups: &[QUORUM, &["repair", "ttl"]],
+        parameter_groups: &[QUORUM, &["repair", "ttl", "keep-ttl"]],
         headers: &[],
         body: Some(BodyKind::Many),
         description: "Write and read up to 256 keys independently",

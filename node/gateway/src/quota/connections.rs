@@ -212,13 +212,6 @@ impl Drop for ConnectionSlot {
 }
 
 impl ConnectionHandle {
-    /// Returns a handle for the gateway's own background work. It occupies no connection slot.
-    pub(crate) fn internal() -> Self {
-        let (quotas, address) = (Quotas::of_process().clone(), IpAddr::from([0; 4]));
-        let client = Mutex::new(ClientId::from_address(address));
-        ConnectionHandle(Arc::new(ConnectionIdentity { quotas, id: 0, address, client }))
-    }
-
     pub(crate) fn quotas(&self) -> &Arc<Quotas> {
         &self.0.quotas
     }

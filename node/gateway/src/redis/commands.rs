@@ -102,7 +102,6 @@ impl CommandSpec {
     /// Returns the permission that the token needs on the selected database.
     pub(crate) fn right(&self) -> Option<Right> {
         match self.action {
-            CommandAction::Listing(ListingCommand::Purge) => Some(Right::Manage),
             // cache libraries clear with FLUSHDB, which does no more than SCAN and DEL
             CommandAction::Listing(ListingCommand::Flush)
             | CommandAction::Data(KeyAccess::Write | KeyAccess::Ordered, ..) => Some(Right::Write),

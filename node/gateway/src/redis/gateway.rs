@@ -10,7 +10,7 @@ use atoll_client::{
     bucket::{BucketSpec, Properties, ResolveBucketError},
 };
 use atoll_transport::Https;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
         connection,
         error::RedisError,
         scripting::ScriptEngine,
-        store::{clock, purge::purge_continuously, strong::queue::StrongQueues},
+        store::{clock, strong::queue::StrongQueues},
     },
     tokens::TokenStore,
 };
@@ -86,10 +86,9 @@ impl RedisGateway {
         self.this.upgrade().expect("the gateway exists only in an Arc")
     }
 
-    /// Synchronizes the clock and purges expired keys. Never returns.
+    /// Synchronizes the clock. Never returns.
     async fn maintain(&self) {
-        let purges = self.databases.iter().map(|name| purge_continuously(self, name));
-        join(clock::follow(&self.client), join_all(purges)).await;
+        clock::follow(&self.client).await;
     }
 
     /// Returns the error for a command that requires a strong bucket.

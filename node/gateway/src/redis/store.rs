@@ -8,7 +8,6 @@ pub(crate) mod clock;
 pub(crate) mod history;
 mod layout;
 mod merging;
-pub(crate) mod purge;
 pub(crate) mod strong;
 
 use std::{
@@ -108,8 +107,11 @@ impl<'a> DatabaseHandle<'a> {
             });
             let replies = try_join_all(replies).await?;
             for (&name, read) in names.iter().zip(replies) {
-                // an expired value takes memory too
-                let stored = KeySlot { entry: layout::entry_from_read(&read), edit: None };
+                let mut stored = KeySlot { entry: layout::entry_from_read(&read), edit: None };
+                if let Some(entry) = stored.entry.as_mut().filter(|_| self.kind != Kind::Strong) {
+                    // The coordinator's clock decides, because it also decides for the write.
+                    entry.expires_ms = entry.expires_ms.map(|end| end.max(now_ms + 1));
+                }
                 bytes += stored.bytes() + size_of::<(KeySlot, ReadReply)>();
                 slots.insert(name.clone(), KeySlot::new(stored.entry, now_ms));
                 reads.insert(name.clone(), read);

@@ -71,7 +71,8 @@ impl QuorumRead {
             }
         };
 
-        let value = joined.state.read(self.coordinator.clock.wall_ms());
+        let now_ms = self.coordinator.clock.wall_ms();
+        let value = joined.state.read(now_ms);
         let live_dots: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
         // Keep garbage-collected events in the session's context, as one interval per actor.
         let mut context = Cow::Borrowed(joined.state.context());
@@ -82,6 +83,7 @@ impl QuorumRead {
         let response = ReadResponse {
             context: self.route.seal_context(&self.coordinator.cluster, &context, &live_dots),
             receipt,
+            expires_ms: joined.state.expires_ms(now_ms),
             reading: value.encode().into(),
         };
         if let Some(permit) = permit {

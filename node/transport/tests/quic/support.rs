@@ -167,6 +167,7 @@ impl StubNode {
             Request::Get(get) => Reply::Found(ReadResponse {
                 context: Bytes::new(),
                 receipt: receipt(),
+                expires_ms: None,
                 reading: pattern(length_in(&get.key)),
             }),
             Request::StrongWrite(body) => Reply::Written(write_response(&body.write.operation)),

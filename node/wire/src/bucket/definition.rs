@@ -215,14 +215,6 @@ pub enum DefinitionError {
     /// The TTL exceeds the maximum.
     #[error("the time to live must be at most 100 years; omit it for values that never expire")]
     TtlTooLong,
-    /// The bucket's kind does not support a TTL.
-    #[error(
-        "a {kind} does not expire: a time to live is supported only for register and lww buckets"
-    )]
-    TtlUnsupported {
-        /// The kind.
-        kind: Kind,
-    },
     /// The value size limit is out of range.
     #[error("invalid value size limit of {bytes} bytes: must be 1 to {VALUE_BYTES_MAX}")]
     ValueBytes {

@@ -37,8 +37,8 @@ pub struct Properties {
     pub repair: Option<ReadRepairMode>,
     /// The request timeout in milliseconds, 1 to 60,000. Default: 1,000.
     pub timeout_ms: Option<u32>,
-    /// The time to live in milliseconds, from 1 ms to 100 years. It applies only to register and
-    /// lww buckets, and only to values written after it is set. Default: no expiry.
+    /// The time to live in milliseconds, from 1 ms to 100 years. It applies only to values
+    /// written after it is set. Default: no expiry.
     pub ttl_ms: Option<u64>,
     /// The maximum value size, from 1 byte to 1 MiB (the frame limit). Existing values may be
     /// larger. Default: 1 MiB.
@@ -98,12 +98,10 @@ impl Properties {
             }
             Some(_) | None => {}
         }
-        match (self.ttl_ms, kind) {
-            (None, _) => {}
-            (Some(0), _) => return Err(DefinitionError::TtlZero),
-            (Some(ms), _) if ms > TTL_MS_MAX => return Err(DefinitionError::TtlTooLong),
-            (Some(_), Kind::Register | Kind::Lww | Kind::Strong) => {}
-            (Some(_), _) => return Err(DefinitionError::TtlUnsupported { kind }),
+        match self.ttl_ms {
+            Some(0) => return Err(DefinitionError::TtlZero),
+            Some(ms) if ms > TTL_MS_MAX => return Err(DefinitionError::TtlTooLong),
+            Some(_) | None => {}
         }
         match self.value_bytes_max {
             Some(bytes) if bytes == 0 || bytes as usize > VALUE_BYTES_MAX => {

@@ -61,7 +61,7 @@ fn invalid_properties_are_rejected_with_specific_errors() {
     assert_eq!(check(ttl(TTL_MS_MAX), Kind::Lww), Ok(()));
     assert_eq!(check(ttl(TTL_MS_MAX + 1), Kind::Lww), Err(DefinitionError::TtlTooLong));
     let kind = Kind::Counter;
-    assert_eq!(check(ttl(1), kind), Err(DefinitionError::TtlUnsupported { kind }));
+    assert_eq!(check(ttl(1), kind), Ok(()));
     let timeout = |ms| Properties { timeout_ms: Some(ms), ..none };
     assert_eq!(check(timeout(0), kind), Err(DefinitionError::Timeout { ms: 0 }));
     assert_eq!(check(timeout(60_001), kind), Err(DefinitionError::Timeout { ms: 60_001 }));

@@ -32,7 +32,7 @@ fn error_code_numbers_are_stable() {
         (19, "too many elements"),
         (20, "too many sessions"),
         (21, "counter overflow"),
-        (22, "maximum cannot decrease"),
+        (22, "counter session ended"),
         (23, "nothing to delete"),
         (24, "bad page"),
         (25, "faults not allowed"),

@@ -374,6 +374,8 @@ fn plain_write() -> WriteRequest {
         session: None,
         quorum: QuorumRequest::default(),
         ttl_ms: None,
+        expires_ms: None,
+        keep_ttl: false,
         hops: 0,
         user: 0,
         condition: ChangeCondition::None,
@@ -489,6 +491,7 @@ fn write_with_tail(
         (MessageKind::Get, FLAG_REPLY) => reply(Reply::Found(ReadResponse {
             context: Bytes::new(),
             receipt: empty_receipt(),
+            expires_ms: None,
             reading: tail,
         })),
         (MessageKind::Fetch, FLAG_REPLY) => reply(Reply::Fetched(FetchReply {
@@ -706,6 +709,8 @@ fn request() -> impl Strategy<Value = Request> {
                         session,
                         quorum,
                         ttl_ms,
+                        expires_ms: ttl_ms,
+                        keep_ttl: ttl_ms.is_some(),
                         hops,
                         user,
                         condition: match hops % 4 {
@@ -1010,7 +1015,8 @@ fn explain_reply() -> BoxedStrategy<ExplainReply> {
 fn write_response() -> impl Strategy<Value = WriteResponse> {
     (bytes(), bytes(), any::<(u32, u32, u64)>(), receipt(), any::<(u32, u32)>()).prop_map(
         |(context, session, dot, receipt, (added, removed))| {
-            let returned = ReturnedValue { added, removed, reading: Bytes::new() };
+            let returned =
+                ReturnedValue { added, removed, expires_ms: None, reading: Bytes::new() };
             WriteResponse { context, session, dot, receipt, returned }
         },
     )
@@ -1020,6 +1026,7 @@ fn read_response() -> impl Strategy<Value = ReadResponse> {
     (bytes(), receipt(), bytes()).prop_map(|(context, receipt, reading)| ReadResponse {
         context,
         receipt,
+        expires_ms: None,
         reading,
     })
 }

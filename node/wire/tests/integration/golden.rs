@@ -245,6 +245,8 @@ fn requests() -> Vec<Request> {
             session: Some(Bytes::from_static(b"what the session has seen")),
             quorum,
             ttl_ms: Some(3_600_000),
+            expires_ms: Some(9_000),
+            keep_ttl: true,
             hops: 1,
             user: 0x5152_5354_5556_5758,
             condition: ChangeCondition::Value([0x61; 32]),
@@ -378,7 +380,12 @@ fn replies() -> Vec<(MessageKind, Reply)> {
         session: Bytes::from_static(b"all that the session has seen"),
         dot: (3, 1, 70_000),
         receipt: receipt(),
-        returned: ReturnedValue { added: 5, removed: 6, reading: Bytes::new() },
+        returned: ReturnedValue {
+            added: 5,
+            removed: 6,
+            expires_ms: Some(7),
+            reading: Bytes::new(),
+        },
     };
     vec![
         (
@@ -417,6 +424,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Found(ReadResponse {
                 context: Bytes::from_static(b"context of a read"),
                 receipt: receipt(),
+                expires_ms: Some(9_000),
                 reading: Bytes::from_static(b"a reading, as it is"),
             }),
         ),
@@ -454,6 +462,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 Reply::Found(ReadResponse {
                     context: Bytes::from_static(b"context of one of many"),
                     receipt: receipt(),
+                    expires_ms: None,
                     reading: Bytes::from_static(b"a reading among many"),
                 }),
                 Reply::Failed(Box::new(Failure::refused(ErrorCode::KeyLength, "one of many"))),

@@ -1,7 +1,7 @@
 //! Commands that list keys by scanning the whole bucket, page by page.
 //!
 //! A cursor is a ring position, so it is valid on any connection and any gateway. Nodes do not know
-//! about Redis types and expiry, so the gateway also reads each matching key.
+//! about Redis types, so the gateway also reads each matching key.
 
 use atoll_client::Kind;
 use atoll_wire::limits::LIST_KEYS_MAX;
@@ -16,7 +16,7 @@ use crate::redis::{
     glob::Glob,
     keys::CollectionType,
     reply::RespReply,
-    store::{DatabaseHandle, now_ms},
+    store::DatabaseHandle,
 };
 
 /// The number of listed keys whose values are loaded at a time.
@@ -29,7 +29,6 @@ pub(crate) enum ListingCommand {
     Random,
     Count,
     Flush,
-    Purge,
 }
 
 /// A scan in progress.
@@ -80,7 +79,6 @@ impl ListingCommand {
             }
             ListingCommand::Random => random_key(store).await,
             ListingCommand::Flush => flush(store, scan, args).await,
-            ListingCommand::Purge => purge(store, scan, integer(&args[0])?).await,
         }
     }
 }
@@ -118,21 +116,6 @@ async fn flush(
         }
     }
     Ok(RespReply::OK)
-}
-
-/// Deletes the keys that expired at least `seconds` ago and returns their number.
-async fn purge(
-    store: &DatabaseHandle<'_>,
-    mut scan: KeyScan<'_>,
-    seconds: u32,
-) -> RedisResult<RespReply> {
-    let (cutoff_ms, mut deleted) = (now_ms() - i64::from(seconds) * 1000, 0);
-    while let Some(page) = scan.next_stored(store).await? {
-        for keys in page.chunks(CHUNK_KEYS) {
-            deleted += store.purge(keys, cutoff_ms).await?.deleted;
-        }
-    }
-    Ok(deleted.into())
 }
 
 /// Parses a cursor. Unlike other integers, it may have leading spaces, zeros and a plus sign.

@@ -144,7 +144,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     other("RANDOMKEY", 1, CommandAction::Listing(ListingCommand::Random)),
     other("DBSIZE", 1, CommandAction::Listing(ListingCommand::Count)),
     other("FLUSHDB", -1, CommandAction::Listing(ListingCommand::Flush)),
-    other("ATOLL.PURGE", 2, CommandAction::Listing(ListingCommand::Purge)),
 
     data("DELIFEQ", 3, Ordered, First, strings::delifeq),
     data("EVAL", -3, Ordered, Counted(1), scripting::reject),

@@ -9,26 +9,22 @@
 //!  e  set      a set
 //!  z  map      a sorted set: per member an lww with the score
 //!  n  counter  the sum of increments since the last SET; a number is s + n
-//!  x  lww      the expiry as a Unix timestamp in milliseconds; empty if none
 //! ```
 //!
 //! Concurrent writes of different types leave several of these fields. The first one in this order
 //! is visible.
 //!
-//! **Generations.** A write to an expired key removes the old fields and, in the same operation,
-//! writes a field with another name: `n1` after `n`, then `n` again. Resetting `n` and counting
-//! there would lose increments: of two clients that both find the key expired, the second would
-//! reset what the first has counted. Readers merge all generations.
+//! The expiry is the time to live of the map itself, so the nodes hide and delete expired keys.
 //!
 //! **Overflow.** A removed lww leaves a tombstone, which counts toward the 1,000 fields of its map.
-//! When the cluster rejects a name for that reason, names are written to the generation `h0` or
+//! When the cluster rejects a name for that reason, names are written to the field `h0` or
 //! `z0` as registers, which leave no tombstone. Registers are only a fallback, because concurrent
 //! writers each leave a sibling and the first write of a key would need a strict read.
 
 use std::collections::BTreeMap;
 
 use atoll_client::{
-    FieldChange, Increment, Kind, MapField, Operation, ReadReply, ReadValue, Sibling,
+    FieldChange, Increment, Kind, MapField, Operation, ReadReply, ReadValue, Sibling, Ttl,
 };
 use bytes::Bytes;
 
@@ -41,18 +37,17 @@ use crate::redis::{
 
 type Fields = [(MapField, ReadValue)];
 
-/// All generations of a field, identified by the first letter of their names and their kind.
+/// A field and its overflow field, identified by the first letter of their names and their kind.
 #[derive(Clone, Copy)]
 struct FieldFamily(&'static str, Kind);
 
 const STRING: FieldFamily = FieldFamily("s", Kind::Lww);
 const COUNTER: FieldFamily = FieldFamily("n", Kind::Counter);
-const EXPIRY: FieldFamily = FieldFamily("x", Kind::Lww);
 
 /// Converts the result of a read into an entry, even if it has expired.
 pub(super) fn entry_from_read(read: &ReadReply) -> Option<RedisEntry> {
     read.context.as_ref()?; // a counter that was never written reads as 0
-    entry_from_value(&read.value)
+    entry_from_value(&read.value, read.expires_ms)
 }
 
 /// Returns true if a read found a value that had expired by `unix_ms`.
@@ -60,30 +55,35 @@ pub(super) fn has_expired(read: &ReadReply, unix_ms: i64) -> bool {
     entry_from_read(read).and_then(|entry| entry.expires_ms).is_some_and(|end| end <= unix_ms)
 }
 
-pub(super) fn entry_from_value(read_value: &ReadValue) -> Option<RedisEntry> {
-    let without_expiry = |value| RedisEntry { value, expires_ms: None };
+/// Converts a value into an entry. `expires_ms` is the expiry time of a key that expires as a whole.
+pub(super) fn entry_from_value(
+    read_value: &ReadValue,
+    expires_ms: Option<u64>,
+) -> Option<RedisEntry> {
+    let expires_ms = expires_ms.and_then(|end| end.try_into().ok());
+    let whole_key = |value| RedisEntry { value, expires_ms };
     let string = |sibling: &Sibling| RedisEntry {
         value: RedisValue::String(sibling.value.clone()),
         expires_ms: sibling.expires_ms.and_then(|end| end.try_into().ok()),
     };
     match read_value {
-        ReadValue::Map(fields) => entry_from_map(fields),
+        ReadValue::Map(fields) => value_from_map(fields).map(whole_key),
         ReadValue::Strong { value, .. } => value.as_ref().map(strong::decode),
         ReadValue::Lww(latest) => latest.as_ref().map(string),
         ReadValue::Register(siblings) => {
             siblings.iter().max_by_key(|candidate| candidate.written_ms).map(string)
         }
-        ReadValue::Counter(_) => scalar([read_value]).map(RedisValue::String).map(without_expiry),
-        ReadValue::Set(_) => collection(CollectionType::Set, [read_value]).map(without_expiry),
+        ReadValue::Counter(_) => scalar([read_value]).map(RedisValue::String).map(whole_key),
+        ReadValue::Set(_) => collection(CollectionType::Set, [read_value]).map(whole_key),
         ReadValue::Flag(_) | ReadValue::Max(_) => None,
     }
 }
 
-fn entry_from_map(fields: &Fields) -> Option<RedisEntry> {
+fn value_from_map(fields: &Fields) -> Option<RedisValue> {
     let read_values =
         |family: FieldFamily| family.filter_fields(fields).map(|(_, read_value)| read_value);
     let string = || scalar(read_values(STRING).chain(read_values(COUNTER))).map(RedisValue::String);
-    let value = if read_values(STRING).next().is_some() {
+    if read_values(STRING).next().is_some() {
         string()
     } else {
         let mut types =
@@ -96,9 +96,7 @@ fn entry_from_map(fields: &Fields) -> Option<RedisEntry> {
                 )
             })
             .or_else(string)
-    };
-    let expires_ms = scalar(read_values(EXPIRY)).and_then(|end| integer(&end).ok());
-    Some(RedisEntry { value: value?, expires_ms })
+    }
 }
 
 /// Returns the latest string plus the sum of all counters. A non-numeric string hides the counters.
@@ -128,14 +126,14 @@ fn scalar<'a>(read_values: impl IntoIterator<Item = &'a ReadValue>) -> Option<By
 
 fn collection<'a>(
     collection_type: CollectionType,
-    generations: impl IntoIterator<Item = &'a ReadValue>,
+    stored_fields: impl IntoIterator<Item = &'a ReadValue>,
 ) -> Option<RedisValue> {
     let mut parts: BTreeMap<&Bytes, Vec<&ReadValue>> = BTreeMap::new();
-    for generation in generations {
-        if let ReadValue::Set(members) = generation {
+    for stored in stored_fields {
+        if let ReadValue::Set(members) = stored {
             parts.extend(members.iter().map(|member| (member, Vec::new())));
         }
-        for (field, read_value) in fields_of(generation) {
+        for (field, read_value) in fields_of(stored) {
             parts.entry(&field.name).or_default().push(read_value);
         }
     }
@@ -150,6 +148,7 @@ fn collection<'a>(
 pub(super) fn operation(edit: &KeyEdit, read: &ReadValue, clears: bool) -> RedisResult<Operation> {
     match (edit, read.kind()) {
         (KeyEdit::Delete, _) => Ok(Operation::Clear),
+        (KeyEdit::Expire(_), Kind::Map | Kind::Counter | Kind::Set) => Ok(Operation::Touch),
         (_, Kind::Map) => Ok(map_update(edit, fields_of(read), clears, false)),
         (KeyEdit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
         (KeyEdit::Increment(by), Kind::Counter) => Ok(increment(*by)),
@@ -171,27 +170,22 @@ pub(super) fn overflow(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Option
         .then(|| map_update(edit, fields_of(read), clears, true))
 }
 
-/// Returns the operation that removes the observed fields of a map. Returns `None` if the map
-/// contains a counter, because resetting it would discard unobserved increments and leave a
-/// permanent tombstone of the same size.
-pub(super) fn purge(read: &ReadValue) -> Option<Operation> {
-    let removal = |(field, read_value): &(MapField, ReadValue)| match field.kind {
-        Kind::Counter | Kind::Max => None,
-        Kind::Map => Some((field.clone(), FieldChange::Change(purge(read_value)?))),
-        _ => Some((field.clone(), FieldChange::Remove)),
-    };
-    fields_of(read).iter().map(removal).collect::<Option<_>>().map(Operation::Update)
+/// Returns the time to live to send with the operation for `edit`.
+pub(super) fn ttl(edit: &KeyEdit, kind: Kind) -> Ttl {
+    match edit {
+        KeyEdit::Set(_, Some(end)) | KeyEdit::Expire(Some(end)) => Ttl::Until(end.unsigned_abs()),
+        KeyEdit::Set(_, None) | KeyEdit::Expire(None) if kind.expires_as_a_whole() => Ttl::Forever,
+        _ => Ttl::BucketDefault,
+    }
 }
 
-/// Returns true if the value is a number without expiry that is stored in the counter that
+/// Returns true if the value is a number that is stored in the counter that
 /// [`blind_increment`] updates.
 pub(super) fn is_plain_number(read_value: &ReadValue) -> bool {
     let mut fields = fields_of(read_value).iter();
-    (read_value.kind() == Kind::Counter || fields.any(|(field, _)| *field == COUNTER.field(0)))
-        && entry_from_value(read_value).is_some_and(|entry| match entry {
-            RedisEntry { value: RedisValue::String(sum), expires_ms: None } => {
-                integer::<i64>(&sum).is_ok()
-            }
+    (read_value.kind() == Kind::Counter || fields.any(|(field, _)| *field == COUNTER.field()))
+        && entry_from_value(read_value, None).is_some_and(|entry| match entry {
+            RedisEntry { value: RedisValue::String(sum), .. } => integer::<i64>(&sum).is_ok(),
             _ => false,
         })
 }
@@ -211,33 +205,21 @@ fn map_update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> O
         changes.extend(fields.iter().map(|(field, _)| (field.clone(), FieldChange::Remove)));
     }
     let mut change = |field, operation| changes.insert(field, FieldChange::Change(operation));
-    let expiry = |end: &Option<i64>| put(end.map(|end| end.to_string()).unwrap_or_default().into());
     match edit {
-        KeyEdit::Delete => {}
-        KeyEdit::Set(string, end) => {
-            // always both, so that the winner of concurrent SETs does not get the loser's expiry
-            change(STRING.field(0), put(string.clone()));
-            change(EXPIRY.field(0), expiry(end));
-        }
-        KeyEdit::Expire(end) => {
-            change(EXPIRY.field(0), expiry(end));
+        KeyEdit::Delete | KeyEdit::Expire(_) => {}
+        KeyEdit::Set(string, _) => {
+            change(STRING.field(), put(string.clone()));
         }
         KeyEdit::Increment(by) => {
-            change(COUNTER.target(fields, clears), increment(*by));
+            change(COUNTER.field(), increment(*by));
         }
         KeyEdit::IncrementField(name, by) => {
             let counter = MapField { name: name.clone(), kind: Kind::Counter };
             let update = Operation::Update(vec![(counter, FieldChange::Change(increment(*by)))]);
-            change(
-                FieldFamily::for_collection(CollectionType::Hash).target(fields, clears),
-                update,
-            );
+            change(FieldFamily::for_collection(CollectionType::Hash).field(), update);
         }
         KeyEdit::Insert(CollectionType::Set, new) => {
-            change(
-                FieldFamily::for_collection(CollectionType::Set).target(fields, clears),
-                add(new),
-            );
+            change(FieldFamily::for_collection(CollectionType::Set).field(), add(new));
         }
         KeyEdit::Remove(CollectionType::Set, names) => {
             for (field, _) in FieldFamily::for_collection(CollectionType::Set).filter_fields(fields)
@@ -250,12 +232,12 @@ fn map_update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> O
             let (target, kind) = if is_full || fields.iter().any(|(field, _)| *field == overflow) {
                 (overflow, Kind::Register)
             } else {
-                (FieldFamily::for_collection(*collection_type).target(fields, clears), Kind::Lww)
+                (FieldFamily::for_collection(*collection_type).field(), Kind::Lww)
             };
             let mut nested =
                 removals(*collection_type, fields, |name| clears || new.contains_key(name));
-            // the other generations are removed entirely
-            nested.retain(|generation, _| !clears || *generation == target);
+            // the other field is removed entirely
+            nested.retain(|stored, _| !clears || *stored == target);
             let target = nested.entry(target).or_default();
             for (name, value) in new.clone() {
                 target.insert(MapField { name, kind }, FieldChange::Change(put(value)));
@@ -272,7 +254,7 @@ fn map_update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> O
 
 type FieldChanges = BTreeMap<MapField, FieldChange>;
 
-/// Returns, for each generation of a hash or sorted set, the removal of the names that match
+/// Returns, for both fields of a hash or sorted set, the removal of the names that match
 /// `should_remove`.
 fn removals(
     collection_type: CollectionType,
@@ -280,16 +262,11 @@ fn removals(
     should_remove: impl Fn(&Bytes) -> bool,
 ) -> BTreeMap<MapField, FieldChanges> {
     let mut nested: BTreeMap<MapField, FieldChanges> = BTreeMap::new();
-    for (generation, read_value) in
-        FieldFamily::for_collection(collection_type).filter_fields(fields)
-    {
+    for (stored, read_value) in FieldFamily::for_collection(collection_type).filter_fields(fields) {
         for (field, _) in
             fields_of(read_value).iter().filter(|(field, _)| should_remove(&field.name))
         {
-            nested
-                .entry(generation.clone())
-                .or_default()
-                .insert(field.clone(), FieldChange::Remove);
+            nested.entry(stored.clone()).or_default().insert(field.clone(), FieldChange::Remove);
         }
     }
     nested
@@ -308,11 +285,8 @@ impl FieldFamily {
         }
     }
 
-    fn field(self, generation: usize) -> MapField {
-        let FieldFamily(letter, kind) = self;
-        let name =
-            if generation == 0 { letter.into() } else { format!("{letter}{generation}").into() };
-        MapField { name, kind }
+    fn field(self) -> MapField {
+        MapField { name: self.0.into(), kind: self.1 }
     }
 
     fn overflow(self) -> MapField {
@@ -325,17 +299,6 @@ impl FieldFamily {
             field.kind == self.1
                 && digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
         })
-    }
-
-    /// Returns the generation to write to: an existing one that is retained, or else the first
-    /// unused one.
-    fn target(self, fields: &Fields, clears: bool) -> MapField {
-        let first = self.filter_fields(fields).find(|(field, _)| *field != self.overflow());
-        if let Some((field, _)) = first.filter(|_| !clears) {
-            return field.clone();
-        }
-        let is_free = |new: &MapField| fields.iter().all(|(field, _)| field != new);
-        (0..).map(|generation| self.field(generation)).find(is_free).expect("fields are finite")
     }
 }
 

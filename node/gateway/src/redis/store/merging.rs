@@ -1,14 +1,14 @@
 //! Commands on CRDT buckets: reads the keys, runs the command and sends each edit as a CRDT
 //! operation.
 //!
-//! The read determines the key's type and expiry, and its context limits a removal to the observed
+//! The read determines the key's type, and its context limits a removal to the observed
 //! writes. Sums and counts in the reply come from the value that the write returns, so they include
 //! concurrent changes by other clients.
 
 use std::time::{Duration, Instant};
 
 use atoll_client::{
-    ContextToken, ErrorCode, Kind, Operation, Options, ReadReply, RequestError, Ttl, UpdatedValue,
+    ContextToken, ErrorCode, Operation, Options, ReadReply, RequestError, Ttl, UpdatedValue,
     WriteEffect,
 };
 use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
@@ -24,8 +24,7 @@ use crate::redis::{
     reply::RespReply,
 };
 
-/// The time for which a connection assumes that a key is still a number without expiry. It is short
-/// because an increment is lost if the key is given an expiry and reaches it within this time.
+/// The time for which a connection assumes that a key is still a number.
 const BLIND_WRITE_WINDOW: Duration = Duration::from_millis(100);
 
 /// The write of one key.
@@ -52,13 +51,7 @@ impl DatabaseHandle<'_> {
         let reply = call.execute(&mut loaded.keys).await?;
         let mut writes = Vec::new();
         for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed.iter().copied()) {
-            writes.extend(KeyWrite::plan(
-                key,
-                slot,
-                existed,
-                &loaded.reads[key],
-                loaded.keys.now_ms,
-            )?);
+            writes.extend(KeyWrite::plan(key, slot, existed, &loaded.reads[key])?);
         }
         let [write] = &writes[..] else { return self.write_all(&writes).await.map(|()| reply) };
         let written = Box::pin(self.write(write)).await;
@@ -69,6 +62,15 @@ impl DatabaseHandle<'_> {
             return self.write_all(&[KeyWrite { operation, ..*write }]).await.map(|()| reply);
         }
         let after = written.map_err(RedisError::from_write)?;
+        if let (RespReply::Integer(_), KeyEdit::Expire(end), Some(after)) =
+            (&reply, write.edit, &after)
+            && loaded.reads[write.key]
+                .expires_ms
+                .is_some_and(|old| end.is_none_or(|new| old < new.unsigned_abs()))
+            && after.value.is_absent()
+        {
+            return Ok(RespReply::Integer(0)); // the key expired before the extension arrived
+        }
         Ok(match (reply, after.and_then(|after| write.integer_reply(&after))) {
             (RespReply::Integer(_), Some(outcome)) => RespReply::Integer(outcome),
             (reply, _) => reply,
@@ -78,7 +80,7 @@ impl DatabaseHandle<'_> {
     /// Increments without a read if this connection has recently seen a plain number in the key.
     /// Returns `None` if nothing was counted and the caller must read first.
     ///
-    /// If another client has changed the type or the key has expired since, the increment is hidden
+    /// If another client has changed the type since, the increment is hidden
     /// (see [`layout`]) and is removed together with the field that hides it.
     async fn increment_blindly(&self, key: &Bytes, by: i64) -> RedisResult<Option<i64>> {
         let written = self.history.lock().last_write(self.bucket, key);
@@ -103,7 +105,7 @@ impl DatabaseHandle<'_> {
             // The coordinator did not return the value.
             None => self.read(key).await.map_err(|error| RedisError::uncertain(error.0))?.value,
         };
-        let slot = KeySlot::new(layout::entry_from_value(&read_value), super::now_ms());
+        let slot = KeySlot::new(layout::entry_from_value(&read_value, None), super::now_ms());
         let Ok(Some(Ok(sum))) = slot.string().map(|string| string.map(|sum| integer::<i128>(sum)))
         else {
             return Ok(None);
@@ -169,17 +171,13 @@ impl<'a> KeyWrite<'a> {
         slot: &'a KeySlot,
         existed: bool,
         read: &'a ReadReply,
-        now_ms: i64,
     ) -> RedisResult<Option<Self>> {
         let Some(edit) = &slot.edit else { return Ok(None) };
         let context = read.context.as_ref();
-        let ttl = match edit {
-            KeyEdit::Delete if context.is_none() || read.value.is_absent() => return Ok(None),
-            KeyEdit::Set(_, Some(end)) if read.value.kind() != Kind::Map => {
-                Ttl::For(Duration::from_millis(end.abs_diff(now_ms)))
-            }
-            _ => Ttl::BucketDefault,
-        };
+        if matches!(edit, KeyEdit::Delete) && (context.is_none() || read.value.is_absent()) {
+            return Ok(None);
+        }
+        let ttl = layout::ttl(edit, read.value.kind());
         let operation = layout::operation(edit, &read.value, !existed || !slot.exists())?;
         if matches!(edit, KeyEdit::Insert(..) | KeyEdit::Remove(..))
             && operation.encode().len() > OPERATION_TAIL_BYTES_MAX
@@ -188,10 +186,9 @@ impl<'a> KeyWrite<'a> {
                 "a command can write at most 1 MiB to a key: split it into several commands",
             ));
         }
-        // a write to an expired key must use the same coordinator as a purge of that key
-        let has_expired = !existed && !read.value.is_absent();
-        let returning =
-            has_expired || !matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::Expire(_));
+        // A new expiry applies to the writes that its coordinator has, so it goes to the first owner
+        // like increments and insertions.
+        let returning = !matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete);
         Ok(Some(KeyWrite { key, edit, operation, context, ttl, returning }))
     }
 
@@ -217,7 +214,7 @@ fn is_too_many_elements(error: &RequestError) -> bool {
 }
 
 fn slot_after(after: &UpdatedValue) -> KeySlot {
-    KeySlot { entry: layout::entry_from_value(&after.value), edit: None }
+    KeySlot { entry: layout::entry_from_value(&after.value, None), edit: None }
 }
 
 fn number(slot: &KeySlot) -> Option<i64> {

@@ -1,6 +1,8 @@
 //! Tests of concurrent commands on real CRDT states.
 
-use atoll_antientropy::{Actor, CrdtState, DotEvent, HybridTimestamp, Lifetime, WriteStamp};
+use atoll_antientropy::{
+    Actor, CrdtState, DotEvent, ExpiryRule, HybridTimestamp, Lifetime, WriteStamp,
+};
 use atoll_client::Options;
 
 use super::*;
@@ -73,23 +75,24 @@ fn overflow_fields_merge_and_expire() {
     check(&expired, ["HSET k g 1", "HSET k h 1"], "HLEN k", RespReply::Integer(2));
 }
 
-/// Two purges read an expired key. The first leaves a tombstone, and the second is applied after a
-/// new write.
 #[test]
-fn purge_removes_only_expired_data() {
-    for old in ["SET k a", "HSET k f 1", "SADD k a", "ZADD k 1 a"] {
-        for new in [old, "INCR k", "HINCRBY k f 1"] {
+fn nodes_delete_expired_keys_of_every_type_but_no_live_key() {
+    for write in ["SET k 1", "INCR k", "HSET k f 1", "HINCRBY k f 1", "SADD k a", "ZADD k 1 a"] {
+        for (last, expected) in [
+            ("EXISTS k", Lifetime::Tombstone),
+            ("PERSIST k", Lifetime::Alive),
+            ("SET k 2", Lifetime::Alive),
+            ("SET k 2 KEEPTTL", Lifetime::Tombstone),
+            ("PEXPIRE k 97", Lifetime::Expires(100)),
+        ] {
             let mut state = CrdtState::unknown(Kind::Map);
-            run(old, &state.clone(), &mut state, 1);
-            run("PEXPIRE k 1", &state.clone(), &mut state, 2);
-            let (removal, context) = (purge(&state.read(0)).expect(old), state.context().clone());
-            state.join(state.change(&removal, Some(&context), &stamp(10)).expect(old));
-            assert_eq!(state.lifetime(), Lifetime::Tombstone);
-            run(new, &state.clone(), &mut state, 11);
-            let written = state.read(0);
-            state.join(state.change(&removal, Some(&context), &stamp(12)).expect(old));
-            assert_eq!(state.read(0), written, "{old}, {new}");
-            assert_eq!(purge(&written).is_some(), new == old, "counters are not purged");
+            for (now_ms, line) in (1..).zip([write, "PEXPIRE k 8", last]) {
+                run(line, &state.clone(), &mut state, now_ms);
+            }
+            if let Some(removal) = state.expire(10, &stamp(10).event) {
+                state.join(removal);
+            }
+            assert_eq!(state.lifetime(), expected, "{write}, {last}");
         }
     }
 }
@@ -117,8 +120,9 @@ fn check(before: &[&str], concurrent: [&str; 2], query: &str, expected: RespRepl
 }
 
 fn run(line: &str, read: &CrdtState, coordinator: &mut CrdtState, now_ms: u32) -> RespReply {
-    let read_value = read.read(0);
-    let slot = KeySlot::new(entry_from_value(&read_value), now_ms.into());
+    let read_value = read.read(now_ms.into());
+    let slot =
+        KeySlot::new(entry_from_value(&read_value, read.expires_ms(now_ms.into())), now_ms.into());
     let existed = slot.exists();
     let mut keys = KeySet {
         slots: [("k".into(), slot)].into(),
@@ -131,7 +135,14 @@ fn run(line: &str, read: &CrdtState, coordinator: &mut CrdtState, now_ms: u32) -
     if let KeySlot { entry, edit: Some(edit) } = keys.at(b"k") {
         let operation = operation(edit, &read_value, !existed || entry.is_none()).expect(line);
         let stamp = stamp(now_ms);
-        let change = |operation| coordinator.change(&operation, Some(read.context()), &stamp);
+        let rule = match ttl(edit, Kind::Map) {
+            Ttl::Until(end_ms) => ExpiryRule::Set(Some(end_ms)),
+            Ttl::Forever => ExpiryRule::Set(None),
+            _ => ExpiryRule::Keep,
+        };
+        let change = |operation| {
+            coordinator.change_with_expiry(&operation, Some(read.context()), &stamp, rule)
+        };
         let delta = change(operation)
             .or_else(|_| change(overflow(edit, &read_value, !existed).expect(line)));
         coordinator.join(delta.expect(line));

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{ChangeCondition, ErrorCode, Operation, Options, RequestError};
+use atoll_client::{ChangeCondition, ErrorCode, Operation, Options, RequestError, Ttl};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -198,8 +198,11 @@ impl Round<'_> {
         let unchanged = |key: &Bytes| {
             versions.get(key).map_or(ChangeCondition::None, |at| ChangeCondition::Revision(*at))
         };
-        let options =
-            Options { timeout: Some(self.store.time_left()), ..self.store.options.clone() };
+        let options = Options {
+            timeout: Some(self.store.time_left()),
+            ttl: Ttl::Forever,
+            ..self.store.options.clone()
+        };
         let outcome = if self.keys.len() == 1 {
             let options = Options { only_if: unchanged(first), ..options };
             gateway.client.change(first, operation, None, &options).await.map(|written| {
@@ -248,7 +251,8 @@ fn changes(keys: &KeySet<'_>, is_stored: impl Fn(&Bytes) -> bool) -> KeyChanges 
     let edited = keys.slots.iter().filter(|(_, slot)| slot.edit.is_some());
     let changes = edited.filter_map(|(key, slot)| match &slot.entry {
         Some(entry) => {
-            Some((key.clone(), Operation::Put { value: encode(entry), expires_ms: None }))
+            let expires_ms = entry.expires_ms.map(i64::unsigned_abs);
+            Some((key.clone(), Operation::Put { value: encode(entry), expires_ms }))
         }
         None => is_stored(key).then(|| (key.clone(), Operation::Clear)),
     });
