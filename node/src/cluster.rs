@@ -166,7 +166,11 @@ impl Cluster {
             Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
             // These are read-only and can be sent by any peer at any rate.
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
-            _ => Scope::Node,
+            Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
+            Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => Scope::Node,
+            Request::Copy(_) | Request::Covered(_) => Scope::Node,
+            Request::Collect(_) | Request::Residual(_) => Scope::Node,
+            _ => Scope::Background,
         }
     }
 

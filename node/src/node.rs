@@ -251,7 +251,8 @@ impl Node {
         log.attach(&node.membership);
         node.tasks.spawn(node.clone().follow_views());
         node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
-        node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
+        node.tasks
+            .spawn_in(Scope::Node, scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
         for other in node.cluster.others() {
             node.tasks.spawn(heartbeat::heartbeat_loop(node.clone(), other));
         }
@@ -268,7 +269,7 @@ impl Node {
         let (sender, outcome) = oneshot::channel();
         let (node, disk_history) = (self.clone(), self.replica.lifecycle.disk_history.clone());
         // Run as one of the node's tasks, so that stopping the node cancels it.
-        self.tasks.spawn(async move {
+        self.tasks.spawn_in(Scope::Node, async move {
             let actor = startup::announce_start(&node.replica, disk_history).await;
             let _ = sender.send(actor.and_then(|actor| node.serve_as(actor)));
         });
@@ -300,6 +301,7 @@ impl Node {
     fn serve_as(self: &Arc<Self>, actor: Actor) -> Result<(), StoreError> {
         assert!(self.replica.lifecycle.actor().is_none(), "a node starts serving only once");
         self.replica.lifecycle.set_actor(actor)?;
+        self.replica.disk.reset_read_counts();
         self.cluster.confirm_view(); // There may be no peers to wait for.
         for other in self.cluster.others() {
             self.start_repair_tasks(other);
@@ -312,17 +314,21 @@ impl Node {
                 .spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), former_member));
         }
         self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
-        self.tasks.spawn(trees::grow(self.replica.clone()));
+        self.tasks.spawn_in(Scope::Node, trees::grow(self.replica.clone()));
         self.tasks.spawn(min_revision::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::recovery_loop(self.replica.clone()));
-        self.tasks.spawn(repair::ranges::verify(self.replica.clone()));
+        self.tasks.spawn_in(Scope::Node, repair::ranges::verify(self.replica.clone()));
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
-        self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
-        self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
-        self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
+        self.tasks.spawn_in(Scope::Node, rebalance::copy::copy_loop(self.rebalance.clone()));
+        self.tasks.spawn_in(Scope::Node, rebalance::clean::cleanup_loop(self.rebalance.clone()));
+        self.tasks.spawn_in(
+            Scope::Node,
+            buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()),
+        );
         if let Some(period) = self.collector.period {
-            self.tasks.spawn(gc::sweep::sweep_loop(self.collector.clone(), period));
-            self.tasks.spawn(gc::round::leader_loop(self.collector.clone(), period));
+            self.tasks.spawn_in(Scope::Node, gc::sweep::sweep_loop(self.collector.clone(), period));
+            self.tasks
+                .spawn_in(Scope::Node, gc::round::leader_loop(self.collector.clone(), period));
         }
         Ok(())
     }
@@ -345,7 +351,10 @@ impl Node {
                 .await
             }
         };
-        self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
+        self.tasks.spawn_in(
+            Scope::Node,
+            repair::exchange::compare_with(self.repair.clone(), other, catch_up),
+        );
     }
 
     /// Chooses the witnesses of a clean stop among the peers that currently respond. Call it before
@@ -366,9 +375,12 @@ impl Node {
             self.witnesses.get_or_init(|| self.replica.lifecycle.recovery.next_witnesses());
         let witnesses = postcard::to_stdvec(witnesses).expect("serializing node IDs cannot fail");
         let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
-        let commit = self.replica.disk.write(vec![write], AckLevel::Durable);
-        // Close before awaiting: the marker would not cover an event created after it.
-        self.replica.disk.close();
+        let commit = Scope::Node.run(|| {
+            let commit = self.replica.disk.write(vec![write], AckLevel::Durable);
+            // Close before awaiting: the marker would not cover an event created after it.
+            self.replica.disk.close();
+            commit
+        });
         commit.done().await
     }
 

@@ -251,6 +251,7 @@ impl AntiEntropy {
         if epoch != self.cluster.view().epoch() {
             return; // The sums cover different partitions.
         }
+        let mut confirmed = Vec::new();
         if local.sum != remote.sum {
             peer_state.differs_since.get_or_insert(now);
         } else {
@@ -262,13 +263,15 @@ impl AntiEntropy {
             if remote.is_verified && self.cluster.starts.is_acknowledged_by(peer) {
                 let shared = self.replica.trees.shared(peer);
                 let shared = shared.iter().map(|tree| tree.partition);
-                self.replica.unverified.confirm(
+                confirmed.extend(
                     shared.filter(|partition| remote.recovering_mask & bit(*partition) == 0),
-                    peer,
                 );
             }
         }
         drop(state);
+        if !confirmed.is_empty() {
+            self.replica.unverified.confirm(confirmed, peer);
+        }
         self.changed.notify_waiters();
     }
 

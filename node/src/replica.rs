@@ -61,7 +61,7 @@ use crate::{
     storage::{
         Keyspace, StoreError,
         causal_cache::CausalSummary,
-        commit::{CommitQueue, CommitTicket},
+        commit::{CommitQueue, CommitTicket, DiskTimeout},
         disk_space::DiskSpace,
         record::{LocalNote, StoredRecord},
         rows,
@@ -278,9 +278,9 @@ pub(crate) fn quarantine_record(
     row: &Bytes,
     corrupt_bytes: Bytes,
 ) -> Result<(), StoreError> {
+    let before = replica.trees.summary(row)?;
     replica.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
-    let before = replica.trees.summary(row)?;
     let removal = removal_writes(replica, row, before);
     replica.watermarks.record_corruption();
     replica.quarantine.add(row, corrupt_bytes, removal)?;
@@ -428,8 +428,30 @@ pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partit
     (partition, rows::data(partition, bucket, key))
 }
 
-/// Handles a fetch request.
-pub(crate) fn fetch(
+/// Handles a fetch request. A record that is not cached is loaded first.
+pub(crate) fn handle_fetch(
+    replica: &Arc<LocalReplica>,
+    envelope: Envelope,
+    request: FetchRequest,
+    ctx: RequestContext,
+) -> HandlerReply {
+    let cold = match replica.disk.try_step(|| fetch(replica, &envelope, &request, ctx)) {
+        Ok(reply) => return reply,
+        Err(cold) => cold,
+    };
+    let replica = replica.clone();
+    HandlerReply::Deferred(Box::pin(async move {
+        let step = || fetch(&replica, &envelope, &request, ctx);
+        match replica.disk.resume_step(cold, ctx.deadline, step).await {
+            Ok(HandlerReply::Ready(reply)) => reply,
+            Ok(HandlerReply::Deferred(reply)) => reply.await,
+            Err(timeout) => failed(timeout.into()),
+        }
+    }))
+}
+
+/// Executes a fetch request in one step, which may be abandoned and repeated.
+fn fetch(
     replica: &Arc<LocalReplica>,
     envelope: &Envelope,
     fetch: &FetchRequest,
@@ -466,7 +488,9 @@ pub(crate) fn fetch(
         (false, Some(digest)) => key_state_if_different(replica, &row, Digest(digest)),
         (false, None) => key_state(replica, &row),
     };
-    replica.traces.record(ctx, TraceEvent::LocalRead);
+    if local_state.is_ok() {
+        replica.traces.record(ctx, TraceEvent::LocalRead);
+    }
     let build_reply = |exists, recovery_status, state: Bytes| {
         let length = u32::try_from(state.len()).unwrap_or(u32::MAX);
         let is_too_large = fetch.bytes_max > 0 && length > fetch.bytes_max;
@@ -587,7 +611,13 @@ pub(crate) async fn replicate(
     replicate: &ReplicateRequest,
     ctx: RequestContext,
 ) -> Reply {
-    match accept_write(replica, envelope, replicate, ctx) {
+    let accept = || accept_write(replica, envelope, replicate, ctx);
+    match replica
+        .disk
+        .run_step(ctx.deadline, accept)
+        .await
+        .unwrap_or_else(|timeout| Err(timeout.into()))
+    {
         Ok((accepted, ticket)) => {
             let written = tokio::time::timeout_at(ctx.deadline, ticket.done()).await;
             accepted.into_reply(replica, written.ok())
@@ -910,6 +940,13 @@ pub(crate) fn storage_failure(error: &StoreError) -> Failure {
     Failure {
         effect: atoll_wire::WriteEffect::Unknown,
         ..Failure::refused(ErrorCode::Stopping, error.to_string())
+    }
+}
+
+impl From<DiskTimeout> for Failure {
+    fn from(_: DiskTimeout) -> Failure {
+        let detail = "timed out reading the key from disk; nothing was changed";
+        Failure::refused(ErrorCode::DeadlinePassed, detail)
     }
 }
 

@@ -263,7 +263,7 @@ async fn serve(
     }
     let fault_file_task = active_faults.map(|active_faults| {
         node.allow_faults(active_faults.clone());
-        tokio::spawn(Scope::Node.wrap(async move { active_faults.poll_file().await }))
+        tokio::spawn(Scope::Background.wrap(async move { active_faults.poll_file().await }))
     });
     let serving = tokio::spawn({
         let (quic, node) = (quic.clone(), node.clone());
@@ -274,7 +274,10 @@ async fn serve(
         if let Err(error) = node.start_serving().await {
             return error;
         }
-        Scope::Node.wrap(node.synchronized()).await;
+        // The main future locks the node whenever it is polled, so poll in another task.
+        let synchronizing = node.clone();
+        let synchronized = async move { synchronizing.synchronized().await };
+        let _ = tokio::spawn(Scope::Background.wrap(synchronized)).await;
         ready(config.node, config.listen);
         std::future::pending().await
     };
@@ -292,7 +295,7 @@ async fn serve(
     if failure.is_some() {
         tokio::time::sleep(FAILURE_DRAIN_TIME).await;
     }
-    Scope::Node.wrap(node.prepare_stop()).await;
+    node.prepare_stop().await;
     // Close the log first, while peers are still reachable. A timeout loses nothing.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, log.close()).await;
     quic.close(CLOSE_TIMEOUT).await;

@@ -20,13 +20,13 @@ struct TaskTable {
 }
 
 impl Tasks {
-    /// Spawns a background task that runs until it completes or the node halts. Each of its steps
-    /// has exclusive access to the node.
+    /// Spawns a background task that runs until it completes or the node halts. Its steps run
+    /// beside client requests, but one at a time with those of other background tasks.
     pub(crate) fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_in(Scope::Node, work);
+        self.spawn_in(Scope::Background, work);
     }
 
-    /// Like `spawn`, but in a narrower scope, so the task may run concurrently with others.
+    /// Like `spawn`, but in the given scope.
     pub(crate) fn spawn_in(
         self: &Arc<Self>,
         scope: Scope,

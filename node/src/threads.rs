@@ -5,28 +5,29 @@
 //! several, each task declares a [`Scope`], whose lock is held while the task is polled:
 //!
 //! - `Partition` is for gets, puts, replication and Paxos rounds of one key. It runs concurrently
-//!   with other partitions and with `Shared`.
-//! - `Shared` is for work that only fans out and collects results: batches, multi-key requests and
-//!   transaction coordinators. It runs concurrently with everything except `Node`.
-//! - `Node` is the default, used for views, buckets, repair, partition moves, garbage collection
-//!   and Raft. It is exclusive.
+//!   with other partitions, with `Shared` and with `Background`.
+//! - `Shared` is for work that only fans out and collects results: batches, listings, multi-key
+//!   requests and transaction coordinators. It runs concurrently with everything except `Node`.
+//! - `Background` is the default, used for repair, partition moves, garbage collection, pings and
+//!   Raft. Its steps exclude each other, but not client requests. To access rows, such a step also
+//!   enters their partition.
+//! - `Node` is exclusive. It is for changes of the view, the buckets and the incarnation.
 //!
 //! This is multiple granularity locking (Gray, Lorie, Putzolu, "Granularity of locks in a shared
-//! data base", 1975), applied to one step at a time. QUIC, TLS and frame encoding run outside all
-//! scopes. State that partitions share (the commit queue, Merkle trees, counters, the failure
-//! detector) has its own briefly held mutexes and may change during a partition's step.
+//! data base", 1975), applied to one step at a time. QUIC, TLS, frame encoding and disk reads run
+//! outside all scopes. State that partitions share (the commit queue, Merkle trees, counters, the
+//! failure detector) has its own briefly held mutexes and may change during a step. A background
+//! step that changes such state and relies on requests having seen it calls [`wait_for_steps`].
 //!
-//! **Deadlock freedom.** A thread takes the node lock once and then at most one partition lock. It
-//! releases the partition lock before taking another, and releases both before locking the node
-//! exclusively. Entering a scope that the current one does not cover therefore ends a step, just as
-//! an await does.
+//! **Deadlock freedom.** Locks are taken in the order background, node, partition. A thread
+//! releases its partition lock before it takes any other, except in [`wait_for_steps`], which only
+//! the holder of the background lock runs. Entering a scope that the current one does not cover
+//! therefore ends a step, just as an await does. A background step keeps the background lock in
+//! all nested scopes, so it remains atomic with respect to other background and `Node` steps.
 //!
 //! **Single-threaded checks.** With one thread no locks are taken, but scopes are still tracked. In
 //! tests and in the simulator, every row access and every node-wide change asserts its scope
 //! ([`Scope::assert_held`]), so a missing lock is detected without a race.
-//!
-//! The cost is that a step in the `Node` scope blocks all keys for as long as it would on a single
-//! thread.
 
 use std::{
     cell::RefCell,
@@ -58,6 +59,32 @@ pub(crate) fn is_multi_threaded() -> bool {
     THREAD.with_borrow(|thread| thread.is_parallel)
 }
 
+/// Waits until every partition step that is running on another thread has ended. Later steps see
+/// what the caller has changed, and the caller sees what earlier steps have written. This is the
+/// grace period of read-copy-update. It takes about ten microseconds plus the rest of those steps.
+///
+/// The caller must not hold a mutex.
+pub(crate) fn wait_for_steps() {
+    Scope::Background.run(|| {
+        THREAD.with_borrow(|thread| {
+            if !thread.is_parallel || thread.exclusive.is_some() {
+                return;
+            }
+            let own = thread.stripe.as_ref().map(MutexGuard::mutex);
+            for Stripe(lock) in &STRIPES {
+                if own.is_none_or(|own| !std::ptr::eq(own, lock)) {
+                    drop(lock.lock());
+                }
+            }
+        });
+    });
+}
+
+/// Returns true in a background step that has not entered a partition or the node.
+pub(crate) fn is_beside_requests() -> bool {
+    THREAD.with_borrow(|thread| thread.held.is_some_and(|held| held.scope == Scope::Background))
+}
+
 /// The state to which a step has exclusive access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
@@ -66,6 +93,8 @@ pub(crate) enum Scope {
     Shared,
     /// The records, hints and counter reservations of one partition.
     Partition(Partition),
+    /// Like `Shared`, plus the state that only background and control work changes.
+    Background,
     /// The entire node.
     Node,
 }
@@ -87,14 +116,27 @@ impl Scope {
     pub(crate) fn assert_held(self) {
         if cfg!(any(debug_assertions, feature = "mutations")) {
             let (held, is_parallel) =
-                THREAD.with_borrow(|thread| (thread.scope, thread.is_parallel));
+                THREAD.with_borrow(|thread| (thread.held, thread.is_parallel));
             let is_held = held.map_or(!is_parallel, |held| held.covers(self));
             assert!(is_held, "a step in {held:?} needs {self:?}");
         }
     }
+}
 
+/// The innermost scope of a step, and whether the step holds the background lock.
+#[derive(Clone, Copy, Debug)]
+struct HeldScopes {
+    scope: Scope,
+    has_background: bool,
+}
+
+impl HeldScopes {
     fn covers(self, other: Scope) -> bool {
-        self == other || self == Scope::Node || other == Scope::Shared
+        match other {
+            Scope::Shared => true,
+            Scope::Background => self.has_background,
+            Scope::Partition(_) | Scope::Node => self.scope == other || self.scope == Scope::Node,
+        }
     }
 }
 
@@ -118,15 +160,17 @@ impl<F: Future> Future for Scoped<F> {
 
 /// Restores the outer scope when dropped.
 struct ScopeGuard {
-    outer: Option<Scope>,
+    outer: Option<HeldScopes>,
 }
 
 impl ScopeGuard {
     fn new(scope: Scope) -> Option<ScopeGuard> {
-        THREAD.with_borrow_mut(|thread| match thread.scope {
+        THREAD.with_borrow_mut(|thread| match thread.held {
             Some(outer) if outer.covers(scope) => None,
             outer => {
-                thread.switch_to(Some(scope));
+                let has_background = matches!(scope, Scope::Background | Scope::Node)
+                    || outer.is_some_and(|outer| outer.has_background);
+                thread.switch_to(Some(HeldScopes { scope, has_background }));
                 Some(ScopeGuard { outer })
             }
         })
@@ -143,31 +187,38 @@ impl Drop for ScopeGuard {
 #[derive(Default)]
 struct ThreadScope {
     is_parallel: bool,
-    scope: Option<Scope>,
+    held: Option<HeldScopes>,
+    background: Option<MutexGuard<'static, ()>>,
     exclusive: Option<RwLockWriteGuard<'static, ()>>,
     shared: Option<RwLockReadGuard<'static, ()>>,
     stripe: Option<MutexGuard<'static, ()>>,
 }
 
 impl ThreadScope {
-    fn switch_to(&mut self, scope: Option<Scope>) {
-        self.scope = scope;
+    fn switch_to(&mut self, held: Option<HeldScopes>) {
+        self.held = held;
         if !self.is_parallel {
             return;
         }
         (self.stripe, self.exclusive) = (None, None);
-        self.shared = match scope {
-            Some(Scope::Shared | Scope::Partition(_)) => {
-                self.shared.take().or_else(|| Some(NODE.read()))
-            }
-            Some(Scope::Node) | None => None,
+        let Some(HeldScopes { scope, has_background }) = held else {
+            (self.shared, self.background) = (None, None);
+            return;
         };
+        if has_background {
+            // The `Node` scope needs the background lock too, so this alone excludes it.
+            self.shared = None;
+            self.background.get_or_insert_with(|| BACKGROUND.lock());
+        } else {
+            self.shared.get_or_insert_with(|| NODE.read());
+            self.background = None;
+        }
         match scope {
-            Some(Scope::Node) => self.exclusive = Some(NODE.write()),
-            Some(Scope::Partition(partition)) => {
+            Scope::Node => self.exclusive = Some(NODE.write()),
+            Scope::Partition(partition) => {
                 self.stripe = Some(STRIPES[partition.index() % STRIPES.len()].0.lock());
             }
-            Some(Scope::Shared) | None => {}
+            Scope::Shared | Scope::Background => {}
         }
     }
 }
@@ -176,8 +227,11 @@ thread_local! {
     static THREAD: RefCell<ThreadScope> = RefCell::default();
 }
 
+/// Serializes the `Background` and `Node` steps.
+static BACKGROUND: Mutex<()> = Mutex::new(());
+
 /// The node-wide lock; a process runs only one node. The lock is eventually fair, so requests and
-/// background work cannot starve each other.
+/// view changes cannot starve each other.
 static NODE: RwLock<()> = RwLock::new(());
 
 /// One lock per partition of the default ring. In a larger ring, partitions share locks.
@@ -200,6 +254,9 @@ mod tests {
     const A: Scope = Scope::Partition(Partition(0));
     const B: Scope = Scope::Partition(Partition(1));
 
+    /// Held by the tests that take the process-wide locks.
+    static ALONE: Mutex<()> = Mutex::new(());
+
     /// Increments non-atomically, so updates are lost without mutual exclusion.
     fn add(number: &AtomicU64) {
         let before = number.load(Relaxed);
@@ -211,6 +268,7 @@ mod tests {
     /// nested locks would deadlock.
     #[test]
     fn nested_scopes_neither_deadlock_nor_lose_updates() {
+        let _alone = ALONE.lock();
         let numbers = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
         let work = |outer: Scope| {
             let numbers = numbers.clone();
@@ -219,26 +277,68 @@ mod tests {
                     A.run(|| add(&numbers[0]));
                     B.run(|| add(&numbers[1]));
                     Scope::Node.run(|| numbers.iter().for_each(add));
+                    Scope::Background.run(wait_for_steps);
+                    A.run(wait_for_steps);
                     tokio::task::yield_now().await;
                 }
             }))
         };
         let all = async {
-            for task in [A, B, Scope::Shared, Scope::Node].map(work) {
+            for task in [A, B, Scope::Shared, Scope::Background, Scope::Node].map(work) {
                 task.await.expect("no panic");
             }
         };
         block_on(FOUR_THREADS, all).expect("threads");
-        assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [1600, 1600]);
+        assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [2000, 2000]);
     }
 
     #[test]
     fn partition_scope_does_not_lock_other_partitions() {
+        let _alone = ALONE.lock();
         THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         Scope::Partition(Partition(7)).run(|| {
             assert!(STRIPES[7].0.is_locked() && !STRIPES[8].0.is_locked());
             assert!(NODE.try_read_recursive().is_some() && NODE.try_write().is_none());
         });
+    }
+
+    #[test]
+    fn background_step_holds_no_lock_that_requests_need() {
+        let _alone = ALONE.lock();
+        THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
+        Scope::Background.run(|| {
+            assert!(NODE.try_read().is_some());
+            Scope::Node.run(|| assert!(NODE.try_read().is_none()));
+            Scope::Partition(Partition(9)).run(|| assert!(STRIPES[9].0.is_locked()));
+            assert!(BACKGROUND.is_locked() && NODE.try_read().is_some());
+        });
+    }
+
+    #[test]
+    fn wait_for_steps_returns_after_the_running_partition_step() {
+        let _alone = ALONE.lock();
+        let (entered, has_entered) = std::sync::mpsc::channel();
+        let number = AtomicU64::new(0);
+        std::thread::scope(|threads| {
+            threads.spawn(|| {
+                THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
+                Scope::Partition(Partition(11)).run(|| {
+                    entered.send(()).expect("the test is waiting");
+                    (0..1000).for_each(|_| add(&number));
+                });
+            });
+            THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
+            has_entered.recv().expect("the step starts");
+            wait_for_steps();
+            assert_eq!(number.load(Relaxed), 1000);
+        });
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "needs Partition"]
+    fn background_step_must_enter_a_partition_to_access_rows() {
+        Scope::Background.run(|| A.assert_held());
     }
 
     #[test]

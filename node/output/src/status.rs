@@ -419,7 +419,7 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         quarantined_ranges: status.quarantined_ranges,
         hints: status.hints,
         hint_bytes: status.hint_bytes,
-        hints_refused: status.hints_refused,
+        hints_refused: status.hints_refused, disk_reads: status.disk_reads, blocking_reads: status.blocking_reads,
         corrupt_records: status.corrupt_records,
         repaired: status.repaired,
         // keys repaired by anti-entropy

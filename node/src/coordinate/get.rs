@@ -30,7 +30,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, CrdtState, GcWatermark, WatermarkedState};
+use atoll_antientropy::{CausalContext, CrdtState, WatermarkedState};
 use atoll_ring::{
     NodeId, OwnerSet, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote,
 };
@@ -50,24 +50,22 @@ use super::{
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{
-        self, KeyState, fence, route::KeyRoute, strong::is_strong, watermarks::KeyWatermark,
-    },
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, peer_latency::Hop},
-    storage::record::StoredRecord,
+    replica::{fence, route::KeyRoute, strong::is_strong},
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros},
     strong,
 };
 
 mod all_replicas;
 mod fetch;
 mod large;
+mod local;
 mod repair;
 mod replica_selection;
 mod reply;
 
 use fetch::{EncodedState, FetchOutcome, ReplicaState};
+use large::LargeReadPermit;
 pub(crate) use large::LargeReads;
-use large::{LARGE_BYTES, LargeReadPermit};
 
 /// Reads a key from `r` of its owners.
 pub(crate) async fn get(
@@ -441,61 +439,6 @@ impl QuorumRead {
             };
             self.coordinator.traces.record_with_peer(self.ctx, event, node);
             self.in_flight.push(self.fetch(target, self.local_state.clone()));
-        }
-    }
-
-    fn query_local(&mut self, target: ReadTarget) {
-        if self.is_stale() {
-            return self.record_response(target, FetchOutcome::Stale);
-        }
-        let started_at = self.coordinator.clock.now();
-        let key_state = match target {
-            ReadTarget::Owner(_) => replica::key_state(&self.coordinator.replica, &self.route.row),
-            ReadTarget::Fallback(..) => {
-                let hints = replica::joined_hints(
-                    &self.coordinator.replica,
-                    self.route.bucket,
-                    &self.route.key,
-                );
-                hints.map(|key_state| (key_state, RecoveryStatus::Verified))
-            }
-        };
-        self.coordinator.traces.record(self.ctx, TraceEvent::LocalRead);
-        let elapsed = self.coordinator.clock.now() - started_at;
-        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Hop::Fetch, elapsed);
-        let watermark = match target {
-            ReadTarget::Owner(_) => {
-                KeyWatermark::for_row(&self.coordinator.replica, &self.route.row).current
-            }
-            ReadTarget::Fallback(..) => GcWatermark::NONE,
-        };
-        let fetched = match (key_state, target) {
-            (Ok((KeyState::Corrupt, _)), _) => FetchOutcome::Corrupt,
-            (Ok((KeyState::Nothing, _)), ReadTarget::Fallback(..)) => FetchOutcome::Nothing,
-            (Ok((KeyState::Nothing, recovery_status)), ReadTarget::Owner(_)) => {
-                FetchOutcome::new(Bytes::new(), watermark, recovery_status)
-            }
-            (Ok((KeyState::State(record), _)), _)
-                if self.permit.is_none() && record.bytes.len() > LARGE_BYTES =>
-            {
-                FetchOutcome::TooLarge(record.bytes.len())
-            }
-            (Ok((KeyState::State(StoredRecord { state, bytes, .. }), recovery_status)), _) => {
-                if matches!(target, ReadTarget::Owner(_)) {
-                    self.local_state = Some(EncodedState { state, bytes: bytes.clone() });
-                }
-                FetchOutcome::new(bytes, watermark, recovery_status)
-            }
-            (Ok((KeyState::Same, _)) | Err(_), _) => FetchOutcome::Refused,
-        };
-        if self.options.durable() {
-            // The state that was read may still be in the commit queue.
-            let synced = self.coordinator.replica.disk.synced();
-            self.in_flight.push(Box::pin(async move {
-                (target, if synced.done().await.is_ok() { fetched } else { FetchOutcome::Refused })
-            }));
-        } else {
-            self.record_response(target, fetched);
         }
     }
 

@@ -147,19 +147,14 @@ impl PlannedWrite<'_> {
         })
     }
 
-    /// Applies the write locally. Contains no await, so no other task can read the record between
-    /// this read and this write. `premature_read` is used only by
-    /// [`Mutation::DotOutsideCriticalSection`].
+    /// Applies the write locally. `local` must have been read in the same step, so that no other task
+    /// can read the record between that read and this write.
     pub(super) fn apply_locally(
         &self,
         prior: PriorRead,
-        premature_read: Option<Option<PriorCopy>>,
+        local: Option<PriorCopy>,
     ) -> Result<LocalWrite, Failure> {
         self.check_preconditions()?;
-        let local = match premature_read {
-            Some(local) => local,
-            None => self.read_for_change(&prior)?,
-        };
         let (note, summary, bytes, state) = match local {
             None => (None, None, 0, CrdtState::unknown(self.route.kind)),
             Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),

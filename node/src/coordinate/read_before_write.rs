@@ -121,7 +121,9 @@ impl PlannedWrite<'_> {
             if required_context.is_empty() {
                 return Ok(None);
             }
-            let missing = required_context.without(&self.local_context()?);
+            let (disk, read) = (&self.coordinator.replica.disk, || self.local_context());
+            let local = disk.run_step_in_order(&self.route.row, self.ctx.deadline, read).await??;
+            let missing = required_context.without(&local);
             if missing.is_empty() || self.local_watermark().current.context().covers(&missing) {
                 return Ok(None);
             }

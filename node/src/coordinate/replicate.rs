@@ -31,7 +31,8 @@ use super::{
     replanning_exhausted,
     response_tracker::ResponseTracker,
     step::{
-        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit, send_to_replica,
+        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit,
+        send_to_replica, store_uncached_hint,
     },
     write::PlannedWrite,
 };
@@ -331,6 +332,7 @@ impl Replication {
                 break;
             }
             plan += usize::from(self.is_stale());
+            Box::pin(self.coordinator.replica.disk.prefetch([self.route.row.clone()])).await;
             self.replan();
         }
         self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
@@ -542,6 +544,9 @@ impl Replication {
                 }
             }
             (WriteTarget::Hint(owner), Ok(_), _) => self.tracker.record_hinted(owner),
+            (WriteTarget::Hint(owner), Err(ReplicaRefusal::HintsFull), _) => {
+                self.tracker.record_unhinted(owner)
+            }
             (WriteTarget::Hint(_), Err(_), _) => {} // The local disk failed; the node is stopping.
         }
     }
@@ -612,8 +617,10 @@ impl Replication {
             }
             return;
         }
-        match self.coordinator.replica.hints.merge(owner, &self.route.row, &self.delta.state) {
-            Ok(Some(commit)) => {
+        let replica = &self.coordinator.replica;
+        let merge = || replica.hints.merge(owner, &self.route.row, &self.delta.state);
+        match replica.disk.try_step(merge) {
+            Ok(Ok(Some(commit))) => {
                 self.steps.push(await_local_commit(
                     &self.coordinator,
                     WriteTarget::Hint(owner),
@@ -621,8 +628,14 @@ impl Replication {
                     commit,
                 ));
             }
-            Ok(None) => self.tracker.record_unhinted(owner),
-            Err(_) => {} // The local disk failed; the node is stopping.
+            Ok(Ok(None)) => self.tracker.record_unhinted(owner),
+            Ok(Err(_)) => {} // The local disk failed; the node is stopping.
+            Err(_) => self.steps.push(store_uncached_hint(
+                &self.coordinator,
+                owner,
+                &self.route,
+                self.delta.state.clone(),
+            )),
         }
     }
 

@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 
+use atoll_antientropy::CrdtState;
 use atoll_ring::NodeId;
 use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{AckLevel, ErrorCode, ReplicaOutcome, ReplicateRequest, Reply, Request};
+use tokio::sync::oneshot;
 
 use super::Coordinator;
 use crate::{
@@ -134,5 +136,35 @@ pub(super) fn send_to_replica(
             ) => Err(ReplicaRefusal::Unreachable),
         };
         ReplicaResponse { target, requested_ack, outcome }
+    })
+}
+
+/// Joins a state into a local hint that must be read from disk first. The hint is stored even if
+/// the returned future is dropped.
+pub(super) fn store_uncached_hint(
+    coordinator: &Coordinator,
+    owner: NodeId,
+    route: &KeyRoute,
+    state: CrdtState,
+) -> BoxFuture<ReplicaResponse> {
+    let (replica, row) = (coordinator.replica.clone(), route.row.clone());
+    let (sender, stored) = oneshot::channel();
+    coordinator.tasks.spawn_in(route.scope(), async move {
+        let merged =
+            replica.disk.in_partition(&row, || replica.hints.merge(owner, &row, &state)).await;
+        let outcome = match merged {
+            Ok(Some(commit)) => commit.done().await.map_err(|_| ReplicaRefusal::Unreachable),
+            Ok(None) => Err(ReplicaRefusal::HintsFull),
+            Err(_) => Err(ReplicaRefusal::Unreachable),
+        };
+        let _ = sender.send(outcome.map(|()| StoredAs::Requested));
+    });
+    Box::pin(async move {
+        let outcome = stored.await.unwrap_or(Err(ReplicaRefusal::Unreachable));
+        ReplicaResponse {
+            target: WriteTarget::Hint(owner),
+            requested_ack: AckLevel::Durable,
+            outcome,
+        }
     })
 }

@@ -221,16 +221,14 @@ async fn try_planned(
     }
     write.reserve_counters().await?;
     coordinator.traces.record(ctx, TraceEvent::CounterReserved);
-    let premature_read = match mutation::is_on(Mutation::DotOutsideCriticalSection) {
-        true => {
-            let local = write.read_for_change(&prior)?;
-            tokio::time::sleep(Duration::from_millis(2)).await;
-            Some(local)
-        }
-        false => None,
-    };
+    let read = || write.read_for_change(&prior);
+    let local =
+        coordinator.replica.disk.run_step_in_order(&write.route.row, ctx.deadline, read).await??;
+    if mutation::is_on(Mutation::DotOutsideCriticalSection) {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
     coordinator.traces.record(ctx, TraceEvent::LocalWriteStarted);
-    let local_write = write.apply_locally(prior, premature_read)?;
+    let local_write = write.apply_locally(prior, local)?;
     coordinator.traces.record(ctx, TraceEvent::Queued);
     if change.expired_by_ms.is_none() {
         coordinator.request_stats.count_write();

@@ -40,6 +40,7 @@ use crate::{
         commit::{CommitQueue, CommitTicket},
         meta, rows,
     },
+    threads::{self, Scope},
 };
 
 /// The log message for a detected data loss.
@@ -327,6 +328,7 @@ pub(crate) fn handle_announcement(
     let (peer, start_id) = (NodeId(announcement_request.node), announcement_request.start.id);
     let record_and_reply = move |replica: &LocalReplica| {
         replica.cluster.restart_fence.advance(); // Must precede reading the promises.
+        threads::wait_for_steps();
         let start = replica.cluster.starts.record(peer, announcement_request.start);
         if replica.lifecycle.recovery.waits() {
             // A witness (a peer that confirms a clean stop) must remember the start even if it
@@ -418,7 +420,8 @@ pub(crate) async fn announce_to(replica: &LocalReplica, peer: NodeId) {
     }
     let reply = call_with_retry(&replica.cluster, peer, announcement(replica)).await;
     let Some((_, Reply::Recalled(reply))) = reply else { return };
-    let outcome = apply_reply(replica, peer, &reply).and_then(|lost| match lost {
+    // No request may see the acknowledgement without the promises or the loss that it reports.
+    let outcome = Scope::Node.run(|| match apply_reply(replica, peer, &reply)? {
         Some(reason) if !replica.lifecycle.has_lost_data() => {
             start_new_incarnation(replica, &reason).map(drop)
         }

@@ -63,7 +63,7 @@ impl Node {
     /// Applies the revocations and removed grants in a removal record, which is stored outside the
     /// data directory.
     pub async fn apply_removals(&self, recorded: &AccessControl) -> Result<(), StoreError> {
-        Scope::Node.run(|| self.replica.buckets.join_access(&recorded.removals())).done().await
+        self.replica.buckets.join_access(&recorded.removals()).done().await
     }
 
     /// Handles a request with `serve`, and withholds the reply if the caller loses access first.

@@ -230,7 +230,7 @@ impl Node {
             Request::Fetch(args) => {
                 let key = args.key.clone();
                 self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
-                    replica::fetch(&node.replica, &envelope, &args, ctx)
+                    replica::handle_fetch(&node.replica, envelope, args, ctx)
                 })
             }
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
@@ -337,7 +337,11 @@ impl Node {
             Request::Backup(args) => {
                 HandlerReply::Deferred(Box::pin(backup::handle_step(self.backups.clone(), args)))
             }
-            Request::Dump(args) => HandlerReply::Ready(dump::dump(&self.replica, &args)),
+            Request::Dump(args) => {
+                HandlerReply::Deferred(Box::pin(
+                    async move { dump::dump(&self.replica, &args).await },
+                ))
+            }
             Request::RepairStatus(_) => {
                 HandlerReply::Ready(Reply::RepairStatus(self.repair.report()))
             }
@@ -433,7 +437,7 @@ impl Node {
         request: Request,
         ctx: RequestContext,
     ) -> HandlerReply {
-        match self.load_shedder.admit(share, &*self.clock) {
+        match self.load_shedder.admit(share, self.replica.disk.waiting_reads(), &*self.clock) {
             Ok(permit) => self.serve_client(permit, caller, envelope, request, ctx),
             Err(refusal) => HandlerReply::Ready(failed(refusal)),
         }

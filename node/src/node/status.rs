@@ -41,6 +41,8 @@ impl Node {
             hints: self.replica.hints.total(),
             hint_bytes: self.replica.hints.bytes(),
             hints_refused: self.replica.hints.refused(),
+            disk_reads: self.replica.disk.read_counts().pooled,
+            blocking_reads: self.replica.disk.read_counts().blocking,
             corrupt_records: self.replica.corrupt_count(),
             repaired: self.coordinator.repair_count(),
             exchanged: self.repair.exchanged(),

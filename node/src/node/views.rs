@@ -16,7 +16,10 @@ use crate::{
     cluster::catch_up,
     membership::{ViewAdopter, startup},
     mutation::{self, Mutation},
-    replica::strong::{min_revision, moves},
+    replica::{
+        record_writes::removal_writes,
+        strong::{min_revision, moves},
+    },
     storage::{Keyspace, RowWrite, StoreError, meta, rows},
     threads::Scope,
 };
@@ -57,53 +60,65 @@ impl Node {
         self: &Arc<Self>,
         next: View,
         history: &[MembershipEntry],
-        mut extra_writes: Vec<RowWrite>,
+        extra_writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
         let _permit = self.adoption_lock.acquire().await.expect("the semaphore is never closed");
-        let newer = next.epoch() > self.view().epoch();
-        if newer && mutation::is_on(Mutation::PublishViewEarly) {
+        if next.epoch() <= self.view().epoch() {
+            return match extra_writes.is_empty() {
+                true => Ok(()),
+                false => self.replica.disk.write(extra_writes, AckLevel::Durable).done().await,
+            };
+        }
+        let leftovers = moves::clear_regained_partitions(&self.replica, &next).await?;
+        Scope::Node.wrap(self.install(next, history, extra_writes, &leftovers)).await
+    }
+
+    /// Commits a newer view together with the removal of the `leftovers` rows, and publishes it.
+    async fn install(
+        self: &Arc<Self>,
+        next: View,
+        history: &[MembershipEntry],
+        mut extra_writes: Vec<RowWrite>,
+        leftovers: &[Bytes],
+    ) -> Result<(), StoreError> {
+        if mutation::is_on(Mutation::PublishViewEarly) {
             self.publish(Arc::new(next.clone()))?;
         }
-        if newer {
-            let bytes = postcard::to_stdvec(&next).expect("serializing a view cannot fail");
-            extra_writes.push(meta::write(Bytes::from_static(rows::VIEW), &bytes));
-            for expired_epoch in (self.view().epoch().0..next.epoch().0).rev() {
-                let Some(expired_epoch) = (expired_epoch + 1).checked_sub(HISTORY_ENTRIES_MAX)
-                else {
-                    break;
-                };
-                extra_writes.push(RowWrite {
-                    space: Keyspace::Meta,
-                    row: rows::history_entry(Epoch(expired_epoch)),
-                    value: None,
-                });
-            }
-            for entry in history {
-                let bytes = postcard::to_stdvec(entry).expect("serializing an entry cannot fail");
-                extra_writes.push(meta::write(rows::history_entry(entry.epoch), &bytes));
-            }
+        let bytes = postcard::to_stdvec(&next).expect("serializing a view cannot fail");
+        extra_writes.push(meta::write(Bytes::from_static(rows::VIEW), &bytes));
+        for expired_epoch in (self.view().epoch().0..next.epoch().0).rev() {
+            let Some(expired_epoch) = (expired_epoch + 1).checked_sub(HISTORY_ENTRIES_MAX) else {
+                break;
+            };
+            extra_writes.push(RowWrite {
+                space: Keyspace::Meta,
+                row: rows::history_entry(Epoch(expired_epoch)),
+                value: None,
+            });
         }
-        if newer {
-            extra_writes.extend(moves::clear_regained_partitions(&self.replica, &next)?);
+        for entry in history {
+            let bytes = postcard::to_stdvec(entry).expect("serializing an entry cannot fail");
+            extra_writes.push(meta::write(rows::history_entry(entry.epoch), &bytes));
+        }
+        for row in leftovers {
+            extra_writes.extend(removal_writes(
+                &self.replica,
+                row,
+                self.replica.trees.summary(row)?,
+            ));
         }
         let mut has_marked_new_partitions = false;
         loop {
-            if newer {
-                extra_writes.extend(self.replica.unverified.follow(
-                    &self.view(),
-                    &next,
-                    self.cluster.id,
-                    self.clock.now(),
-                ));
-                let may_be_stale = self.cluster.view_confirmation.may_be_stale();
-                if may_be_stale
-                    && !has_marked_new_partitions
-                    && !mutation::is_on(Mutation::TrustView)
-                {
-                    extra_writes
-                        .extend(startup::mark_new_partitions_unverified(&self.replica, &next));
-                    has_marked_new_partitions = true;
-                }
+            extra_writes.extend(self.replica.unverified.follow(
+                &self.view(),
+                &next,
+                self.cluster.id,
+                self.clock.now(),
+            ));
+            let may_be_stale = self.cluster.view_confirmation.may_be_stale();
+            if may_be_stale && !has_marked_new_partitions && !mutation::is_on(Mutation::TrustView) {
+                extra_writes.extend(startup::mark_new_partitions_unverified(&self.replica, &next));
+                has_marked_new_partitions = true;
             }
             if extra_writes.is_empty() {
                 break;
@@ -116,7 +131,7 @@ impl Node {
                 .done()
                 .await?;
         }
-        if newer { self.publish(Arc::new(next)) } else { Ok(()) }
+        self.publish(Arc::new(next))
     }
 
     /// Updates all subsystems to the new view atomically.

@@ -2,8 +2,8 @@
 //! checkers.
 //!
 //! Nothing is joined, fetched or repaired. Pages are limited by size, and a repeated request may
-//! return different values. Rows that are only queued for disk are omitted. A quarantined record
-//! that has not been replaced yet is shown as corrupt.
+//! return different values. A quarantined record that has not been replaced yet is shown as
+//! corrupt.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,14 @@ use bytes::Bytes;
 use crate::{
     replica::{self, LocalReplica},
     request::failed,
-    storage::{Keyspace, StoreError, guard::RowRange, record::StoredRecord, rows},
+    storage::{Keyspace, RowScan, StoreError, guard::RowRange, record::StoredRecord, rows},
 };
 
 /// Maximum page size, unless a single row is larger.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Rows read per scan. Small, because each row may be as large as the per-key limit.
-const SCAN_BATCH_ROWS: usize = 16;
-
 /// Handles a dump request.
-pub(crate) fn dump(replica: &LocalReplica, dump: &DumpRequest) -> Reply {
+pub(crate) async fn dump(replica: &LocalReplica, dump: &DumpRequest) -> Reply {
     let partitions = replica.cluster.view().partitions().count();
     if u32::from(dump.partition) >= partitions {
         let detail = format!(
@@ -38,8 +35,8 @@ pub(crate) fn dump(replica: &LocalReplica, dump: &DumpRequest) -> Reply {
     }
     let partition = Partition(dump.partition);
     let page = match dump.hints {
-        false => records(replica, partition, &dump.after),
-        true => hints(replica, partition, &dump.after),
+        false => records(replica, partition, &dump.after).await,
+        true => hints(replica, partition, &dump.after).await,
     };
     match page {
         Ok(page) => Reply::Dumped(DumpReply::new(&page.rows, page.full)),
@@ -83,7 +80,7 @@ impl DumpPage {
 }
 
 /// Returns a page of local records, including quarantined keys that have not been replaced.
-fn records(
+async fn records(
     replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
@@ -92,10 +89,8 @@ fn records(
     let mut page = DumpPage::default();
     let mut after = after.clone();
     while !page.full {
-        let batch =
-            replica.disk.scan(Keyspace::Data, &prefix, scan_cursor(&after), SCAN_BATCH_ROWS)?;
-        let last =
-            batch.last().map(|(row, _)| row.clone()).filter(|_| batch.len() == SCAN_BATCH_ROWS);
+        let batch = replica.disk.read_page(scan_after(Keyspace::Data, &prefix, &after)).await?;
+        let (batch, last) = (batch.rows, batch.next);
         let mut merged: BTreeMap<Bytes, Option<Bytes>> = replica
             .quarantine
             .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
@@ -125,7 +120,7 @@ fn records(
 }
 
 /// Returns a page of hints, ordered by target member.
-fn hints(
+async fn hints(
     replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
@@ -144,22 +139,19 @@ fn hints(
             after = Bytes::new();
         }
         while !page.full {
-            let batch = replica.disk.scan(
-                Keyspace::Hints,
-                &prefix,
-                scan_cursor(&after),
-                SCAN_BATCH_ROWS,
-            )?;
-            let Some((last, _)) = batch.last() else { break };
-            after = last.clone();
-            for (row, value) in &batch {
+            let batch =
+                replica.disk.read_page(scan_after(Keyspace::Hints, &prefix, &after)).await?;
+            for (row, value) in &batch.rows {
                 page.add(replica, rows::data_of_hint(row), row.clone(), Some(value));
             }
+            let Some(next) = batch.next else { break };
+            after = next;
         }
     }
     Ok(page)
 }
 
-fn scan_cursor(after: &Bytes) -> Option<&[u8]> {
-    (!after.is_empty()).then_some(&after[..])
+fn scan_after(space: Keyspace, prefix: &[u8], after: &Bytes) -> RowScan {
+    let after = (!after.is_empty()).then(|| after.clone());
+    RowScan { bytes_max: PAGE_BYTES, ..RowScan::new(space, prefix, after) }
 }

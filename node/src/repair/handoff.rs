@@ -18,8 +18,8 @@ use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence, hints::PAGE_ROWS},
-    storage::{Keyspace, StoreError, rows},
+    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence},
+    storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
 };
 
@@ -37,8 +37,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Initial retry delay for rejected hints, and the retry delay for an unresponsive owner.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Delay while a hint is queued for disk but not yet visible to scans.
-const QUEUED_HINT_DELAY: Duration = Duration::from_millis(20);
+/// Delay after a pass in which every hint changed while it was in flight.
+const CHANGED_HINT_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum number of rejected hints that are tracked and skipped until their retry. Beyond it, all
 /// hints wait.
@@ -89,7 +89,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         }
         let rejected_before = rejected.rows.len();
         let pass = deliver_all(&repair, target, to, &mut rejected.rows);
-        let Ok(pass) = Scope::Node.wrap(pass).await else {
+        let Ok(pass) = Scope::Background.wrap(pass).await else {
             return; // Storage failed; the node is stopping.
         };
         let count = pass.delivered;
@@ -108,7 +108,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         let made_no_progress = pass.delivered == 0 && rejected.rows.len() == rejected_before;
         let delay = match pass.complete {
             false => RETRY_DELAY,
-            true if made_no_progress => QUEUED_HINT_DELAY,
+            true if made_no_progress => CHANGED_HINT_DELAY,
             true => continue,
         };
         tokio::select! { biased;
@@ -174,8 +174,8 @@ async fn deliver_all(
     to: HintDestination,
     rejected: &mut BTreeSet<Bytes>,
 ) -> Result<HandoffPass, StoreError> {
-    let prefix = rows::hints_for(target);
-    let mut after: Option<Bytes> = None;
+    let (disk, hints) = (&repair.replica.disk, &repair.replica.hints);
+    let mut scan = Some(RowScan::new(Keyspace::Hints, &rows::hints_for(target), None));
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
     let mut in_flight = FuturesUnordered::new();
     let mut in_flight_bytes = 0;
@@ -183,15 +183,11 @@ async fn deliver_all(
     loop {
         while pass.complete && in_flight.len() < IN_FLIGHT_MAX {
             if waiting.is_empty() {
-                let page = repair.replica.disk.scan(
-                    Keyspace::Hints,
-                    &prefix,
-                    after.as_deref(),
-                    PAGE_ROWS,
-                )?;
-                let Some((last, _)) = page.last() else { break };
-                after = Some(last.clone());
-                waiting = page.into_iter().filter(|(row, _)| !rejected.contains(row)).collect();
+                let Some(current) = scan.take() else { break };
+                let page = disk.read_page(current.clone()).await?;
+                scan = page.next.map(|next| RowScan { after: Some(next), ..current });
+                waiting =
+                    page.rows.into_iter().filter(|(row, _)| !rejected.contains(row)).collect();
                 continue;
             }
             let bytes = waiting.front().map_or(0, |(_, value)| value.len());
@@ -201,7 +197,8 @@ async fn deliver_all(
             let Some((row, value)) = waiting.pop_front() else { break };
             in_flight_bytes += bytes;
             if mutation::is_on(Mutation::DropHintEarly) {
-                repair.replica.hints.remove_delivered(target, &row, &value)?;
+                let remove = || hints.remove_delivered(target, &row, &value);
+                disk.in_partition(&rows::data_of_hint(&row), remove).await?;
             }
             in_flight.push(async move {
                 let outcome = match to {
@@ -229,15 +226,15 @@ async fn deliver_all(
         in_flight_bytes -= value.len();
         match outcome {
             Delivery::Done => {
-                // A row whose removal is still queued is found again. That must not count as
-                // progress, or it would be retried immediately.
+                let remove = || hints.remove_delivered(target, &row, &value);
                 pass.delivered +=
-                    u64::from(repair.replica.hints.remove_delivered(target, &row, &value)?);
+                    u64::from(disk.in_partition(&rows::data_of_hint(&row), remove).await?);
             }
             Delivery::Corrupt => {
                 tracing::warn!(%target, "dropping a corrupt hint");
                 repair.replica.count_corrupt();
-                repair.replica.hints.discard(&row, &value)?;
+                disk.in_partition(&rows::data_of_hint(&row), || hints.discard(&row, &value))
+                    .await?;
             }
             Delivery::Rejected if rejected.len() < REJECTED_MAX => {
                 rejected.insert(row);
@@ -287,8 +284,10 @@ async fn send_to_others(
     let owners = owners.first(replica.buckets.copies(bucket)).all();
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         if owner == replica.cluster.id {
-            let state = record.state.clone();
-            if let Ok(joined) = replica::join(replica, &data_row, state.into(), AckLevel::Durable)
+            let join = || {
+                replica::join(replica, &data_row, record.state.clone().into(), AckLevel::Durable)
+            };
+            if let Ok(joined) = replica.disk.in_partition(&data_row, join).await
                 && joined.done().await.is_ok()
             {
                 return Delivery::Done;

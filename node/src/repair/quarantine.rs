@@ -230,7 +230,11 @@ pub(super) async fn compare(
         && !(joined.state.is_unknown() && joined.watermark.is_none())
         && may_keep
     {
-        match replica::restore(replica, row, joined) {
+        match replica
+            .disk
+            .in_partition(row, || replica::restore(replica, row, joined.clone()))
+            .await
+        {
             Ok(commit) => commit.done().await?,
             Err(_) => return Ok(OwnerComparison::Incomplete), // The disk is full; retry later.
         }

@@ -48,6 +48,7 @@ use crate::{
         record::RecordHead,
         rows,
     },
+    threads,
 };
 
 /// Interval at which the store is polled for corruption found by its background work.
@@ -66,9 +67,9 @@ pub(crate) async fn verify(replica: Arc<LocalReplica>) {
     let error = loop {
         let changed = guard.changed.notified();
         let step = async {
-            guard.process_damage()?;
+            replica.disk.process_damage().await?;
             if std::mem::replace(&mut damage_count, guard.damage_count()) != damage_count {
-                replica.hints.recount()?;
+                replica.hints.recount().await?;
                 replica.watermarks.rewrite();
             }
             for range in guard.ranges(|_| true) {
@@ -110,6 +111,7 @@ async fn verify_range(
     partition: Partition,
     range: &DamagedRange,
 ) -> Result<(), StoreError> {
+    threads::wait_for_steps(); // A running step may cache a record that it read before the loss.
     replica.disk.clear_causal_cache();
     let (prefix, promise) = (partition.0.to_be_bytes(), owner::promise_bound(replica, partition));
     // Digests are in token order, so those of the range may be anywhere in the partition.
@@ -132,13 +134,17 @@ async fn verify_range(
             for batch in names.chunks(VERIFY_BATCH_ROWS) {
                 replica.disk.prefetch(batch.iter().cloned()).await;
                 for row in batch {
-                    let exists = replica::read(replica, row)?.is_some();
-                    if exists
-                        && range.loss == RangeLoss::Records
-                        && is_strong(replica, bucket_of_row(row))
-                    {
-                        owner::raise_promise(replica, row, promise)?;
-                    }
+                    let verify = || {
+                        let exists = replica::read(replica, row)?.is_some();
+                        match exists
+                            && range.loss == RangeLoss::Records
+                            && is_strong(replica, bucket_of_row(row))
+                        {
+                            true => owner::raise_promise(replica, row, promise),
+                            false => Ok(()),
+                        }
+                    };
+                    replica.disk.in_partition(row, verify).await?;
                 }
                 if replica.disk.is_full() {
                     replica.disk.synced().done().await?;
@@ -255,8 +261,12 @@ impl RangeRepairPass<'_> {
             let rows = RowRange { after: rest.after, last: page.last.clone() };
             // An accepted loss need not wait if no replica can still receive what was lost.
             if self.is_final || (self.is_accepted && page.damaged_copies > 0) {
-                for row in page.strong_rows.iter().filter(|row| self.stores_row(row)) {
-                    owner::raise_promise(replica, row, promise)?;
+                for row in &page.strong_rows {
+                    let raise = || match self.stores_row(row) {
+                        true => owner::raise_promise(replica, row, promise),
+                        false => Ok(()),
+                    };
+                    replica.disk.in_partition(row, raise).await?;
                 }
                 if page.damaged_copies > 0 && !self.is_accepted {
                     keep(rows, RangeLoss::Keys { copies: page.damaged_copies });

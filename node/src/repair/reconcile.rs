@@ -52,6 +52,16 @@ enum KeyRepairOutcome {
     Deferred,
 }
 
+/// The result of joining the peer's state of a key into the local copy.
+enum LocalJoin {
+    /// The peer needs nothing.
+    Finished(KeyRepairOutcome),
+    /// The local replica did not accept the state.
+    Refused,
+    /// The peer lacks part of this joined state.
+    PeerLacks(Box<WatermarkedState>),
+}
+
 impl MerkleExchange<'_> {
     /// Repairs all differing keys. Returns the trees that are fully repaired with this peer and on
     /// local stable storage.
@@ -164,39 +174,15 @@ impl MerkleExchange<'_> {
             Reply::Failed(_) => return Ok((KeyRepairOutcome::Deferred, 0)),
             _ => return Err(ExchangeError("unexpected reply to a fetch".into())),
         };
-        // No other task runs between here and queuing the join.
-        let local = self.local_state(&row, kind)?;
-        if local == remote.state {
-            self.check_summary(&row, &local)?;
-            return Ok((KeyRepairOutcome::WasInFlight, fetched));
-        }
-        let watermark = KeyWatermark::for_row(&self.repair.replica, &row).current;
-        let mut joined = WatermarkedState { state: local.clone(), watermark: watermark.clone() };
-        joined.join(remote.clone());
-        // An owner that has already collected a tombstone is not missing it.
-        let lacks = |state: &CrdtState, watermark: &GcWatermark| {
-            *state != joined.state && !(state.is_unknown() && watermark.subsumes(&joined.state))
+        let join = || self.join_locally(partition, &row, kind, &remote);
+        let joined = match self.repair.replica.disk.in_partition(&row, join).await? {
+            LocalJoin::Finished(outcome) => return Ok((outcome, fetched)),
+            LocalJoin::Refused => {
+                self.finish_paxos_round(kind, bucket, &key, Ballot::NONE);
+                return Ok((KeyRepairOutcome::Deferred, fetched));
+            }
+            LocalJoin::PeerLacks(joined) => *joined,
         };
-        let (local_is_stale, remote_is_stale) =
-            (lacks(&local, &watermark), lacks(&remote.state, &remote.watermark));
-        let store = || match kind == Kind::Strong && self.recovering.contains(&partition) {
-            true => owner::recover(&self.repair.replica, &row, StrongState(remote.state)),
-            false => replica::join(&self.repair.replica, &row, remote, AckLevel::Durable).map(drop),
-        };
-        if local_is_stale && store().is_err() {
-            self.finish_paxos_round(kind, bucket, &key, Ballot::NONE);
-            return Ok((KeyRepairOutcome::Deferred, fetched));
-        }
-        if !remote_is_stale {
-            return Ok((
-                if local_is_stale {
-                    KeyRepairOutcome::Repaired
-                } else {
-                    KeyRepairOutcome::WasInFlight
-                },
-                fetched,
-            ));
-        }
         let state = Bytes::from(joined.state.encode());
         let bytes = fetched + state.len();
         let replicate = ReplicateRequest {
@@ -213,6 +199,43 @@ impl MerkleExchange<'_> {
             }
             _ => Ok((KeyRepairOutcome::RepairedLocally, bytes)),
         }
+    }
+
+    /// Joins the peer's state into the local copy, in one step of the key's partition.
+    fn join_locally(
+        &self,
+        partition: Partition,
+        row: &Bytes,
+        kind: Kind,
+        remote: &WatermarkedState,
+    ) -> Result<LocalJoin, ExchangeError> {
+        let replica = &self.repair.replica;
+        let local = self.local_state(row, kind)?;
+        if local == remote.state {
+            self.check_summary(row, &local)?;
+            return Ok(LocalJoin::Finished(KeyRepairOutcome::WasInFlight));
+        }
+        let watermark = KeyWatermark::for_row(replica, row).current;
+        let mut joined = WatermarkedState { state: local.clone(), watermark: watermark.clone() };
+        joined.join(remote.clone());
+        // An owner that has already collected a tombstone is not missing it.
+        let lacks = |state: &CrdtState, watermark: &GcWatermark| {
+            *state != joined.state && !(state.is_unknown() && watermark.subsumes(&joined.state))
+        };
+        let (local_is_stale, remote_is_stale) =
+            (lacks(&local, &watermark), lacks(&remote.state, &remote.watermark));
+        let store = || match kind == Kind::Strong && self.recovering.contains(&partition) {
+            true => owner::recover(replica, row, StrongState(remote.state.clone())),
+            false => replica::join(replica, row, remote.clone(), AckLevel::Durable).map(drop),
+        };
+        if local_is_stale && store().is_err() {
+            return Ok(LocalJoin::Refused);
+        }
+        Ok(match (remote_is_stale, local_is_stale) {
+            (true, _) => LocalJoin::PeerLacks(Box::new(joined)),
+            (false, true) => LocalJoin::Finished(KeyRepairOutcome::Repaired),
+            (false, false) => LocalJoin::Finished(KeyRepairOutcome::WasInFlight),
+        })
     }
 
     /// Has the proposer finish the Paxos round of a strong key on which one side has promised a

@@ -4,15 +4,21 @@
 //! Each request is checked, executed and replied to independently, and one failure does not affect
 //! the others. They share only the disk wait: all states are queued first, followed by one wait for
 //! the commit that contains the last of them.
+//!
+//! A request for a cached key never waits for another key's disk read. If a batch has both kinds,
+//! the requests for uncached keys are skipped, and the sender repeats them individually. If no key
+//! is cached, all of them are read concurrently.
 
 use std::sync::Arc;
 
 use atoll_transport::HandlerReply;
 use atoll_wire::{
-    BatchReply, ErrorCode, Failure, InternodeBatch, MessageKind, Reply, Request,
+    BatchReply, Envelope, ErrorCode, Failure, InternodeBatch, MessageKind, Reply, Request,
     frame::{EncodedFrame, encode_reply},
     limits::MANY_TAIL_BYTES_MAX,
 };
+
+use futures_util::future::join_all;
 
 use super::{AcceptedWrite, LocalReplica, accept_write, fetch};
 use crate::request::{RequestContext, failed};
@@ -23,55 +29,117 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
         let detail = "the batch is malformed or contains too many requests";
         return HandlerReply::Ready(failed(Failure::refused(ErrorCode::Malformed, detail)));
     };
-    let mut replies = BatchReplies { replica: replica.clone(), frames: Vec::new(), bytes: 0 };
-    let mut accepted: Vec<(u64, AcceptedWrite)> = Vec::new();
+    let mut replies = BatchReplies {
+        replica: replica.clone(),
+        frames: Vec::new(),
+        bytes: 0,
+        accepted: Vec::new(),
+    };
+    let mut uncached = Vec::new();
     for frame in frames {
-        // The sender retries skipped requests individually. This includes those that must wait for
-        // this node to catch up.
         let Ok((envelope, request)) = frame.request() else { continue };
         let ctx = RequestContext::new(&envelope, replica.clock.now());
-        replica.cluster.scope_of_request(envelope.bucket, &request).run(|| match request {
-            Request::Fetch(request)
-                if replica.can_serve_now(&envelope, replica.cluster.id, &request.key) =>
-            {
-                if let HandlerReply::Ready(reply) = fetch(replica, &envelope, &request, ctx) {
-                    replies.add(MessageKind::Fetch, frame.id, &reply);
-                }
+        let scope = replica.cluster.scope_of_request(envelope.bucket, &request);
+        match scope.run(|| replica.disk.try_step(|| execute(replica, &envelope, &request, ctx))) {
+            Ok(outcome) => replies.record(frame.id, outcome),
+            Err(cold) => {
+                let replica = replica.clone();
+                let id = frame.id;
+                uncached.push(scope.wrap(async move {
+                    let step = || execute(&replica, &envelope, &request, ctx);
+                    let outcome = replica.disk.resume_step(cold, ctx.deadline, step).await;
+                    (
+                        id,
+                        outcome.unwrap_or_else(|timeout| {
+                            ItemOutcome::Replied(request.kind(), failed(timeout.into()))
+                        }),
+                    )
+                }));
             }
-            Request::Replicate(request)
-                if replica.can_serve_now(&envelope, replica.cluster.id, &request.key) =>
-            {
-                match accept_write(replica, &envelope, &request, ctx) {
-                    Ok((write, _)) => accepted.push((frame.id, write)),
-                    Err(refusal) => replies.add(MessageKind::Replicate, frame.id, &failed(refusal)),
-                }
-            }
-            _ => {}
-        });
-    }
-    let latest = accepted.iter().map(|(_, write)| write.ctx.deadline).max();
-    let strongest_ack = accepted.iter().map(|(_, write)| write.ack).max();
-    let (Some(latest), Some(strongest_ack)) = (latest, strongest_ack) else {
-        return HandlerReply::Ready(replies.into_reply());
-    };
-    let all = replica.disk.all_queued(strongest_ack);
-    HandlerReply::Deferred(Box::pin(async move {
-        let written = tokio::time::timeout_at(latest, all.done()).await.ok();
-        for (id, write) in accepted {
-            let reply = write.into_reply(&replies.replica, written.clone());
-            replies.add(MessageKind::Replicate, id, &reply);
         }
-        replies.into_reply()
+    }
+    if uncached.is_empty() || !replies.frames.is_empty() || !replies.accepted.is_empty() {
+        return replies.finish();
+    }
+    HandlerReply::Deferred(Box::pin(async move {
+        for (id, outcome) in join_all(uncached).await {
+            replies.record(id, outcome);
+        }
+        match replies.finish() {
+            HandlerReply::Ready(reply) => reply,
+            HandlerReply::Deferred(reply) => reply.await,
+        }
     }))
+}
+
+/// The result of executing one request of a batch.
+enum ItemOutcome {
+    Replied(MessageKind, Reply),
+    /// The reply follows the commit.
+    Accepted(AcceptedWrite),
+    /// The sender retries the request individually, e.g. because this node must catch up first.
+    Skipped,
+}
+
+fn execute(
+    replica: &Arc<LocalReplica>,
+    envelope: &Envelope,
+    request: &Request,
+    ctx: RequestContext,
+) -> ItemOutcome {
+    let can_serve = |key| replica.can_serve_now(envelope, replica.cluster.id, key);
+    match request {
+        Request::Fetch(request) if can_serve(&request.key) => {
+            match fetch(replica, envelope, request, ctx) {
+                HandlerReply::Ready(reply) => ItemOutcome::Replied(MessageKind::Fetch, reply),
+                HandlerReply::Deferred(_) => ItemOutcome::Skipped,
+            }
+        }
+        Request::Replicate(request) if can_serve(&request.key) => {
+            match accept_write(replica, envelope, request, ctx) {
+                Ok((write, _)) => ItemOutcome::Accepted(write),
+                Err(refusal) => ItemOutcome::Replied(MessageKind::Replicate, failed(refusal)),
+            }
+        }
+        _ => ItemOutcome::Skipped,
+    }
 }
 
 struct BatchReplies {
     replica: Arc<LocalReplica>,
     frames: Vec<EncodedFrame>,
     bytes: usize,
+    accepted: Vec<(u64, AcceptedWrite)>,
 }
 
 impl BatchReplies {
+    fn record(&mut self, id: u64, outcome: ItemOutcome) {
+        match outcome {
+            ItemOutcome::Replied(kind, reply) => self.add(kind, id, &reply),
+            ItemOutcome::Accepted(write) => self.accepted.push((id, write)),
+            ItemOutcome::Skipped => {}
+        }
+    }
+
+    /// Returns the combined reply, once the accepted writes are committed.
+    fn finish(mut self) -> HandlerReply {
+        let accepted = std::mem::take(&mut self.accepted);
+        let latest = accepted.iter().map(|(_, write)| write.ctx.deadline).max();
+        let strongest_ack = accepted.iter().map(|(_, write)| write.ack).max();
+        let (Some(latest), Some(strongest_ack)) = (latest, strongest_ack) else {
+            return HandlerReply::Ready(self.into_reply());
+        };
+        let all = self.replica.disk.all_queued(strongest_ack);
+        HandlerReply::Deferred(Box::pin(async move {
+            let written = tokio::time::timeout_at(latest, all.done()).await.ok();
+            for (id, write) in accepted {
+                let reply = write.into_reply(&self.replica, written.clone());
+                self.add(MessageKind::Replicate, id, &reply);
+            }
+            self.into_reply()
+        }))
+    }
+
     /// Adds a reply, or omits it if it does not fit in the frame.
     fn add(&mut self, kind: MessageKind, id: u64, reply: &Reply) {
         if let Ok([head, tail]) = encode_reply(kind, id, self.replica.cluster.view().epoch(), reply)

@@ -249,11 +249,16 @@ impl BucketCatalog {
         &self,
         change: impl FnOnce(MinRevision) -> Option<MinRevision>,
     ) {
-        let mut state = self.state.write();
-        if let Some(min_revision) = change(state.registry.min_revision()) {
-            state.registry.raise_min_revision(min_revision);
-            drop(self.persist(&mut state, &[]));
-        }
+        Scope::Background.run(|| {
+            let Some(min_revision) = change(self.read(|state| state.registry.min_revision()))
+            else {
+                return;
+            };
+            self.update(|state| {
+                state.registry.raise_min_revision(min_revision);
+                drop(self.persist(state, &[]));
+            });
+        });
     }
 
     /// Returns a digest of the registry.
@@ -268,11 +273,12 @@ impl BucketCatalog {
 
     /// Merges another node's registry. The ticket completes when the result is durable.
     pub(crate) fn join(&self, other: &Registry) -> CommitTicket {
-        let mut state = self.state.write();
-        let changed = state.registry.join(other);
-        let commit = self.persist(&mut state, &changed);
-        self.is_access_stale.store(false, Ordering::Relaxed);
-        commit
+        self.update(|state| {
+            let changed = state.registry.join(other);
+            let commit = self.persist(state, &changed);
+            self.is_access_stale.store(false, Ordering::Relaxed);
+            commit
+        })
     }
 
     /// Joins an access state into this node's. The ticket completes when the result is durable.
@@ -289,22 +295,24 @@ impl BucketCatalog {
         &self,
         apply: impl FnOnce(&mut AccessControl) -> Result<bool, E>,
     ) -> Result<(bool, CommitTicket), E> {
-        let mut state = self.state.write();
-        let mut access = AccessControl::clone(state.registry.access());
-        let changed = apply(&mut access)?;
-        if changed {
-            state.registry.set_access(access);
-        }
-        Ok((changed, self.persist(&mut state, &[])))
+        self.update(|state| {
+            let mut access = AccessControl::clone(state.registry.access());
+            let changed = apply(&mut access)?;
+            if changed {
+                state.registry.set_access(access);
+            }
+            Ok((changed, self.persist(state, &[])))
+        })
     }
 
     /// Retires dropped buckets if the registry is too full for a new one.
     fn free_capacity(&self) {
-        let mut state = self.state.write();
-        let retired = state.registry.retire_dropped_if_full();
-        if !retired.is_empty() {
-            drop(self.persist(&mut state, &retired));
-        }
+        self.update(|state| {
+            let retired = state.registry.retire_dropped_if_full();
+            if !retired.is_empty() {
+                drop(self.persist(state, &retired));
+            }
+        })
     }
 
     /// Runs `apply`, which returns the bucket that it changed, if any. The ticket completes when
@@ -313,9 +321,10 @@ impl BucketCatalog {
         &self,
         apply: impl FnOnce(&mut Registry) -> Result<(T, Option<BucketId>), E>,
     ) -> Result<(T, CommitTicket), E> {
-        let mut state = self.state.write();
-        let (result, changed) = apply(&mut state.registry)?;
-        Ok((result, self.persist(&mut state, changed.as_slice())))
+        self.update(|state| {
+            let (result, changed) = apply(&mut state.registry)?;
+            Ok((result, self.persist(state, changed.as_slice())))
+        })
     }
 
     /// Queues the changed parts of the registry for disk. Writes queued later become durable no
@@ -371,6 +380,11 @@ impl BucketCatalog {
         state.copies = all_copies(&state.registry);
         self.any_strong.store(has_strong(&state.registry), Ordering::Relaxed);
         self.disk.write(writes, AckLevel::Durable)
+    }
+
+    /// Changes the catalog while no other step runs.
+    fn update<T>(&self, change: impl FnOnce(&mut CatalogState) -> T) -> T {
+        Scope::Node.run(|| change(&mut self.state.write()))
     }
 
     fn read<T>(&self, inspect: impl FnOnce(&CatalogState) -> T) -> T {

@@ -32,21 +32,24 @@ use crate::{
     config::HintLimits,
     replica::LocalCopy,
     storage::{
-        Keyspace, RowWrite, StoreError,
+        Keyspace, RowScan, RowWrite, StoreError,
         commit::{CommitQueue, CommitTicket},
         record::{EncodedRecord, LocalNote, StoredRecord},
         rows,
     },
+    threads::{self, Scope},
 };
 
 /// Maximum number of hints read per scan. Small, because each may be as large as the per-key limit.
-pub(crate) const PAGE_ROWS: usize = 64;
+const PAGE_ROWS: usize = 64;
 
 /// The hints of a node.
 pub(crate) struct Hints {
     disk: Arc<CommitQueue>,
     pub(crate) limits: HintLimits,
     usage: Mutex<BTreeMap<NodeId, HintUsage>>,
+    /// The number of changes to `usage`. Increased while it is locked.
+    changes: AtomicU64,
     refused: AtomicU64,
     pub(crate) added: Notify,
     /// The store's corruption count when the hints were first counted.
@@ -59,31 +62,63 @@ struct HintUsage {
     bytes: u64,
 }
 
+/// Adds stored hints to the usage of their owners.
+fn add_usage(
+    all: &mut BTreeMap<NodeId, HintUsage>,
+    hints: &[(Bytes, Bytes)],
+) -> Result<(), StoreError> {
+    for (row, value) in hints {
+        let target = rows::target_of_hint(row)
+            .ok_or_else(|| StoreError("a stored hint has no target node".into()))?;
+        let usage = all.entry(target).or_default();
+        usage.count += 1;
+        usage.bytes += value.len() as u64;
+    }
+    Ok(())
+}
+
 impl Hints {
     /// Opens the hint store and counts the stored hints.
     pub(crate) fn open(disk: Arc<CommitQueue>, limits: HintLimits) -> Result<Self, StoreError> {
         let counted_at = disk.guard().damage_count();
         let (usage, refused, added) = (Mutex::default(), AtomicU64::new(0), Notify::new());
-        let hints = Hints { disk, limits, usage, refused, added, counted_at };
-        hints.recount()?;
+        let hints = Hints { disk, limits, usage, changes: 0.into(), refused, added, counted_at };
+        hints.recount_blocking()?;
         Ok(hints)
     }
 
     /// Counts the stored hints. Corruption can remove hints or bring back delivered ones.
-    pub(crate) fn recount(&self) -> Result<(), StoreError> {
-        let mut usage: BTreeMap<NodeId, HintUsage> = BTreeMap::new();
-        let mut after: Option<Bytes> = None;
+    pub(crate) async fn recount(&self) -> Result<(), StoreError> {
+        let changes = self.changes.load(Ordering::Relaxed);
+        threads::wait_for_steps(); // Every change counted so far is queued.
+        let (mut usage, mut scan) = (BTreeMap::new(), RowScan::new(Keyspace::Hints, b"", None));
+        loop {
+            let page = self.disk.read_page(scan.clone()).await?;
+            add_usage(&mut usage, &page.rows)?;
+            scan.after = page.next;
+            if scan.after.is_none() {
+                break;
+            }
+        }
+        {
+            let mut current = self.usage.lock();
+            if self.changes.load(Ordering::Relaxed) == changes {
+                *current = usage;
+                self.added.notify_waiters();
+                return Ok(());
+            }
+        }
+        // The count must be exact, or a leaving node could retire with hints. They are cached now.
+        Scope::Node.run(|| self.recount_blocking())
+    }
+
+    fn recount_blocking(&self) -> Result<(), StoreError> {
+        let (mut usage, mut after) = (BTreeMap::new(), None::<Bytes>);
         loop {
             let page = self.disk.scan_queued(Keyspace::Hints, &[], after.as_deref(), PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            for (row, value) in &page {
-                let target = rows::target_of_hint(row)
-                    .ok_or_else(|| StoreError("a stored hint has no target node".into()))?;
-                let usage = usage.entry(target).or_default();
-                usage.count += 1;
-                usage.bytes += value.len() as u64;
-            }
+            add_usage(&mut usage, &page)?;
         }
         *self.usage.lock() = usage;
         self.added.notify_waiters();
@@ -141,6 +176,7 @@ impl Hints {
                 self.refused.fetch_add(1, Ordering::Relaxed);
                 return Ok(None);
             }
+            self.changes.fetch_add(1, Ordering::Relaxed);
             usage.bytes = bytes;
             usage.count += u64::from(before.is_none());
         }
@@ -187,6 +223,7 @@ impl Hints {
     fn subtract_usage(&self, target: NodeId, value: &Bytes) {
         let mut all = self.usage.lock();
         let usage = all.entry(target).or_default();
+        self.changes.fetch_add(1, Ordering::Relaxed);
         usage.count = usage.count.saturating_sub(1);
         usage.bytes = usage.bytes.saturating_sub(value.len() as u64);
     }

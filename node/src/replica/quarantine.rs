@@ -31,7 +31,7 @@ use crate::{
     mutation::{self, Mutation},
     storage::{
         Keyspace, RowWrite, StoreError,
-        commit::CommitQueue,
+        commit::{CommitQueue, scope_of},
         guard::{DamagedRange, RangeLoss, RowRange},
         meta, rows,
     },
@@ -180,15 +180,17 @@ impl Quarantine {
     /// Quarantines a key whose record is intact but may be incomplete, unless it is already
     /// quarantined. Returns false if the key limit has been reached.
     pub(crate) fn try_add(&self, row: &Bytes) -> bool {
-        if self.state.lock().keys.contains_key(row) {
-            return true;
-        }
-        let is_added = self.insert(row);
-        if is_added {
-            drop(self.disk.write(key_rows(row, Some(Bytes::new())), AckLevel::Written));
-            self.added.notify_waiters();
-        }
-        is_added
+        scope_of(Keyspace::Quarantine, row).run(|| {
+            if self.state.lock().keys.contains_key(row) {
+                return true;
+            }
+            let is_added = self.insert(row);
+            if is_added {
+                drop(self.disk.write(key_rows(row, Some(Bytes::new())), AckLevel::Written));
+                self.added.notify_waiters();
+            }
+            is_added
+        })
     }
 
     fn insert(&self, row: &Bytes) -> bool {
@@ -234,10 +236,12 @@ impl Quarantine {
     /// Releases a key once its queued repair is durable. The key stays quarantined if its record
     /// was corrupted again after the event `corruption_id`.
     pub(crate) async fn release(&self, row: &Bytes, corruption_id: u64) -> Result<(), StoreError> {
-        if self.state.lock().keys.get(row) != Some(&corruption_id) {
-            return Ok(());
-        }
-        self.disk.write(key_rows(row, None), AckLevel::Durable).done().await?;
+        let removal = scope_of(Keyspace::Quarantine, row).run(|| {
+            let is_current = self.state.lock().keys.get(row) == Some(&corruption_id);
+            is_current.then(|| self.disk.write(key_rows(row, None), AckLevel::Durable))
+        });
+        let Some(removal) = removal else { return Ok(()) };
+        removal.done().await?;
         let mut state = self.state.lock();
         if state.keys.get(row) == Some(&corruption_id) {
             state.keys.remove(row);

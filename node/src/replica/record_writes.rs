@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{LocalReplica, buckets::bucket_of_row};
 use crate::storage::{
     Keyspace, RowWrite,
+    commit::begin_changes,
     record::{EncodedRecord, LocalNote, StoredRecord},
     rows,
     summary::RecordSummary,
@@ -61,6 +62,7 @@ pub(crate) fn index_writes(
     before: Option<RecordSummary>,
     after: Option<RecordSummary>,
 ) -> Vec<RowWrite> {
+    begin_changes();
     let digest_row = rows::digest(row);
     if let Some(token) = rows::token_of_digest(&digest_row) {
         replica.trees.update(row, token, before, after);

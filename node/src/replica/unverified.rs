@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use crate::{
     mutation::{self, Mutation},
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
+    threads,
 };
 
 /// The partitions in which this node may have lost data.
@@ -244,10 +245,11 @@ impl UnverifiedSet {
     /// Records that this node has everything that the verified owner `from` has in these
     /// partitions.
     pub(crate) fn confirm(&self, partitions: impl IntoIterator<Item = Partition>, from: NodeId) {
-        let mut state = self.state.lock();
-        if state.unconfirmed.is_empty() {
+        if self.state.lock().unconfirmed.is_empty() {
             return;
         }
+        threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
+        let mut state = self.state.lock();
         for partition in partitions {
             let Some(pending) = state.unconfirmed.get_mut(&partition) else { continue };
             if !pending.remove(&from) {
@@ -278,6 +280,7 @@ impl UnverifiedSet {
             state.since.is_some_and(|since| started_at < since + self.recovery_delay)
                 || changed.is_some_and(|changed| started_at < *changed)
         };
+        threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
         let ticket = {
             let mut state = self.state.lock();
             if too_early(&state) {

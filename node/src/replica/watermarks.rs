@@ -23,6 +23,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::buckets::bucket_of_row,
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
+    threads,
 };
 
 /// A node's GC watermarks, by shard.
@@ -213,6 +214,8 @@ impl WatermarkStore {
         for (shard, watermark) in watermarks {
             tables.fences.entry(*shard).or_default().join(watermark);
         }
+        drop(tables);
+        threads::wait_for_steps(); // A running step may have passed the old fence.
     }
 
     /// Until the guard is dropped, accepts unknown values below these watermarks only from replicas
@@ -222,6 +225,8 @@ impl WatermarkStore {
         tables.attempts += 1;
         let attempt = tables.attempts;
         tables.awaited.insert(attempt, watermarks);
+        drop(tables);
+        threads::wait_for_steps(); // A running step may be storing an obsolete value.
         AwaitGuard { watermarks: self, attempt }
     }
 

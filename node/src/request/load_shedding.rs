@@ -107,10 +107,12 @@ impl LoadShedder {
         self.0.lock().busy_since.is_none()
     }
 
-    /// Admits or rejects a client request that has passed fair queueing.
+    /// Admits or rejects a client request that has passed fair queueing. `waiting_reads` requests
+    /// wait for the disk; they need no thread and do not count against the limit.
     pub(crate) fn admit(
         self: &Arc<Self>,
         share: Option<UserPermit>,
+        waiting_reads: usize,
         clock: &dyn Clock,
     ) -> Result<AdmissionPermit, Failure> {
         let now = clock.now();
@@ -118,7 +120,7 @@ impl LoadShedder {
         if now >= state.sampled_at + SAMPLE_INTERVAL {
             state.sample(now, clock.busy_time());
         }
-        if state.in_flight >= state.limit {
+        if state.in_flight.saturating_sub(waiting_reads) >= state.limit {
             return Err(overloaded());
         }
         state.in_flight += 1;

@@ -42,12 +42,19 @@ use super::{
 use crate::{
     fast_paths,
     mutation::{self, Mutation},
-    threads::Scope,
+    threads::{self, Scope},
 };
 
+mod io_pool;
 mod pages;
 mod pause;
 mod queued;
+mod steps;
+
+use io_pool::IoPool;
+pub use io_pool::{ColdReads, ReadCounts};
+use steps::RowTurns;
+pub(crate) use steps::{DiskTimeout, begin_changes};
 
 /// Maximum number of batches per sync: enough to amortize the sync while keeping memory use small.
 const GROUP_MAX: usize = 1024;
@@ -73,10 +80,12 @@ pub struct CommitQueue {
     queue: Mutex<Option<mpsc::UnboundedSender<QueuedBatch>>>,
     lost: Option<String>,
     causal_cache: CausalCache,
+    turns: RowTurns,
 }
 
 struct CommitState {
     store: GuardedStore,
+    pool: IoPool,
     /// Rows to include in the next commit, whenever it happens.
     piggybacked: Mutex<BTreeMap<Bytes, RowWrite>>,
     /// Writes that are queued but not yet applied. Reads check here first.
@@ -222,6 +231,7 @@ impl CommitQueue {
         let (sender, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(CommitState {
             store,
+            pool: IoPool::default(),
             piggybacked: Mutex::default(),
             pending: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
@@ -237,25 +247,38 @@ impl CommitQueue {
             applied_groups: AtomicU64::new(0),
         });
         let (queue, causal_cache) = (Mutex::new(Some(sender)), CausalCache::default());
-        Ok((CommitQueue { shared, queue, lost, causal_cache }, receiver))
+        Ok((
+            CommitQueue { shared, queue, lost, causal_cache, turns: RowTurns::default() },
+            receiver,
+        ))
     }
 
-    /// Returns the value of a row, including queued writes.
+    /// Returns the value of a row, including queued writes. A row that is not cached abandons a
+    /// repeatable step. Outside such a step, it blocks the thread and is counted.
     ///
     /// # Errors
-    /// The engine failed; the node stops.
+    /// The engine failed and the node stops, or the step was abandoned.
     pub fn get(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
         scope_of(space, row).assert_held();
+        steps::check_not_abandoned()?;
         let pending = self.shared.pending.lock();
         if let Some((_, value)) = pending.get(&(space, row.clone())) {
             return Ok(value.clone());
         }
         drop(pending);
-        self.shared.store.get(space, row).inspect_err(|error| self.shared.fail(error.clone()))
+        let CommitState { store, pool, .. } = &*self.shared;
+        if !pool.is_simulated_miss(space, row)
+            && let Some(value) = store.get_cached(space, row)
+        {
+            return Ok(value);
+        }
+        steps::abandon(space, row)?;
+        pool.count_blocking(space, row);
+        store.get(space, row).inspect_err(|error| self.shared.fail(error.clone()))
     }
 
     /// Returns the applied rows whose key begins with `prefix`, after `after`. Queued writes are
-    /// not included.
+    /// not included. It blocks, so it is for startup and for metadata; see [`CommitQueue::read_page`].
     ///
     /// # Errors
     /// The engine failed; the node stops.
@@ -266,7 +289,10 @@ impl CommitQueue {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        Scope::Node.assert_held();
+        if space != Keyspace::Meta {
+            Scope::Node.assert_held();
+            self.shared.pool.count_blocking(space, prefix);
+        }
         let rows = self.shared.store.scan(space, prefix, after, limit);
         rows.inspect_err(|error| self.shared.fail(error.clone()))
     }
@@ -275,7 +301,13 @@ impl CommitQueue {
     pub fn write(&self, writes: Vec<RowWrite>, ack: AckLevel) -> CommitTicket {
         let shared = &self.shared;
         let (sender, receiver) = oneshot::channel();
-        writes.iter().for_each(|write| scope_of(write.space, &write.row).assert_held());
+        for write in &writes {
+            scope_of(write.space, &write.row).assert_held();
+            shared.pool.simulate_caching(write.space, &write.row);
+        }
+        if !writes.is_empty() {
+            begin_changes();
+        }
         let bytes: usize = writes.iter().map(RowWrite::bytes).sum();
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.total_queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -309,6 +341,7 @@ impl CommitQueue {
     /// Returns the cached causal summary of a record.
     pub fn causal_summary(&self, row: &[u8]) -> Option<CausalSummary> {
         scope_of(Keyspace::Data, row).assert_held();
+        steps::check_not_abandoned().ok()?;
         self.causal_cache.get(row)
     }
 
@@ -365,6 +398,10 @@ impl CommitQueue {
 
     /// Returns a ticket that completes when everything queued so far is durable.
     pub fn synced(&self) -> CommitTicket {
+        if threads::is_beside_requests() {
+            // The caller may have seen a change in a Merkle tree whose rows are about to be queued.
+            threads::wait_for_steps();
+        }
         let last_assigned = self.shared.last_assigned.load(Ordering::Relaxed);
         if self.shared.last_durable.load(Ordering::Acquire) >= last_assigned {
             return CommitTicket { state: TicketState::Done, shared: self.shared.clone() };
@@ -547,7 +584,7 @@ impl CommitState {
 }
 
 /// Returns the scope that a task must hold to read or write a row.
-fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
+pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
     let partition = match space {
         Keyspace::Data | Keyspace::Digests | Keyspace::Quarantine => rows::partition_of_data(row),
         Keyspace::Hints => rows::partition_of_hint(row),

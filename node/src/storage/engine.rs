@@ -82,16 +82,6 @@ impl EngineStore {
         self.engine.maintain().map_err(to_store_error)
     }
 
-    /// Like [`Store::read`], but returns `None` instead of waiting for the disk; see
-    /// [`Engine::get_cached`].
-    pub fn get_cached(
-        &self,
-        space: Keyspace,
-        row: &[u8],
-    ) -> Option<Result<Option<Bytes>, StoreReadError>> {
-        Some(self.engine.get_cached(&engine_key(space, row))?.map_err(to_read_error))
-    }
-
     fn entries(
         &self,
         space: Keyspace,
@@ -125,6 +115,10 @@ impl Store for EngineStore {
 
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         self.engine.get(&engine_key(space, row)).map_err(to_read_error)
+    }
+
+    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+        self.engine.get_cached(&engine_key(space, row))?.ok()
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {

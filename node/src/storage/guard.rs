@@ -124,7 +124,12 @@ impl GuardedStore {
     /// # Errors
     /// The store has failed.
     pub fn process_damage(&self) -> Result<(), StoreError> {
-        if self.inner.damage().is_empty() { Ok(()) } else { self.check_metadata() }
+        if self.has_unprocessed_damage() { self.check_metadata() } else { Ok(()) }
+    }
+
+    /// Returns true if the store has found corruption that is not yet recorded.
+    pub(super) fn has_unprocessed_damage(&self) -> bool {
+        !self.inner.damage().is_empty()
     }
 
     /// Reads and repairs both copies of the metadata, and processes all known corruption.
@@ -362,6 +367,12 @@ impl Store for GuardedStore {
         let (prefix, after) = (Bytes::copy_from_slice(prefix), after.map(Bytes::copy_from_slice));
         let scan = RowScan { prefix, after, rows_max: limit, ..RowScan::unbounded(space) };
         Ok(self.read_page(&scan)?.rows)
+    }
+
+    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+        // Metadata is stale while it is being repaired.
+        let _repaired = (space == Keyspace::Meta).then(|| self.state.lock());
+        self.inner.get_cached(space, row)
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {

@@ -58,14 +58,16 @@ pub(super) async fn wait_in_queue(
     if poll_immediate(&mut at_head).await.is_some() {
         return Ok(Some(position.clone()));
     }
-    if local_intent(strong, route)?.is_some_and(|intent| intent.id == proposal.id) {
+    if local_intent(strong, route, ctx).await?.is_some_and(|intent| intent.id == proposal.id) {
         return Ok(None); // An earlier attempt has locked the key.
     }
     let until = if yields { strong.clock.now() + PARALLEL_WAIT_TIMEOUT } else { ctx.deadline };
     if timeout_at(until.min(ctx.deadline), at_head).await.is_err() {
         return Err(if yields { yielded() } else { timed_out() });
     }
-    if let Some(intent) = local_intent(strong, route)?.filter(|intent| intent.id != proposal.id) {
+    if let Some(intent) =
+        local_intent(strong, route, ctx).await?.filter(|intent| intent.id != proposal.id)
+    {
         wait_for_unlock(strong, route, intent.id, proposal, yields, ctx).await?;
     }
     Ok(Some(position.clone()))
@@ -86,7 +88,8 @@ pub(super) async fn wait_for_unlock(
     let mut unlocked = pin!(unlocked.notified());
     // Register before reading the record, or the notification could be missed.
     unlocked.as_mut().enable();
-    let Some(intent) = local_intent(strong, route)?.filter(|intent| intent.id == holder) else {
+    let Some(intent) = local_intent(strong, route, ctx).await?.filter(|intent| intent.id == holder)
+    else {
         return Ok(());
     };
     let now = strong.clock.now();
@@ -123,8 +126,13 @@ pub(super) async fn wait_for_unlock(
 }
 
 /// Returns the intent in this node's copy of the key.
-fn local_intent(strong: &StrongCoordinator, route: &KeyRoute) -> Result<Option<Intent>, Failure> {
-    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
+async fn local_intent(
+    strong: &StrongCoordinator,
+    route: &KeyRoute,
+    ctx: RequestContext,
+) -> Result<Option<Intent>, Failure> {
+    let load = || owner::load_for_voting(&strong.replica, &route.row);
+    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
     Ok(record.intent().cloned())
 }
 

@@ -254,14 +254,19 @@ impl<'a> ProposerRound<'a> {
     ) -> Result<(Vec<Option<Result<ProposalOutcome, ProposalError>>>, RoundDecision), AttemptError>
     {
         let (strong, key_id) = (self.strong, self.key_id);
+        let load = || {
+            let route = KeyRoute::new(&strong.replica, key_id.bucket, key_id.key.clone())?;
+            check_can_propose(&strong.replica, &route)?;
+            Ok::<_, Failure>((route, owner::load_for_voting(&strong.replica, &key_id.row)?))
+        };
+        let loaded = strong.replica.disk.run_step(self.request_context().deadline, load).await;
+        let (route, (summary, local)) = loaded.map_err(Failure::from)??;
         self.fence = strong.cluster.restart_fence.mark();
-        let route = KeyRoute::new(&strong.replica, key_id.bucket, key_id.key.clone())?;
-        check_can_propose(&strong.replica, &route)?;
         let partition_epoch = route.view.last_changed(route.partition);
         let (ctx, was_sent) = (self.request_context(), self.is_sent);
         let mut reports = ReplicaReports::new(&route, self.started_at);
         self.check_majority_available(&route, &mut reports)?;
-        let (summary, local) = owner::load_for_voting(&strong.replica, &key_id.row)?;
+
         let refused_by = strong.proposers.with(&key_id.row, |key| key.refused_by);
         let refused_by = refused_by.max(strong.replica.paxos.promised_by_peers(partition_epoch));
         let (ballot, base, local) = match Proposer::plan(
@@ -281,6 +286,17 @@ impl<'a> ProposerRound<'a> {
             }
             ProposalPlan::Prepare(ballot) => {
                 (ballot, self.prepare(&route, &local, ballot, ctx, &mut reports).await?, None)
+            }
+        };
+        let local = match local {
+            Some(local) => local,
+            None => {
+                let load = || owner::load_for_voting(&strong.replica, &key_id.row);
+                let loaded = strong.replica.disk.run_step(ctx.deadline, load).await;
+                if route.is_stale(&strong.cluster) {
+                    return Err(AttemptError::Retry);
+                }
+                loaded.map_err(Failure::from)??
             }
         };
         let (record, outcomes, ticket) =
@@ -428,17 +444,13 @@ impl<'a> ProposerRound<'a> {
         partition_epoch: Epoch,
         ballot: Ballot,
         base: &StrongState,
-        local: Option<(Option<RecordSummary>, Acceptor<StrongState>)>,
+        (summary, mut local): (Option<RecordSummary>, Acceptor<StrongState>),
     ) -> Result<LocalAccept, AttemptError> {
         let (strong, row) = (self.strong, &self.key_id.row);
         if strong.cluster.view().last_changed(route.partition) != partition_epoch {
             return Err(AttemptError::Retry);
         }
         check_can_propose(&strong.replica, route)?;
-        let (summary, mut local) = match local {
-            Some(local) => local,
-            None => owner::load_for_voting(&strong.replica, row)?,
-        };
         if local.promised() != ballot && !mutation::is_on(Mutation::IgnoreOwnPromise) {
             return Err(AttemptError::Retry);
         }

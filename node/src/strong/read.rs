@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_paxos::{Ballot, PaxosRead, ReadStep, Stamped as _};
+use atoll_paxos::{Acceptor, Ballot, PaxosRead, ReadStep, Stamped as _};
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
 use atoll_wire::{
@@ -27,6 +27,7 @@ use crate::{
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
     replica::{
+        LocalReplica, fence,
         route::KeyRoute,
         strong::{StrongState, owner},
     },
@@ -224,26 +225,27 @@ impl<'a> MajorityRead<'a> {
 
     /// Reads the local record. Its vote counts once it is synced to disk.
     fn query_local(&mut self) -> BoxFuture<(NodeId, OwnerVote)> {
-        let (strong, row, me) = (self.strong, &self.route.row, self.strong.cluster.id);
-        let local = owner::load_for_voting(&strong.replica, row).ok().map(|(_, local)| local);
-        let make_vote = if local.as_ref().is_some_and(|local| local.is_copy()) {
-            OwnerVote::Copied
-        } else {
-            OwnerVote::Promised
-        };
-        let local = local.map(|local| local.record().clone());
-        strong.traces.record(self.ctx, TraceEvent::LocalRead);
-        self.local.clone_from(&local);
-        let synced = strong.replica.disk.synced();
-        let is_damaged = local.is_none() && strong.replica.quarantine.covers(row);
-        Box::pin(async move {
-            let vote = match (local, synced.done().await) {
-                (Some(local), Ok(())) => make_vote(Some(local)),
-                (None, _) if is_damaged => OwnerVote::Refused(ReplicaOutcome::Corrupt),
-                (Some(_) | None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
-            };
-            (me, vote)
-        })
+        let (replica, row, ctx) = (&self.strong.replica, &self.route.row, self.ctx);
+        match replica.disk.try_step(|| owner::load_for_voting(replica, row).ok()) {
+            Ok(local) => {
+                let local = local.map(|(_, local)| local);
+                self.local = local.as_ref().map(|local| local.record().clone());
+                Box::pin(local_vote(replica, row, local, ctx))
+            }
+            // The other owners are queried meanwhile, without a digest.
+            Err(cold) => {
+                let (replica, row) = (replica.clone(), row.clone());
+                Box::pin(async move {
+                    let load = || owner::load_for_voting(&replica, &row).ok();
+                    match replica.disk.resume_step(cold, ctx.deadline, load).await {
+                        Ok(local) => {
+                            local_vote(&replica, &row, local.map(|(_, local)| local), ctx).await
+                        }
+                        Err(_) => (replica.cluster.id, OwnerVote::Refused(ReplicaOutcome::Silent)),
+                    }
+                })
+            }
+        }
     }
 
     fn fetch(&self, owner: NodeId) -> BoxFuture<(NodeId, OwnerVote)> {
@@ -368,11 +370,20 @@ impl<'a> MajorityRead<'a> {
     }
 
     fn accept_locally(&self, record: &StrongState) -> BoxFuture<(NodeId, OwnerVote)> {
-        let (strong, me) = (self.strong, self.strong.cluster.id);
-        let accepted =
-            owner::accept(&strong.replica, &self.route.row, record.clone(), AckLevel::Durable);
-        let may_vote = owner::may_vote(&strong.replica, &self.route.row);
+        let (replica, row, record) =
+            (self.strong.replica.clone(), self.route.row.clone(), record.clone());
+        let (me, route) = (replica.cluster.id, self.route.clone());
+        let accepting = self.strong.replica.disk.start_step(self.ctx.deadline, move || {
+            let accepted =
+                fence::check_local_plan(&replica.cluster, route.partition, route.epoch()).and_then(
+                    |()| owner::accept(&replica, &row, record.clone(), AckLevel::Durable),
+                );
+            (accepted, owner::may_vote(&replica, &row))
+        });
         Box::pin(async move {
+            let Ok((accepted, may_vote)) = accepting.await else {
+                return (me, OwnerVote::Refused(ReplicaOutcome::Silent));
+            };
             let is_durable = match accepted {
                 Ok(owner::AcceptOutcome::Accepted(ticket)) => ticket.done().await.is_ok(),
                 Ok(owner::AcceptOutcome::Outbid(_)) | Err(_) => false,
@@ -436,5 +447,29 @@ impl<'a> MajorityRead<'a> {
             expires_ms: None,
             reading: record.0.read(0).encode().into(),
         }
+    }
+}
+
+/// Returns the vote of the local owner, whose state was read in the current step. `None` means that
+/// it may not vote.
+fn local_vote(
+    replica: &LocalReplica,
+    row: &Bytes,
+    local: Option<Acceptor<StrongState>>,
+    ctx: RequestContext,
+) -> impl Future<Output = (NodeId, OwnerVote)> + use<> {
+    replica.traces.record(ctx, TraceEvent::LocalRead);
+    let (me, synced) = (replica.cluster.id, replica.disk.synced());
+    let is_damaged = local.is_none() && replica.quarantine.covers(row);
+    async move {
+        let vote = match (local, synced.done().await) {
+            (Some(local), Ok(())) if local.is_copy() => {
+                OwnerVote::Copied(Some(local.record().clone()))
+            }
+            (Some(local), Ok(())) => OwnerVote::Promised(Some(local.record().clone())),
+            (None, _) if is_damaged => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+            (Some(_) | None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
+        };
+        (me, vote)
     }
 }

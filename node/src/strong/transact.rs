@@ -180,7 +180,8 @@ async fn check_anchor(
     let is_damaged_here = async {
         let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
         let is_owner = route.owners(route.bucket_n()).contains(strong.cluster.id);
-        let is_unusable = is_owner && owner::load_for_voting(&strong.replica, &route.row).is_err();
+        let load = || owner::load_for_voting(&strong.replica, &route.row).is_err();
+        let is_unusable = is_owner && strong.replica.disk.run_step(ctx.deadline, load).await?;
         Ok::<_, Failure>(is_unusable && strong.replica.quarantine.covers(&route.row))
     };
     if strong.cluster.scope_of(ctx.bucket, key).wrap(is_damaged_here).await? {
@@ -416,7 +417,8 @@ pub(super) async fn propagate_commits(
     route: &KeyRoute,
     ctx: RequestContext,
 ) -> Result<(), Failure> {
-    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
+    let load = || owner::load_for_voting(&strong.replica, &route.row);
+    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
     let propagate = |committed: &atoll_paxos::CommittedTransaction| {
         let (id, others) = (committed.id, committed.others.clone());
         let transaction = TransactionHandle {

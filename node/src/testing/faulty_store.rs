@@ -192,6 +192,10 @@ impl Store for FaultyStore {
         self.store.read(space, row)
     }
 
+    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+        self.store.get_cached(space, row)
+    }
+
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
         self.store.read_page(scan)
     }

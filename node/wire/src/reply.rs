@@ -211,6 +211,10 @@ pub struct NodeStatus {
     pub hint_bytes: u64,
     /// Hints rejected because of a storage limit.
     pub hints_refused: u64,
+    /// Rows that were not cached and were read on the I/O pool since the start.
+    pub disk_reads: u64,
+    /// Reads since the start that waited for the disk on a thread that serves requests.
+    pub blocking_reads: u64,
     /// Corrupt records found since the start.
     pub corrupt_records: u64,
     /// Keys fixed by read repair since the start.

@@ -16,7 +16,7 @@ use atoll_node::{
     membership::seeded::SeededLog,
     storage::{
         Keyspace, Store as _, StoreError,
-        commit::{CommitQueue, SyncLatency},
+        commit::{ColdReads, CommitQueue, SyncLatency},
         mark::DurableMark,
         memory::MemoryStore,
         meta,
@@ -621,6 +621,18 @@ impl StartedNode {
     }
 }
 
+/// Returns the cache of one start of a node. One start in three has a store that exceeds it.
+fn cold_reads(start_id: u64) -> Option<ColdReads> {
+    let mut rng = SeededRng::from_seed(start_id ^ 0xc01d);
+    let is_cold = rng.happens(333);
+    is_cold.then(|| ColdReads {
+        seed: rng.next_u64(),
+        misses_per_mille: if rng.happens(500) { 1000 } else { 200 },
+        delay: (Duration::ZERO, Duration::from_millis(if rng.happens(250) { 20 } else { 2 })),
+        cached_for: Duration::from_millis(5),
+    })
+}
+
 impl PendingStart {
     /// Starts the node.
     ///
@@ -628,6 +640,9 @@ impl PendingStart {
     /// Fails if the storage fails or does not contain a valid data directory.
     pub async fn launch(self) -> Result<StartedNode, StoreError> {
         let (disk, writer) = CommitQueue::on_task(self.store?, self.sync_latency, Some(self.mark))?;
+        if let Some(cold_reads) = cold_reads(self.start_id) {
+            disk.simulate_cold_reads(cold_reads);
+        }
         let parts = NodeParts {
             id: self.id,
             view: self.view,

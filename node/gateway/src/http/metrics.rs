@@ -134,6 +134,16 @@ const METRICS: &[Metric] = &[
         "Hints rejected because a limit was reached.",
         |source, out| out.add_unlabeled(source.status.hints_refused),
     ),
+    counter(
+        "atoll_disk_reads_total",
+        "Rows that were not cached and were read from disk.",
+        |source, out| out.add_unlabeled(source.status.disk_reads),
+    ),
+    counter(
+        "atoll_blocking_reads_total",
+        "Disk reads that blocked a thread that serves requests.",
+        |source, out| out.add_unlabeled(source.status.blocking_reads),
+    ),
     gauge(
         "atoll_keys",
         "Estimated number of keys on the node, including tombstones.",

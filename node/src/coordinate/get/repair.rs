@@ -20,7 +20,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget, encoded};
 use crate::{
     coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::may_still_respond},
-    replica::{self, route::KeyRoute},
+    replica::{self, fence, route::KeyRoute},
     request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, trace::TraceHandle},
 };
 
@@ -297,35 +297,7 @@ impl QuorumRead {
         state: &Bytes,
     ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
         if target.node() == self.coordinator.cluster.id {
-            let row = &self.route.row;
-            let commit = match target {
-                _ if self.is_stale() => None,
-                ReadTarget::Owner(_) => {
-                    replica::join(&self.coordinator.replica, row, joined.clone(), AckLevel::Durable)
-                        .ok()
-                }
-                ReadTarget::Fallback(_, owner) => {
-                    self.coordinator.replica.hints.merge(owner, row, &joined.state).ok().flatten()
-                }
-            };
-            let (coordinator, is_owner) =
-                (self.coordinator.clone(), matches!(target, ReadTarget::Owner(_)));
-            return Box::pin(async move {
-                match commit {
-                    Some(ticket) => {
-                        let is_durable = ticket.done().await.is_ok();
-                        (
-                            target,
-                            RepairOutcome::from_success(
-                                is_durable
-                                    && !(is_owner
-                                        && coordinator.replica.lifecycle.may_be_outdated()),
-                            ),
-                        )
-                    }
-                    None => (target, RepairOutcome::Failed),
-                }
-            });
+            return self.repair_locally(target, joined);
         }
         let replicate = ReplicateRequest {
             hint_for: match target {
@@ -338,6 +310,37 @@ impl QuorumRead {
         let sent =
             send(self.coordinator.clone(), self.route.clone(), target.node(), replicate, self.ctx);
         Box::pin(async move { (target, RepairOutcome::from_success(sent.await)) })
+    }
+
+    /// Joins the result into the local record or hint.
+    fn repair_locally(
+        &self,
+        target: ReadTarget,
+        joined: &WatermarkedState,
+    ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
+        let (replica, route, joined) =
+            (self.coordinator.replica.clone(), self.route.clone(), joined.clone());
+        let repaired = self.coordinator.replica.disk.start_step(
+            self.coordinator.clock.now() + HOP_TIMEOUT,
+            move || {
+                fence::check_local_plan(&replica.cluster, route.partition, route.epoch()).ok()?;
+                match target {
+                    ReadTarget::Owner(_) => {
+                        replica::join(&replica, &route.row, joined.clone(), AckLevel::Durable).ok()
+                    }
+                    ReadTarget::Fallback(_, owner) => {
+                        replica.hints.merge(owner, &route.row, &joined.state).ok()?
+                    }
+                }
+            },
+        );
+        let (lifecycle, is_owner) =
+            (self.coordinator.replica.lifecycle.clone(), matches!(target, ReadTarget::Owner(_)));
+        Box::pin(async move {
+            let Ok(Some(ticket)) = repaired.await else { return (target, RepairOutcome::Failed) };
+            let counts = ticket.done().await.is_ok() && !(is_owner && lifecycle.may_be_outdated());
+            (target, RepairOutcome::from_success(counts))
+        })
     }
 
     /// Waits for the remaining in-flight responses, then sends the joined state to all stale

@@ -27,7 +27,7 @@ impl AsyncRuntime for ScopedRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(Scope::Node.wrap(work))
+        Tokio::spawn(Scope::Background.wrap(work))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -198,7 +198,7 @@ pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: 
         if is_unnecessary() {
             return; // The previous round already covered this bucket.
         }
-        Scope::Node.wrap(pull_all(replica, until)).await;
+        Scope::Background.wrap(pull_all(replica, until)).await;
         if replica.buckets.is_unknown(bucket) {
             gossip.cache_as_unknown(bucket, replica.clock.now());
         }

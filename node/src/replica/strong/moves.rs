@@ -8,19 +8,17 @@
 //! copy nothing, since accepting more could violate their promises.
 //!
 //! A former owner's remaining rows are not needed, because its successor has them. If it becomes an
-//! owner again, it deletes them in the commit that stores the new view.
+//! owner again, it deletes them no later than the commit that stores the new view.
 
 use atoll_antientropy::Kind;
 use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
+use bytes::Bytes;
 
 use super::is_strong;
 use crate::{
-    replica::{LocalReplica, buckets::bucket_of_row, record_writes::removal_writes},
-    storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary},
+    replica::{self, LocalReplica, buckets::bucket_of_row},
+    storage::{Keyspace, RowScan, StoreError, rows},
 };
-
-/// Rows read per scan.
-const PAGE_ROWS: usize = 1024;
 
 /// Returns the owners from which `node` copies strong keys with replication factor `n`. The result
 /// is empty unless the node is joining the first `n` owners.
@@ -51,21 +49,19 @@ pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
     copies
 }
 
-/// Returns the writes that delete leftover strong keys which this node once owned and will own
-/// again in `next`. They must be committed with that view.
+/// Deletes leftover strong keys which this node once owned and will own again in `next`. Returns the
+/// rows that it still owns in the current view; they must be deleted in the commit of `next`. The
+/// caller must prevent other view changes.
 ///
 /// A joining owner must copy, and a move does not finish until it reports the copy. A node that
 /// missed both its departure and the start of its return therefore still sees itself as joining
 /// here.
-pub(crate) fn clear_regained_partitions(
+pub(crate) async fn clear_regained_partitions(
     replica: &LocalReplica,
     next: &View,
-) -> Result<Vec<RowWrite>, StoreError> {
+) -> Result<Vec<Bytes>, StoreError> {
     let (copies, view, me) = (copies(replica), replica.cluster.view(), replica.cluster.id);
-    let mut writes = Vec::new();
-    if copies.is_empty() {
-        return Ok(writes);
-    }
+    let mut still_owned = Vec::new();
     let owns =
         |view: &View, partition: Partition, n: u8| view.owners(partition).first(n).contains(me);
     let is_new = |partition: Partition, n: u8| {
@@ -75,32 +71,36 @@ pub(crate) fn clear_regained_partitions(
                 || (is_another_move && !sources(next, me, partition, n).is_empty()))
     };
     let is_regained = |partition: &Partition| copies.iter().any(|n| is_new(*partition, *n));
-    for partition in next.partitions().all().filter(is_regained) {
-        let mut after = None;
+    let regained: Vec<Partition> = next.partitions().all().filter(is_regained).collect();
+    for partition in regained {
+        let mut scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
         loop {
-            let prefix = partition.0.to_be_bytes();
-            let page = replica.disk.scan_queued(
-                Keyspace::Digests,
-                &prefix,
-                after.as_deref(),
-                PAGE_ROWS,
-            )?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
-            for (digest_row, digest_value) in page {
+            let page = replica.disk.read_page(scan.clone()).await?;
+            for (digest_row, _) in page.rows {
                 let row = rows::data_of_digest(&digest_row);
                 let bucket = bucket_of_row(&row);
                 let n = replica.buckets.copies(bucket);
-                if is_strong(replica, bucket) && is_new(partition, n) {
-                    // Remove them from the tree too, or the following copy would find no
-                    // difference.
-                    let before = Some(RecordSummary::read(&digest_value));
-                    writes.extend(removal_writes(replica, &row, before));
+                if !is_strong(replica, bucket) || !is_new(partition, n) {
+                    continue;
                 }
+                match owns(&view, partition, n) {
+                    true => still_owned.push(row),
+                    false => {
+                        replica.disk.in_partition(&row, || replica::remove(replica, &row)).await?
+                    }
+                }
+            }
+            if replica.disk.is_full() {
+                replica.disk.synced().done().await?;
+            }
+            scan.after = page.next;
+            if scan.after.is_none() {
+                break;
             }
         }
     }
-    Ok(writes)
+    replica.disk.prefetch_digests(still_owned.clone()).await;
+    Ok(still_owned)
 }
 
 #[cfg(test)]

@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
-use super::CommitQueue;
+use super::{CommitQueue, io_pool::IoClass};
 use crate::storage::{Keyspace, RowPage, RowScan, ScanDirection, Store as _, StoreError, rows};
+
+/// The maximum number of concurrent jobs of one prefetch, and the minimum number of rows per job.
+const PREFETCH_JOBS_MAX: usize = 16;
+const PREFETCH_ROWS_MIN: usize = 4;
 
 impl CommitQueue {
     /// Reads one page of a scan without holding a lock. The page includes every write that was
@@ -26,6 +31,7 @@ impl CommitQueue {
         let shared = self.shared.clone();
         let (page, scan) = self.run_blocking(move || (shared.store.read_page(&scan), scan)).await;
         let page = page.inspect_err(|error| self.shared.fail(error.clone()))?;
+        page.rows.iter().for_each(|(row, _)| self.shared.pool.simulate_caching(scan.space, row));
         queued.retain(|(row, _)| page.next.as_ref().is_none_or(|next| !scan.follows(row, next)));
         if queued.is_empty() {
             return Ok(RowPage { rows: page.rows, next: page.next });
@@ -44,20 +50,42 @@ impl CommitQueue {
     /// Loads the records and digests of these data rows into the caches, so that the next step
     /// does not wait for the disk. That step reports any error.
     pub async fn prefetch(&self, data_rows: impl IntoIterator<Item = Bytes>) {
-        let (shared, data_rows) = (self.shared.clone(), Vec::from_iter(data_rows));
-        self.run_blocking(move || {
-            for row in data_rows {
-                drop(shared.store.get(Keyspace::Data, &row));
-                drop(shared.store.get(Keyspace::Digests, &rows::digest(&row)));
-            }
-        })
-        .await;
+        let both = |row: Bytes| [(Keyspace::Digests, rows::digest(&row)), (Keyspace::Data, row)];
+        let rows = data_rows.into_iter().flat_map(both).collect();
+        self.prefetch_rows(rows).await;
     }
 
     /// Like [`CommitQueue::prefetch`], but loads only the digests.
     pub async fn prefetch_digests(&self, data_rows: impl IntoIterator<Item = Bytes>) {
-        let (shared, data_rows) = (self.shared.clone(), Vec::from_iter(data_rows));
-        let load = move |row: Bytes| drop(shared.store.get(Keyspace::Digests, &rows::digest(&row)));
-        self.run_blocking(move || data_rows.into_iter().for_each(load)).await;
+        let rows =
+            data_rows.into_iter().map(|row| (Keyspace::Digests, rows::digest(&row))).collect();
+        self.prefetch_rows(rows).await;
+    }
+
+    async fn prefetch_rows(&self, rows: Vec<(Keyspace, Bytes)>) {
+        let job = |rows: &[(Keyspace, Bytes)]| {
+            let rows = rows.to_vec();
+            self.run_on_pool(IoClass::Prefetch, move |shared| {
+                for (space, row) in rows {
+                    if shared.pool.is_simulated_miss(space, &row)
+                        || shared.store.get_cached(space, &row).is_none()
+                    {
+                        drop(shared.load(space, &row));
+                    }
+                }
+            })
+        };
+        let rows_per_job = rows.len().div_ceil(PREFETCH_JOBS_MAX).max(PREFETCH_ROWS_MIN);
+        join_all(rows.chunks(rows_per_job).map(job).collect::<Vec<_>>()).await;
+        rows.iter().for_each(|(space, row)| self.shared.pool.simulate_caching(*space, row));
+    }
+
+    /// Records the corruption that the store has found in the background, which reads and syncs
+    /// the metadata.
+    pub(crate) async fn process_damage(&self) -> Result<(), StoreError> {
+        match self.shared.store.has_unprocessed_damage() {
+            true => self.run_on_pool(IoClass::Scan, |shared| shared.store.process_damage()).await,
+            false => Ok(()),
+        }
     }
 }

@@ -17,19 +17,4 @@ impl CommitQueue {
     pub(crate) fn applied_groups(&self) -> u64 {
         self.shared.applied_groups.load(Ordering::SeqCst)
     }
-
-    /// Runs a long read of the store on a blocking thread. If the writer is a task, the read runs
-    /// inline, so that a simulation stays deterministic.
-    pub(crate) async fn run_blocking<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> T {
-        match self.shared.wakes.get() {
-            Some(_) => tokio::task::spawn_blocking(read).await.expect("reading does not panic"),
-            None => {
-                tokio::task::yield_now().await;
-                read()
-            }
-        }
-    }
 }

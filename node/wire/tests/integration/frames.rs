@@ -1074,6 +1074,8 @@ fn status() -> BoxedStrategy<NodeStatus> {
             hints: counts[5],
             hint_bytes: counts[15],
             hints_refused: counts[6],
+            disk_reads: counts[7],
+            blocking_reads: counts[5],
             corrupt_records: counts[7],
             repaired: counts[8],
             exchanged: counts[22],

@@ -860,6 +860,8 @@ fn status() -> NodeStatus {
         hints: 9,
         hint_bytes: 53_000_000,
         hints_refused: 10,
+        disk_reads: 4100,
+        blocking_reads: 2,
         corrupt_records: 11,
         repaired: 12,
         exchanged: 25,

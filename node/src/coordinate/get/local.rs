@@ -1,0 +1,107 @@
+//! Reads a key's state from the coordinator's own replica.
+//!
+//! A cached record is read immediately, so that the other owners can be sent its digest. An uncached
+//! one is awaited like a remote response. The other owners then read their disks at the same time,
+//! and a slow local disk is hedged like a slow peer.
+
+use atoll_antientropy::GcWatermark;
+use atoll_wire::{RecoveryStatus, TraceEvent};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    QuorumRead, ReadTarget,
+    fetch::{EncodedState, FetchOutcome},
+    large::LARGE_BYTES,
+};
+use crate::{
+    coordinate::Coordinator,
+    replica::{self, KeyState, fence, route::KeyRoute, watermarks::KeyWatermark},
+    request::{RequestContext, peer_latency::Hop},
+    storage::record::StoredRecord,
+};
+
+impl QuorumRead {
+    /// Reads the local record or hints.
+    pub(super) fn query_local(&mut self, target: ReadTarget) {
+        let (ctx, has_permit) = (self.ctx, self.permit.is_some());
+        let (disk, started_at) = (&self.coordinator.replica.disk, self.coordinator.clock.now());
+        let read = || read_local(&self.coordinator, &self.route, target, has_permit);
+        let (fetched, local_state) = match disk.try_step(read) {
+            Ok(read) => read,
+            Err(cold) => {
+                let (coordinator, route) = (self.coordinator.clone(), self.route.clone());
+                let is_durable = self.options.durable();
+                self.in_flight.push(Box::pin(async move {
+                    let disk = &coordinator.replica.disk;
+                    let read = || read_local(&coordinator, &route, target, has_permit).0;
+                    let Ok(fetched) = disk.resume_step(cold, ctx.deadline, read).await else {
+                        return (target, FetchOutcome::Refused);
+                    };
+                    record_local_read(&coordinator, ctx, started_at);
+                    let has_failed = is_durable && disk.synced().done().await.is_err();
+                    (target, if has_failed { FetchOutcome::Refused } else { fetched })
+                }));
+                return;
+            }
+        };
+        record_local_read(&self.coordinator, ctx, started_at);
+        if local_state.is_some() {
+            self.local_state = local_state;
+        }
+        if self.options.durable() && !matches!(fetched, FetchOutcome::Stale) {
+            // The state that was read may still be in the commit queue.
+            let synced = self.coordinator.replica.disk.synced();
+            self.in_flight.push(Box::pin(async move {
+                (target, if synced.done().await.is_ok() { fetched } else { FetchOutcome::Refused })
+            }));
+        } else {
+            self.record_response(target, fetched);
+        }
+    }
+}
+
+fn record_local_read(coordinator: &Coordinator, ctx: RequestContext, started_at: Instant) {
+    coordinator.traces.record(ctx, TraceEvent::LocalRead);
+    let elapsed = coordinator.clock.now() - started_at;
+    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, elapsed);
+}
+
+/// Returns the local replica's response, and the decoded state if this node is an owner.
+fn read_local(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    target: ReadTarget,
+    has_permit: bool,
+) -> (FetchOutcome, Option<EncodedState>) {
+    if fence::check_local_plan(&coordinator.cluster, route.partition, route.epoch()).is_err() {
+        return (FetchOutcome::Stale, None);
+    }
+    let (replica, is_owner) = (&coordinator.replica, matches!(target, ReadTarget::Owner(_)));
+    let (key_state, watermark) = match is_owner {
+        true => (
+            replica::key_state(replica, &route.row),
+            KeyWatermark::for_row(replica, &route.row).current,
+        ),
+        false => {
+            let hints = replica::joined_hints(replica, route.bucket, &route.key);
+            (hints.map(|key_state| (key_state, RecoveryStatus::Verified)), GcWatermark::NONE)
+        }
+    };
+    let fetched = match key_state {
+        Ok((KeyState::Corrupt, _)) => FetchOutcome::Corrupt,
+        Ok((KeyState::Nothing, _)) if !is_owner => FetchOutcome::Nothing,
+        Ok((KeyState::Nothing, recovery_status)) => {
+            FetchOutcome::new(Bytes::new(), watermark, recovery_status)
+        }
+        Ok((KeyState::State(record), _)) if !has_permit && record.bytes.len() > LARGE_BYTES => {
+            FetchOutcome::TooLarge(record.bytes.len())
+        }
+        Ok((KeyState::State(StoredRecord { state, bytes, .. }), recovery_status)) => {
+            let local_state = is_owner.then(|| EncodedState { state, bytes: bytes.clone() });
+            return (FetchOutcome::new(bytes, watermark, recovery_status), local_state);
+        }
+        Ok((KeyState::Same, _)) | Err(_) => FetchOutcome::Refused,
+    };
+    (fetched, None)
+}

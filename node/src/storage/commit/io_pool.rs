@@ -1,0 +1,255 @@
+//! The I/O pool: threads that wait for the disk in place of the runtime's threads.
+//!
+//! Each [`IoClass`] has its own limit and its own first-in, first-out queue, so scans and background
+//! work cannot delay the reads of requests. A job that is cancelled while it is queued never reaches
+//! the disk. Threads are started on demand and exit when they are idle.
+//!
+//! If the commit writer is a task, jobs run on the runtime's thread, which keeps a simulation
+//! deterministic. [`ColdReads`] then makes rows miss the cache and jobs take virtual time.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::AbortHandle, time::Instant};
+
+use super::{CommitQueue, CommitState};
+use crate::storage::{Keyspace, Store as _, StoreError};
+
+/// The kind of a job, which determines its queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IoClass {
+    /// One row for a step that is waiting for it.
+    Row,
+    /// Rows that background work is about to access.
+    Prefetch,
+    /// A page of a scan, or other long work.
+    Scan,
+}
+
+/// The concurrent jobs of each [`IoClass`]. An SSD needs a queue depth of at least 32 for its full
+/// throughput. Scans get few threads, because a scan of cached rows keeps a core busy.
+const JOBS_MAX: [usize; 3] = [64, 32, 4];
+
+/// The number of rows in a simulated cache above which the expired ones are removed.
+const SIMULATED_ROWS_MAX: usize = 4096;
+
+/// The queues and counters of a node's disk reads.
+pub(super) struct IoPool {
+    permits: [Arc<Semaphore>; 3],
+    /// The jobs of [`IoClass::Row`] that are queued or running.
+    waiting: AtomicUsize,
+    pooled: AtomicU64,
+    blocking: AtomicU64,
+    simulated: OnceLock<Mutex<SimulatedCache>>,
+}
+
+impl Default for IoPool {
+    fn default() -> Self {
+        IoPool {
+            permits: JOBS_MAX.map(|jobs| Arc::new(Semaphore::new(jobs))),
+            waiting: 0.into(),
+            pooled: 0.into(),
+            blocking: 0.into(),
+            simulated: OnceLock::new(),
+        }
+    }
+}
+
+/// The number of reads that missed the cache since the node began to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadCounts {
+    /// Rows that were read on the I/O pool.
+    pub pooled: u64,
+    /// Rows and scans that were read on a runtime thread, e.g. because a row was evicted again
+    /// before its step was repeated.
+    pub blocking: u64,
+}
+
+/// The settings of a simulated cache that holds only part of the store. Metadata is always cached.
+#[derive(Clone, Copy, Debug)]
+pub struct ColdReads {
+    /// The seed of all random choices.
+    pub seed: u64,
+    /// The share of the rows that are not cached, in thousandths.
+    pub misses_per_mille: u64,
+    /// The shortest and the longest duration of a job.
+    pub delay: (Duration, Duration),
+    /// The time for which a row stays cached after it was read or written.
+    pub cached_for: Duration,
+}
+
+struct SimulatedCache {
+    settings: ColdReads,
+    cached_until: HashMap<(Keyspace, Bytes), Instant>,
+}
+
+impl SimulatedCache {
+    /// Returns a random number below `bound`, using SplitMix64 (Steele, Lea and Flood, 2014).
+    fn random(&mut self, bound: u64) -> u64 {
+        self.settings.seed = self.settings.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut bits = self.settings.seed;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (bits ^ (bits >> 31)) % bound
+    }
+
+    fn insert(&mut self, space: Keyspace, row: &[u8]) {
+        let now = Instant::now();
+        if self.cached_until.len() % SIMULATED_ROWS_MAX == SIMULATED_ROWS_MAX - 1 {
+            self.cached_until.retain(|_, until| *until >= now);
+        }
+        self.cached_until
+            .insert((space, Bytes::copy_from_slice(row)), now + self.settings.cached_for);
+    }
+}
+
+impl IoPool {
+    /// Returns true if a simulated cache lacks the row.
+    pub(super) fn is_simulated_miss(&self, space: Keyspace, row: &Bytes) -> bool {
+        let Some(cache) = self.simulated.get().filter(|_| space != Keyspace::Meta) else {
+            return false;
+        };
+        let mut cache = cache.lock();
+        if cache
+            .cached_until
+            .get(&(space, row.clone()))
+            .is_some_and(|until| *until >= Instant::now())
+        {
+            return false;
+        }
+        let is_miss = cache.random(1000) < cache.settings.misses_per_mille;
+        if !is_miss {
+            cache.insert(space, row);
+        }
+        is_miss
+    }
+
+    /// Adds a row to the simulated cache, if there is one.
+    pub(super) fn simulate_caching(&self, space: Keyspace, row: &[u8]) {
+        if let Some(cache) = self.simulated.get() {
+            cache.lock().insert(space, row);
+        }
+    }
+
+    /// Records a read that blocks a runtime thread.
+    pub(super) fn count_blocking(&self, space: Keyspace, row: &[u8]) {
+        tracing::trace!(?space, "a read blocks a runtime thread");
+        self.blocking.fetch_add(1, Ordering::Relaxed);
+        self.simulate_caching(space, row);
+    }
+
+    fn simulated_delay(&self) -> Option<Duration> {
+        let mut cache = self.simulated.get()?.lock();
+        let (shortest, longest) = cache.settings.delay;
+        Some(shortest + longest.saturating_sub(shortest) * cache.random(101) as u32 / 100)
+    }
+}
+
+impl CommitState {
+    /// Reads a row from disk into the cache. Runs on the pool.
+    pub(super) fn load(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.pool.pooled.fetch_add(1, Ordering::Relaxed);
+        self.pool.simulate_caching(space, row);
+        self.store.get(space, row)
+    }
+}
+
+/// A job's access to the store. A job of [`IoClass::Row`] counts as waiting while this exists.
+struct PoolJob(Arc<CommitState>, IoClass);
+
+impl Drop for PoolJob {
+    fn drop(&mut self) {
+        if self.1 == IoClass::Row {
+            self.0.pool.waiting.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl CommitQueue {
+    /// Runs a job on the pool. Dropping the future cancels the job unless it has started.
+    pub(super) async fn run_on_pool<T: Send + 'static>(
+        &self,
+        class: IoClass,
+        work: impl FnOnce(&CommitState) -> T + Send + 'static,
+    ) -> T {
+        if class == IoClass::Row {
+            self.shared.pool.waiting.fetch_add(1, Ordering::Relaxed);
+        }
+        let job = PoolJob(self.shared.clone(), class);
+        // A task of its own takes the permit, which a caller that is not polled would hold up.
+        let task = tokio::spawn(async move {
+            let job = job;
+            let permits = job.0.pool.permits[class as usize].clone();
+            let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
+            if job.0.wakes.get().is_none() {
+                if let Some(delay) = job.0.pool.simulated_delay() {
+                    tokio::time::sleep(delay).await;
+                }
+                return Ok(work(&job.0));
+            }
+            tokio::task::spawn_blocking(move || {
+                let (job, _permit) = (job, permit);
+                work(&job.0)
+            })
+            .await
+        });
+        let _cancel = AbortOnDrop(task.abort_handle());
+        match task.await.flatten() {
+            Ok(result) => result,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => std::future::pending().await, // The runtime is shutting down.
+        }
+    }
+
+    /// Runs a long read of the store on the pool.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        self.run_on_pool(IoClass::Scan, |_| read()).await
+    }
+
+    /// Returns the number of steps that are waiting for a row from the disk.
+    pub(crate) fn waiting_reads(&self) -> usize {
+        self.shared.pool.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of reads that missed the cache.
+    pub fn read_counts(&self) -> ReadCounts {
+        let IoPool { pooled, blocking, .. } = &self.shared.pool;
+        ReadCounts {
+            pooled: pooled.load(Ordering::Relaxed),
+            blocking: blocking.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Discards the counts of the startup, during which blocking delays no request.
+    pub(crate) fn reset_read_counts(&self) {
+        self.shared.pool.pooled.store(0, Ordering::Relaxed);
+        self.shared.pool.blocking.store(0, Ordering::Relaxed);
+    }
+
+    /// Simulates a store that is larger than its cache, which starts empty. For tests and the
+    /// simulator, with a queue from [`CommitQueue::on_task`].
+    pub fn simulate_cold_reads(&self, settings: ColdReads) {
+        let empty = || SimulatedCache { settings, cached_until: HashMap::new() };
+        *self.shared.pool.simulated.get_or_init(|| Mutex::new(empty())).lock() = empty();
+        self.clear_causal_cache();
+    }
+}
