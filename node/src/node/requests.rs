@@ -281,9 +281,20 @@ impl Node {
                 refused(ErrorCode::NotPermitted, "a member may announce only its own start")
             }
             Request::View(query) => {
-                let update = catch_up::update(&self.cluster, Epoch(query.known_epoch));
-                let view = postcard::to_stdvec(&update).expect("serializing a view cannot fail");
-                HandlerReply::Ready(Reply::View(ViewReply { view: view.into() }))
+                let (cluster, known_epoch) = (self.cluster.clone(), Epoch(query.known_epoch));
+                let update = self
+                    .replica
+                    .disk
+                    .start_step(ctx.deadline, move || catch_up::update(&cluster, known_epoch));
+                let reply = update.map(|update| match update {
+                    Ok(update) => {
+                        let view =
+                            postcard::to_stdvec(&update).expect("serializing a view cannot fail");
+                        Reply::View(ViewReply { view: view.into() })
+                    }
+                    Err(timeout) => failed(timeout.into()),
+                });
+                HandlerReply::Deferred(Box::pin(reply)).poll_once()
             }
             Request::Propose(proposal) => {
                 let reply = membership::propose(self.membership.clone(), caller, proposal);

@@ -16,6 +16,7 @@ mod buckets;
 mod change_cost;
 mod clock;
 mod cluster;
+mod cold_reads;
 mod coordinators;
 mod counting;
 mod damaged_ranges;

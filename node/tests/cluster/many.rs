@@ -13,7 +13,7 @@ use crate::{
     cluster::{DEFAULT, RequestOptions, TestCluster, r, w},
 };
 
-async fn send_many(bucket: &TestBucket, via: NodeId, requests: &[ManyItem]) -> Vec<Reply> {
+pub async fn send_many(bucket: &TestBucket, via: NodeId, requests: &[ManyItem]) -> Vec<Reply> {
     let reply = bucket.client().call(via, Request::Many(ManyRequest::new(requests)), 1000).await;
     match reply.expect("the request gets a reply") {
         Reply::Many(many) => {
@@ -25,7 +25,7 @@ async fn send_many(bucket: &TestBucket, via: NodeId, requests: &[ManyItem]) -> V
     }
 }
 
-fn write(
+pub fn write(
     bucket: &TestBucket,
     key: &str,
     operation: &Operation,
@@ -36,7 +36,7 @@ fn write(
     ManyItem { operation: bucket.client().next_operation(), request: KeyRequest::Write(write) }
 }
 
-fn get(bucket: &TestBucket, key: &str, options: &RequestOptions) -> ManyItem {
+pub fn get(bucket: &TestBucket, key: &str, options: &RequestOptions) -> ManyItem {
     let (key, quorum) = (Bytes::copy_from_slice(key.as_bytes()), options.quorum());
     let get =
         GetRequest { key, session: None, quorum, repair: ReadRepairMode::Async, newer_than: None };
