@@ -227,7 +227,8 @@ impl Backups {
             }
             // Reading the live row starts its repair if the scan was the first to find the
             // corruption.
-            drop(replica::read(replica, &damaged.key));
+            let read = || replica::read(replica, &damaged.key).map(drop);
+            drop(replica.disk.in_partition(&damaged.key, read).await);
         }
         self.with_session(backup, |session| {
             (session.cursor, session.last) = (cursor, (number, page.clone()));

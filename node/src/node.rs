@@ -320,11 +320,8 @@ impl Node {
         self.tasks.spawn_in(Scope::Node, repair::ranges::verify(self.replica.clone()));
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
         self.tasks.spawn_in(Scope::Node, rebalance::copy::copy_loop(self.rebalance.clone()));
-        self.tasks.spawn_in(Scope::Node, rebalance::clean::cleanup_loop(self.rebalance.clone()));
-        self.tasks.spawn_in(
-            Scope::Node,
-            buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()),
-        );
+        self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
+        self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
         if let Some(period) = self.collector.period {
             self.tasks.spawn_in(Scope::Node, gc::sweep::sweep_loop(self.collector.clone(), period));
             self.tasks
