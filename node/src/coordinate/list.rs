@@ -191,7 +191,7 @@ async fn has_value(
     let required_context = atoll_antientropy::CausalContext::new();
     let options =
         ReadOptions { quorum, repair: ReadRepairMode::Async, in_session: false, required_context };
-    let state = read_state(coordinator, &route, options, ctx).await?.state;
+    let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;
     Ok(state.has_value(coordinator.clock.wall_ms()))
 }
 
