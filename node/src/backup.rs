@@ -1,26 +1,28 @@
 //! Backup and restore.
 //!
 //! This file is the node's side of a backup: it pauses commits, takes a snapshot, and returns the
-//! snapshot page by page.
+//! snapshot's files.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`mod@cut`] | the client's side, and why the snapshots of all nodes are consistent |
 //! | [`mod@coverage`] | which nodes a backup must include |
-//! | `scan` | which rows of a snapshot are sent |
-//! | [`mod@file`], [`mod@set`] | the file of one node, and the directory of a backup |
+//! | [`mod@transfer`] | copying the files that an earlier backup lacks |
+//! | [`mod@file`], [`mod@set`], [`mod@writer`] | the files of a node, and the backup's directory |
 //! | [`mod@verify`] | offline verification |
 //! | [`mod@restore`] | creating a data directory from a backup |
+//! | [`mod@bucket`] | reading one bucket from a backup |
 //!
-//! Rows are read on a blocking thread, so requests do not wait for them. While the node is serving
-//! clients, pages are small and throttled (`THROTTLE_FACTOR`). Until the backup ends, the engine
-//! retains overwritten and deleted rows.
+//! Files are read on a blocking thread, so requests do not wait for them. The client limits the
+//! rate. Until the backup ends, the engine retains the snapshot's files.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
+use atoll_ring::View;
 use atoll_wire::{
-    AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, ErrorCode, Failure, Reply,
+    AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, ErrorCode,
+    Failure, Reply,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -35,39 +37,33 @@ use crate::{
         self, LocalReplica, buckets,
         strong::{is_strong, owner},
     },
-    request::{activity::Activity, failed},
-    storage::{Keyspace, StoreSnapshot, guard::RowRange, rows},
+    request::failed,
+    storage::{
+        Keyspace, Store as _, StoreError,
+        checkpoint::{self, CheckpointFile, ChecksumCache},
+        guard::RowRange,
+        meta, rows,
+    },
     threads::Scope,
 };
 
+pub mod bucket;
 pub mod coverage;
 pub mod cut;
 pub mod file;
 pub mod min_revision;
 pub mod restore;
 pub mod restore_access;
-mod scan;
 pub mod set;
+mod stored;
+pub mod transfer;
 pub mod verify;
+pub mod writer;
+
+use file::BackupFile;
 
 /// The longest pause of commits that a node grants.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
-
-/// The maximum size of a page, unless a single row is larger.
-const PAGE_BYTES: usize = 512 << 10;
-
-/// The page size while the node is serving clients. Such a page is encrypted in one step and fits
-/// on a channel.
-const BUSY_PAGE_BYTES: usize = 56 << 10;
-
-/// While serving clients, a node sleeps between pages for this multiple of the time that the page
-/// took, so that a backup uses at most a tenth of its time. When CPU is scarce, pages take longer
-/// and so do the pauses.
-const THROTTLE_FACTOR: u32 = 10;
-
-/// The minimum and maximum sleep between pages, which give a rate between 200 KB/s and 4 MB/s.
-const THROTTLE_DELAY: (Duration, Duration) =
-    (Duration::from_millis(14), Duration::from_millis(250));
 
 /// A snapshot is discarded after this time without a request, because it occupies disk space.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,13 +71,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The backup of this node that is in progress, if any.
 pub(crate) struct Backups {
     replica: Arc<LocalReplica>,
-    activity: Arc<Activity>,
+    checksums: ChecksumCache,
     session: Mutex<Option<BackupSession>>,
-    /// Serializes the steps.
+    /// Serializes the steps that create or discard a snapshot.
     step_lock: Semaphore,
 }
 
-/// A snapshot and the progress of its transfer.
+/// A snapshot that a client is taking or copying.
 struct BackupSession {
     backup: u128,
     attempt: u32,
@@ -91,12 +87,16 @@ struct BackupSession {
     applied_groups: u64,
     /// True if the store was still unchanged when the client resumed it.
     is_confirmed: bool,
-    /// `None` after the last page.
-    snapshot: Option<Arc<dyn StoreSnapshot>>,
-    cursor: scan::SnapshotCursor,
-    /// The number and contents of the last page, which the client may request again.
-    last: (u32, BackupPage),
+    /// The snapshot, or the reason why the store has provided none.
+    snapshot: Result<Arc<NodeSnapshot>, StoreError>,
     last_request: Instant,
+}
+
+/// A node's store at one instant.
+struct NodeSnapshot {
+    files: Vec<CheckpointFile>,
+    /// The data rows that were quarantined.
+    quarantined: Vec<Bytes>,
 }
 
 /// Performs one step of a backup.
@@ -104,7 +104,10 @@ pub(crate) async fn handle_step(
     backups: Arc<Backups>,
     BackupRequest { backup, step }: BackupRequest,
 ) -> Reply {
-    let _permit = backups.step_lock.acquire().await.expect("it is never closed");
+    let _permit = match step {
+        BackupStep::Check { .. } | BackupStep::Read(_) => None,
+        _ => Some(backups.step_lock.acquire().await.expect("it is never closed")),
+    };
     let page = match step {
         BackupStep::Prepare => backups.prepare(backup).await,
         BackupStep::Pause { attempt, limit_ms } => {
@@ -112,9 +115,12 @@ pub(crate) async fn handle_step(
             backups.pause(backup, attempt, limit).await.map(|()| BackupPage::default())
         }
         BackupStep::Resume { attempt } => backups.resume(backup, attempt),
-        BackupStep::Page(number) => backups.page(backup, number).await,
+        BackupStep::List => backups.list(backup),
+        BackupStep::Check { extent, expected } => backups.check(backup, extent, expected).await,
+        BackupStep::Read(extent) => backups.read(backup, extent).await,
+        BackupStep::KeepAlive => backups.snapshot(backup).map(|_| BackupPage::default()),
         BackupStep::Cancel => {
-            backups.session.lock().take_if(|session| session.backup == backup);
+            backups.discard(|session| session.backup == backup).await;
             Ok(BackupPage::default())
         }
     };
@@ -122,12 +128,18 @@ pub(crate) async fn handle_step(
 }
 
 impl Backups {
-    pub(crate) fn new(replica: Arc<LocalReplica>, activity: Arc<Activity>) -> Self {
-        Backups { replica, activity, session: Mutex::default(), step_lock: Semaphore::new(1) }
+    pub(crate) fn new(replica: Arc<LocalReplica>) -> Self {
+        let (checksums, session) = Default::default();
+        Backups { replica, checksums, session, step_lock: Semaphore::new(1) }
     }
 
     async fn prepare(&self, backup: u128) -> Result<BackupPage, Failure> {
         self.check_no_other_backup(backup)?;
+        self.checksums.prune();
+        // A restore uses only one copy of the metadata, so that copy must be intact.
+        let disk = self.replica.disk.clone();
+        let checked = self.replica.disk.run_blocking(move || disk.guard().check_metadata()).await;
+        checked.map_err(|error| replica::storage_failure(&error))?;
         let page = self.status(self.replica.cluster.view().epoch().0);
         // The status may depend on repairs that are only queued. The snapshot must contain them.
         let applied = self.replica.disk.all_queued(AckLevel::Written).done().await;
@@ -143,19 +155,15 @@ impl Backups {
     ) -> Result<(), Failure> {
         self.check_no_other_backup(backup)?;
         let (disk, tasks) = (&self.replica.disk, &self.replica.cluster.tasks);
-        {
-            let mut session = self.session.lock();
-            // A repeated or delayed request must not replace the snapshot.
-            if session
-                .as_ref()
-                .is_some_and(|current| current.backup == backup && current.attempt >= attempt)
-            {
-                return Ok(());
-            }
-            *session = None;
+        // A repeated or delayed request must not replace the snapshot.
+        let is_repeated =
+            |current: &BackupSession| current.backup == backup && current.attempt >= attempt;
+        if self.session.lock().as_ref().is_some_and(is_repeated) {
+            return Ok(());
         }
+        self.discard(|_| true).await;
         let guard = disk.pause().await;
-        let (applied_groups, snapshot) = (disk.applied_groups(), disk.snapshot());
+        let applied_groups = disk.applied_groups();
         let (resume, resumed) = oneshot::channel();
         if !mutation::is_on(Mutation::BackupWithoutPause) {
             tasks.spawn_in(Scope::Shared, async move {
@@ -163,15 +171,21 @@ impl Backups {
                 drop(guard);
             });
         }
+        let queue = disk.clone();
+        let take = move || {
+            let marks = queue.guard().scan(Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
+            let quarantined = marks.iter().map(|(row, _)| row.slice(rows::QUARANTINED.len()..));
+            let (files, quarantined) = (queue.guard().checkpoint()?, quarantined.collect());
+            Ok(Arc::new(NodeSnapshot { files, quarantined }))
+        };
+        let snapshot = disk.run_blocking(take).await;
         *self.session.lock() = Some(BackupSession {
             backup,
             attempt,
             resume: Some(resume),
             applied_groups,
             is_confirmed: false,
-            snapshot: Some(snapshot),
-            cursor: scan::SnapshotCursor::default(),
-            last: (0, BackupPage::default()),
+            snapshot,
             last_request: self.replica.clock.now(),
         });
         tasks.spawn(self.clone().discard_when_abandoned(backup, attempt));
@@ -197,49 +211,82 @@ impl Backups {
         // published epoch that `prepare` reported and this one.
         let stored = disk.get(Keyspace::Meta, &Bytes::from_static(rows::VIEW));
         let view = stored.map_err(|error| replica::storage_failure(&error))?;
-        Ok(self.status(view.as_ref().and_then(file::decode_view).map_or(0, |view| view.epoch().0)))
+        Ok(self.status(view.as_ref().and_then(decode_view).map_or(0, |view| view.epoch().0)))
     }
 
-    async fn page(&self, backup: u128, number: u32) -> Result<BackupPage, Failure> {
-        let (last, snapshot, mut cursor) = self.with_session(backup, |session| {
-            let state = (session.last.clone(), session.snapshot.clone(), session.cursor.clone());
-            session.is_confirmed.then_some(state)
-        })?;
-        if number == last.0 && number > 0 {
-            return Ok(last.1);
-        }
-        let snapshot = snapshot.filter(|_| number == last.0 + 1).ok_or_else(no_snapshot)?;
-        let (replica, started) = (&self.replica, self.replica.clock.now());
-        let is_busy = self.activity.is_busy(started);
-        let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
-        let read = move || (cursor.next_rows(&*snapshot, bytes_max), cursor);
-        let (page_rows, cursor) = replica.disk.run_blocking(read).await;
-        // A failed scan does not stop the node. The scrub reads the same rows and reports them.
-        let page_rows = page_rows.map_err(|error| {
-            Failure::refused(ErrorCode::Corrupt, format!("cannot read the snapshot: {}", error.0))
-        })?;
-        let mut page = BackupPage { is_last: cursor.is_at_end(), ..BackupPage::default() }
-            .with_rows(&page_rows);
-        for damaged in page_rows.iter().filter(|row| row.keyspace == Keyspace::Quarantine as u8) {
-            let Some(partition) = rows::partition_of_data(&damaged.key) else { continue };
-            if is_strong(replica, buckets::bucket_of_row(&damaged.key)) {
-                page.status.mark_incomplete(partition.0);
+    fn list(&self, backup: u128) -> Result<BackupPage, Failure> {
+        let (snapshot, mut status) = (self.snapshot(backup)?, BackupStatus::default());
+        for row in &snapshot.quarantined {
+            if let Some(partition) = rows::partition_of_data(row)
+                && is_strong(&self.replica, buckets::bucket_of_row(row))
+            {
+                status.mark_incomplete(partition.0);
             }
-            // Reading the live row starts its repair if the scan was the first to find the
-            // corruption.
-            let read = || replica::read(replica, &damaged.key).map(drop);
-            drop(replica.disk.in_partition(&damaged.key, read).await);
         }
-        self.with_session(backup, |session| {
-            (session.cursor, session.last) = (cursor, (number, page.clone()));
-            session.snapshot.take_if(|_| page.is_last);
-            Some(())
-        })?;
-        if is_busy {
-            let delay = (replica.clock.now() - started) * THROTTLE_FACTOR;
-            tokio::time::sleep(delay.clamp(THROTTLE_DELAY.0, THROTTLE_DELAY.1)).await;
+        let describe = |file: &CheckpointFile| BackupFile {
+            name: file.name.clone(),
+            bytes: file.bytes,
+            is_replayed: file.is_replayed,
+            pieces: Vec::new(),
+        };
+        let files: Vec<BackupFile> = snapshot.files.iter().map(describe).collect();
+        let data = postcard::to_stdvec(&files).expect("plain data").into();
+        Ok(BackupPage { status, data, ..BackupPage::default() })
+    }
+
+    async fn check(
+        self: &Arc<Self>,
+        backup: u128,
+        extent: BackupExtent,
+        expected: Option<[u8; 16]>,
+    ) -> Result<BackupPage, Failure> {
+        let backups = self.clone();
+        self.with_range(backup, extent, move |file, range| {
+            let cached = backups.checksums.get(file, range).filter(|own| Some(*own) == expected);
+            let checksum = cached.map_or_else(|| backups.checksums.compute(file, range), Ok)?;
+            Ok(BackupPage { checksum, is_cached: cached.is_some(), ..BackupPage::default() })
+        })
+        .await
+    }
+
+    async fn read(&self, backup: u128, extent: BackupExtent) -> Result<BackupPage, Failure> {
+        let data = self.with_range(backup, extent, checkpoint::read).await?;
+        Ok(BackupPage { data, ..BackupPage::default() })
+    }
+
+    /// Calls `read` on a blocking thread with a range of one of the snapshot's files.
+    async fn with_range<T: Send + 'static>(
+        &self,
+        backup: u128,
+        BackupExtent { file, offset, bytes }: BackupExtent,
+        read: impl FnOnce(&CheckpointFile, &Range<u64>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (snapshot, range) =
+            (self.snapshot(backup)?, offset..offset.saturating_add(bytes.into()));
+        let is_inside =
+            snapshot.files.get(file as usize).is_some_and(|file| range.end <= file.bytes);
+        if !is_inside || bytes > BackupExtent::BYTES_MAX {
+            let detail = "the requested range is too long or is not part of the snapshot";
+            return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
-        Ok(page)
+        let read = move || read(&snapshot.files[file as usize], &range);
+        self.replica.disk.run_blocking(read).await.map_err(|error| unreadable(&error))
+    }
+
+    /// Returns the confirmed snapshot of this backup.
+    fn snapshot(&self, backup: u128) -> Result<Arc<NodeSnapshot>, Failure> {
+        let confirmed =
+            |session: &mut BackupSession| session.is_confirmed.then(|| session.snapshot.clone());
+        self.with_session(backup, confirmed)?.map_err(|error| unreadable(&error))
+    }
+
+    /// Ends the session if `condition` holds. Closing the last handles of removed files can be
+    /// slow, so it happens on a blocking thread.
+    async fn discard(&self, condition: impl FnOnce(&mut BackupSession) -> bool) {
+        let snapshot = self.session.lock().take_if(condition).map(|session| session.snapshot);
+        if snapshot.is_some() {
+            self.replica.disk.run_blocking(move || drop(snapshot)).await;
+        }
     }
 
     /// Returns a reply that describes the node's buckets and its incomplete partitions.
@@ -268,8 +315,7 @@ impl Backups {
                 }
             }
         }
-        let total_rows = scan::ORDER.iter().map(|space| replica.disk.rows(*space)).sum();
-        BackupPage { total_rows, status, ..BackupPage::default() }
+        BackupPage { status, ..BackupPage::default() }
     }
 
     /// Applies `step` to the session of this backup. Fails if there is none or `step` refuses it.
@@ -286,8 +332,7 @@ impl Backups {
     }
 
     fn check_no_other_backup(&self, backup: u128) -> Result<(), Failure> {
-        let is_other =
-            |session: &BackupSession| session.backup != backup && session.snapshot.is_some();
+        let is_other = |session: &BackupSession| session.backup != backup;
         if !self.session.lock().as_ref().is_some_and(is_other) {
             return Ok(());
         }
@@ -309,12 +354,21 @@ impl Backups {
                 Some(_) | None => return,
             };
             if self.replica.clock.now() >= deadline {
-                *self.session.lock() = None;
-                return;
+                return self.discard(|_| true).await;
             }
             tokio::time::sleep_until(deadline).await;
         }
     }
+}
+
+/// Decodes the view from a stored value. Returns `None` if it is invalid.
+fn decode_view(sealed: &Bytes) -> Option<View> {
+    postcard::from_bytes(&meta::open(rows::VIEW, sealed).ok()?).ok()
+}
+
+/// Converts an error of the snapshot, which fails the backup but does not stop the node.
+fn unreadable(error: &StoreError) -> Failure {
+    Failure::refused(ErrorCode::Corrupt, format!("cannot read the snapshot: {}", error.0))
 }
 
 fn no_snapshot() -> Failure {

@@ -206,7 +206,7 @@ impl Node {
             request_stats.clone(),
             hedge,
         ));
-        let backups = Arc::new(Backups::new(replica.clone(), activity.clone()));
+        let backups = Arc::new(Backups::new(replica.clone()));
         let repair = Arc::new(AntiEntropy::new(replica.clone(), strong.clone(), activity.clone()));
         let collector = Arc::new(GarbageCollector::new(
             replica.clone(),

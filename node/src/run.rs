@@ -168,7 +168,7 @@ async fn serve(
     ready: fn(NodeId, SocketAddr),
     stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
-    raise_open_file_limit();
+    crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
     let identity = Identity::load(&config.ca, &config.certificate, &config.key)
         .map_err(ConfigError::Identity)?;
@@ -335,15 +335,6 @@ fn cannot_listen(
         },
         _ => NodeRunError::Listen { address, source },
     }
-}
-
-/// Raises the open file limit to the system maximum. The engine has one file per 64 MiB, and the
-/// default limit is often 1024.
-fn raise_open_file_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // On failure, keep the current limit.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Time for which a node keeps responding after its storage has failed, so that pending and new

@@ -10,15 +10,15 @@
 //! - [`meta`]: the node's metadata rows
 //! - [`summary`]: the digest row stored with each record
 //! - [`rows`]: the encoding of row keys
+//! - [`checkpoint`]: the store's files at one instant, for a backup
 //! - [`mark`]: the last commit number, kept outside the store
 //! - [`directory`]: the other files in the data directory
 //! - [`crate::testing::damage`]: deliberate corruption of those files
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 pub(crate) mod causal_cache;
+pub mod checkpoint;
 pub mod commit;
 mod damage;
 pub mod directory;
@@ -33,7 +33,7 @@ pub mod rows;
 mod scan;
 pub mod summary;
 
-pub use damage::{StoreDamage, StoreEntryIter, StoreReadError, VerifyProgress};
+pub use damage::{StoreDamage, StoreReadError, VerifyProgress};
 pub use scan::{RowPage, RowScan, ScanDirection, StorePage};
 
 /// One of the ordered maps in a store.
@@ -199,22 +199,10 @@ pub trait Store: Send + Sync {
     /// engine that receives writes does this automatically.
     fn reclaim(&self);
 
-    /// Returns a point-in-time snapshot of all rows. Taking it is immediate. While it is held, the
-    /// store retains overwritten and deleted data on disk.
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot>;
+    /// Returns engine files that hold all applied rows, without copying them. The store retains
+    /// these files while the result is held.
+    ///
+    /// # Errors
+    /// The store has failed, or has corrupt files that it has not replaced yet.
+    fn checkpoint(&self) -> Result<Vec<checkpoint::CheckpointFile>, StoreError>;
 }
-
-/// A point-in-time view of a store's rows.
-pub trait StoreSnapshot: Send + Sync {
-    /// Iterates lazily over the rows of a keyspace in order, after the row `after`.
-    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> RowIter<'_>;
-
-    /// Like [`StoreSnapshot::rows_after`], but distinguishes corruption from a failure of the
-    /// store.
-    fn entries_after(&self, space: Keyspace, after: Option<&[u8]>) -> StoreEntryIter<'_> {
-        Box::new(self.rows_after(space, after).map(|row| Ok(row?)))
-    }
-}
-
-/// An iterator over row keys and values that can fail with an engine error.
-pub type RowIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a>;

@@ -4,7 +4,8 @@
 //! [`atoll_node::backup::verify`].
 
 use std::{
-    fs,
+    fs, io,
+    num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -13,9 +14,10 @@ use std::{
 use atoll_client::{Client, ErrorCode, NodeId, RequestError};
 use atoll_node::backup::{
     PAUSE_MAX,
-    cut::{BackupError, BackupTransport, ConsistentCut},
-    set::{BackupManifest, BackupMetadata, BackupSet, BackupSetError, BackupSetWriter},
-    verify::{self, FileSelection, VerifyReport},
+    cut::{BackupError, BackupTransport, ConsistentCut, cancel_interrupted},
+    set::{BackupManifest, BackupSet, BackupSetError, ManifestNode},
+    verify::{self, FileSelection, RecordSelection, VerifyReport},
+    writer::{BackupMetadata, BackupSetWriter},
 };
 use atoll_ring::View;
 use atoll_wire::{BackupPage, BackupRequest};
@@ -33,6 +35,8 @@ use crate::{
 #[command(after_help = "\
 Examples:
   atoll cluster backup                       back up into a new directory named after the time
+  atoll cluster backup /backups/tuesday --incremental /backups/monday
+                                             copy only the data that monday lacks
   atoll cluster backup /backups/monday --without n3
                                              n3 is down; the other nodes have replicas of its data
   atoll cluster backup /backups/new --verify
@@ -43,15 +47,27 @@ Examples:
 
 A backup is the state of all nodes at one instant. It contains every write that was acknowledged
 before the command started, and every transaction entirely or not at all. Writes are delayed for one
-network round trip while that instant is fixed. Each node then sends up to 4 MB per second while
-it serves clients, and retains overwritten data on disk until the command ends.
+network round trip while that instant is fixed. Each node then sends its files, and retains them on
+disk until the command ends. To resume an interrupted backup, run the command again.
+
+An incremental backup shares unchanged data with the previous one through hard links. Each
+directory is a complete backup, which can be restored or deleted by itself.
 
 The backup is not encrypted and contains no private keys, so also keep the directory that
 `atoll cluster init` created. Taking a backup requires an operator certificate.")]
 pub struct BackupArgs {
-    /// Backup directory; must be empty or not exist for a new backup [default: atoll-DATE-TIME]
+    /// Backup directory: new, empty, or an interrupted backup [default: atoll-DATE-TIME]
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
+
+    /// Reuse the unchanged data of this earlier backup, which is not modified
+    #[arg(long, value_name = "PREVIOUS", value_hint = ValueHint::DirPath)]
+    incremental: Option<PathBuf>,
+
+    /// Maximum rate at which each node reads its files, in MiB per second; 0 means unlimited
+    /// [default: 80]
+    #[arg(long, value_name = "MIB")]
+    rate: Option<u32>,
 
     /// Exclude a node that is down; may be repeated
     #[arg(long, value_name = "NODE")]
@@ -70,6 +86,12 @@ pub struct BackupArgs {
 /// The default of `--max-pause`: half of the default request timeout.
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_millis(500);
 
+/// The default of `--rate`, in MiB per second.
+const DEFAULT_RATE_MIB: u32 = 80;
+
+/// The number of attempts, and the time between them, while nodes replace corrupt files.
+const CORRUPTION_RETRIES: (u32, Duration) = (5, Duration::from_secs(3));
+
 fn parse_max_pause(text: &str) -> Result<Duration, String> {
     let pause = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let is_valid = (Duration::from_millis(10)..=PAUSE_MAX).contains(&pause);
@@ -83,12 +105,15 @@ pub async fn run(args: BackupArgs, cluster: Option<&str>, format: OutputFormat) 
     let dir = args.dir.clone().unwrap_or_else(|| default_dir(&taken));
     let has_files = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
     if args.verify && has_files && args.dir.is_some() {
-        if !args.without.is_empty() || args.max_pause.is_some() {
+        let has_tuning = args.max_pause.is_some() || args.rate.is_some();
+        if !args.without.is_empty() || args.incremental.is_some() || has_tuning {
             let message = format!(
-                "--without and --max-pause apply only to a new backup, but {} is not empty",
+                "--incremental, --rate, --without and --max-pause apply only to a new backup, but \
+                 {} is not empty",
                 dir.display()
             );
-            let hint = "omit them to verify the existing backup, or name a new directory";
+            let hint = "omit them to verify the existing backup, omit --verify to resume an \
+                        interrupted one, or name a new directory";
             return Err(CliError::refused(message).hint(hint));
         }
         eprintln!("verifying the existing backup in {}; no new backup is taken", dir.display());
@@ -132,7 +157,7 @@ impl BackupTransport for BackupSource {
     }
 }
 
-/// Writes a new backup. On failure, removes the files that it has written.
+/// Writes a new backup. On failure, keeps the data with which it can be resumed.
 async fn back_up(
     client: &BackupSource,
     dir: &Path,
@@ -147,37 +172,61 @@ async fn back_up(
             format!("cannot exclude unknown node {unknown}; the nodes are {}", names.join(", "));
         return Err(CliError::refused(message));
     }
-    let set = BackupSetWriter::create(dir, rand::random())?;
-    let mut nodes = Vec::new();
-    let written = async {
-        let max_pause = args.max_pause.unwrap_or(DEFAULT_MAX_PAUSE);
-        let cut = ConsistentCut::take(client, set.backup, &args.without, max_pause).await?;
-        nodes.extend(cut.coverage.nodes.keys().copied());
-        let progress = progress_bar("{bar:30} {human_pos} of about {human_len} rows  {eta}");
-        progress.set_length(cut.rows);
-        let written = cut.write(client, &set, metadata, |rows| progress.inc(rows)).await;
-        progress.finish_and_clear();
-        written
-    };
-    let written = written.await;
-    if written.is_err() {
-        set.discard(nodes.into_iter());
+    let set = BackupSetWriter::create(dir, rand::random(), args.incremental.as_deref())?;
+    if let Some(interrupted) = set.interrupted {
+        eprintln!("resuming the interrupted backup in {} with a new snapshot", dir.display());
+        cancel_interrupted(client, interrupted).await;
     }
-    written.map_err(backup_error)
+    let max_pause = args.max_pause.unwrap_or(DEFAULT_MAX_PAUSE);
+    let rate = NonZeroU64::new(u64::from(args.rate.unwrap_or(DEFAULT_RATE_MIB)) << 20);
+    let copy = async || {
+        let mut cut = ConsistentCut::take(client, set.backup, &args.without, max_pause).await?;
+        let bar = progress_bar("{bar:30} {bytes} of {total_bytes}  {bytes_per_sec}  {eta}");
+        let copied = cut.copy(client, &set, rate, |done, total| show(&bar, done, total)).await;
+        bar.finish_and_clear();
+        Ok((cut, copied?))
+    };
+    let mut copied = copy().await;
+    for _ in 1..CORRUPTION_RETRIES.0 {
+        let Err(BackupError::Node(node, RequestError::Failed(failure))) = &copied else { break };
+        if failure.code != ErrorCode::Corrupt {
+            break;
+        }
+        output::warn(format!("{node}: {}; retrying with a new snapshot", failure.detail));
+        tokio::time::sleep(CORRUPTION_RETRIES.1).await;
+        copied = copy().await;
+    }
+    let written = copied.and_then(|(cut, snapshots)| {
+        set.finish(&cut.view, &snapshots, &cut.coverage, metadata).map_err(BackupError::Set)
+    });
+    written.map_err(|error| {
+        let mut failed = backup_error(error);
+        if set.abandon() {
+            let dir = dir.display();
+            failed.message += &format!("\n  back up into {dir} again to resume, or delete it");
+        }
+        failed
+    })
 }
 
-fn progress_bar(template: &str) -> ProgressBar {
+pub(super) fn progress_bar(template: &str) -> ProgressBar {
     ProgressBar::new(0).with_style(ProgressStyle::with_template(template).expect("valid template"))
 }
 
+fn show(bar: &ProgressBar, done: u64, total: u64) {
+    bar.set_length(total);
+    bar.set_position(done);
+}
+
 /// Verifies files of a backup and shows a progress bar.
-pub(super) fn verify_with_progress(set: &BackupSet, files: FileSelection) -> VerifyReport {
-    let progress = progress_bar("verifying {bar:30} {human_pos} of {human_len} rows  {eta}");
-    let report = verify::verify(set, files, |done, total| {
-        progress.set_length(total);
-        progress.set_position(done);
-    });
-    progress.finish_and_clear();
+pub(super) fn verify_with_progress(
+    set: &BackupSet,
+    files: FileSelection,
+    records: RecordSelection,
+) -> VerifyReport {
+    let bar = progress_bar("verifying {bar:30} {percent}%  {eta}");
+    let report = verify::verify(set, files, records, |done, total| show(&bar, done, total));
+    bar.finish_and_clear();
     report
 }
 
@@ -192,7 +241,7 @@ fn verify_and_print(dir: &Path, view: Option<&View>, format: OutputFormat) -> Cl
     let set = BackupSet::open(dir);
     let verification = match &set {
         Ok(set) => {
-            let report = verify_with_progress(set, FileSelection::All);
+            let report = verify_with_progress(set, FileSelection::All, RecordSelection::All);
             let problems = report.problems.iter().map(ToString::to_string).collect();
             Verification { damaged_rows: report.damaged_rows, problems }
         }
@@ -249,10 +298,12 @@ fn print_result(
     let documents = nodes.iter().map(|node| {
         object! {
             node: &node.node,
-            rows: node.rows,
             bytes: node.bytes,
+            copied_bytes: copied_bytes(node),
+            reused_bytes: node.reused_bytes,
         }
     });
+    let sum = |bytes: fn(&ManifestNode) -> u64| nodes.iter().map(bytes).sum::<u64>();
     let verified = verification.map(|verification| {
         object! {
             ok: verification.problems.is_empty(),
@@ -267,6 +318,9 @@ fn print_result(
         ?cluster: manifest.map(|manifest| manifest.cluster.to_string()),
         ?taken: manifest.map(|manifest| &manifest.taken),
         ?epoch: manifest.map(|manifest| manifest.epoch),
+        bytes: sum(|node| node.bytes),
+        copied_bytes: sum(copied_bytes),
+        reused_bytes: sum(|node| node.reused_bytes),
         nodes: documents.collect::<Vec<_>>(),
         ?verification: verified,
     };
@@ -274,7 +328,7 @@ fn print_result(
     if format == OutputFormat::Plain {
         return println!("{dir}");
     }
-    let total_size = format_bytes(nodes.iter().map(|node| node.bytes).sum());
+    let total_size = format_bytes(sum(|node| node.bytes));
     let mut footer = "\n".to_owned();
     if let Some(view) = view {
         footer +=
@@ -289,8 +343,17 @@ fn print_result(
         footer += &format!("\x1b[1mverified\x1b[0m {dir}, taken at {taken}: no problems found\n");
     }
     footer += &format!("To restore it, run: atoll cluster restore {dir} (see --help)");
-    let rows = nodes.iter().map(|node| cells![node.node, node.rows, format_bytes(node.bytes)]);
-    output::table(format, &document, &["NODE", "ROWS", "BYTES"], rows, &footer);
+    let rows = nodes.iter().map(|node| {
+        let [bytes, copied, reused] =
+            [node.bytes, copied_bytes(node), node.reused_bytes].map(format_bytes);
+        cells![node.node, bytes, copied, reused]
+    });
+    output::table(format, &document, &["NODE", "BYTES", "COPIED", "REUSED"], rows, &footer);
+}
+
+/// Returns the number of bytes that a node has sent.
+fn copied_bytes(node: &ManifestNode) -> u64 {
+    node.bytes.saturating_sub(node.reused_bytes)
 }
 
 /// Converts the error of a failed backup.
@@ -323,10 +386,10 @@ fn backup_error(error: BackupError<RequestError>) -> CliError {
             }
             .into(),
         ),
-        BackupError::Write(path, error) => (
+        BackupError::Mismatch(node, what) => (
             Exit::Other,
-            format!("cannot write {}: {error}", path.display()),
-            "choose a directory on a disk with more free space".into(),
+            format!("{node} has sent corrupt data for {what}"),
+            format!("retry; if the error persists, check the disk and memory of {node}"),
         ),
     };
     CliError::new(exit, format!("{cause}\n  no backup was made")).hint(hint)
@@ -367,6 +430,17 @@ impl From<BackupSetError> for CliError {
             BackupSetError::Corrupt { .. } => {
                 failed.hint("use another copy of this backup, or an earlier backup")
             }
+            BackupSetError::Write { ref source, .. } => {
+                use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+                let hint = match source.kind() {
+                    StorageFull | QuotaExceeded | FileTooLarge => {
+                        "the backup's disk is full: free some space, or choose another directory"
+                    }
+                    _ => "check the directory's permissions and disk, or choose another one",
+                };
+                CliError::new(Exit::Other, format!("{error}\n  no backup was made")).hint(hint)
+            }
+            BackupSetError::InUse { .. } => failed.hint("wait for it, or name a new directory"),
             BackupSetError::Format { .. } | BackupSetError::Io { .. } => failed,
         }
     }

@@ -23,20 +23,19 @@ use atoll_node::{
             RestoreError, RestorePlan, RestoreResult, RestoreScope, contains_data, set_aside,
         },
         set::BackupSet,
-        verify::FileSelection,
+        verify::{FileSelection, RecordSelection},
     },
     storage::directory::{DataDirectory, DirectoryError},
 };
 use atoll_wire::AccessControl;
 use clap::{Args, ValueHint};
-use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
     access::merged_access,
     restore_access::{AccessArgs, AccessReport, AccessSinceBackup},
 };
 use crate::{
-    change::{NODE_TIMEOUT, is_reachable, statuses},
+    change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses},
     exit::{CliError, CliResult},
     output::{self, OutputFormat, object},
     program,
@@ -64,8 +63,8 @@ has them. If a whole cluster is restored without its old data, only operators ar
 `atoll cluster grants --confirm`.
 
 The backup is verified first. Existing data is never overwritten: the command fails unless
---set-aside is given, which moves it to another directory. Each host needs only its node's backup
-file, backup.toml and view.json. See docs/operate/backup.md.")]
+--set-aside is given, which moves it to another directory. Each host needs only its node's
+subdirectory, backup.toml and view.json. See docs/operate/backup.md.")]
 pub struct RestoreArgs {
     /// Backup directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -229,7 +228,8 @@ pub fn check(
 
 /// Verifies files of the backup. Must be called before anything is changed.
 pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
-    let problems = super::backup::verify_with_progress(set, files).problems;
+    let problems =
+        super::backup::verify_with_progress(set, files, RecordSelection::Strong).problems;
     if problems.is_empty() {
         return Ok(());
     }
@@ -292,15 +292,13 @@ pub async fn restore(
     access: &AccessControl,
 ) -> CliResult<RestoreResult> {
     let node = config.node;
-    let style =
-        ProgressStyle::with_template("{msg} {bar:30} {human_pos} of {human_len} rows  {eta}");
-    let rows = set.node(node).map_or(0, |entry| entry.rows);
-    let progress = ProgressBar::new(rows).with_style(style.expect("valid template"));
+    let progress = super::backup::progress_bar("{msg} {bar:30} {bytes} of {total_bytes}  {eta}");
+    progress.set_length(set.node(node).map_or(0, |entry| entry.bytes));
     progress.set_message(node.to_string());
     let restored = async {
         let plan = RestorePlan::new(set, config, scope)?.with_access(access.clone());
         let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
-        plan.run(|rows| progress.set_position(rows)).await
+        plan.run(|bytes| progress.set_position(bytes)).await
     };
     let restored = restored.await;
     progress.finish_and_clear();
@@ -318,7 +316,7 @@ pub fn print_result(
     let nodes = results.iter().map(|(config, restored)| {
         object! {
             node: config.node.to_string(),
-            rows: restored.rows,
+            bytes: restored.bytes,
             epoch: restored.epoch.0,
             directory: &config.data,
         }
@@ -345,9 +343,9 @@ pub fn print_result(
         access: &access,
     };
     let names: Vec<String> = results.iter().map(|(config, _)| config.node.to_string()).collect();
-    let rows: u64 = results.iter().map(|(_, restored)| restored.rows).sum();
+    let size = format_bytes(results.iter().map(|(_, restored)| restored.bytes).sum());
     let (nodes, taken) = (names.join(", "), &manifest.taken);
-    let summary = format!("\x1b[1mrestored\x1b[0m {nodes}, {rows} rows, as of {taken}");
+    let summary = format!("\x1b[1mrestored\x1b[0m {nodes}, {size}, as of {taken}");
     let summary = match min_revision {
         Some(minimum) => format!("{summary}; revisions and log offsets continue above {minimum}"),
         None => summary,
@@ -386,6 +384,9 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
             "remove that file, and pass the highest revision or token issued with \
              --highest-revision",
         ),
+        RestoreError::Write { .. } => {
+            failed.hint("check the free space and permissions of the data directory, then retry")
+        }
         RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node} and retry")),
         RestoreError::View { .. }

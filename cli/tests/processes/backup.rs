@@ -113,7 +113,12 @@ fn restored_node_catches_up_with_writes_made_after_the_backup() {
     let testnet = ProcessTestnet::up(3, 30_200);
     let (_dir, backup) = backup_location();
     testnet.ok(&["put", "old", "1", "-w", "all"]);
-    testnet.ok(&["cluster", "backup", path(&backup)]);
+    let previous = backup.with_file_name("sunday");
+    testnet.ok(&["cluster", "backup", path(&previous)]);
+    let incremental = ["cluster", "backup", path(&backup), "--incremental", path(&previous)];
+    let report = json(&testnet.ok(&[&incremental[..], &["-o", "json"]].concat()));
+    assert!(report["reused_bytes"].as_u64() > Some(0), "{report}");
+    fs::remove_dir_all(previous).expect("writable");
     testnet.ok(&["put", "old", "2", "-w", "all"]);
     testnet.ok(&["put", "new", "3", "-w", "all"]);
     testnet.ok(&["testnet", "fault", "add", "wipe", "n2"]);
@@ -170,25 +175,27 @@ fn invalid_backup_and_restore_commands_are_rejected_without_changes() {
     );
 
     // a truncated file, a file with a flipped bit, and the file of another node
-    let file = backup.join("n1.rows");
+    let list = fs::read_to_string(backup.join("n1/files.json")).expect("written");
+    let piece = json(&list)[0]["pieces"][0].as_str().expect("a name").to_owned();
+    let file = backup.join("n1").join(&piece);
     let good = fs::read(&file).expect("written");
     let mut changed = good.clone();
     changed[good.len() / 2] ^= 1;
-    for (bytes, fragment) in
-        [(&good[..good.len() - 9], "is truncated"), (&changed, "is corrupt in page")]
-    {
+    for (bytes, fragment) in [(&good[..good.len() - 9], "is truncated"), (&changed, "is corrupt")] {
         fs::write(&file, bytes).expect("writable");
         assert_refused(&testnet.run(&restore_cluster), &[fragment, "earlier backup"]);
         let output = testnet.run(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]);
         assert!(
-            output.code == 1 && output.stderr.contains(&format!("n1.rows {fragment}")),
+            output.code == 1 && output.stderr.contains(&format!("{piece} {fragment}")),
             "{output:?}"
         );
         assert_eq!(json(&output.stdout)["verification"]["ok"], false);
     }
-    fs::copy(backup.join("n2.rows"), &file).expect("writable");
-    assert_refused(&testnet.run(&restore_cluster), &["not the file that was written for n1"]);
     fs::write(&file, good).expect("writable");
+    let file = backup.join("n1/files.json");
+    fs::copy(backup.join("n2/files.json"), &file).expect("writable");
+    assert_refused(&testnet.run(&restore_cluster), &["not the file that was written for n1"]);
+    fs::write(&file, list).expect("writable");
 
     // the configuration of another cluster
     let other = dir.path().join("other");
@@ -210,5 +217,5 @@ fn backup_fails_unless_a_down_node_is_excluded() {
     assert!(!backup.exists());
     let created = testnet.ok(&["cluster", "backup", path(&backup), "--without", "n3"]);
     assert!(created.contains("n3 was excluded"), "{created}");
-    assert!(backup.join("n2.rows").exists() && !backup.join("n3.rows").exists());
+    assert!(backup.join("n2").exists() && !backup.join("n3").exists());
 }

@@ -127,6 +127,13 @@ pub(crate) struct WalWriter {
     buffer: Vec<u8>,
 }
 
+impl WalWriter {
+    /// Returns the position after the last batch.
+    pub fn position(&self) -> WalPosition {
+        self.position
+    }
+}
+
 /// The number of steps in which a new segment is zero-filled ahead of the writes: 512 KiB each by
 /// default.
 const ZERO_FILL_STEPS: u64 = 128;
@@ -284,6 +291,23 @@ impl Engine {
         let mut version = EngineVersion::clone(&self.core.version());
         version.memtables.remove(0); // it receives only later writes
         Ok(EngineSnapshot(Arc::new(version)))
+    }
+
+    /// Returns the files that hold all batches applied so far. Their space is not reclaimed while
+    /// the returned values exist.
+    ///
+    /// # Errors
+    /// The engine has failed, or maintenance has not yet replaced a file that is known to be
+    /// corrupt.
+    pub fn checkpoint(&self) -> EngineResult<Vec<crate::CheckpointFile>> {
+        crate::checkpoint::take(&self.core)
+    }
+
+    /// Writes the missing copies of the table indexes, which a checkpoint omits.
+    pub fn restore_index_copies(&self) {
+        for table in self.core.version().tables.iter() {
+            table.verify_index(&*self.core.dir);
+        }
     }
 
     /// Requests a full compaction and garbage collection, and returns immediately. Space is

@@ -48,6 +48,7 @@
 //! ```
 
 mod block_cache;
+mod checkpoint;
 mod damage;
 mod engine;
 mod files;
@@ -65,6 +66,7 @@ mod table;
 mod verify;
 mod version;
 
+pub use checkpoint::CheckpointFile;
 pub use damage::{Damage, EngineMutation, VerifyProgress};
 pub use engine::{Engine, EngineSettings, EngineSnapshot, RowChange};
 pub use files::{EngineDir, EngineFile, OsDirectory};

@@ -65,7 +65,7 @@ impl EngineManifest {
         Ok(newest)
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_extend(self, FORMAT.to_vec()).expect("plain data");
         bytes.extend_from_slice(&xxh3_64(&bytes).to_le_bytes());
         bytes

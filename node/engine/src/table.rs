@@ -47,7 +47,7 @@ use crate::{
 /// An open SSTable.
 pub(crate) struct SsTable {
     pub number: u32,
-    file: Arc<dyn EngineFile>,
+    pub file: Arc<dyn EngineFile>,
     shared: Arc<SharedEngineState>,
     blocks: Vec<BlockHandle>,
     filter: Option<BloomFilter>,

@@ -148,7 +148,7 @@ fn verify_segment(
 /// Checks records until an offset, and reports live rows whose values are corrupt. Stops at a
 /// corrupt header or directory; garbage collection then checks the remaining values. Returns the
 /// offset reached, and true if there was no fault.
-fn verify_records(
+pub(crate) fn verify_records(
     version: &EngineVersion,
     segment: &Segment,
     file: &dyn EngineFile,

@@ -7,7 +7,7 @@
 //!     |  (all have answered)
 //!     |  Resume ----------------> confirms that it has applied nothing since, and continues
 //!     |  (all have confirmed)
-//!     v  Page, Page, ... -------> returns the snapshot
+//!     v  List, Check, Read -----> returns the snapshot's files
 //! ```
 //!
 //! The first `Resume` is sent after the last snapshot was taken, and no store changed between its
@@ -22,17 +22,17 @@
 //! block it. The limit affects only liveness: the confirmation compares commit counters, not times.
 //! If any node does not confirm, the client discards the attempt and tries again.
 
-use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, num::NonZeroU64, sync::Arc, time::Duration};
 
 use atoll_ring::{MemberState, NodeId, View};
 use atoll_wire::{BackupPage, BackupRequest, BackupStatus, BackupStep};
 use futures_util::future::{join_all, try_join_all};
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::{
     coverage::{BackupCoverage, CoverageGap},
-    file::{BackupFileHeader, BackupFileWriter},
-    set::{BackupManifest, BackupMetadata, BackupSetError, BackupSetWriter},
+    set::BackupSetError,
+    transfer::{BackupSink, CopiedSnapshot, SnapshotTransfer},
 };
 
 /// The number of attempts to obtain a cut.
@@ -47,9 +47,6 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The timeout of `Resume` and `Cancel`.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The timeout of a page, which includes the node's throttling.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to the cluster that is backed up.
 pub trait BackupTransport {
@@ -79,9 +76,9 @@ pub enum BackupError<E> {
     RingChanged(NodeId),
     /// Too few owners of some partitions are included.
     Uncovered(CoverageGap),
-    /// A node's file could not be written.
-    Write(PathBuf, io::Error),
-    /// The manifest could not be written.
+    /// The bytes that a node sent are malformed or do not have the checksum that it reported.
+    Mismatch(NodeId, String),
+    /// The backup's directory could not be written.
     Set(BackupSetError),
 }
 
@@ -93,8 +90,6 @@ pub struct ConsistentCut {
     pub view: Arc<View>,
     /// The included nodes.
     pub coverage: BackupCoverage,
-    /// An estimate of the number of rows in all snapshots.
-    pub rows: u64,
 }
 
 impl ConsistentCut {
@@ -118,7 +113,7 @@ impl ConsistentCut {
                 coverage.add(member.id, &BackupStatus::default());
             }
             coverage.buckets.insert((view.bucket_n(), false));
-            let mut cut = ConsistentCut { backup, view, coverage, rows: 0 };
+            let mut cut = ConsistentCut { backup, view, coverage };
             // A short limit suffices on most networks, and costs least if the client dies.
             let limit = max_pause / (1 << 3_u32.saturating_sub(attempt));
             match cut.attempt(nodes, attempt, limit).await {
@@ -154,7 +149,6 @@ impl ConsistentCut {
         &mut self,
         replies: Vec<(NodeId, BackupPage)>,
     ) -> Result<(), BackupError<E>> {
-        self.rows = replies.iter().map(|(_, reply)| reply.total_rows).sum();
         for (node, reply) in replies {
             // A restore gives all nodes one view, which must be the one that describes their rows.
             if reply.status.epoch != self.view.epoch().0 {
@@ -185,83 +179,50 @@ impl ConsistentCut {
         drop(self.call_all(nodes, BackupStep::Cancel, RESUME_TIMEOUT).await);
     }
 
-    /// Reads all snapshots concurrently. For each node, `open` creates a sink, and `add` receives
-    /// the sink with each page and returns it. Returns the sinks.
+    /// Copies all snapshots to `sink` concurrently. Each node reads at most `rate` bytes per
+    /// second. `progress` receives the number of bytes that are complete, and the total.
     ///
     /// # Errors
-    /// Fails if a node or a callback fails, or if the nodes found so much corruption in their
-    /// snapshots that a partition is no longer covered.
-    pub async fn read<N: BackupTransport, S>(
+    /// Fails if a node or the sink fails, or if the snapshots have so many corrupt keys that a
+    /// partition is no longer covered.
+    pub async fn copy<N: BackupTransport>(
         &mut self,
         nodes: &N,
-        open: impl Fn(NodeId) -> Result<S, BackupError<N::Error>>,
-        add: impl AsyncFn(NodeId, S, BackupPage) -> Result<S, BackupError<N::Error>>,
-    ) -> Result<BTreeMap<NodeId, S>, BackupError<N::Error>> {
-        let backup = self.backup;
-        let read_node = async |node: NodeId| {
-            let (mut sink, mut damage, mut number) = (open(node)?, BackupStatus::default(), 0);
-            loop {
-                number += 1;
-                let request = BackupRequest { backup, step: BackupStep::Page(number) };
-                let page = nodes.call(node, request, PAGE_TIMEOUT).await;
-                let page = page.map_err(|error| BackupError::Node(node, error))?;
-                page.status
-                    .incomplete_partitions()
-                    .for_each(|partition| damage.mark_incomplete(partition));
-                let is_last = page.is_last;
-                sink = add(node, sink, page).await?;
-                if is_last {
-                    return Ok((node, sink, damage));
-                }
-            }
+        sink: &impl BackupSink,
+        rate: Option<NonZeroU64>,
+        progress: impl Fn(u64, u64),
+    ) -> Result<BTreeMap<NodeId, CopiedSnapshot>, BackupError<N::Error>> {
+        let (backup, done, total) = (self.backup, Cell::new(0), Cell::new(0));
+        let progress = &|bytes| {
+            done.set(done.get() + bytes);
+            progress(done.get(), total.get());
         };
-        let read = try_join_all(self.coverage.nodes.keys().map(|node| read_node(*node))).await;
-        if read.is_err() {
+        let transfer = |&node: &NodeId| {
+            let paced_until = Cell::new(Instant::now());
+            SnapshotTransfer { nodes, sink, node, backup, rate, paced_until, progress }
+        };
+        let transfers: Vec<_> = self.coverage.nodes.keys().map(transfer).collect();
+        let copied = async {
+            let lists = try_join_all(transfers.iter().map(SnapshotTransfer::list)).await?;
+            for (transfer, (files, status)) in transfers.iter().zip(&lists) {
+                self.coverage.add(transfer.node, status);
+                total.set(total.get() + files.iter().map(|file| file.bytes).sum::<u64>());
+            }
+            self.coverage.check(&self.view).map_err(BackupError::Uncovered)?;
+            let copies = transfers.iter().zip(lists);
+            try_join_all(copies.map(|(transfer, (files, _))| transfer.copy(files))).await
+        };
+        let copied = copied.await;
+        if copied.is_err() {
             self.cancel(nodes).await;
         }
-        let mut sinks = BTreeMap::new();
-        for (node, sink, damage) in read? {
-            self.coverage.add(node, &damage);
-            sinks.insert(node, sink);
-        }
-        self.coverage.check(&self.view).map_err(BackupError::Uncovered)?;
-        Ok(sinks)
+        Ok(transfers.iter().map(|transfer| transfer.node).zip(copied?).collect())
     }
+}
 
-    /// Writes the snapshots to `set`, and then the manifest. `progress` receives the number of rows
-    /// in each page.
-    ///
-    /// # Errors
-    /// See [`BackupError`]. The caller removes the files that were written.
-    pub async fn write<N: BackupTransport>(
-        mut self,
-        nodes: &N,
-        set: &BackupSetWriter,
-        metadata: BackupMetadata,
-        progress: impl Fn(u64),
-    ) -> Result<BackupManifest, BackupError<N::Error>> {
-        let (cluster, backup) = (self.view.cluster(), self.backup);
-        let failed = |node, error| BackupError::Write(set.file(node), error);
-        let open = |node| {
-            let writer = BackupFileWriter::create(
-                &set.file(node),
-                BackupFileHeader { cluster, node, backup },
-            );
-            writer.map_err(|error| failed(node, error))
-        };
-        let add = async |node, mut writer: BackupFileWriter, page: BackupPage| {
-            let before = writer.rows();
-            // A sync may be slow, and must not delay the pages of other nodes.
-            let added = spawn_blocking(move || writer.add(&page).map(|()| writer)).await;
-            let writer =
-                added.expect("writing does not panic").map_err(|error| failed(node, error))?;
-            progress(writer.rows() - before);
-            Ok(writer)
-        };
-        let mut written = BTreeMap::new();
-        for (node, writer) in self.read(nodes, open, add).await? {
-            written.insert(node, writer.finish().map_err(|error| failed(node, error))?);
-        }
-        set.finish(&written, &self.coverage, metadata).map_err(BackupError::Set)
-    }
+/// Makes all reachable nodes discard the snapshots of a backup whose client no longer runs.
+pub async fn cancel_interrupted(nodes: &impl BackupTransport, backup: u128) {
+    let (view, request) = (nodes.view(), BackupRequest { backup, step: BackupStep::Cancel });
+    let members = view.members().iter();
+    join_all(members.map(|member| nodes.call(member.id, request.clone(), RESUME_TIMEOUT))).await;
 }

@@ -1,8 +1,8 @@
 //! Recreates a node's data directory from a backup.
 //!
 //! A restored node has lost everything that it did after the backup, but its peers have not. Under
-//! its old incarnation, it would reuse dots and vote twice. A backup therefore contains only rows
-//! that are independent of the incarnation, and the restored store is marked as having lost data.
+//! its old incarnation, it would reuse dots and vote twice. A restore therefore copies the
+//! store's files, removes the rows of that incarnation, and marks the store as having lost data.
 //! On its next start, the node takes a new incarnation, and its responses do not count until it has
 //! been compared with the other owners.
 //!
@@ -16,7 +16,8 @@
 //! `atoll cluster recover`. The others start without a log, and the founder adds new voters.
 
 use std::{
-    fs, io,
+    fs::{self, File},
+    io::{self, Write as _},
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -31,7 +32,7 @@ use super::{
     file::BackupFileError,
     min_revision::{self, RaisedMinRevision},
     restore_access,
-    set::{BackupSet, VerifiedRow},
+    set::BackupSet,
 };
 use crate::{
     config::NodeConfig,
@@ -39,7 +40,7 @@ use crate::{
     storage::{
         Keyspace, RowWrite, Store, StoreError,
         commit::CommitQueue,
-        directory::{DataDirectory, DirectoryError, lock},
+        directory::{DataDirectory, DirectoryError, lock, raise_open_file_limit},
         engine::EngineStore,
         meta, rows,
     },
@@ -59,8 +60,8 @@ pub enum RestoreScope {
 pub struct RestoreResult {
     /// The grants and revocations that the node starts with.
     pub access: AccessControl,
-    /// Rows written.
-    pub rows: u64,
+    /// The number of bytes copied from the backup.
+    pub bytes: u64,
     /// The epoch of its view.
     pub epoch: Epoch,
     /// The new minimum revision, if the entire cluster is restored.
@@ -120,7 +121,7 @@ pub enum RestoreError {
         /// The cause.
         reason: String,
     },
-    /// The node's backup file cannot be read.
+    /// The node's files in the backup cannot be read.
     #[error(transparent)]
     File(#[from] BackupFileError),
     /// The record of an earlier restore cannot be read.
@@ -137,6 +138,14 @@ pub enum RestoreError {
     /// The membership log cannot be recovered.
     #[error(transparent)]
     Ring(#[from] RecoverError),
+    /// The files of the new store cannot be written.
+    #[error("cannot write to {}: {source}", path.display())]
+    Write {
+        /// The directory of the store.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// The new store cannot be written.
     #[error(transparent)]
     Storage(#[from] StoreError),
@@ -225,7 +234,7 @@ impl<'a> RestorePlan<'a> {
         &self.view
     }
 
-    /// Creates the data directory, and reports the number of rows written after each page. On
+    /// Creates the data directory, and reports the number of bytes copied so far. On
     /// failure, the written data is removed.
     ///
     /// # Errors
@@ -254,20 +263,18 @@ impl<'a> RestorePlan<'a> {
     async fn fill(
         &self,
         directory: &DataDirectory,
-        mut on_progress: impl FnMut(u64),
+        on_progress: impl FnMut(u64),
     ) -> Result<RestoreResult, RestoreError> {
         let RestorePlan { set, config, scope, view, .. } = self;
+        let bytes = copy_files(set, config.node, &directory.store(), on_progress)?;
+        raise_open_file_limit();
         let store = EngineStore::open_for(config.node, &directory.store())?;
-        let mut written = 0;
-        let rows = set.read(config.node, |page| {
-            written += page.len() as u64;
-            let writes: Vec<RowWrite> = page.into_iter().flat_map(writes_of).collect();
-            // Bypass the commit queue, so that the new incarnation's first commit follows these
-            // rows.
-            store.apply(&writes)?;
-            on_progress(written);
-            Ok::<(), RestoreError>(())
-        })?;
+        if let Some(damage) = store.damage().pop() {
+            return Err(set.store_error(config.node)(StoreError(damage.cause)).into());
+        }
+        store.restore_redundancy();
+        // Bypass the commit queue, so that the new incarnation's first commit follows these writes.
+        store.apply(&removals(&store)?)?;
         store.sync()?;
         let store: Arc<dyn Store> = Arc::new(store);
         let (disk, writer) = CommitQueue::on_thread(store, Some(directory.mark()?))?;
@@ -289,7 +296,7 @@ impl<'a> RestorePlan<'a> {
         tokio::task::spawn_blocking(move || writer.join()).await.ok();
         marked?;
         Ok(RestoreResult {
-            rows,
+            bytes,
             epoch: epoch?,
             access: access?,
             min_revision: min_revision.transpose()?,
@@ -337,13 +344,42 @@ async fn store_view(
     Ok(view.epoch())
 }
 
-/// Returns the writes that restore a row. The digest of a data row is recomputed.
-fn writes_of(
-    VerifiedRow { space, name, value, record }: VerifiedRow,
-) -> impl Iterator<Item = RowWrite> {
-    let record = record.filter(|_| space == Keyspace::Data);
-    let digest = record.map(|record| record.summary().write(&name));
-    [RowWrite { space, row: name, value: Some(value) }].into_iter().chain(digest)
+/// Assembles a node's files from their verified pieces in the directory `store`. Returns the number
+/// of bytes.
+fn copy_files(
+    set: &BackupSet,
+    node: NodeId,
+    store: &Path,
+    mut on_progress: impl FnMut(u64),
+) -> Result<u64, RestoreError> {
+    let write_error = |source| RestoreError::Write { path: store.into(), source };
+    fs::create_dir_all(store).map_err(write_error)?;
+    let mut copied = 0;
+    for file in set.files(node)? {
+        let mut copy = File::create_new(store.join(&file.name)).map_err(write_error)?;
+        for piece in &file.pieces {
+            copy.write_all(&piece.read(&set.node_dir(node))?).map_err(write_error)?;
+            copied += u64::from(piece.bytes);
+            on_progress(copied);
+        }
+        copy.sync_all().map_err(write_error)?;
+    }
+    File::open(store).and_then(|store| store.sync_all()).map_err(write_error)?;
+    Ok(copied)
+}
+
+/// Returns the writes that remove the metadata of the former incarnation, and the mirror, which the
+/// next opening rebuilds from the rest.
+fn removals(store: &EngineStore) -> Result<Vec<RowWrite>, StoreError> {
+    let mut writes = Vec::new();
+    for space in [Keyspace::Meta, Keyspace::Mirror] {
+        for (row, _) in store.scan(space, b"", None, usize::MAX)? {
+            if space == Keyspace::Mirror || !rows::belongs_in_backup(&row) {
+                writes.push(RowWrite { space, row, value: None });
+            }
+        }
+    }
+    Ok(writes)
 }
 
 /// Renames a nonempty data directory to get it out of the way, and returns its new path.

@@ -9,10 +9,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use atoll_wire::{AccessControl, AckLevel, BackupRow};
+use atoll_wire::{AccessControl, AckLevel};
 use bytes::Bytes;
 
-use super::{file::BackupFileReader, set::BackupSet};
+use super::set::BackupSet;
 use crate::{
     config::NodeConfig,
     storage::{
@@ -47,22 +47,11 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
     Some(ReplacedAccess { access, is_continuous })
 }
 
-/// Returns the access state in the first readable node file of a backup. Returns the default state
+/// Returns the access state in the first readable store of a backup. Returns the default state
 /// if there is none, for example because only the manifest was copied to this host.
 pub fn in_backup(set: &BackupSet) -> AccessControl {
-    let read_from_node = |node| {
-        let mut file = BackupFileReader::open(&set.file(node)).ok()?;
-        while let Some(page) = file.next_rows().ok()? {
-            let is_access = |row: &BackupRow| {
-                Keyspace::ALL.get(usize::from(row.keyspace)) == Some(&Keyspace::Meta)
-                    && row.key == rows::ACCESS
-            };
-            if let Some(row) = page.into_iter().find(is_access) {
-                return decode(Some(row.value)).ok();
-            }
-        }
-        Some(AccessControl::default())
-    };
+    let read_from_node =
+        |node| decode(set.open_store(node).ok()?.get(Keyspace::Meta, rows::ACCESS).ok()?).ok();
     set.view().members().iter().find_map(|member| read_from_node(member.id)).unwrap_or_default()
 }
 

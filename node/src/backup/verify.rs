@@ -1,8 +1,8 @@
 //! Offline verification of a backup.
 //!
-//! [`BackupSet::open`] verifies the manifest and the view. [`verify`] then reads the nodes' files
-//! and checks every checksum, that all files belong to the same cut, that every partition is
-//! covered, and that no transaction is partial. It writes nothing.
+//! [`BackupSet::open`] verifies the manifest and the view. [`verify`] then checks the checksum of
+//! every piece, and opens one node's store at a time to check that all belong to the same cut, that
+//! every partition is covered, and that no transaction is partial. It writes nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,30 +11,41 @@ use std::{
 };
 
 use atoll_antientropy::Kind;
-use atoll_paxos::{RegisterRecord, Stamped as _};
-use atoll_ring::{NodeId, Partition, Token, View};
-use atoll_wire::{BucketId, bucket::RegistryEntry};
+use atoll_paxos::RegisterRecord;
+use atoll_ring::{Epoch, NodeId, Partition, Token, View};
+use atoll_wire::{BucketId, bucket::Registry};
 use bytes::Bytes;
 
 use super::{
     coverage::{BackupCoverage, CoverageGap},
-    file::{BackupFileError, decode_view},
-    set::{BackupSet, VerifiedRow},
+    file::BackupFileError,
+    set::BackupSet,
+    stored::{self, StoredMetadata},
 };
 use crate::{
     replica::strong::StrongState,
-    storage::{Keyspace, meta, rows},
+    storage::{Keyspace, Store, StoreError, record::StoredRecord, rows},
 };
 
 /// The files to verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileSelection {
-    /// All files. A missing file or an additional `.rows` file is a problem.
+    /// All files. A missing file or the directory of another node is a problem.
     All,
-    /// The file of this node, and the files of other nodes that are present.
+    /// The files of this node, and those of other nodes that are present.
     Present(NodeId),
-    /// Only the file of this node.
+    /// Only the files of this node.
     Only(NodeId),
+}
+
+/// The records that a verification reads, after it has checked all pieces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordSelection {
+    /// All records and hints, whose end-to-end checksums are checked.
+    All,
+    /// The records that can belong to a transaction. This suffices before a restore, because a node
+    /// checks every record that it reads.
+    Strong,
 }
 
 /// A reason why a backup cannot be trusted.
@@ -43,10 +54,10 @@ pub enum BackupProblem {
     /// A node's file is missing, corrupt or from another backup.
     #[error(transparent)]
     File(#[from] BackupFileError),
-    /// A file of rows is not listed in the manifest.
+    /// The directory of a node is not listed in the manifest.
     #[error("{} is not listed in backup.toml and does not belong to this backup", .0.display())]
     Unlisted(PathBuf),
-    /// A node's file has a different view than the manifest.
+    /// A node's store has a different view than the manifest.
     #[error("{} belongs to another cut: its view differs from view.json", .0.display())]
     OtherCut(PathBuf),
     /// Some partitions have too few replicas.
@@ -73,8 +84,6 @@ pub struct PartialTransaction {
 /// The result of a verification.
 #[derive(Debug, Default)]
 pub struct VerifyReport {
-    /// The number of rows that were read.
-    pub rows: u64,
     /// The number of rows and key ranges that were already corrupt on their node. A restored node
     /// repairs them from other replicas.
     pub damaged_rows: u64,
@@ -82,89 +91,78 @@ pub struct VerifyReport {
     pub problems: Vec<BackupProblem>,
 }
 
-/// Verifies a backup. Transactions are checked only if the files of all nodes are read, which may
-/// take a second pass. `progress` receives the number of rows read and the expected total.
+/// Verifies a backup. Transactions are checked only if the files of all nodes are read. `progress`
+/// receives the amount of work done and the total, in arbitrary units.
 pub fn verify(
     set: &BackupSet,
     files: FileSelection,
+    records: RecordSelection,
     mut progress: impl FnMut(u64, u64),
 ) -> VerifyReport {
     let is_selected = |node: &NodeId| match files {
         FileSelection::All => true,
-        FileSelection::Present(selected) => *node == selected || set.file(*node).exists(),
+        FileSelection::Present(selected) => *node == selected || set.node_dir(*node).exists(),
         FileSelection::Only(selected) => *node == selected,
     };
     let nodes: Vec<NodeId> = set.nodes().filter(is_selected).collect();
-    let total: u64 = nodes.iter().filter_map(|node| set.node(*node)).map(|node| node.rows).sum();
-    let (mut report, mut contents) = (VerifyReport::default(), BackupContents::new(set.view()));
+    let bytes_of = |node: &NodeId| set.node(*node).map_or(0, |entry| entry.bytes);
+    let (mut done, total) = (0, 2 * nodes.iter().map(bytes_of).sum::<u64>());
+    let mut advance = |bytes: u64| {
+        done += bytes;
+        progress(done, total);
+    };
+    let (mut problems, mut contents) = (Vec::new(), BackupContents::new(set.view()));
     for node in &nodes {
-        let mut epoch = None;
-        let read = set.read(*node, |page| {
-            for row in &page {
-                if row.space == Keyspace::Meta && row.name == rows::VIEW {
-                    epoch = decode_view(&row.value).map(|view| view.epoch());
-                }
-                report.damaged_rows += u64::from(match row.space {
-                    Keyspace::Meta => row.name.starts_with(rows::RANGE),
-                    _ => row.record.is_none(),
-                });
-                contents.first_pass(row);
-            }
-            report.rows += page.len() as u64;
-            progress(report.rows, total);
-            Ok(())
+        let (dir, before) = (set.node_dir(*node), problems.len());
+        let files = set.files(*node).map_err(|problem| problems.push(problem.into()));
+        for piece in files.iter().flatten().flat_map(|file| &file.pieces) {
+            problems.extend(piece.read(&dir).err().map(BackupProblem::File));
+            advance(piece.bytes.into());
+        }
+        if problems.len() > before {
+            continue;
+        }
+        let share = bytes_of(node) / set.view().partitions().all().count() as u64;
+        let epoch = set.open_store(*node).and_then(|store| {
+            contents.first_pass(&store, records, || advance(share)).map_err(set.store_error(*node))
         });
-        match read {
-            Err(problem) => report.problems.push(problem),
-            Ok(_) if epoch == Some(set.view().epoch()) => {}
-            Ok(_) => report.problems.push(BackupProblem::OtherCut(set.file(*node))),
+        match epoch {
+            Err(problem) => problems.push(problem.into()),
+            Ok(epoch) if epoch == Some(set.view().epoch()) => {}
+            Ok(_) => problems.push(BackupProblem::OtherCut(dir)),
         }
     }
-    if report.problems.is_empty() {
-        report
-            .problems
-            .extend(contents.coverage(set).check(set.view()).err().map(BackupProblem::Uncovered));
+    if problems.is_empty() {
+        let covered = contents.coverage(set).check(set.view());
+        problems.extend(covered.err().map(BackupProblem::Uncovered));
     }
-    let is_complete = report.problems.is_empty() && nodes.len() == set.nodes().count();
-    if is_complete && !contents.newest.is_empty() {
-        let mut done = total;
+    if problems.is_empty() && nodes.len() == set.nodes().count() && !contents.newest.is_empty() {
         let read = nodes.iter().try_for_each(|node| {
-            let on_page = |page: Vec<VerifiedRow>| {
-                page.iter().for_each(|row| contents.second_pass(*node, row));
-                done += page.len() as u64;
-                progress(done, 2 * total);
-                Ok(())
-            };
-            set.read(*node, on_page).map(drop)
+            contents.second_pass(*node, &set.open_store(*node)?).map_err(set.store_error(*node))
         });
         match read {
-            Ok(()) => {
-                report.problems.extend(contents.partial().into_iter().map(BackupProblem::Partial))
-            }
-            Err(problem) => report.problems.push(problem),
+            Ok(()) => problems.extend(contents.partial().into_iter().map(BackupProblem::Partial)),
+            Err(problem) => problems.push(problem.into()),
         }
     }
     if files == FileSelection::All {
         let entries = fs::read_dir(set.dir()).into_iter().flatten().flatten();
-        let paths: BTreeSet<PathBuf> = entries.map(|entry| entry.path()).collect();
-        let is_unlisted = |path: &PathBuf| {
-            path.extension().is_some_and(|extension| extension == "rows")
-                && nodes.iter().all(|node| set.file(*node) != *path)
-        };
-        report.problems.extend(paths.into_iter().filter(is_unlisted).map(BackupProblem::Unlisted));
+        let present = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let unlisted: BTreeSet<NodeId> = present.filter(|node| !nodes.contains(node)).collect();
+        problems.extend(unlisted.iter().map(|node| BackupProblem::Unlisted(set.node_dir(*node))));
     }
-    report
+    VerifyReport { damaged_rows: contents.damaged_rows, problems }
 }
 
 /// The buckets and unfinished transactions of a backup.
 ///
-/// The first pass over all rows finds the keys of unfinished transactions, and the second pass
+/// The first pass over all stores finds the keys of unfinished transactions, and the second pass
 /// finds the newest record of each, which is the one that a restored cluster adopts. Memory use is
 /// proportional to the number of unfinished transactions, not to the number of keys.
 pub struct BackupContents<'a> {
     view: &'a View,
-    buckets: BTreeMap<BucketId, RegistryEntry>,
-    dropped: BTreeSet<BucketId>,
+    registry: Registry,
+    damaged_rows: u64,
     /// The newest record of each key of interest, by the name of its row.
     newest: BTreeMap<Bytes, RegisterRecord>,
 }
@@ -172,26 +170,54 @@ pub struct BackupContents<'a> {
 impl<'a> BackupContents<'a> {
     /// Creates an empty summary for a backup with this view.
     pub fn new(view: &'a View) -> Self {
-        let (buckets, dropped, newest) = Default::default();
-        BackupContents { view, buckets, dropped, newest }
+        let registry = Registry::new(view.bucket_n());
+        BackupContents { view, registry, damaged_rows: 0, newest: BTreeMap::new() }
     }
 
-    /// Records the bucket or the unfinished transactions in a row.
-    pub fn first_pass(&mut self, row: &VerifiedRow) {
-        if row.space == Keyspace::Meta {
-            let id = BucketId(row.name.last_chunk().copied().unwrap_or_default());
-            if row.name.starts_with(rows::RETIRED) {
-                self.dropped.insert(id);
-            } else if row.name.starts_with(rows::BUCKET)
-                && let Ok(value) = meta::open(&row.name, &row.value)
-                && let Ok(entry) = RegistryEntry::decode(&value)
-            {
-                self.dropped.extend(entry.dropped.then_some(id));
-                self.buckets.insert(id, entry);
+    /// Records the buckets, the corrupt rows and the unfinished transactions in a node's store, and
+    /// calls `on_partition` after each partition. Returns the epoch of the node's view.
+    ///
+    /// # Errors
+    /// The store cannot be read, or its metadata is corrupt.
+    pub fn first_pass(
+        &mut self,
+        store: &dyn Store,
+        records: RecordSelection,
+        mut on_partition: impl FnMut(),
+    ) -> Result<Option<Epoch>, StoreError> {
+        let metadata = StoredMetadata::read(store, self.view)?;
+        self.registry.join(&metadata.registry);
+        self.damaged_rows += (metadata.ranges.len() + metadata.quarantined.len()) as u64;
+        let buckets = metadata.registry.entries().filter(|(_, entry)| {
+            !entry.dropped
+                && (records == RecordSelection::All || entry.definition.kind == Kind::Strong)
+        });
+        let buckets: Vec<BucketId> = buckets.map(|(id, _)| id).collect();
+        for partition in self.view.partitions().all() {
+            for bucket in &buckets {
+                let prefix = rows::data(partition, *bucket, b"");
+                for row in stored::scan(store, Keyspace::Data, &prefix) {
+                    let (row, value) = row?;
+                    match StoredRecord::decode(&row, &value) {
+                        Ok(record) => self.add_transactions(&row, record),
+                        Err(_) => self.damaged_rows += 1,
+                    }
+                }
+            }
+            on_partition();
+        }
+        if records == RecordSelection::All {
+            for hint in stored::scan(store, Keyspace::Hints, b"") {
+                let (row, value) = hint?;
+                self.damaged_rows += u64::from(StoredRecord::decode(&row, &value).is_err());
             }
         }
-        let Some(Ok(record)) = strong_state(row).map(|state| state.record()) else { return };
-        let Some((bucket, row_key)) = rows::bucket_and_key(&row.name) else { return };
+        Ok(metadata.epoch)
+    }
+
+    fn add_transactions(&mut self, row: &Bytes, record: StoredRecord) {
+        let Some(record) = strong_record(record) else { return };
+        let Some((bucket, row_key)) = rows::bucket_and_key(row) else { return };
         let others = record.committed().iter().flat_map(|committed| &committed.others);
         for key in others.chain(record.intent().map(|intent| &intent.anchor)) {
             self.newest.entry(self.row_of(bucket, key)).or_default();
@@ -199,20 +225,24 @@ impl<'a> BackupContents<'a> {
         }
     }
 
-    /// Keeps a row of `node` if it is the newest record of a key found in the first pass.
-    pub fn second_pass(&mut self, node: NodeId, row: &VerifiedRow) {
-        if self.newest.contains_key(&row.name)
-            && let Some(state) = strong_state(row)
-            && let Some((bucket, _)) = rows::bucket_and_key(&row.name)
-            && let Some(partition) = rows::partition_of_data(&row.name)
-            && let Some(entry) = self.buckets.get(&bucket)
-            && self.view.owners(partition).first(entry.definition.n).contains(node)
-            && let Some(newest) = self.newest.get_mut(&row.name)
-            && state.stamp() > newest.stamp
-            && let Ok(record) = state.record()
-        {
-            *newest = record;
+    /// Looks up the keys of the first pass in the store of `node`, and keeps the newer records.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn second_pass(&mut self, node: NodeId, store: &dyn Store) -> Result<(), StoreError> {
+        for (row, newest) in &mut self.newest {
+            if let Some((bucket, _)) = rows::bucket_and_key(row)
+                && let Some(partition) = rows::partition_of_data(row)
+                && let Some(entry) = self.registry.entry(bucket)
+                && self.view.owners(partition).first(entry.definition.n).contains(node)
+                && let Some(value) = store.get(Keyspace::Data, row)?
+                && let Some(record) = StoredRecord::decode(row, &value).ok().and_then(strong_record)
+                && record.stamp > newest.stamp
+            {
+                *newest = record;
+            }
         }
+        Ok(())
     }
 
     /// Returns the partial transactions, after both passes.
@@ -220,7 +250,7 @@ impl<'a> BackupContents<'a> {
         let mut partial = Vec::new();
         for (row, record) in &self.newest {
             let Some((bucket, row_key)) = rows::bucket_and_key(row) else { continue };
-            let entry = self.buckets.get(&bucket).filter(|_| !self.dropped.contains(&bucket));
+            let entry = self.registry.entry(bucket).filter(|entry| !entry.dropped);
             let Some(entry) = entry else { continue };
             let record_of = |key: &Bytes| self.newest.get(&self.row_of(bucket, key));
             let mut report = |id, anchor: &Bytes, key: &Bytes| {
@@ -245,17 +275,14 @@ impl<'a> BackupContents<'a> {
     }
 
     fn coverage(&self, set: &BackupSet) -> BackupCoverage {
-        let live = self.buckets.iter().filter(|(id, _)| !self.dropped.contains(*id));
+        let live = self.registry.entries().filter(|(_, entry)| !entry.dropped);
         let buckets =
             live.map(|(_, entry)| (entry.definition.n, entry.definition.kind == Kind::Strong));
         let incomplete = |node| {
             let partitions = set.node(node).into_iter().flat_map(|node| &node.incomplete);
             (node, partitions.copied().map(Partition).collect())
         };
-        BackupCoverage {
-            nodes: set.nodes().map(incomplete).collect(),
-            buckets: buckets.chain([(self.view.bucket_n(), false)]).collect(),
-        }
+        BackupCoverage { nodes: set.nodes().map(incomplete).collect(), buckets: buckets.collect() }
     }
 
     fn row_of(&self, bucket: BucketId, key: &[u8]) -> Bytes {
@@ -264,8 +291,8 @@ impl<'a> BackupContents<'a> {
     }
 }
 
-/// Returns the state in a row if it is the record of a strong key.
-fn strong_state(row: &VerifiedRow) -> Option<StrongState> {
-    let state = &row.record.as_ref().filter(|_| row.space == Keyspace::Data)?.state;
-    state.paxos_record().is_some().then(|| StrongState(state.clone()))
+/// Returns the Paxos record in a stored record, if it is that of a strong key.
+fn strong_record(StoredRecord { state, .. }: StoredRecord) -> Option<RegisterRecord> {
+    state.paxos_record()?;
+    StrongState(state).record().ok()
 }

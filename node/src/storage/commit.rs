@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
-    DiskCapacity, Keyspace, RowWrite, Store, StoreError, StoreSnapshot,
+    DiskCapacity, Keyspace, RowWrite, Store, StoreError,
     causal_cache::{CausalCache, CausalSummary},
     guard::GuardedStore,
     mark::{self, DurableMark},
@@ -443,11 +443,6 @@ impl CommitQueue {
     /// Starts reclaiming the space of deleted rows; see [`Store::reclaim`].
     pub fn reclaim(&self) {
         self.shared.store.reclaim();
-    }
-
-    /// Returns a snapshot of all applied rows. Queued writes are not included.
-    pub fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        self.shared.store.snapshot()
     }
 
     /// Returns the bytes that are queued but not yet applied.

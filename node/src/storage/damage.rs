@@ -69,6 +69,3 @@ impl From<StoreReadError> for StoreError {
         }
     }
 }
-
-/// An iterator over row keys and values in order. It continues after a [`StoreReadError::Damaged`].
-pub type StoreEntryIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreReadError>> + 'a>;

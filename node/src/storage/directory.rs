@@ -501,3 +501,12 @@ fn write_durably(path: &Path, content: &IdentityFile) -> io::Result<()> {
     fs::rename(&temp_path, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
+
+/// Raises the open file limit to the system maximum. The engine has one file per 64 MiB, and the
+/// default limit is often 1024.
+pub(crate) fn raise_open_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    // On failure, keep the current limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}

@@ -19,8 +19,8 @@ use atoll_ring::NodeId;
 use bytes::Bytes;
 
 use super::{
-    DiskCapacity, Keyspace, RowIter, RowScan, RowWrite, Store, StoreDamage, StoreEntryIter,
-    StoreError, StorePage, StoreReadError, StoreSnapshot, VerifyProgress,
+    DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
+    StoreReadError, VerifyProgress, checkpoint::CheckpointFile,
 };
 use crate::mutation::{self, Mutation};
 
@@ -80,6 +80,11 @@ impl EngineStore {
     /// The engine failed.
     pub fn maintain(&self) -> Result<bool, StoreError> {
         self.engine.maintain().map_err(to_store_error)
+    }
+
+    /// Completes a store that was copied from a checkpoint, which omits redundant files.
+    pub fn restore_redundancy(&self) {
+        self.engine.restore_index_copies();
     }
 
     fn entries(
@@ -179,30 +184,8 @@ impl Store for EngineStore {
         self.engine.reclaim();
     }
 
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        Arc::new(EngineStoreSnapshot(self.engine.snapshot().map_err(to_store_error)))
-    }
-}
-
-/// The engine's snapshot of all keyspaces, or the error from taking it.
-struct EngineStoreSnapshot(Result<atoll_engine::EngineSnapshot, StoreError>);
-
-impl StoreSnapshot for EngineStoreSnapshot {
-    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> RowIter<'_> {
-        Box::new(self.entries_after(space, after).map(|row| Ok(row?)))
-    }
-
-    fn entries_after(&self, space: Keyspace, after: Option<&[u8]>) -> StoreEntryIter<'_> {
-        let snapshot = match &self.0 {
-            Ok(snapshot) => snapshot,
-            Err(error) => return Box::new(std::iter::once(Err(error.clone().into()))),
-        };
-        let begin = engine_key(space, after.unwrap_or_default());
-        let from = match after {
-            Some(_) => Bound::Excluded(&begin[..]),
-            None => Bound::Included(&begin[..]),
-        };
-        Box::new(snapshot.rows(&[space as u8], from).map(strip_keyspace))
+    fn checkpoint(&self) -> Result<Vec<CheckpointFile>, StoreError> {
+        self.engine.checkpoint().map_err(to_store_error)
     }
 }
 

@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 use super::{
     DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreError, StorePage, StoreReadError,
-    StoreSnapshot, VerifyProgress, meta, rows,
+    VerifyProgress, checkpoint::CheckpointFile, meta, rows,
 };
 
 mod mirror;
@@ -425,28 +425,24 @@ impl Store for GuardedStore {
         self.inner.reclaim();
     }
 
-    /// The snapshot contains the quarantined ranges. Reading it fails on any other corruption.
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
+    /// The checkpoint contains the quarantined ranges, and no unprocessed report.
+    fn checkpoint(&self) -> Result<Vec<CheckpointFile>, StoreError> {
         let _processed = self.state.lock();
-        self.inner.snapshot()
+        self.inner.checkpoint()
     }
 }
 
-fn decode_range(row: &[u8], sealed: &Bytes) -> Result<(RowRange, RangeLoss), StoreError> {
+/// Decodes the value of a `range/` row.
+pub(crate) fn decode_range(
+    row: &[u8],
+    sealed: &Bytes,
+) -> Result<(RowRange, RangeLoss), StoreError> {
     postcard::from_bytes(&meta::open(row, sealed)?)
         .map_err(|error| StoreError(format!("malformed quarantine record: {error}")))
 }
 
 fn encode_range(row: Bytes, rows: &RowRange, loss: RangeLoss) -> RowWrite {
     meta::write(row, &postcard::to_stdvec(&(rows, loss)).expect("serialization cannot fail"))
-}
-
-/// Returns the value of a `range/` row for a copy of the store that omits the digests, such as a
-/// backup. Without them, lost records can no longer be identified.
-pub(crate) fn range_without_digests(row: &Bytes, sealed: &Bytes) -> Result<Bytes, StoreError> {
-    let (rows, loss) = decode_range(row, sealed)?;
-    let loss = if loss == RangeLoss::Records { RangeLoss::ALL_KEYS } else { loss };
-    Ok(encode_range(row.clone(), &rows, loss).value.unwrap_or_default())
 }
 
 /// Removes the `damage/` rows from one copy of the metadata and returns their ranges.

@@ -11,7 +11,6 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Bound,
-    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -19,7 +18,9 @@ use parking_lot::Mutex;
 
 use super::{
     DiskCapacity, Keyspace, RowScan, RowWrite, ScanDirection, Store, StoreDamage, StoreError,
-    StorePage, StoreReadError, StoreSnapshot, record::HEAD_BYTES,
+    StorePage, StoreReadError,
+    checkpoint::{self, CheckpointFile},
+    record::HEAD_BYTES,
 };
 
 /// In-memory rows, with a record of which would survive a crash.
@@ -290,23 +291,17 @@ impl Store for MemoryStore {
 
     fn reclaim(&self) {}
 
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        Arc::new(MemorySnapshot(self.state.lock().visible.clone()))
-    }
-}
-
-/// A snapshot that holds a full copy of the rows.
-struct MemorySnapshot(MemoryRows);
-
-impl StoreSnapshot for MemorySnapshot {
-    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> super::RowIter<'_> {
-        let from = match after {
-            Some(row) => Bound::Excluded((space, Bytes::copy_from_slice(row))),
-            None => Bound::Included((space, Bytes::new())),
+    fn checkpoint(&self) -> Result<Vec<CheckpointFile>, StoreError> {
+        let state = self.state.lock();
+        if let Some(damage) = state.damage.first() {
+            return Err(StoreReadError::Damaged(damage.clone()).into());
+        }
+        let write = |((space, row), value): (&QualifiedRow, &Bytes)| RowWrite {
+            space: *space,
+            row: row.clone(),
+            value: Some(value.clone()),
         };
-        let rows = self.0.range((from, Bound::Unbounded));
-        let rows = rows.take_while(move |((at, _), _)| *at == space);
-        Box::new(rows.map(|((_, row), value)| Ok((row.clone(), value.clone()))))
+        checkpoint::from_rows(&state.visible.iter().map(write).collect::<Vec<_>>())
     }
 }
 

@@ -39,7 +39,7 @@ use bytes::Bytes;
 
 use crate::storage::{
     DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
-    StoreReadError, StoreSnapshot, VerifyProgress,
+    StoreReadError, VerifyProgress, checkpoint::CheckpointFile,
 };
 
 /// A store wrapper that injects [`StoreFaults`].
@@ -249,7 +249,7 @@ impl Store for FaultyStore {
         self.store.reclaim();
     }
 
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        self.store.snapshot()
+    fn checkpoint(&self) -> Result<Vec<CheckpointFile>, StoreError> {
+        self.store.checkpoint()
     }
 }

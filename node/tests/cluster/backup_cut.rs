@@ -1,15 +1,16 @@
 //! A backup of an entire cluster is a consistent cut, and a restore recreates that state.
 
-use std::{cell::Cell, fs, path::Path, sync::Arc, time::Duration};
+use std::{cell::Cell, fs, num::NonZeroU64, path::Path, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_node::{
     NodeConfig,
     backup::{
-        cut::{BackupError, BackupTransport, ConsistentCut},
+        cut::{BackupError, BackupTransport, ConsistentCut, cancel_interrupted},
         restore::{RestorePlan, RestoreScope},
-        set::{BackupMetadata, BackupSet, BackupSetWriter, MANIFEST},
-        verify::{FileSelection, verify},
+        set::{BackupManifest, BackupSet},
+        verify::{FileSelection, RecordSelection, VerifyReport, verify},
+        writer::{BackupMetadata, BackupSetWriter},
     },
     membership::seeded::SeededLog,
     storage::{Keyspace, RowWrite, Store as _, engine::EngineStore, meta, rows},
@@ -66,17 +67,44 @@ pub(crate) fn test_metadata() -> BackupMetadata {
     BackupMetadata { testnet: None, taken: ("now".into(), 1) }
 }
 
-async fn back_up_with(
+pub(crate) fn verify_all(set: &BackupSet) -> VerifyReport {
+    verify(set, FileSelection::All, RecordSelection::All, |_, _| ())
+}
+
+/// The options of a backup.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TestBackupOptions<'a> {
+    pub(crate) without: &'a [NodeId],
+    pub(crate) previous: Option<&'a Path>,
+    pub(crate) rate: Option<NonZeroU64>,
+}
+
+pub(crate) async fn back_up_into(
+    cluster: &TestCluster,
+    dir: &Path,
+    TestBackupOptions { without, previous, rate }: TestBackupOptions<'_>,
+    before: impl AsyncFn(NodeId, BackupStep),
+) -> Result<BackupManifest, BackupError<Failure>> {
+    let nodes = TestBackupClient { cluster, before };
+    let set = BackupSetWriter::create(dir, cluster.client().next_operation(), previous);
+    let set = set.map_err(BackupError::Set)?;
+    if let Some(interrupted) = set.interrupted {
+        cancel_interrupted(&nodes, interrupted).await;
+    }
+    let max_pause = Duration::from_millis(500);
+    let mut cut = ConsistentCut::take(&nodes, set.backup, without, max_pause).await?;
+    let snapshots = cut.copy(&nodes, &set, rate, |_, _| ()).await?;
+    set.finish(&cut.view, &snapshots, &cut.coverage, test_metadata()).map_err(BackupError::Set)
+}
+
+pub(crate) async fn back_up_with(
     cluster: &TestCluster,
     without: &[NodeId],
     before: impl AsyncFn(NodeId, BackupStep),
 ) -> Result<TempDir, BackupError<Failure>> {
-    let (nodes, dir) = (TestBackupClient { cluster, before }, tempfile::tempdir().unwrap());
-    let set = BackupSetWriter::create(dir.path(), cluster.client().next_operation()).unwrap();
-    let cut = ConsistentCut::take(&nodes, set.backup, without, Duration::from_millis(500)).await?;
-    let written = cut.write(&nodes, &set, test_metadata(), |_| ()).await;
-    assert_eq!(dir.path().join(MANIFEST).exists(), written.is_ok());
-    written.map(|_| dir)
+    let dir = tempfile::tempdir().unwrap();
+    let options = TestBackupOptions { without, ..TestBackupOptions::default() };
+    back_up_into(cluster, dir.path(), options, before).await.map(|_| dir)
 }
 
 pub(crate) async fn back_up(
@@ -87,7 +115,7 @@ pub(crate) async fn back_up(
 }
 
 /// Restores a node into a real data directory, and returns all rows of its store.
-async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
+pub(crate) async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
     let dir = tempfile::tempdir().unwrap();
     let (path, view) = (dir.path().join("node.toml"), set.dir().join("view.json"));
     let settings = format!(
@@ -108,7 +136,7 @@ async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
 /// Verifies a backup and replaces all disks with it. Nodes that are not in it start empty.
 async fn restore(cluster: &mut TestCluster, backup: &Path) {
     let set = BackupSet::open(backup).unwrap();
-    let problems = verify(&set, FileSelection::All, |_, _| ()).problems;
+    let problems = verify_all(&set).problems;
     assert!(problems.is_empty(), "{problems:?}");
     let all: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
     all.iter().for_each(|node| cluster.wipe(*node));
@@ -136,6 +164,35 @@ async fn accept_loss(cluster: &TestCluster) {
         let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
         cluster.client().call(node, accept, 5000).await.expect("the node is up");
     }
+}
+
+/// Writes after the snapshot are not restored, and neither is the state of the incarnation.
+#[tokio::test(start_paused = true)]
+async fn restored_store_has_the_records_of_the_snapshot_but_not_its_incarnation() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(N[0], "k", "v", &blind(), &w(3)).await.unwrap();
+    let original = cluster.backup(N[0]);
+    let write_later = async |node, step| {
+        if node == N[0] && step == BackupStep::List {
+            cluster.put(N[0], "k", "later", &blind(), &w(3)).await.unwrap();
+        }
+    };
+    let backup = back_up_with(&cluster, &[], write_later).await.unwrap();
+    cluster.crash_all(&N[..3]);
+    let restored = restore_node(&BackupSet::open(backup.path()).unwrap(), N[0]).await;
+
+    let rows_in = |writes: &[RowWrite], space| -> Vec<_> {
+        let writes = writes.iter().filter(|write| write.space == space);
+        writes.map(|write| (write.row.clone(), write.value.clone())).collect()
+    };
+    for space in [Keyspace::Data, Keyspace::Digests] {
+        assert_eq!(rows_in(&restored, space), rows_in(&original, space));
+    }
+    let has = |writes: &[RowWrite], prefix| writes.iter().any(|at| at.row.starts_with(prefix));
+    for prefix in [rows::RESERVATION, rows::START] {
+        assert!(has(&original, prefix) && !has(&restored, prefix), "{}", prefix.escape_ascii());
+    }
+    assert!(has(&restored, rows::LOST) && has(&restored, rows::VIEW));
 }
 
 /// Each worker moves one unit along a chain of its own accounts, while one disk is slow and the
@@ -172,17 +229,21 @@ async fn transfers_during_a_backup_add_up_after_the_restore() {
     };
     let ((before, backup), _) = tokio::join!(backing_up, join_all((0..WORKERS).map(work)));
     assert!(before.iter().sum::<usize>() > 0);
+    let read_offline = crate::backup_bucket::strong_numbers(backup.path(), bank.0.id);
 
     restore(&mut cluster, backup.path()).await;
     recover(&mut cluster).await;
     for (worker, before) in before.into_iter().enumerate() {
         let count = bank.number(N[0], &format!("count/{worker}")).await as usize;
+        let offline = |key: &str| read_offline.get(key.as_bytes()).copied().unwrap_or(0);
+        assert_eq!(offline(&format!("count/{worker}")), count as i64);
         assert!(count >= before, "worker {worker}: {count} of {before} acknowledged transfers");
         let mut expected = [-1, 0, 0];
         expected[count % 3] += 1;
         for (index, expected) in expected.into_iter().enumerate() {
             let account = account(worker, index);
             assert_eq!(bank.number(N[index], &account).await, expected, "{account} after {count}");
+            assert_eq!(offline(&account), expected, "{account} in the bucket of the backup");
         }
     }
 }
@@ -274,10 +335,10 @@ async fn ring_change_during_the_cut_causes_a_retry_with_the_new_view() {
     let backup = back_up_with(&cluster, &[], change).await.unwrap();
     let set = BackupSet::open(backup.path()).unwrap();
     assert_eq!(set.view().epoch(), epoch);
-    assert!(verify(&set, FileSelection::All, |_, _| ()).problems.is_empty());
+    assert!(verify_all(&set).problems.is_empty());
 }
 
-/// The corruption is first detected by the backup itself.
+/// The corruption is first detected by the verification.
 #[tokio::test(start_paused = true)]
 async fn damaged_record_is_restored_as_damaged_and_never_as_absent() {
     let mut cluster = TestCluster::start(3).await;
@@ -289,7 +350,7 @@ async fn damaged_record_is_restored_as_damaged_and_never_as_absent() {
     }
     let backup = back_up(&cluster, &[]).await.unwrap();
     let set = BackupSet::open(backup.path()).unwrap();
-    assert_eq!(verify(&set, FileSelection::All, |_, _| ()).damaged_rows, 4);
+    assert_eq!(verify_all(&set).damaged_rows, 4);
 
     restore(&mut cluster, backup.path()).await;
     cluster.enable_anti_entropy();
@@ -315,6 +376,6 @@ async fn owner_with_a_damaged_range_does_not_count_towards_coverage() {
         "{error:?}"
     );
     let backup = back_up(&cluster, &[]).await.expect("n1 and n3 have the key");
-    let report = verify(&BackupSet::open(backup.path()).unwrap(), FileSelection::All, |_, _| ());
+    let report = verify_all(&BackupSet::open(backup.path()).unwrap());
     assert!(report.problems.is_empty() && report.damaged_rows > 0, "{report:?}");
 }

@@ -5,18 +5,18 @@ use std::{collections::BTreeMap, fs, path::Path};
 use atoll_node::{
     backup::{
         coverage::BackupCoverage,
-        file::{BackupFileHeader, BackupFileReader, BackupFileWriter},
-        set::{BackupSet, BackupSetWriter},
-        verify::{FileSelection, verify},
+        file::{BackupFile, BackupPiece},
+        set::BackupSet,
+        transfer::{BackupSink as _, CopiedSnapshot},
+        writer::BackupSetWriter,
     },
-    storage::{Keyspace, rows},
+    storage::{Keyspace, RowWrite, Store as _, checkpoint::checksum, memory::MemoryStore, rows},
 };
 use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
-use atoll_wire::{BackupPage, BackupRow};
 
 use crate::{
-    backup_cut::{back_up, test_metadata},
+    backup_cut::{back_up, test_metadata, verify_all},
     cluster::{TestCluster, blind, w},
     strong::{N, StrongBucket},
     transactions::{by, part},
@@ -26,35 +26,38 @@ use crate::{
 fn problems(dir: &Path) -> String {
     match BackupSet::open(dir) {
         Ok(set) => {
-            let problems = verify(&set, FileSelection::All, |_, _| ()).problems;
+            let problems = verify_all(&set).problems;
             problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         }
         Err(error) => error.to_string(),
     }
 }
 
-/// Returns all rows in the file of a node.
-fn read_rows(dir: &Path, node: NodeId) -> Vec<BackupRow> {
-    let mut file = BackupFileReader::open(&dir.join(format!("{node}.rows"))).unwrap();
-    std::iter::from_fn(|| file.next_rows().unwrap()).flatten().collect()
-}
-
 /// Writes a backup with valid file checksums from arbitrary rows, and returns its problems.
-fn problems_with_rows(
+async fn problems_with_rows(
     cluster: &TestCluster,
     nodes: &[NodeId],
-    rows: impl Fn(NodeId) -> Vec<BackupRow>,
+    rows: impl Fn(NodeId) -> Vec<RowWrite>,
 ) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let set = BackupSetWriter::create(dir.path(), 1).unwrap();
-    let write = |node: &NodeId| {
-        let header = BackupFileHeader { cluster: cluster.view.cluster(), node: *node, backup: 1 };
-        let mut writer = BackupFileWriter::create(&set.file(*node), header).unwrap();
-        writer.add(&BackupPage::default().with_rows(&rows(*node))).unwrap();
-        (*node, writer.finish().unwrap())
-    };
-    let written: BTreeMap<_, _> = nodes.iter().map(write).collect();
-    set.finish(&written, &BackupCoverage::default(), test_metadata()).unwrap();
+    let set = BackupSetWriter::create(dir.path(), 1, None).unwrap();
+    let mut snapshots: BTreeMap<NodeId, CopiedSnapshot> = BTreeMap::new();
+    for node in nodes {
+        let store = MemoryStore::new();
+        store.apply(&rows(*node)).unwrap();
+        for source in store.checkpoint().unwrap() {
+            let mut bytes = vec![0; source.bytes as usize];
+            source.file.read_at(&mut bytes, 0).unwrap();
+            let (name, checksum) = (source.name, checksum(&bytes));
+            let piece =
+                BackupPiece { file: name.clone(), offset: 0, bytes: bytes.len() as u32, checksum };
+            set.store(*node, &piece, bytes).await.unwrap();
+            let file =
+                BackupFile { name, bytes: source.bytes, is_replayed: true, pieces: vec![piece] };
+            snapshots.entry(*node).or_default().files.push(file);
+        }
+    }
+    set.finish(&cluster.view, &snapshots, &BackupCoverage::default(), test_metadata()).unwrap();
     problems(dir.path())
 }
 
@@ -62,14 +65,18 @@ fn problems_with_rows(
 async fn damaged_missing_or_foreign_file_is_named() {
     let cluster = TestCluster::start(3).await;
     cluster.put(N[0], "k", "v", &blind(), &w(3)).await.unwrap();
-    let (backup, other) =
-        (back_up(&cluster, &[]).await.unwrap(), back_up(&cluster, &[]).await.unwrap());
+    let backup = back_up(&cluster, &[]).await.unwrap();
+    cluster.put(N[0], "k", "later", &blind(), &w(3)).await.unwrap();
+    let other = back_up(&cluster, &[]).await.unwrap();
     let dir = backup.path();
     let assert_named = |name: &str, case: &str| {
         let report = problems(dir);
         assert!(report.contains(name), "{name}, {case}: {report:?}");
     };
-    for (name, stride) in [("backup.toml", 1), ("view.json", 13), ("n2.rows", 7)] {
+    let files = BackupSet::open(dir).unwrap().files(N[1]).unwrap();
+    let piece = format!("n2/{}", files.last().unwrap().pieces[0]);
+    let list = "n2/files.json";
+    for (name, stride) in [("backup.toml", 1), ("view.json", 13), (list, 97), (&piece, 997)] {
         let path = dir.join(name);
         let intact = fs::read(&path).unwrap();
         for byte in (0..intact.len()).step_by(stride) {
@@ -82,10 +89,9 @@ async fn damaged_missing_or_foreign_file_is_named() {
         assert_named(name, "truncated");
         fs::write(&path, [&intact[..], b"\n"].concat()).unwrap();
         assert_named(name, "extended");
-        fs::copy(dir.join("n1.rows"), &path).unwrap();
+        fs::copy(dir.join("n1/files.json"), &path).unwrap();
         assert_named(name, "swapped");
-        // Both backups have the same view.
-        if name != "view.json" {
+        if name == list {
             fs::copy(other.path().join(name), &path).unwrap();
             assert_named(name, "from another backup");
         }
@@ -94,8 +100,10 @@ async fn damaged_missing_or_foreign_file_is_named() {
         fs::write(&path, intact).unwrap();
         assert_eq!(problems(dir), "");
     }
-    fs::copy(other.path().join("n1.rows"), dir.join("n4.rows")).unwrap();
-    assert_named("n4.rows", "not listed");
+    fs::copy(other.path().join("backup.toml"), dir.join("backup.toml")).unwrap();
+    assert_named(list, "the manifest is from another backup");
+    fs::create_dir(dir.join("n4")).unwrap();
+    assert_named("n4 is not listed", "not listed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,34 +117,34 @@ async fn inconsistent_contents_are_found_despite_valid_file_checksums() {
         bank.transact(N[0], &transfer).await.unwrap();
     }
     cluster.settle().await;
-    let earlier = back_up(&cluster, &[]).await.unwrap();
+    let snapshot = || BTreeMap::from([N[0], N[1], N[2]].map(|node| (node, cluster.backup(node))));
+    let earlier = snapshot();
     bank.transact(N[0], &transfer).await.unwrap();
-    let later = back_up(&cluster, &[]).await.unwrap();
-    let intact = |node| read_rows(later.path(), node);
-    assert_eq!(problems_with_rows(&cluster, &N[..3], intact), "");
+    let later = snapshot();
+    let intact = |node| later[&node].clone();
+    assert_eq!(problems_with_rows(&cluster, &N[..3], intact).await, "");
 
-    let is_ben = |row: &BackupRow| row.key.ends_with(b"ben");
-    let report = problems_with_rows(&cluster, &N[..3], |node| {
-        let stale = read_rows(earlier.path(), node).into_iter().filter(is_ben);
-        intact(node).into_iter().filter(|row| !is_ben(row)).chain(stale).collect()
-    });
+    let is_ben = |write: &&RowWrite| write.row.ends_with(b"ben");
+    let with_stale_key =
+        |node| later[&node].iter().chain(earlier[&node].iter().filter(is_ben)).cloned().collect();
+    let report = problems_with_rows(&cluster, &N[..3], with_stale_key).await;
     assert!(report.contains("is partial") && report.contains("key `ben` is older"), "{report}");
 
-    let report = problems_with_rows(&cluster, &N[..1], intact);
+    let report = problems_with_rows(&cluster, &N[..1], intact).await;
     assert!(report.contains("64 partitions of strong buckets"), "{report}");
 
-    let report = problems_with_rows(&cluster, &N[..3], |node| {
-        let mut rows = intact(node);
-        rows.retain(|row| node != N[1] || row.key != rows::VIEW);
-        rows
-    });
-    assert!(report.contains("n2.rows belongs to another cut"), "{report}");
-
-    let report = problems_with_rows(&cluster, &N[..3], |node| {
-        let mut rows = intact(node);
-        let record = rows.iter_mut().find(|row| row.keyspace == Keyspace::Data as u8).unwrap();
-        record.value.truncate(record.value.len() - usize::from(node == N[2]));
-        rows
-    });
-    assert!(report.contains("n3.rows contains an invalid row"), "{report}");
+    for (value, expected) in
+        [(None, "n2 belongs to another cut"), (Some("corrupt"), "n2: invalid metadata row view")]
+    {
+        let with_other_view = |node| {
+            let view = RowWrite {
+                space: Keyspace::Meta,
+                row: rows::VIEW.into(),
+                value: value.map(Into::into),
+            };
+            intact(node).into_iter().chain((node == N[1]).then_some(view)).collect()
+        };
+        let report = problems_with_rows(&cluster, &N[..3], with_other_view).await;
+        assert!(report.contains(expected), "{report}");
+    }
 }

@@ -48,6 +48,8 @@ pub struct TestCluster {
     faults: BTreeMap<NodeId, Arc<StoreFaults>>,
     /// Nodes whose sync takes longer than [`SYNC_TIME`].
     slow_disks: BTreeMap<NodeId, Duration>,
+    /// Stores that nodes use instead of their `MemoryStore`, from their next start.
+    pub other_stores: BTreeMap<NodeId, Arc<dyn atoll_node::storage::Store>>,
     /// Applies to nodes that are started afterwards.
     pub hint_limits: HintLimits,
     /// Applies to nodes that are started afterwards.
@@ -196,6 +198,7 @@ impl TestCluster {
             marks: BTreeMap::new(),
             faults: BTreeMap::new(),
             slow_disks: BTreeMap::new(),
+            other_stores: BTreeMap::new(),
             anti_entropy_paused: true,
             bucket_replicas: BTreeMap::new(),
             wiped: BTreeSet::new(),
@@ -263,7 +266,8 @@ impl TestCluster {
         id: NodeId,
         faults: Arc<StoreFaults>,
     ) -> Result<(), StoreError> {
-        let store = Arc::new(FaultyStore::new(self.stores[&id].clone(), faults.clone()));
+        let store = self.other_stores.get(&id).cloned().unwrap_or(self.stores[&id].clone());
+        let store = Arc::new(FaultyStore::new(store, faults.clone()));
         let sync = self.slow_disks.get(&id).copied().unwrap_or(SYNC_TIME);
         let (disk, writer) = CommitQueue::on_task(store, sync, Some(self.marks[&id].clone()))?;
         let history = if self.wiped.remove(&id) {

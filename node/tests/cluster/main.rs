@@ -7,7 +7,9 @@
 
 mod authorization;
 mod backup;
+mod backup_bucket;
 mod backup_cut;
+mod backup_incremental;
 mod backup_verify;
 mod batches;
 mod blocking_read_repair;

@@ -1,7 +1,10 @@
 //! Tests of `node/src/storage.rs`.
 
 use atoll_node::storage::{
-    Keyspace, RowWrite, Store, StoreSnapshot, engine::EngineStore, memory::MemoryStore,
+    Keyspace, RowWrite, Store,
+    checkpoint::{CheckpointFile, ReadOnlyFile, open_read_only},
+    engine::EngineStore,
+    memory::MemoryStore,
 };
 use bytes::Bytes;
 
@@ -37,21 +40,25 @@ fn fill(store: &dyn Store) {
     store.sync().expect("the store operation succeeds");
 }
 
-/// Checks that a snapshot is unaffected by later writes and deletes.
+/// Checks that a checkpoint is unaffected by later writes and deletes.
 fn check_snapshot(store: &dyn Store) {
-    let snapshot_rows = |snapshot: &dyn StoreSnapshot, after: Option<&str>| -> Vec<String> {
-        let rows = snapshot.rows_after(Keyspace::Data, after.map(str::as_bytes));
-        rows.map(|row| format!("{:?}", row.expect("the store operation succeeds"))).collect()
-    };
-    let snapshot = store.snapshot();
-    let before = snapshot_rows(&*snapshot, None);
+    let rows = |store: &dyn Store| store.scan(Keyspace::Data, b"", None, 9).expect("readable");
+    let (checkpoint, before) = (store.checkpoint().expect("the store is intact"), rows(store));
     assert_eq!(before.len(), 3);
     let writes = [write("a", Some("changed")), write("b", None), write("z", Some("new"))];
     store.apply(&writes).expect("the store operation succeeds");
     store.sync().expect("the store operation succeeds");
-    assert_eq!(snapshot_rows(&*snapshot, None), before);
-    assert_eq!(snapshot_rows(&*snapshot, Some("a")), before[1..]);
-    assert_ne!(snapshot_rows(&*store.snapshot(), None), before);
+    let copy = |source: CheckpointFile| {
+        let mut bytes = vec![0; source.bytes as usize];
+        source.file.read_at(&mut bytes, 0).expect("readable");
+        let read_at = Box::new(move |buffer: &mut [u8], at: u64| {
+            buffer.copy_from_slice(&bytes[at as usize..][..buffer.len()]);
+            Ok(())
+        });
+        (source.name, ReadOnlyFile { bytes: source.bytes, read_at })
+    };
+    assert_eq!(rows(&open_read_only(checkpoint.into_iter().map(copy)).expect("opens")), before);
+    assert_ne!(rows(store), before);
 }
 
 /// Backups identify keyspaces by these numbers.

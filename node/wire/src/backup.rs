@@ -1,16 +1,12 @@
 //! Backup messages.
-//!
-//! Backup files store rows in the same encoding, so this format must never change.
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-
-use crate::{limits::DUMP_ROWS_MAX, tails::take_bytes};
 
 /// A request for one step of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRequest {
-    /// The backup ID, chosen at random. It is the same for all nodes and pages of one backup.
+    /// The backup ID, chosen at random. It is the same for all nodes and steps of one backup.
     pub backup: u128,
     /// The step to perform.
     pub step: BackupStep,
@@ -34,16 +30,44 @@ pub enum BackupStep {
         /// The attempt that paused the node.
         attempt: u32,
     },
-    /// Returns a page of the snapshot. Pages are numbered from 1 and must be read in order.
-    Page(u32),
+    /// Returns the names and lengths of the snapshot's files in [`BackupPage::data`].
+    List,
+    /// Verifies a range of a file and returns its [`BackupPage::checksum`].
+    Check {
+        /// The range.
+        extent: BackupExtent,
+        /// The checksum of the client's copy. If the node has computed the same checksum for the
+        /// range before, it does not read it again.
+        expected: Option<[u8; 16]>,
+    },
+    /// Returns a range of a file in [`BackupPage::data`].
+    Read(BackupExtent),
+    /// Prevents the node from discarding the snapshot as idle.
+    KeepAlive,
     /// Resumes commits and discards the snapshot.
     Cancel,
+}
+
+/// A range of one file of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupExtent {
+    /// The position of the file in the reply to [`BackupStep::List`], from 0.
+    pub file: u32,
+    /// The position in the file, in bytes.
+    pub offset: u64,
+    /// The length, at most [`BackupExtent::BYTES_MAX`].
+    pub bytes: u32,
+}
+
+impl BackupExtent {
+    /// The maximum length of a range.
+    pub const BYTES_MAX: u32 = 8 << 20;
 }
 
 /// The state of a node, from which the client determines whether a backup is complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStatus {
-    /// The epoch of the node's view; 0 in a page of rows.
+    /// The epoch of the node's view; 0 after the snapshot is confirmed.
     pub epoch: u64,
     /// The distinct combinations of N and "is strong" among the node's buckets.
     pub buckets: Vec<(u8, bool)>,
@@ -68,70 +92,17 @@ impl BackupStatus {
     }
 }
 
-/// The reply to any step of a backup. Only the reply to [`BackupStep::Page`] has rows.
+/// The reply to any step of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
-    /// The approximate total number of rows, for progress reporting.
-    pub total_rows: u64,
-    /// True if this is the last page. The node has then discarded its snapshot.
-    pub is_last: bool,
-    /// The state of the node. A page of rows reports only the corruption that was found in it.
+    /// The state of the node. The reply to [`BackupStep::List`] reports only the partitions in
+    /// which the snapshot has corrupt strong keys.
     pub status: BackupStatus,
-    /// The encoded [`BackupRow`]s; see [`BackupPage::decode_rows`].
+    /// The first 16 bytes of the BLAKE3 hash of the range in [`BackupStep::Check`].
+    pub checksum: [u8; 16],
+    /// True if the node has returned the checksum without reading the range.
+    pub is_cached: bool,
+    /// The list of files, or a range of one.
     #[serde(skip)]
-    pub rows: Bytes,
-}
-
-/// One raw row of a node's store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupRow {
-    /// The number of the keyspace, as assigned by the storage layer.
-    pub keyspace: u8,
-    /// The storage key, 1 to 65,535 bytes.
-    pub key: Bytes,
-    /// The stored value.
-    pub value: Bytes,
-}
-
-impl BackupRow {
-    /// The size of the row header that precedes the storage key.
-    pub const HEADER_BYTES: usize = 7;
-}
-
-impl BackupPage {
-    /// Returns this page with the given rows, at most [`DUMP_ROWS_MAX`].
-    #[must_use]
-    pub fn with_rows(self, rows: &[BackupRow]) -> Self {
-        assert!(rows.len() <= DUMP_ROWS_MAX, "a page has at most {DUMP_ROWS_MAX} rows");
-        let bytes = |row: &BackupRow| BackupRow::HEADER_BYTES + row.key.len() + row.value.len();
-        let mut out = Vec::with_capacity(rows.iter().map(bytes).sum());
-        for BackupRow { keyspace, key, value } in rows {
-            out.put_u8(*keyspace);
-            out.put_u16(u16::try_from(key.len()).expect("a storage key is shorter than 64 KiB"));
-            out.put_u32(u32::try_from(value.len()).expect("a frame is below 4 GiB"));
-            out.put_slice(key);
-            out.put_slice(value);
-        }
-        BackupPage { rows: out.into(), ..self }
-    }
-
-    /// Decodes the rows as slices of the frame, without copying. Returns `None` if the tail is
-    /// malformed or has too many rows.
-    pub fn decode_rows(&self) -> Option<Vec<BackupRow>> {
-        let mut remaining = self.rows.clone();
-        let mut rows = Vec::new();
-        while !remaining.is_empty() {
-            if rows.len() == DUMP_ROWS_MAX || remaining.len() < BackupRow::HEADER_BYTES {
-                return None;
-            }
-            let (keyspace, key_len, value_len) =
-                (remaining.get_u8(), remaining.get_u16(), remaining.get_u32());
-            if key_len == 0 {
-                return None;
-            }
-            let key = take_bytes(&mut remaining, key_len.into())?;
-            rows.push(BackupRow { keyspace, key, value: take_bytes(&mut remaining, value_len)? });
-        }
-        Some(rows)
-    }
+    pub data: Bytes,
 }

@@ -49,7 +49,7 @@ pub use access::{
     AccessChange, AccessControl, BucketPattern, CertificateSelector, Grant, GrantError, Principal,
     Privilege, Revocation, RevocationId, Right, Serial,
 };
-pub use backup::{BackupPage, BackupRequest, BackupRow, BackupStatus, BackupStep};
+pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
 pub use batch::{BatchReply, InternodeBatch};
 pub use bucket::BucketId;
 pub use explain::{

@@ -209,7 +209,7 @@ messages! {
     /// Queries or replaces the injected faults.
     Faults = 12, OPERATORS: FaultsRequest => Faults;
     /// Performs one step of a backup.
-    Backup = 13, OPERATORS: BackupRequest => BackedUp { rows <= DUMP_TAIL_BYTES_MAX };
+    Backup = 13, OPERATORS: BackupRequest => BackedUp { data <= DUMP_TAIL_BYTES_MAX };
     /// Requests the residual records of deleted data.
     Residual = 14, OPERATORS: ResidualQuery => Residual;
     /// Writes a key. A node that is not an owner forwards the request to one.

@@ -2,7 +2,8 @@
 //!
 //! The client runs the protocol of `atoll cluster backup`. It is sometimes slow, sometimes dies,
 //! and sometimes leaves out nodes that are running. The checker resolves the strong keys of each
-//! completed backup as a restored cluster would, and compares them with the clients' history.
+//! completed backup as a restored cluster would, and compares them with the clients' history. Every
+//! backup is incremental, whatever has happened to the disks since the earlier ones.
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,15 +15,18 @@ use atoll_check::{
 use atoll_node::{
     backup::{
         cut::{BackupTransport, ConsistentCut},
-        set::VerifiedRow,
-        verify::BackupContents,
+        file::{BackupPiece, open_store},
+        set::BackupSetError,
+        transfer::{BackupSink, CopiedSnapshot},
+        verify::{BackupContents, RecordSelection},
     },
-    storage::Keyspace,
+    storage::{Keyspace, Store as _, engine::EngineStore, record::StoredRecord},
 };
 use atoll_paxos::{RegisterRecord, Stamp, TransactionStatus};
 use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{BackupPage, BackupRequest, Channel, Envelope, Reply, Request, Role};
+use atoll_wire::{BackupPage, BackupRequest, BackupStep, Channel, Envelope, Reply, Request, Role};
+use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -37,6 +41,8 @@ use crate::{
 pub struct BackupClient {
     address: NodeId,
     rng: RefCell<SeededRng>,
+    /// The pieces of all earlier backups, complete or not.
+    pieces: RefCell<BTreeMap<NodeId, BTreeMap<BackupPiece, Bytes>>>,
 }
 
 /// The connection of one backup.
@@ -62,7 +68,8 @@ impl BackupClient {
             Some(mutation) => search_scope(mutation) == SearchScope::Backup,
             None => settings.kinds.len() < SimFaultKind::ALL.len() || rng.happens(350),
         };
-        let client = BackupClient { address: NodeId(FIRST_CLIENT_ID + number), rng: rng.into() };
+        let address = NodeId(FIRST_CLIENT_ID + number);
+        let client = BackupClient { address, rng: rng.into(), pieces: RefCell::default() };
         (is_drawn && settings.kinds.contains(&SimFaultKind::Backup)).then_some(client)
     }
 
@@ -102,12 +109,7 @@ impl BackupClient {
             ConsistentCut::take(&connection, id, &excluded, Duration::from_millis(max_pause_ms))
                 .await;
         let mut cut = cut.ok()?;
-        let add = async |_, mut rows: Vec<VerifiedRow>, page: BackupPage| {
-            let page = page.decode_rows().expect("a node sends rows").into_iter();
-            rows.extend(page.map(|row| VerifiedRow::decode(row).expect("a node sends valid rows")));
-            Ok(rows)
-        };
-        let rows = cut.read(&connection, |_| Ok(Vec::new()), add).await.ok()?;
+        let snapshots = cut.copy(&connection, self, None, |_, _| ()).await.ok()?;
         if !excluded.is_empty() && !are_disks_intact() {
             return None;
         }
@@ -115,16 +117,57 @@ impl BackupClient {
         *world.stats.faults.entry(SimFaultKind::Backup).or_default() += 1;
         world.recorder.log(format_args!("FAULT backup: {id} is complete, without {excluded:?}"));
 
-        let all = || rows.iter().flat_map(|(node, rows)| rows.iter().map(|row| (*node, row)));
-        let mut contents = BackupContents::new(&cut.view);
-        all().for_each(|(_, row)| contents.first_pass(row));
-        all().for_each(|(node, row)| contents.second_pass(node, row));
-        for partial in contents.partial() {
+        let checked = self.resolve_and_verify(world, &cut.view, snapshots);
+        let report = |problem| {
             world.report_violation(format!(
-                "the backup begun at {started_us} us fails verification: {partial}"
+                "the backup begun at {started_us} us fails verification: {problem}"
             ));
+        };
+        Some(RestoredBackup { started_us, keys: checked.map_err(report).ok()? })
+    }
+
+    /// Opens the stores of a completed backup and verifies them. Returns its strong keys.
+    fn resolve_and_verify(
+        &self,
+        world: &SimWorld,
+        view: &View,
+        snapshots: BTreeMap<NodeId, CopiedSnapshot>,
+    ) -> Result<BTreeMap<String, (u64, Option<i64>)>, Box<dyn std::error::Error>> {
+        let (mut contents, mut stores) = (BackupContents::new(view), BTreeMap::new());
+        for (node, snapshot) in snapshots {
+            let pieces = self.pieces.borrow()[&node].clone();
+            let store = open_store(snapshot.files, move |piece, buffer, offset| {
+                buffer.copy_from_slice(&pieces[piece][offset as usize..][..buffer.len()]);
+                Ok(())
+            })?;
+            contents.first_pass(&store, RecordSelection::All, || ())?;
+            stores.insert(node, store);
         }
-        Some(RestoredBackup { started_us, keys: resolve(world, &cut.view, &rows) })
+        stores.iter().try_for_each(|(node, store)| contents.second_pass(*node, store))?;
+        match contents.partial().pop() {
+            Some(partial) => Err(partial.into()),
+            None => Ok(resolve(world, view, &stores)),
+        }
+    }
+}
+
+impl BackupSink for BackupClient {
+    fn candidates(&self, node: NodeId) -> Vec<BackupPiece> {
+        self.pieces.borrow().get(&node).into_iter().flat_map(BTreeMap::keys).cloned().collect()
+    }
+
+    async fn reuse(&self, _: NodeId, _: &BackupPiece) -> Result<bool, BackupSetError> {
+        Ok(true)
+    }
+
+    async fn store(
+        &self,
+        node: NodeId,
+        piece: &BackupPiece,
+        bytes: Vec<u8>,
+    ) -> Result<(), BackupSetError> {
+        self.pieces.borrow_mut().entry(node).or_default().insert(piece.clone(), bytes.into());
+        Ok(())
     }
 }
 
@@ -142,7 +185,9 @@ impl BackupTransport for SimBackupConnection<'_> {
         limit: Duration,
     ) -> Result<BackupPage, ()> {
         let stall_ms = self.client.rng.borrow_mut().between(0, self.stall_ms);
-        sleep(Duration::from_millis(stall_ms)).await;
+        if !matches!(request.step, BackupStep::Check { .. } | BackupStep::Read(_)) {
+            sleep(Duration::from_millis(stall_ms)).await;
+        }
         let envelope = Envelope {
             epoch: Epoch(0),
             remaining_ms: u32::try_from(limit.as_millis()).expect("timeouts are seconds"),
@@ -165,15 +210,18 @@ impl BackupTransport for SimBackupConnection<'_> {
 fn resolve(
     world: &SimWorld,
     view: &View,
-    rows: &BTreeMap<NodeId, Vec<VerifiedRow>>,
+    stores: &BTreeMap<NodeId, EngineStore>,
 ) -> BTreeMap<String, (u64, Option<i64>)> {
     let cluster = &world.cluster;
     let newest = |key: &str| {
         let (name, owners) = (cluster.row(key), view.owners(cluster.partition(key)));
         let owners = owners.first(cluster.replicas(key)).all();
-        let owner_rows = owners.iter().filter_map(|owner| rows.get(owner)).flatten();
-        let copies = owner_rows.filter(|row| row.space == Keyspace::Data && row.name == name);
-        let paxos_record = copies.filter_map(|row| row.record.as_ref()?.state.paxos_record());
+        let read = |store: &EngineStore| {
+            let value = store.get(Keyspace::Data, &name).expect("the store was verified")?;
+            StoredRecord::decode(&name, &value).ok()
+        };
+        let copies: Vec<_> = owners.iter().filter_map(|owner| read(stores.get(owner)?)).collect();
+        let paxos_record = copies.iter().filter_map(|record| record.state.paxos_record());
         paxos_record.max_by_key(|paxos_record| paxos_record.stamp).map_or_else(
             RegisterRecord::default,
             |paxos_record| {

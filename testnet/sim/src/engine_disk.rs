@@ -10,7 +10,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use atoll_engine::{Corruption, EngineSettings, MemoryFs, SECTOR_BYTES};
 use atoll_node::storage::{
     DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
-    StoreReadError, StoreSnapshot, VerifyProgress, engine::EngineStore, memory::MemoryStore,
+    StoreReadError, VerifyProgress, checkpoint::CheckpointFile, engine::EngineStore,
+    memory::MemoryStore,
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
@@ -427,7 +428,7 @@ impl Store for CheckedStore {
         self.engine.read().iter().for_each(Store::reclaim);
     }
 
-    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
-        self.engine.read().as_ref().map_or_else(|| self.model.snapshot(), Store::snapshot)
+    fn checkpoint(&self) -> Result<Vec<CheckpointFile>, StoreError> {
+        self.engine.read().as_ref().map_or_else(|| self.model.checkpoint(), Store::checkpoint)
     }
 }

@@ -11,9 +11,8 @@ use atoll_ring::{
     Quorum, QuorumRequest, VOTERS_MAX, View, ZONE_BYTES_MAX,
 };
 use atoll_wire::{
-    BackupPage, BackupRow, CoverageRequest, DumpReply, DumpedRow, ExplainReply,
-    HOP_REPORT_NODES_MAX, MessageKind, MoveReport, MovesReport, NodeStatus, PartitionRepair,
-    RepairReport, Shard,
+    CoverageRequest, DumpReply, DumpedRow, ExplainReply, HOP_REPORT_NODES_MAX, MessageKind,
+    MoveReport, MovesReport, NodeStatus, PartitionRepair, RepairReport, Shard,
     gc::encode_watermarks,
     limits::{
         BATCH_MAX, COMPARE_TAIL_BYTES_MAX, DUMP_ROWS_MAX, DUMP_TAIL_BYTES_MAX, FAULT_LINKS_MAX,
@@ -54,7 +53,6 @@ pub fn valid_inputs() -> Vec<(String, Bytes)> {
         small("token", token(&context(3)).as_bytes().to_vec()),
         small("note", note().encode().to_vec()),
         small("page", DumpReply::new(&[row(b"a state"), row(b"")], true).rows.to_vec()),
-        small("backup", backup_page()),
         small("report", RepairReport::new(&[partition(3), partition(1023)]).partitions.to_vec()),
         small("moves", moves(&[move_report(3), move_report(1023)])),
         small("covered", coverage_rows()),
@@ -365,11 +363,6 @@ fn watermarks(partitions: &[u16]) -> Vec<u8> {
     partitions.iter().map(shard).flat_map(encoded).collect()
 }
 
-fn backup_page() -> Vec<u8> {
-    let row = |row: &'static str| BackupRow { keyspace: 2, key: row.into(), value: "value".into() };
-    BackupPage::default().with_rows(&[row("a"), row("another")]).rows.to_vec()
-}
-
 /// Returns malformed dump pages, repair and move reports, coverage requests, batches and
 /// watermarks.
 fn lists() -> CorpusEntries {
@@ -380,9 +373,6 @@ fn lists() -> CorpusEntries {
         named("page-of-rows-of-zeros", vec![0; 500]),
         named("page-cut", page(&rows)[..page(&rows).len() - 1].to_vec()),
         named("page-flag-2", part(&[0, 0, 0, 0, 2])),
-        named("backup-cut", backup_page()[..backup_page().len() - 1].to_vec()),
-        named("backup-row-without-a-name", [0; 7].to_vec()),
-        named("backup-value-of-4-gib", [&[0, 0, 1][..], &[0xff; 4], &[0; 40]].concat()),
         named("report-not-in-order", [report(&[partition(2)]), report(&[partition(1)])].concat()),
         named("report-one-partition-twice", report(&[partition(2)]).repeat(2)),
         named("report-cut", report(&[partition(2), partition(3)])[..20].to_vec()),
@@ -420,18 +410,13 @@ fn lists() -> CorpusEntries {
 
 /// Returns the longest lists that fit in a frame, made of minimal rows, with the decoders that
 /// accept each.
-pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
+pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 8] {
     let zeros = |rows: usize| Bytes::from(vec![0; 4 * rows]); // Empty parts.
     let all_partitions = (0..=u16::MAX).map(partition).collect::<Vec<_>>();
     let again = [&RepairReport::new(&all_partitions).partitions[..], &[0; 4]].concat();
     [
         ("too many rows", zeros(DUMP_TAIL_BYTES_MAX / 4), "-"),
         ("a full page", zeros(DUMP_ROWS_MAX), "page"),
-        (
-            "a full page of a backup",
-            [0, 0, 1, 0, 0, 0, 0, 7].repeat(DUMP_ROWS_MAX).into(),
-            "backup",
-        ),
         // Each row is length-prefixed, so it may decode as a type with fewer or more fields.
         ("every partition", RepairReport::new(&all_partitions).partitions, "report moves"),
         ("every partition and one more", again.into(), "-"),

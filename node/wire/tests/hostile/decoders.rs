@@ -5,7 +5,7 @@ use atoll_antientropy::{
 };
 use atoll_ring::{MEMBERS_MAX, View};
 use atoll_wire::{
-    BackupPage, CoverageRequest, DumpReply, Frame, InternodeBatch, MovesReport, RepairReport,
+    CoverageRequest, DumpReply, Frame, InternodeBatch, MovesReport, RepairReport,
     frame::{FramePrefix, encode_reply, encode_request, peek_length},
     gc::{decode_watermarks, encode_watermarks},
     limits::{BATCH_MAX, DUMP_ROWS_MAX, HEADER_MEMORY_BYTES_MAX},
@@ -119,18 +119,6 @@ const DECODERS: &[Decoder] = &[
         round_trip: |bytes| match (DumpReply { more: false, rows: bytes.clone() }).decode_rows() {
             Some(rows) => {
                 assert_eq!(DumpReply::new(&rows, false).decode_rows(), Some(rows));
-                true
-            }
-            None => false,
-        },
-    },
-    Decoder {
-        name: "backup",
-        read: |bytes| drop(backup(bytes).decode_rows()),
-        memory_max: backup_memory_max,
-        round_trip: |bytes| match backup(bytes).decode_rows() {
-            Some(rows) => {
-                assert_eq!(BackupPage::default().with_rows(&rows).rows, *bytes);
                 true
             }
             None => false,
@@ -283,10 +271,6 @@ const DECODERS: &[Decoder] = &[
     },
 ];
 
-fn backup(bytes: &Bytes) -> BackupPage {
-    BackupPage { rows: bytes.clone(), ..BackupPage::default() }
-}
-
 fn moves(bytes: &Bytes) -> MovesReport {
     MovesReport { moves: bytes.clone(), ..MovesReport::default() }
 }
@@ -312,11 +296,6 @@ fn operation_memory_max(length: usize) -> usize {
 /// The row count is limited per page, and row contents are slices of the input.
 fn page_memory_max(length: usize) -> usize {
     3 * 112 * DUMP_ROWS_MAX.min(length / 4 + 4)
-}
-
-/// Like `page_memory_max`, but a row expands from at least 8 bytes to 72.
-fn backup_memory_max(length: usize) -> usize {
-    3 * 72 * DUMP_ROWS_MAX.min(length / 8 + 4)
 }
 
 /// A partition expands from at least 5 bytes to 32. There are at most 65,536.

@@ -4,7 +4,7 @@ use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
-    AckLevel, BackupPage, BackupRequest, BackupRow, BackupStatus, BackupStep, BatchReply,
+    AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply,
     BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply,
     CompareRequest, CompareRootsRequest, ConsensusResult, CopyRequest, CoverageReply,
     CoverageRequest, DumpReply, DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope,
@@ -158,7 +158,6 @@ proptest! {
     fn row_lists_round_trip_and_reject_partial_rows(
         rows in vec(dumped_row(), 0..6),
         partitions in vec(partition_repair(), 0..6),
-        backed_up in vec(backup_row(), 0..6),
         cut in any::<prop::sample::Index>(),
     ) {
         let page = DumpReply::new(&rows, true);
@@ -168,14 +167,6 @@ proptest! {
         let at = cut.index(page.rows.len() + 1);
         let shorter = DumpReply { more: true, rows: page.rows.slice(..at) };
         prop_assert_eq!(shorter.decode_rows().is_some(), row_ends.contains(&at));
-
-        let page = BackupPage::default().with_rows(&backed_up);
-        prop_assert_eq!(page.decode_rows(), Some(backed_up.clone()));
-        let end = |n: usize| BackupPage::default().with_rows(&backed_up[..n]).rows.len();
-        let at = cut.index(page.rows.len() + 1);
-        let shorter = BackupPage { rows: page.rows.slice(..at), ..page };
-        let is_end = (0..=backed_up.len()).any(|n| end(n) == at);
-        prop_assert_eq!(shorter.decode_rows().is_some(), is_end);
 
         let mut partitions = partitions;
         partitions.sort_by_key(|partition| partition.partition);
@@ -335,7 +326,6 @@ fn decode_all(bytes: Vec<u8>) {
         }
         match frame.reply() {
             Ok((_, Reply::Dumped(dumped))) => drop(dumped.decode_rows()),
-            Ok((_, Reply::BackedUp(page))) => drop(page.decode_rows()),
             Ok((_, Reply::RepairStatus(report))) => drop(report.decode_partitions()),
             Ok((_, Reply::Moves(report))) => drop(report.decode_moves()),
             Ok((_, Reply::Copied(page))) => drop(page.decode_rows()),
@@ -513,7 +503,7 @@ fn write_with_tail(
             reply(Reply::Dumped(DumpReply { more: false, rows: tail }))
         }
         (MessageKind::Backup, FLAG_REPLY) => {
-            reply(Reply::BackedUp(BackupPage { rows: tail, ..BackupPage::default() }))
+            reply(Reply::BackedUp(BackupPage { data: tail, ..BackupPage::default() }))
         }
         (MessageKind::CompareRoots, 0) => {
             request(Request::CompareRoots(CompareRootsRequest { roots: tail }))
@@ -838,10 +828,10 @@ fn repair_requests() -> BoxedStrategy<Request> {
         (any::<(u16, bool)>(), bytes()).prop_map(|((partition, hints), after)| {
             Request::Dump(DumpRequest { partition, hints, after })
         }),
-        any::<(u128, u32)>().prop_map(|(backup, page)| Request::Backup(BackupRequest {
-            backup,
-            step: BackupStep::Page(page)
-        })),
+        any::<(u128, u32, u64, u32)>().prop_map(|(backup, file, offset, bytes)| {
+            let step = BackupStep::Read(BackupExtent { file, offset, bytes });
+            Request::Backup(BackupRequest { backup, step })
+        }),
         option::of(faults())
             .prop_map(|list| Request::Faults(FaultsRequest { list: list.map(Box::new) })),
         (any::<u32>(), start())
@@ -1245,13 +1235,13 @@ fn repair_replies() -> BoxedStrategy<(MessageKind, Reply)> {
         )),
         (any::<bool>(), bytes())
             .prop_map(|(more, rows)| (MessageKind::Dump, Reply::Dumped(DumpReply { more, rows }))),
-        (any::<(u64, bool)>(), bytes()).prop_map(|((total_rows, is_last), rows)| (
+        (any::<([u8; 16], bool)>(), bytes()).prop_map(|((checksum, is_cached), data)| (
             MessageKind::Backup,
             Reply::BackedUp(BackupPage {
-                total_rows,
-                is_last,
                 status: BackupStatus::default(),
-                rows
+                checksum,
+                is_cached,
+                data
             })
         )),
         (faults(), any::<u64>()).prop_map(|(list, wall_ms)| (
@@ -1305,14 +1295,6 @@ fn dumped_row() -> impl Strategy<Value = DumpedRow> {
             state,
         },
     )
-}
-
-fn backup_row() -> impl Strategy<Value = BackupRow> {
-    (any::<u8>(), vec(any::<u8>(), 1..40), bytes()).prop_map(|(keyspace, key, value)| BackupRow {
-        keyspace,
-        key: key.into(),
-        value,
-    })
 }
 
 fn partition_repair() -> impl Strategy<Value = PartitionRepair> {

@@ -17,22 +17,22 @@ use atoll_antientropy::{Actor, DotEvent, GcWatermark};
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
-    AckLevel, BackupPage, BackupRequest, BackupRow, BackupStatus, BackupStep, BatchReply,
-    BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply,
-    CompareRequest, CompareRootsRequest, ConsensusResult, CopyRequest, CoverageReply,
-    CoverageRequest, DumpReply, DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope,
-    ErrorCode, ExplainReply, ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest,
-    FetchReply, FetchRequest, Frame, GcReply, GcRequest, GcStep, GetRequest, Hello, HelloReply,
-    HopLatencyQuery, HopLatencyReport, InternodeBatch, KeyRequest, LatencySummary, ListReply,
-    ListRequest, ManyItem, ManyReply, ManyRequest, MessageKind, MoveReport, MovesQuery,
-    MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus, Ping, Pong,
-    ProposeReply, ProposeRequest, RaftReply, RaftRequest, ReadRepairMode, ReadResponse,
-    RecallReply, RecallRequest, Receipt, RecoveryStatus, RegistryChange, RepairQuery, RepairReport,
-    RepairRun, RepairStarted, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport,
-    ReplicateReply, ReplicateRequest, Reply, Request, ResidualQuery, ResidualReport, ReturnedValue,
-    Role, RootsDigest, RowKind, ScanReply, ScanRequest, ScannedRow, Shard, SparseHistogram,
-    StatusQuery, StrongWrite, Trace, TraceEvent, TraceStep, TransactRequest, TransactionPart,
-    ViewQuery, ViewReply, WriteEffect, WriteRequest, WriteResponse,
+    AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply, BucketChange,
+    BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply, CompareRequest,
+    CompareRootsRequest, ConsensusResult, CopyRequest, CoverageReply, CoverageRequest, DumpReply,
+    DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope, ErrorCode, ExplainReply,
+    ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest, FetchReply, FetchRequest,
+    Frame, GcReply, GcRequest, GcStep, GetRequest, Hello, HelloReply, HopLatencyQuery,
+    HopLatencyReport, InternodeBatch, KeyRequest, LatencySummary, ListReply, ListRequest, ManyItem,
+    ManyReply, ManyRequest, MessageKind, MoveReport, MovesQuery, MovesReport, NodeHopLatencies,
+    NodeStatus, PartitionRepair, PeerStatus, Ping, Pong, ProposeReply, ProposeRequest, RaftReply,
+    RaftRequest, ReadRepairMode, ReadResponse, RecallReply, RecallRequest, Receipt, RecoveryStatus,
+    RegistryChange, RepairQuery, RepairReport, RepairRun, RepairStarted, ReplicaHealth,
+    ReplicaInfo, ReplicaOutcome, ReplicaReport, ReplicateReply, ReplicateRequest, Reply, Request,
+    ResidualQuery, ResidualReport, ReturnedValue, Role, RootsDigest, RowKind, ScanReply,
+    ScanRequest, ScannedRow, Shard, SparseHistogram, StatusQuery, StrongWrite, Trace, TraceEvent,
+    TraceStep, TransactRequest, TransactionPart, ViewQuery, ViewReply, WriteEffect, WriteRequest,
+    WriteResponse,
     bucket::{BucketSpec, Properties},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
     frame::{encode_reply, encode_request},
@@ -675,16 +675,10 @@ fn moves() -> MovesReport {
     report.with_moves(&[joining, leaving])
 }
 
-/// Returns a page of two rows, one with an empty value.
+/// Returns a reply in which every field is set.
 fn backup_page() -> BackupPage {
-    let row = |space, row: &'static str, value: &'static str| BackupRow {
-        keyspace: space,
-        key: row.into(),
-        value: value.into(),
-    };
     let status = BackupStatus { epoch: 321, buckets: vec![(3, true)], incomplete: vec![5] };
-    let page = BackupPage { total_rows: 320_000, is_last: true, status, ..BackupPage::default() };
-    page.with_rows(&[row(0, "one row", "one value"), row(4, "another", "")])
+    BackupPage { status, checksum: [7; 16], is_cached: true, data: "part of a file".into() }
 }
 
 /// Returns a local record and a corrupt hint.

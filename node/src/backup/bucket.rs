@@ -1,0 +1,314 @@
+//! Reads one bucket from a backup, as a read of all replicas would have returned it.
+//!
+//! Each partition of a bucket is one range of rows on every node, plus one range for each set of
+//! hints. [`BackupBucket`] merges these ranges key by key, and reads no other records.
+//!
+//! - States are joined together with their GC watermarks, so a value that a stale replica still has
+//!   stays deleted after the other replicas have collected its tombstone.
+//! - A strong key has the newest record among its owners, which is the one that a restored cluster
+//!   adopts. Its intent is applied if the anchor has committed the transaction.
+//! - A replica that had lost a key to corruption does not count for that key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
+use atoll_paxos::{RegisterRecord, TransactionStatus};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Token};
+use atoll_wire::{
+    BucketId, RESERVED_KEY_PREFIX, Shard,
+    bucket::{Definition, Registry, ResolveBucketError},
+};
+use bytes::Bytes;
+
+use super::{
+    coverage::{BackupCoverage, CoverageGap},
+    file::BackupFileError,
+    set::BackupSet,
+    stored::{self, StoredMetadata},
+};
+use crate::{
+    replica::strong::StrongState,
+    storage::{
+        Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
+        record::StoredRecord, rows,
+    },
+};
+
+/// The reason why a bucket cannot be read from a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupBucketError {
+    /// The backup has no such bucket.
+    #[error("cannot find the bucket in the backup: {source}")]
+    NotFound {
+        /// The cause.
+        source: ResolveBucketError,
+        /// The names of the buckets in the backup.
+        buckets: Vec<String>,
+    },
+    /// The nodes whose files are present do not have all of the bucket's keys.
+    #[error("the backup has too few replicas of the bucket: {0}")]
+    Uncovered(CoverageGap),
+    /// A node's files are corrupt.
+    #[error(transparent)]
+    File(#[from] BackupFileError),
+}
+
+/// A result of reading a bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupEntry {
+    /// A key and its state, which may be a tombstone.
+    Key(Bytes, CrdtState),
+    /// A key that was corrupt on too many replicas.
+    CorruptKey(Bytes),
+    /// A partition of which unknown keys may be missing, because they were corrupt on too many
+    /// replicas.
+    CorruptPartition(Partition),
+}
+
+/// One bucket of a backup.
+pub struct BackupBucket {
+    set: BackupSet,
+    id: BucketId,
+    definition: Definition,
+    nodes: BTreeMap<NodeId, BackupNode>,
+}
+
+/// The store of one node.
+struct BackupNode {
+    store: EngineStore,
+    metadata: StoredMetadata,
+    /// The owners for which it has hints.
+    hint_targets: Vec<NodeId>,
+}
+
+/// The stored value of one key in one range.
+struct RangeRow {
+    node: NodeId,
+    is_hint: bool,
+    /// `None` if the record is corrupt.
+    state: Option<CrdtState>,
+}
+
+/// The keys of one range in order.
+type RangeRows<'a> = Box<dyn Iterator<Item = Result<(Bytes, RangeRow), BackupFileError>> + 'a>;
+
+impl BackupBucket {
+    /// Opens the bucket with this `name` or `name@id`. Nodes whose directory is absent are treated
+    /// as excluded from the backup.
+    ///
+    /// # Errors
+    /// See [`BackupBucketError`].
+    pub fn open(set: &BackupSet, name: &str) -> Result<BackupBucket, BackupBucketError> {
+        let (mut registry, mut nodes) = (Registry::new(set.view().bucket_n()), BTreeMap::new());
+        let mut coverage = BackupCoverage::default();
+        for node in set.nodes().filter(|node| set.node_dir(*node).exists()) {
+            let (store, failed) = (set.open_store(node)?, set.store_error(node));
+            let metadata = StoredMetadata::read(&store, set.view()).map_err(&failed)?;
+            let hint_targets = hint_targets(&store).map_err(&failed)?;
+            registry.join(&metadata.registry);
+            nodes.insert(node, BackupNode { store, metadata, hint_targets });
+            let incomplete = set.node(node).into_iter().flat_map(|entry| &entry.incomplete);
+            coverage.nodes.insert(node, incomplete.copied().map(Partition).collect());
+        }
+        let (id, entry) = registry.resolve(name).map_err(|source| {
+            let live = registry.entries().filter(|(_, entry)| !entry.dropped);
+            let buckets = live.map(|(_, entry)| entry.definition.name.as_str().into()).collect();
+            BackupBucketError::NotFound { source, buckets }
+        })?;
+        let definition = entry.definition.clone();
+        coverage.buckets.insert((definition.n, definition.kind == Kind::Strong));
+        coverage.check(set.view()).map_err(BackupBucketError::Uncovered)?;
+        Ok(BackupBucket { set: set.clone(), id, definition, nodes })
+    }
+
+    /// Returns the bucket's definition at the time of the backup.
+    pub fn definition(&self) -> &Definition {
+        &self.definition
+    }
+
+    /// Calls `visit` for the keys of a partition, in order. Reserved keys are omitted.
+    ///
+    /// # Errors
+    /// Returns a [`BackupFileError`] or the error of `visit`.
+    pub fn read_partition<E: From<BackupFileError>>(
+        &self,
+        partition: Partition,
+        mut visit: impl FnMut(BackupEntry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let prefix = rows::data(partition, self.id, b"");
+        let whole = RowRange::for_prefix(&prefix);
+        let is_whole = |node: &BackupNode| {
+            !self.lost_ranges(node).any(|range| range.intersection(&whole).is_some())
+        };
+        if !self.has_quorum(partition, |owner| self.nodes.get(&owner).is_some_and(is_whole)) {
+            visit(BackupEntry::CorruptPartition(partition))?;
+        }
+        let watermarks = self.watermarks(partition)?;
+        let mut ranges = self.ranges(&prefix);
+        let heads = ranges.iter_mut().map(|range| range.next().transpose());
+        let mut heads: Vec<_> = heads.collect::<Result<_, _>>()?;
+        while let Some(row) = heads.iter().flatten().map(|(row, _)| row).min().cloned() {
+            let mut copies = Vec::new();
+            for (head, range) in heads.iter_mut().zip(&mut ranges) {
+                if let Some((_, copy)) = head.take_if(|(next, _)| *next == row) {
+                    copies.push(copy);
+                    *head = range.next().transpose()?;
+                }
+            }
+            let key = row.slice(prefix.len()..);
+            let state = self.join(partition, &row, copies, &watermarks);
+            let state = match state {
+                _ if self.is_strong() && key.starts_with(RESERVED_KEY_PREFIX) => continue,
+                Some(state) if self.is_strong() => self.resolve_intent(state)?,
+                state => state,
+            };
+            visit(
+                state.map_or(BackupEntry::CorruptKey(key.clone()), |s| BackupEntry::Key(key, s)),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ranges of records, hints and quarantined keys with a prefix. Records on former
+    /// owners are included, because they may not have been handed off yet.
+    fn ranges<'a>(&'a self, prefix: &'a Bytes) -> Vec<RangeRows<'a>> {
+        let mut ranges: Vec<RangeRows> = Vec::new();
+        for (&node, BackupNode { store, metadata, hint_targets }) in &self.nodes {
+            let hints = hint_targets.iter().map(|target| (true, rows::hint(*target, prefix)));
+            for (is_hint, start) in [(false, prefix.clone())].into_iter().chain(hints) {
+                let space = if is_hint { Keyspace::Hints } else { Keyspace::Data };
+                ranges.push(Box::new(stored::scan(store, space, &start).map(move |row| {
+                    let (row, value) = row.map_err(self.set.store_error(node))?;
+                    let copy = RangeRow { node, is_hint, state: self.decode(&row, &value) };
+                    Ok((if is_hint { rows::data_of_hint(&row) } else { row }, copy))
+                })));
+            }
+            let quarantined = metadata.quarantined.range(prefix.clone()..);
+            let quarantined = quarantined.take_while(move |row| row.starts_with(prefix));
+            let lost = move || RangeRow { node, is_hint: false, state: None };
+            ranges.push(Box::new(quarantined.map(move |row| Ok((row.clone(), lost())))));
+        }
+        ranges
+    }
+
+    fn decode(&self, row: &[u8], value: &Bytes) -> Option<CrdtState> {
+        let state = StoredRecord::decode(row, value).ok()?.state;
+        (state.kind() == self.definition.kind).then_some(state)
+    }
+
+    /// Joins the copies of a key. Returns `None` if too few of its owners can be trusted.
+    fn join(
+        &self,
+        partition: Partition,
+        row: &Bytes,
+        mut copies: Vec<RangeRow>,
+        watermarks: &BTreeMap<NodeId, GcWatermark>,
+    ) -> Option<CrdtState> {
+        let corrupt = copies.iter().filter(|copy| !copy.is_hint && copy.state.is_none());
+        let corrupt: BTreeSet<NodeId> = corrupt.map(|copy| copy.node).collect();
+        let is_trusted = |owner: NodeId| {
+            let is_intact = |node: &BackupNode| {
+                !node.metadata.quarantined.contains(row)
+                    && !self.lost_ranges(node).any(|range| range.contains(row))
+            };
+            !corrupt.contains(&owner) && self.nodes.get(&owner).is_some_and(is_intact)
+        };
+        if !self.has_quorum(partition, is_trusted) {
+            return None;
+        }
+        let unknown = || CrdtState::unknown(self.definition.kind);
+        let mut joined = WatermarkedState::from(unknown());
+        // An owner's watermark also applies to the keys for which it has no record.
+        for (owner, watermark) in watermarks {
+            let mut own = copies.iter_mut().filter(|copy| copy.node == *owner && !copy.is_hint);
+            let state = own.find_map(|copy| copy.state.take()).unwrap_or_else(unknown);
+            let watermark = if is_trusted(*owner) { watermark.clone() } else { GcWatermark::NONE };
+            joined.join(WatermarkedState { state, watermark });
+        }
+        if !self.is_strong() {
+            copies.into_iter().filter_map(|copy| copy.state).for_each(|s| joined.join(s.into()));
+        }
+        Some(joined.state)
+    }
+
+    /// Applies the intent of a strong key if its transaction is committed. Returns `None` if the
+    /// key or its anchor is corrupt.
+    fn resolve_intent(&self, state: CrdtState) -> Result<Option<CrdtState>, BackupFileError> {
+        let Ok(record) = StrongState(state.clone()).record() else { return Ok(None) };
+        let Some(intent) = record.intent() else { return Ok(Some(state)) };
+        let Some(anchor) = self.strong_record(&intent.anchor)? else { return Ok(None) };
+        Ok(Some(match anchor.transaction_status(intent.id, intent.since) {
+            TransactionStatus::Committed => {
+                StrongState::from_record(&record.with_intent_applied()).0
+            }
+            TransactionStatus::NotCommitted | TransactionStatus::Unknown => state,
+        }))
+    }
+
+    /// Looks up the newest record of a strong key. Returns `None` if it is corrupt.
+    fn strong_record(&self, key: &[u8]) -> Result<Option<RegisterRecord>, BackupFileError> {
+        let partition = self.set.view().partition(Token::for_key(&self.id.0, key));
+        let (row, watermarks) = (rows::data(partition, self.id, key), self.watermarks(partition)?);
+        let mut copies = Vec::new();
+        for &node in watermarks.keys() {
+            let value = self.nodes[&node].store.get(Keyspace::Data, &row);
+            if let Some(value) = value.map_err(self.set.store_error(node))? {
+                copies.push(RangeRow { node, is_hint: false, state: self.decode(&row, &value) });
+            }
+        }
+        let state = self.join(partition, &row, copies, &watermarks);
+        Ok(state.and_then(|state| StrongState(state).record().ok()))
+    }
+
+    /// Returns the GC watermark of each owner of a partition that is in the backup.
+    fn watermarks(
+        &self,
+        partition: Partition,
+    ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
+        let Definition { n, kind, .. } = self.definition;
+        let row = rows::watermark(Shard { partition, copies: n });
+        let owners = self.set.view().owners(partition).first(n);
+        let read = |(id, node): (&NodeId, &BackupNode)| {
+            let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
+            let stored = sealed.filter(|_| kind.is_collectable());
+            let stored = stored.and_then(|sealed| rows::read_watermark(&row, &sealed));
+            Ok((*id, stored.map_or(GcWatermark::NONE, |(_, watermark)| watermark)))
+        };
+        self.nodes.iter().filter(|(id, _)| owners.contains(**id)).map(read).collect()
+    }
+
+    /// Returns the ranges in which a node may have lost records of this bucket.
+    fn lost_ranges<'a>(&self, node: &'a BackupNode) -> impl Iterator<Item = &'a RowRange> {
+        let (ranges, n) = (node.metadata.ranges.iter(), self.definition.n);
+        let lost = ranges.filter(move |(_, loss)| loss.copies().is_some_and(|copies| n <= copies));
+        lost.map(|(range, _)| range)
+    }
+
+    /// Returns true if enough owners count, by the rule of [`super::coverage`].
+    fn has_quorum(&self, partition: Partition, counts: impl Fn(NodeId) -> bool) -> bool {
+        let is_enough = |owners: &[NodeId]| {
+            let missing = owners.iter().filter(|owner| !counts(**owner)).count();
+            missing < if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() }
+        };
+        match self.set.view().owners(partition).first(self.definition.n) {
+            PartitionOwners::One(owners) => is_enough(owners),
+            PartitionOwners::Joint { old, new } => is_enough(old) && is_enough(new),
+        }
+    }
+
+    fn is_strong(&self) -> bool {
+        self.definition.kind == Kind::Strong
+    }
+}
+
+/// Returns the owners for which a store has hints, with one seek for each.
+fn hint_targets(store: &EngineStore) -> Result<Vec<NodeId>, StoreError> {
+    let (mut targets, mut after) = (Vec::new(), None);
+    while let Some((row, _)) = store.scan(Keyspace::Hints, b"", after.as_deref(), 1)?.pop() {
+        let Some(target) = rows::target_of_hint(&row) else { break };
+        targets.push(target);
+        let Some(next) = target.0.checked_add(1) else { break };
+        after = Some(rows::hints_for(NodeId(next)).to_vec());
+    }
+    Ok(targets)
+}
