@@ -26,8 +26,10 @@ mod debug;
 mod del;
 pub mod exit;
 mod explain;
+mod export;
 pub mod failure;
 mod get;
+mod import;
 pub mod interrupt;
 mod keys;
 mod kinds;
@@ -36,6 +38,7 @@ mod log;
 mod many;
 mod only_if;
 pub mod output;
+mod pipeline;
 pub mod program;
 mod put;
 mod reading;
@@ -51,6 +54,7 @@ mod siblings;
 mod status;
 mod steps;
 mod supervisor;
+mod transfer;
 mod tx;
 mod watch;
 
@@ -112,6 +116,10 @@ pub enum AtollCommand {
     Mput(many::MputArgs),
     /// List the keys of a bucket (full scan)
     Keys(keys::KeysArgs),
+    /// Write all keys of a bucket as JSON Lines
+    Export(export::ExportArgs),
+    /// Load an export into a bucket
+    Import(import::ImportArgs),
     /// Show the replicas, quorum and fault tolerance for a key
     Explain(explain::ExplainArgs),
     /// Show or resolve concurrently written values
@@ -213,6 +221,8 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Mget(args) => many::mget(args, cluster, output).boxed_local().await,
         AtollCommand::Mput(args) => many::mput(args, cluster, output).boxed_local().await,
         AtollCommand::Keys(args) => keys::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Export(args) => export::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Import(args) => import::run(args, cluster, output).boxed_local().await,
         AtollCommand::Watch(args) => watch::run(args, cluster, output).boxed_local().await,
         AtollCommand::Lock(args) => lock::run(args, cluster, output).boxed_local().await,
         AtollCommand::Tx(args) => tx::run(args, cluster, output).boxed_local().await,

@@ -80,18 +80,11 @@ pub fn single_line(read_value: &ReadValue) -> String {
                 paths(read_value).into_iter().map(|[path, value]| format!("{path}={value}"));
             paths.collect::<Vec<_>>().join(", ")
         }
-        other => lines(other).join(", "),
-    }
-}
-
-/// Formats each sibling on its own line, for scripts.
-pub fn value_lines(read_value: &ReadValue) -> Vec<String> {
-    match read_value {
-        ReadValue::Register(siblings) => {
-            siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
+        ReadValue::Set(elements) => {
+            let elements = elements.iter().map(|element| ByteName::from(element).in_list());
+            elements.collect::<Vec<_>>().join(", ")
         }
-        other if other.is_absent() => Vec::new(),
-        other => vec![single_line(other)],
+        other => lines(other).join(", "),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The quorum options of every command that reads or writes.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Copy, Debug, Default)]
 pub struct QuorumFlags {
     /// Number of owners to use, from 1 to the bucket's replication factor [default: all]
     #[arg(short, value_name = "N")]

@@ -15,6 +15,7 @@ mod data_loss;
 mod dump;
 mod executables;
 mod explain;
+mod export;
 mod failing_disk;
 mod faults;
 mod files;

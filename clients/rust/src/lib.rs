@@ -19,6 +19,7 @@
 
 mod attempt;
 mod buckets;
+mod bulk;
 mod connect;
 mod contention;
 mod error;
@@ -48,6 +49,7 @@ pub use atoll_antientropy::{
     Actor, CausalContext, ContextToken, Dot, FieldChange, Increment, Kind, MapField, Operation,
     ReadValue, Sibling,
 };
+pub use atoll_export::{ExportEntry, ExportSibling, ExportValue};
 pub use atoll_paxos::{ChangeCondition, LockNumber};
 pub use atoll_ring::{
     Consistency, ConsistencyLevel, EventualReason, LossTolerance, NodeId, QuorumRequest, Tolerance,
@@ -62,6 +64,7 @@ pub use atoll_wire::{
 };
 
 pub use atoll_wire::bucket;
+pub use bulk::BulkClient;
 pub use connect::Client;
 pub use error::{ConnectCause, ConnectError, RequestError};
 pub use keys::KeysPage;

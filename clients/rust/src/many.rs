@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use atoll_antientropy::{ContextToken, Kind, Operation};
 use atoll_ring::{NodeId, Token};
 use atoll_wire::{
-    GetRequest, KeyRequest, ManyItem, ManyRequest, Reply, Request, WriteEffect, WriteRequest,
-    limits::MANY_MAX,
+    GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Reply, Request, WriteEffect,
+    WriteRequest, limits::MANY_MAX,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -35,12 +35,86 @@ pub struct KeyChange {
     pub context: Option<ContextToken>,
 }
 
+/// The request for one key of a batch.
+#[derive(Clone)]
+pub(crate) struct BatchedRequest {
+    key: Bytes,
+    /// The operation ID, which all attempts share. It is scoped to the key.
+    operation: u128,
+    request: KeyRequest,
+}
+
+/// The coordinator and reply of one request of a batch.
+pub(crate) type KeyOutcome = Result<(NodeId, Reply), RequestError>;
+
+/// The treatment of the requests of a batch that their coordinator could not serve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failover {
+    /// Each is sent once more, as a single request.
+    Individually,
+    /// Their errors are returned, and the caller retries them.
+    ByCaller,
+}
+
+impl BatchedRequest {
+    pub(crate) fn get(key: &Bytes, repair: ReadRepairMode, options: &Options) -> Self {
+        let quorum = options.quorum;
+        let get = GetRequest { key: key.clone(), session: None, quorum, repair, newer_than: None };
+        let operation = options.operation.unwrap_or_else(rand::random);
+        BatchedRequest { key: key.clone(), operation, request: KeyRequest::Get(get) }
+    }
+
+    pub(crate) fn write(change: &KeyChange, options: &Options) -> Self {
+        let tagged = options
+            .operation
+            .map(|operation_id| with_operation_id(&change.operation, operation_id));
+        let operation = tagged.as_ref().unwrap_or(&change.operation);
+        let write = WriteRequest::new(change.key.clone(), options.quorum, operation);
+        let context = token_bytes(change.context.as_ref());
+        BatchedRequest {
+            key: change.key.clone(),
+            operation: options.operation.unwrap_or_else(rand::random),
+            request: KeyRequest::Write(WriteRequest {
+                context,
+                ttl_ms: options.ttl_ms(),
+                expires_ms: options.expires_ms(),
+                keep_ttl: options.keep_ttl,
+                ..write
+            }),
+        }
+    }
+
+    /// Sets the operation ID without turning increments into sessions.
+    pub(crate) fn with_operation_id(self, operation: u128) -> Self {
+        BatchedRequest { operation, ..self }
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self.request, KeyRequest::Write(_))
+    }
+
+    /// Returns the approximate size of the request.
+    fn bytes(&self) -> usize {
+        match &self.request {
+            KeyRequest::Write(write) => self.key.len() + write.operation.len(),
+            KeyRequest::Get(_) => self.key.len(),
+        }
+    }
+}
+
+pub(crate) fn write_outcome(outcome: KeyOutcome) -> Result<WriteReply, RequestError> {
+    match outcome? {
+        (_, Reply::Written(stored)) => Ok(write_reply(stored)),
+        (node, _) => Err(invalid_reply(node, "expected the result of a write")),
+    }
+}
+
 /// The target size of the requests in one frame: large enough to amortize the round trip, and far
 /// below the frame limit.
 const FRAME_BYTES: usize = 1 << 20;
 
 /// The maximum number of concurrent writes to strong keys.
-const MAX_CONCURRENT_STRONG_WRITES: usize = 64;
+pub(crate) const MAX_CONCURRENT_STRONG_WRITES: usize = 64;
 
 impl Client {
     /// Reads several keys. The outcomes are in the order of the keys.
@@ -53,20 +127,17 @@ impl Client {
             Ok(bucket) => options.repair(&bucket.definition().properties),
             Err(error) => return keys.iter().map(|_| Err(error.clone())).collect(),
         };
-        let make_request = |key: &Bytes| {
-            let (key, quorum) = (key.clone(), options.quorum);
-            KeyRequest::Get(GetRequest { key, session: None, quorum, repair, newer_than: None })
-        };
-        let requests: Vec<(Bytes, KeyRequest)> =
-            keys.iter().map(|key| (key.clone(), make_request(key))).collect();
-        let outcomes = self.send_many(&requests, options).await;
-        outcomes
-            .into_iter()
-            .map(|outcome| match outcome? {
-                (node, Reply::Found(found)) => self.decode_read_reply(node, found),
-                (node, _) => Err(invalid_reply(node, "expected the result of a read")),
-            })
-            .collect()
+        let requests: Vec<BatchedRequest> =
+            keys.iter().map(|key| BatchedRequest::get(key, repair, options)).collect();
+        let outcomes = self.send_many(&requests, options, Failover::Individually).await;
+        outcomes.into_iter().map(|outcome| self.read_outcome(outcome)).collect()
+    }
+
+    pub(crate) fn read_outcome(&self, outcome: KeyOutcome) -> Result<ReadReply, RequestError> {
+        match outcome? {
+            (node, Reply::Found(found)) => self.decode_read_reply(node, found),
+            (node, _) => Err(invalid_reply(node, "expected the result of a read")),
+        }
     }
 
     /// Changes several keys, each on `w` of its owners. The outcomes are in the order of the
@@ -80,31 +151,10 @@ impl Client {
         if bucket.is_ok_and(|bucket| bucket.definition().kind == Kind::Strong) {
             return self.change_many_strong(changes, options).await;
         }
-        let make_request = |change: &KeyChange| {
-            let tagged = options
-                .operation
-                .map(|operation_id| with_operation_id(&change.operation, operation_id));
-            let operation = tagged.as_ref().unwrap_or(&change.operation);
-            let write = WriteRequest::new(change.key.clone(), options.quorum, operation);
-            let context = token_bytes(change.context.as_ref());
-            KeyRequest::Write(WriteRequest {
-                context,
-                ttl_ms: options.ttl_ms(),
-                expires_ms: options.expires_ms(),
-                keep_ttl: options.keep_ttl,
-                ..write
-            })
-        };
-        let requests: Vec<(Bytes, KeyRequest)> =
-            changes.iter().map(|change| (change.key.clone(), make_request(change))).collect();
-        let outcomes = self.send_many(&requests, options).await;
-        outcomes
-            .into_iter()
-            .map(|outcome| match outcome? {
-                (_, Reply::Written(stored)) => Ok(write_reply(stored)),
-                (node, _) => Err(invalid_reply(node, "expected the result of a write")),
-            })
-            .collect()
+        let requests: Vec<BatchedRequest> =
+            changes.iter().map(|change| BatchedRequest::write(change, options)).collect();
+        let outcomes = self.send_many(&requests, options, Failover::Individually).await;
+        outcomes.into_iter().map(write_outcome).collect()
     }
 
     /// Writes each strong key in its own consensus round, retrying each change until its outcome is
@@ -124,28 +174,29 @@ impl Client {
         outcomes
     }
 
-    async fn send_many(
+    pub(crate) async fn send_many(
         &self,
-        requests: &[(Bytes, KeyRequest)],
+        requests: &[BatchedRequest],
         options: &Options,
-    ) -> Vec<Result<(NodeId, Reply), RequestError>> {
-        let mut outcomes: Vec<Option<Result<(NodeId, Reply), RequestError>>> = Vec::new();
+        failover: Failover,
+    ) -> Vec<KeyOutcome> {
+        let mut outcomes: Vec<Option<KeyOutcome>> = Vec::new();
         outcomes.resize_with(requests.len(), || None);
         let bucket = match self.bucket(options).await {
             Ok(bucket) => bucket,
             Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
         };
         let mut remaining = Vec::new();
-        for (index, (key, _)) in requests.iter().enumerate() {
+        for (index, BatchedRequest { key, .. }) in requests.iter().enumerate() {
             match self.check(key, 0, options, bucket.definition()) {
                 Ok(()) => remaining.push(index),
                 Err(error) => outcomes[index] = Some(Err(error)),
             }
         }
         let groups = self.group_by_owner(&bucket, requests, remaining, options);
-        let sent = groups
-            .into_iter()
-            .map(|(node, group)| self.send_group(&bucket, node, group, requests, options));
+        let sent = groups.into_iter().map(|(node, group)| {
+            self.send_group(&bucket, node, group, requests, options, failover)
+        });
         for (index, outcome) in join_all(sent).await.into_iter().flatten() {
             outcomes[index] = Some(outcome);
         }
@@ -158,7 +209,7 @@ impl Client {
     fn group_by_owner(
         &self,
         bucket: &ResolvedBucket,
-        requests: &[(Bytes, KeyRequest)],
+        requests: &[BatchedRequest],
         mut remaining: Vec<usize>,
         options: &Options,
     ) -> Vec<(Option<NodeId>, Vec<usize>)> {
@@ -173,7 +224,7 @@ impl Client {
         let mut up: BTreeSet<NodeId> = self.peers.up(&members).into_iter().collect();
         up.retain(|node| !self.is_suspect(*node));
         let owners_of = |index: &usize| {
-            let token = Token::for_key(&bucket.id.0, &requests[*index].0);
+            let token = Token::for_key(&bucket.id.0, &requests[*index].key);
             view.owners(view.partition(token)).first(bucket.definition().n).all()
         };
         let mut groups = Vec::new();
@@ -203,21 +254,17 @@ impl Client {
         bucket: &ResolvedBucket,
         node: Option<NodeId>,
         group: Vec<usize>,
-        requests: &[(Bytes, KeyRequest)],
+        requests: &[BatchedRequest],
         options: &Options,
-    ) -> Vec<(usize, Result<(NodeId, Reply), RequestError>)> {
-        // An operation ID is scoped to one key, so all requests may share the same ID.
-        let operation_id = |_: &usize| options.operation.unwrap_or_else(rand::random);
-        let operations: Vec<u128> = group.iter().map(operation_id).collect();
-        let items: Vec<ManyItem> = group
-            .iter()
-            .zip(&operations)
-            .map(|(index, operation)| ManyItem {
-                operation: *operation,
-                request: requests[*index].1.clone(),
-            })
-            .collect();
-        let first = &requests[group[0]].0;
+        failover: Failover,
+    ) -> Vec<(usize, KeyOutcome)> {
+        let item = |index: &usize| {
+            let BatchedRequest { operation, request, .. } = &requests[*index];
+            ManyItem { operation: *operation, request: request.clone() }
+        };
+        let items: Vec<ManyItem> = group.iter().map(item).collect();
+        let fails_over = failover == Failover::Individually;
+        let first = &requests[group[0]].key;
         let group_options = Options { via: node.or(options.via), ..options.clone() };
         let sent = self
             .send_in_bucket(bucket, first, &Request::Many(ManyRequest::new(&items)), &group_options)
@@ -232,13 +279,14 @@ impl Client {
         let mut outcomes = Vec::with_capacity(group.len());
         match (replies, sent) {
             (Some((node, replies)), _) => {
-                for ((index, operation), reply) in group.into_iter().zip(operations).zip(replies) {
+                for (index, reply) in group.into_iter().zip(replies) {
                     let outcome = match reply {
                         Reply::Failed(failure)
-                            if failure.effect == WriteEffect::NotApplied
+                            if fails_over
+                                && failure.effect == WriteEffect::NotApplied
                                 && is_node_specific(failure.code) =>
                         {
-                            self.send_single(bucket, &requests[index], operation, options).await
+                            self.send_single(bucket, &requests[index], options).await
                         }
                         Reply::Failed(failure) => Err(RequestError::Failed(failure)),
                         reply => Ok((node, reply)),
@@ -256,14 +304,11 @@ impl Client {
                 outcomes.extend(group.into_iter().map(|index| (index, Err(invalid()))));
             }
             (None, Err(error)) => {
-                let reads_only =
-                    group.iter().all(|index| matches!(requests[*index].1, KeyRequest::Get(_)));
+                let reads_only = group.iter().all(|index| !requests[*index].is_write());
                 let may_retry = reads_only || error.effect() == WriteEffect::NotApplied;
-                for (index, operation) in group.into_iter().zip(operations) {
-                    let outcome = match may_retry {
-                        true => {
-                            self.send_single(bucket, &requests[index], operation, options).await
-                        }
+                for index in group {
+                    let outcome = match fails_over && may_retry {
+                        true => self.send_single(bucket, &requests[index], options).await,
                         false => Err(error.clone()),
                     };
                     outcomes.push((index, outcome));
@@ -274,29 +319,27 @@ impl Client {
     }
 
     /// Sends one request of a batch on its own.
-    async fn send_single(
+    pub(crate) async fn send_single(
         &self,
         bucket: &ResolvedBucket,
-        (key, request): &(Bytes, KeyRequest),
-        operation: u128,
+        BatchedRequest { key, operation, request }: &BatchedRequest,
         options: &Options,
-    ) -> Result<(NodeId, Reply), RequestError> {
+    ) -> KeyOutcome {
         let request = match request {
             KeyRequest::Write(write) => Request::Write(write.clone()),
             KeyRequest::Get(get) => Request::Get(get.clone()),
         };
-        let options = Options { operation: Some(operation), ..options.clone() };
+        let options = Options { operation: Some(*operation), ..options.clone() };
         self.send_in_bucket(bucket, key, &request, &options).await
     }
 }
 
 /// Splits the requests into chunks that each fit in one frame.
-fn chunks(requests: &[(Bytes, KeyRequest)], indexes: Vec<usize>) -> Vec<Vec<usize>> {
+fn chunks(requests: &[BatchedRequest], indexes: Vec<usize>) -> Vec<Vec<usize>> {
     let mut chunks: Vec<Vec<usize>> = Vec::new();
     let mut bytes = usize::MAX;
     for index in indexes {
-        let (key, request) = &requests[index];
-        let request_bytes = key.len() + operation_bytes(request);
+        let request_bytes = requests[index].bytes();
         let fits = bytes.saturating_add(request_bytes) <= FRAME_BYTES;
         match chunks.last_mut().filter(|chunk| fits && chunk.len() < MANY_MAX) {
             Some(chunk) => {
@@ -310,11 +353,4 @@ fn chunks(requests: &[(Bytes, KeyRequest)], indexes: Vec<usize>) -> Vec<Vec<usiz
         }
     }
     chunks
-}
-
-fn operation_bytes(request: &KeyRequest) -> usize {
-    match request {
-        KeyRequest::Write(write) => write.operation.len(),
-        KeyRequest::Get(_) => 0,
-    }
 }

@@ -64,12 +64,17 @@ impl ExportValue {
 impl ExportEntry {
     /// Converts a stored state. Returns `None` if the key is deleted or has expired by `now_ms`.
     pub fn from_state(key: Bytes, state: &CrdtState, now_ms: u64) -> Option<ExportEntry> {
-        state.has_value(now_ms).then(|| ExportEntry::from_read(key, &state.read(now_ms)))?
+        let convert = || ExportEntry::from_read(key, &state.read(now_ms), state.expires_ms(now_ms));
+        state.has_value(now_ms).then(convert)?
     }
 
-    /// Converts the result of a read. Returns `None` if the key has no value.
-    pub fn from_read(key: Bytes, read: &ReadValue) -> Option<ExportEntry> {
-        let mut expires_ms = None;
+    /// Converts the result of a read. Returns `None` if the key has no value. `expires_ms` is
+    /// the expiry time of a key that [expires as a whole](Kind::expires_as_a_whole).
+    pub fn from_read(
+        key: Bytes,
+        read: &ReadValue,
+        mut expires_ms: Option<u64>,
+    ) -> Option<ExportEntry> {
         let value = match read {
             _ if read.is_absent() => return None,
             ReadValue::Register(siblings) => {
@@ -93,10 +98,15 @@ impl ExportEntry {
             ReadValue::Map(fields) => ExportValue::Map(
                 fields
                     .iter()
-                    .filter_map(|(field, value)| ExportEntry::from_read(field.name.clone(), value))
+                    .filter_map(|(field, value)| {
+                        ExportEntry::from_read(field.name.clone(), value, None)
+                    })
                     .collect(),
             ),
-            ReadValue::Strong { value, .. } => ExportValue::Strong(value.clone()?),
+            ReadValue::Strong { value, expires_ms: end_ms, .. } => {
+                expires_ms = *end_ms;
+                ExportValue::Strong(value.clone()?)
+            }
         };
         Some(ExportEntry { key, value, expires_ms })
     }

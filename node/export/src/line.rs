@@ -18,7 +18,7 @@ pub enum ExportLine {
     Header(ExportHeader),
     /// A key with its value.
     Entry(ExportEntry),
-    /// The page token of the listing at which an interrupted export continues. An import ignores it.
+    /// The page token of the listing at which an interrupted export continues.
     Checkpoint(String),
     /// The last line, without which an export is incomplete.
     End {
@@ -230,6 +230,11 @@ fn parse_map(fields: Vec<LineFields>, depth: usize) -> Result<ExportValue, Strin
         Err("`map` is empty".into())
     } else if fields.iter().any(|field| field.value.kind() == Kind::Strong) {
         Err("a map field cannot be of kind `strong`".into())
+    } else if fields
+        .iter()
+        .any(|field| field.expires_ms.is_some() && field.value.kind() != Kind::Lww)
+    {
+        Err("within a map, only `lww` fields and siblings can have `expires_ms`".into())
     } else if fields.windows(2).any(|pair| identity(&pair[0]) == identity(&pair[1])) {
         Err("a map has two fields with the same name and kind".into())
     } else {

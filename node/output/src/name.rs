@@ -84,6 +84,14 @@ impl ByteName {
         }
     }
 
+    /// Formats the name for a comma-separated list, escaping it if it contains a comma.
+    pub fn in_list(&self) -> String {
+        match self.plain() {
+            Some(text) if !text.contains(',') => text.to_owned(),
+            Some(_) | None => self.escaped(),
+        }
+    }
+
     /// Formats the name for a NUL-separated list: raw bytes, unless that would be ambiguous.
     pub fn for_nul_separated_list(&self) -> Bytes {
         match self.0.contains(&0)

@@ -1,0 +1,157 @@
+//! Prints the outcomes of `mget` and `mput` as they arrive.
+
+use std::mem::take;
+
+use atoll_client::{Receipt, RequestError};
+use serde::Serialize;
+
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat},
+    pipeline::unblocked,
+    receipt::{self, OutputOptions, RequestClass},
+    stdio,
+};
+
+/// The number of table rows whose columns are aligned together.
+const ALIGNED_ROWS: usize = 1000;
+
+/// The size of the buffered rows at which they are printed even if they are fewer.
+const ALIGNED_BYTES: usize = 1 << 20;
+
+/// The number of consecutive failures after which a command stops reading its input. Each failure
+/// follows several retries, so a long input would otherwise outlast an outage by hours.
+const CONSECUTIVE_FAILURES_MAX: u64 = 1000;
+
+/// The output of one command: a table, plain lines or a single JSON document.
+pub struct KeyReport {
+    options: OutputOptions,
+    class: RequestClass,
+    schema: &'static str,
+    heading: &'static str,
+    rows: Vec<Vec<String>>,
+    /// JSON text that is not yet printed.
+    json: String,
+    /// Receipts that follow the buffered rows.
+    receipts: Vec<(ByteName, Receipt)>,
+    has_printed: bool,
+    pub keys: u64,
+    pub failed: u64,
+    consecutive_failures: u64,
+    /// True once so many consecutive keys have failed that the command must stop.
+    pub has_given_up: bool,
+    /// The exit code for the first failure.
+    exit: Option<Exit>,
+}
+
+impl KeyReport {
+    /// Creates a report whose second column has this heading.
+    pub fn new(
+        options: OutputOptions,
+        class: RequestClass,
+        schema: &'static str,
+        heading: &'static str,
+    ) -> KeyReport {
+        KeyReport {
+            options,
+            class,
+            schema,
+            heading,
+            rows: Vec::new(),
+            json: String::new(),
+            receipts: Vec::new(),
+            has_printed: false,
+            keys: 0,
+            failed: 0,
+            consecutive_failures: 0,
+            has_given_up: false,
+            exit: None,
+        }
+    }
+
+    /// Adds the outcome of one key, calling only the function that the output format needs.
+    pub fn add<D: Serialize>(
+        &mut self,
+        key: &ByteName,
+        outcome: Result<Option<&Receipt>, &RequestError>,
+        document: impl FnOnce() -> D,
+        rows: impl FnOnce() -> Vec<Vec<String>>,
+    ) {
+        let is_json = self.options.format == OutputFormat::Json;
+        if is_json {
+            match self.keys {
+                0 => self.json = format!("{{\n  \"schema\": \"{}\",\n  \"keys\": [", self.schema),
+                _ => self.json.push(','),
+            }
+            for line in atoll_output::pretty(&document()).lines() {
+                self.json.extend(["\n    ", line]);
+            }
+        } else {
+            self.rows.extend(rows());
+        }
+        self.keys += 1;
+        self.consecutive_failures = if outcome.is_ok() { 0 } else { self.consecutive_failures + 1 };
+        self.has_given_up |= self.consecutive_failures >= CONSECUTIVE_FAILURES_MAX;
+        match outcome {
+            Ok(Some(receipt)) if !is_json && (self.options.verbose || receipt.trace.is_some()) => {
+                self.receipts.push((key.clone(), receipt.clone()));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                self.failed += 1;
+                self.exit.get_or_insert_with(|| receipt::failure(self.class, error).exit);
+            }
+        }
+    }
+
+    /// Prints the outcomes added so far, unless they are table rows that can wait for more.
+    pub async fn flush(&mut self) {
+        let bytes = || self.rows.iter().flatten().map(String::len).sum::<usize>();
+        let is_table = self.options.format == OutputFormat::Table;
+        if !is_table || self.rows.len() >= ALIGNED_ROWS || bytes() >= ALIGNED_BYTES {
+            self.print().await;
+        }
+    }
+
+    /// Prints the rest. Fails with the exit code of the first key that failed.
+    pub async fn finish(&mut self) -> CliResult<()> {
+        if self.options.format == OutputFormat::Json && self.keys > 0 {
+            self.json.push_str("\n  ]\n}\n");
+        }
+        self.print().await;
+        let Some(exit) = self.exit else { return Ok(()) };
+        let mut message =
+            format!("{} of {} keys failed; see the errors above", self.failed, self.keys);
+        if self.has_given_up {
+            message += &format!(
+                "\n  stopped after {CONSECUTIVE_FAILURES_MAX} consecutive failures; nothing after \
+                 line {} was sent",
+                self.keys
+            );
+        }
+        Err(CliError::new(exit, message).hint("retry the failed keys"))
+    }
+
+    async fn print(&mut self) {
+        let (format, heading) = (self.options.format, self.heading);
+        let (json, rows) = (take(&mut self.json), take(&mut self.rows));
+        let omits_heading = format == OutputFormat::Table && self.has_printed;
+        self.has_printed = true;
+        unblocked(move || {
+            if !rows.is_empty() {
+                let cells = |row: Vec<String>| row.into_iter().map(Into::into).collect();
+                let rows = rows.into_iter().map(cells).collect();
+                let text = output::render_colored(format, &["KEY", heading], rows);
+                let body = text.split_once('\n').filter(|_| omits_heading);
+                stdio::out(format_args!("{}", body.map_or(&text[..], |(_, body)| body)));
+            }
+            print!("{json}");
+        })
+        .await;
+        for (key, receipt) in take(&mut self.receipts) {
+            eprintln!("\x1b[2m{key}:\x1b[0m");
+            receipt::print(self.class, &receipt, &self.options);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The request options and the progress display that `atoll export` and `atoll import` share.
+
+use std::{
+    io::{self, IsTerminal as _},
+    sync::Arc,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, ReadRepairMode, Ttl};
+use atoll_ring::Quorum;
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::{
+    exit::{CliError, CliResult},
+    failure::read_error,
+    request::QuorumFlags,
+};
+
+/// The maximum length of a line: the largest state, if JSON escapes each byte in six characters.
+pub const LINE_BYTES_MAX: usize = 128 << 20;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The interval between progress lines if stderr is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The options of the requests of an export or import.
+#[derive(Args, Clone, Copy, Default)]
+#[command(next_help_heading = "Request options")]
+pub struct TransferFlags {
+    #[command(flatten)]
+    quorum: QuorumFlags,
+
+    /// Timeout of each request, at most 60s [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+}
+
+impl TransferFlags {
+    /// Opens a bucket. Unless the flags say otherwise, requests are strict and reads need at least
+    /// a majority, because a fallback or a single stale replica would report keys as missing.
+    pub async fn open(
+        &self,
+        client: Client,
+        bucket: &str,
+        repair: ReadRepairMode,
+    ) -> CliResult<Arc<BulkClient>> {
+        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        if timeout.is_zero() || timeout > Duration::from_secs(60) {
+            return Err(CliError::refused("--timeout must be greater than 0 and at most 60s"));
+        }
+        let (_, definition) = client.bucket_named(bucket).await.map_err(read_error)?;
+        let mut quorum = self.quorum.request();
+        let is_strong = definition.kind == Kind::Strong;
+        if !is_strong {
+            quorum.sloppy.get_or_insert(false);
+            let filled = definition.properties.fill(&quorum, definition.n);
+            let filled = Quorum::new(&filled, definition.n).map_err(CliError::refused)?;
+            let r = filled.r().max(filled.n() / 2 + 1);
+            quorum.r.get_or_insert(ConsistencyLevel::Count(r));
+        }
+        let options = Options {
+            bucket: Some(bucket.to_owned()),
+            quorum,
+            repair: (!is_strong).then_some(repair),
+            timeout: Some(timeout),
+            ttl: Ttl::Forever,
+            ..Options::default()
+        };
+        BulkClient::new(client, options).await.map(Arc::new).map_err(read_error)
+    }
+}
+
+/// The progress on stderr: one redrawn line on a terminal, otherwise a line every few seconds.
+pub struct TransferProgress {
+    verb: &'static str,
+    bar: Option<ProgressBar>,
+    started_at: Instant,
+    next_log_at: Instant,
+}
+
+impl TransferProgress {
+    /// Starts the clock. `verb` is in the past tense, e.g. "exported".
+    pub fn start(verb: &'static str) -> TransferProgress {
+        let style = ProgressStyle::with_template("{msg}").expect("valid template");
+        let bar = io::stderr().is_terminal().then(|| ProgressBar::no_length().with_style(style));
+        let started_at = Instant::now();
+        TransferProgress { verb, bar, started_at, next_log_at: started_at + Duration::from_secs(1) }
+    }
+
+    /// Shows the keys that this process has handled, and the completed share if it is known.
+    pub fn update(&mut self, keys: u64, share: Option<f64>) {
+        let rate = keys as f64 / self.seconds().max(0.001);
+        let share = share.map(|share| format!(", {:.0}% done", share * 100.0)).unwrap_or_default();
+        let text = format!("{} {keys} keys, {rate:.0} per second{share}", self.verb);
+        match &self.bar {
+            Some(bar) => bar.set_message(text),
+            None if Instant::now() >= self.next_log_at => {
+                self.next_log_at = Instant::now() + LOG_INTERVAL;
+                eprintln!("{text}");
+            }
+            None => {}
+        }
+    }
+
+    /// Removes the line from the terminal, and returns the elapsed seconds.
+    pub fn finish(self) -> f64 {
+        self.bar.iter().for_each(ProgressBar::finish_and_clear);
+        self.seconds()
+    }
+
+    fn seconds(&self) -> f64 {
+        self.started_at.elapsed().as_millis() as f64 / 1000.0
+    }
+}
+
+/// Returns the local time in milliseconds since the Unix epoch.
+pub fn now_ms() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+}
