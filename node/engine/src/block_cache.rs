@@ -14,7 +14,7 @@ use quick_cache::{Weighter, sync::Cache};
 
 use crate::table::BLOCK_BYTES;
 
-/// Enough for the keys of about 130,000 rows. Values rely on the OS page cache.
+/// Enough for 2,000 blocks. Separated values rely on the OS page cache.
 const BYTES_MAX: usize = 8 << 20;
 
 /// Only one in this many blocks read is cached. An insertion costs more than a hit saves, so

@@ -48,14 +48,14 @@ pub(crate) fn take(core: &Arc<EngineCore>) -> EngineResult<Vec<CheckpointFile>> 
     let (version, manifest, log_end) = {
         let log = core.log()?;
         let manifest = core.manifest.lock();
-        (core.version(), manifest.clone(), log.position())
+        (core.version(), manifest.clone(), log.position)
     };
     let is_damaged = |segment: &&Arc<Segment>| segment.condition() != SegmentCondition::Intact;
     if let Some(segment) = version.segments.values().rfind(is_damaged) {
         // The segment is released only when it is closed and its relocated rows are flushed.
         match segment.end() {
             None => core.end_segment()?,
-            Some(_) => core.close_memtable(&*core.log()?),
+            Some(_) => core.close_memtable(&mut *core.log()?),
         }
         core.maintenance_signal.wake();
         return Err(corrupt(&Segment::name(segment.number)));
@@ -112,9 +112,9 @@ impl CheckpointFile {
                     table.verify_index(&*self.core.dir);
                 }
                 while *at < until
-                    && let Some(bytes) = table.verify_block(*block)
+                    && let Some((bytes, next)) = table.verify_blocks(*block, until - *at)
                 {
-                    (*at, *block) = (*at + bytes, *block + 1);
+                    (*at, *block) = (*at + bytes, next);
                 }
                 table.holes().is_empty()
             }

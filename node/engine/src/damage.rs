@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    EngineDir, EngineResult, RowChange,
+    EngineDir, EngineResult, EngineRows, FilteredPrefix, RowChange, ScanOptions,
     block_cache::BlockCache,
     engine::EngineCore,
     key::{RowKey, StoredValue, ValuePointer},
@@ -79,6 +79,7 @@ pub(crate) struct SharedEngineState {
     pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
     /// The number of damaged rows and holes found so far.
     pub damage_count: AtomicU64,
+    pub filtered_prefix: Option<FilteredPrefix>,
     pub mutation: Option<EngineMutation>,
 }
 
@@ -90,12 +91,12 @@ impl SharedEngineState {
     }
 
     /// Records that the value of a row cannot be read.
-    pub fn report_row(&self, key: &RowKey, pointer: ValuePointer, fault: &str) -> Damage {
+    pub fn report_row(&self, key: &[u8], pointer: ValuePointer, fault: &str) -> Damage {
         let ValuePointer { segment, offset, .. } = pointer;
         let id = damage_id([0, segment.into(), offset.into()]);
         let mut rows = self.damaged_rows.lock();
         let damage = rows.entry(id).or_insert_with(|| {
-            let key_bytes = Bytes::copy_from_slice(key.as_bytes());
+            let key_bytes = Bytes::copy_from_slice(key);
             let cause = format!("value in {} at offset {offset}: {fault}", Segment::name(segment));
             let damage = Damage { id, first: key_bytes.clone(), last: Some(key_bytes), cause };
             self.record_damage(&damage);
@@ -116,11 +117,8 @@ const REMOVE_BATCH_SIZE: usize = 256;
 /// Implements [`Engine::resolve_damage`](crate::Engine::resolve_damage).
 pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()> {
     let version = core.version();
-    let mut holes = Vec::new();
-    for (index, table) in version.tables.iter().enumerate() {
-        let open = version.open_holes(table).into_iter();
-        holes.extend(open.filter(|hole| ids.contains(&hole.id)).map(|hole| (index, hole)));
-    }
+    let holes = version.tables.iter().flat_map(|table| version.open_holes(table));
+    let holes: Vec<Damage> = holes.filter(|hole| ids.contains(&hole.id)).collect();
     let rows: Vec<RowKey> = {
         let rows = version.shared.damaged_rows.lock();
         ids.iter().filter_map(|id| Some(RowKey::new(&rows.get(id)?.first[..]))).collect()
@@ -137,18 +135,15 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
         matches!(stored, StoredValue::Separated(ValuePointer { segment, .. })
             if relocated.contains(segment) || !segments.contains_key(segment))
     };
-    for (index, hole) in &holes {
-        let tables = version.tables[index + 1..].to_vec();
+    for hole in &holes {
         let resolved = Arc::new(&*version.resolved | ids);
-        let older = EngineVersion {
-            memtables: Vec::new(),
-            tables,
-            resolved,
-            ..EngineVersion::clone(&version)
-        };
-        let rows = Arc::new(older).rows(Bound::Included(&RowKey::new(&hole.first[..])));
-        let rows = rows.flatten().take_while(|(key, _)| hole.covers(key.as_bytes()));
-        let obsolete = rows.filter(|(_, stored)| is_dropped(stored)).map(|(key, _)| key);
+        let revealed = Arc::new(EngineVersion { resolved, ..EngineVersion::clone(&version) });
+        let from = Bound::Included(&hole.first[..]);
+        let mut rows = EngineRows::new(revealed, &[], from, ScanOptions::default());
+        let rows = std::iter::from_fn(|| rows.next_stored()).flatten();
+        let rows = rows.take_while(|(key, _)| hole.covers(key));
+        let obsolete =
+            rows.filter(|(_, stored)| is_dropped(stored)).map(|(key, _)| RowKey::new(&key[..]));
         // A newer row in another hole, or in a table between the two, takes precedence.
         remove_if(core, obsolete, |version, key| {
             let resolved = Arc::new(&*version.resolved | ids);
@@ -160,7 +155,7 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
     if !holes.is_empty() {
         core.sync()?;
         core.install(|version| {
-            Arc::make_mut(&mut version.resolved).extend(holes.iter().map(|(_, hole)| hole.id));
+            Arc::make_mut(&mut version.resolved).extend(holes.iter().map(|hole| hole.id));
         })?;
     }
     if !rows.is_empty() {

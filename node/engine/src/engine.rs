@@ -1,4 +1,4 @@
-//! The engine's public API and its write path.
+//! The engine's public API, and the state that it shares with its threads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,31 +14,34 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::{
-    Damage, EngineDir, EngineError, EngineMutation, EngineResult, VerifyProgress,
+    Damage, EngineDir, EngineError, EngineMutation, EngineResult, EngineRows, FilteredPrefix,
+    ScanOptions, VerifyProgress,
     damage::{self, SharedEngineState},
     files::ReadFailure,
-    io_error,
-    key::{RowKey, StoredValue},
-    log::{KeyLog, Segment, WalPosition},
+    key::{KeySpan, RowKey},
+    log::{KeyLog, Segment},
     maintenance::{self, MaintenanceSignal},
-    manifest::EngineManifest,
+    manifest::{EngineManifest, ManifestRange},
     memtable::Memtable,
     recovery::{recover, remove_orphans},
     verify::{self, VerifyCursor},
     version::EngineVersion,
+    write_path::{WalWriter, create_segment},
 };
 
 /// Size limits and threading options of an engine.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineSettings {
-    /// The memtable size in bytes that triggers a flush. Defaults to 8 MiB. One or two more
-    /// memtables may be in memory during a flush. A larger value means less compaction but slower
-    /// crash recovery.
+    /// The memtable size in bytes that triggers a flush. Defaults to 8 MiB. The threshold grows to
+    /// four times this size in a large store, and up to three full memtables may wait for a flush.
+    /// A larger value means less compaction but slower crash recovery.
     pub memtable_bytes: usize,
-    /// The size of a WAL segment in bytes. Defaults to 64 MiB. Space is reclaimed in whole
-    /// segments.
+    /// The size of a WAL segment and the target size of a table, in bytes. Defaults to 64 MiB. Space
+    /// is reclaimed in whole segments, so a small store uses down to a quarter of this size.
     pub segment_bytes: u64,
-    /// If true, two background threads run maintenance. Otherwise the caller must call
+    /// The key prefixes that scans can look up in the Bloom filters. Defaults to none.
+    pub filtered_prefix: Option<FilteredPrefix>,
+    /// If true, three background threads run maintenance. Otherwise the caller must call
     /// [`Engine::maintain`].
     pub has_threads: bool,
     /// A deliberate bug; only the simulator and tests set one.
@@ -51,9 +54,23 @@ impl Default for EngineSettings {
         EngineSettings {
             memtable_bytes: 8 << 20,
             segment_bytes: 64 << 20,
+            filtered_prefix: None,
             has_threads: true,
             mutation: None,
         }
+    }
+}
+
+impl EngineSettings {
+    /// Returns the flush threshold for a store of the version's size.
+    pub(crate) fn memtable_bytes_for(&self, version: &EngineVersion) -> usize {
+        self.memtable_bytes * (version.table_bytes as usize / 16 / self.memtable_bytes).clamp(1, 4)
+    }
+
+    /// Returns the size of the next segment for a store of the version's size.
+    pub(crate) fn segment_bytes_for(&self, version: &EngineVersion) -> u64 {
+        let stored_bytes = version.table_bytes + version.live_bytes.values().sum::<u64>();
+        (stored_bytes / 32).max(self.segment_bytes / 4).max(1 << 20).min(self.segment_bytes)
     }
 }
 
@@ -89,7 +106,7 @@ pub struct Engine {
 pub(crate) struct EngineCore {
     pub dir: Arc<dyn EngineDir>,
     pub settings: EngineSettings,
-    salt: u64,
+    pub salt: u64,
     version: RwLock<Arc<EngineVersion>>,
     pub shared: Arc<SharedEngineState>,
     /// Serializes WAL writes. It must be locked before `manifest`, never after.
@@ -97,7 +114,7 @@ pub(crate) struct EngineCore {
     /// Locked after `log`, or alone: the flush thread uses it while a writer waits for a flush.
     pub key_log: Mutex<KeyLog>,
     /// The number of the last batch on stable storage.
-    synced: AtomicU64,
+    pub synced: AtomicU64,
     /// The manifest as it was last written. The lock serializes changes to it.
     pub manifest: Mutex<EngineManifest>,
     /// The value of `shared.damage_count` that the manifest reflects.
@@ -115,38 +132,11 @@ pub(crate) struct EngineCore {
     /// See [`Engine::lost`].
     lost: Option<String>,
     /// The first batch that the caller applied after a loss; `u64::MAX` before that.
-    first_applied: AtomicU64,
+    pub first_applied: AtomicU64,
 }
-
-/// The write position of the WAL.
-pub(crate) struct WalWriter {
-    segment: Arc<Segment>,
-    position: WalPosition,
-    /// The preallocated length of the segment file.
-    file_bytes: u64,
-    buffer: Vec<u8>,
-}
-
-impl WalWriter {
-    /// Returns the position after the last batch.
-    pub fn position(&self) -> WalPosition {
-        self.position
-    }
-}
-
-/// The number of steps in which a new segment is zero-filled ahead of the writes: 512 KiB each by
-/// default.
-const ZERO_FILL_STEPS: u64 = 128;
 
 /// The maximum key length, which is stored as a u16.
 const KEY_BYTES_MAX: usize = u16::MAX as usize;
-
-/// The maximum number of segments that a memtable may span. This bounds crash replay, and lets
-/// segments be reclaimed when a few overwritten rows never fill the memtable.
-const SEGMENTS_MAX: usize = 4;
-
-/// The number of memtables waiting for a flush above which writers stall.
-const IMMUTABLE_MEMTABLES_MAX: usize = 3;
 
 impl Engine {
     /// Opens or creates the engine in a directory, which it must use exclusively.
@@ -232,28 +222,37 @@ impl Engine {
     ///
     /// Damage appears as an error at its position in the order, and the iterator continues after
     /// it.
-    pub fn rows(
-        &self,
-        prefix: &[u8],
-        from: Bound<&[u8]>,
-    ) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
-        rows(self.core.version(), prefix, from)
+    pub fn rows(&self, prefix: &[u8], from: Bound<&[u8]>) -> EngineRows {
+        self.scan(prefix, from, ScanOptions::default())
     }
 
-    /// Returns the total size of all tables, which is also the extra space that compaction may
-    /// need.
-    pub fn table_bytes(&self) -> u64 {
-        self.core.version().tables.iter().map(|table| table.bytes).sum()
+    /// Like [`Engine::rows`], with options. A reverse scan begins at `from` and descends. Scans do
+    /// not use the block cache.
+    pub fn scan(&self, prefix: &[u8], from: Bound<&[u8]>, options: ScanOptions) -> EngineRows {
+        EngineRows::new(self.core.version(), prefix, from, options)
+    }
+
+    /// Returns the free space in bytes that compaction may need: the size of the tables, but no
+    /// more than ten times [`EngineSettings::segment_bytes`].
+    pub fn compaction_bytes(&self) -> u64 {
+        self.core.version().table_bytes.min(10 * self.core.settings.segment_bytes)
+    }
+
+    /// Returns the largest number of tables that a lookup may have to check. Flushes wait for
+    /// compaction at 20, unless damage or a full disk prevents compaction.
+    pub fn tables_per_lookup(&self) -> usize {
+        self.core.version().depth
     }
 
     /// Estimates the number of rows in `from..to`. Overwritten rows may be counted more than once.
     pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
-        self.core.version().count(&RowKey::new(from), to.map(RowKey::new).as_ref())
+        self.core.version().count(&KeySpan::new(from, to))
     }
 
     /// Applies a batch that is atomic with respect to crashes. If a row occurs twice, the last
     /// change wins. The changes become visible to reads one at a time, before this call returns.
-    /// They may be lost in a crash until they are [synced](Engine::sync).
+    /// They may be lost in a crash until they are [synced](Engine::sync). The call is delayed while
+    /// maintenance is behind.
     ///
     /// # Errors
     /// An I/O operation failed, now or earlier, and the engine accepts no more writes. Or a key is
@@ -265,6 +264,8 @@ impl Engine {
                 "cannot write a row: its key has {bytes} bytes, but the limit is 65535"
             )));
         }
+        let size = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        self.core.maintenance_signal.admit(&self.core, changes.iter().map(size).sum());
         let mut log = self.core.log()?;
         if self.core.lost.is_some() {
             self.core.first_applied.fetch_min(log.position.batch + 1, Ordering::AcqRel);
@@ -286,8 +287,8 @@ impl Engine {
     /// # Errors
     /// The engine has failed.
     pub fn snapshot(&self) -> EngineResult<EngineSnapshot> {
-        let log = self.core.log()?;
-        self.core.close_memtable(&log);
+        let mut log = self.core.log()?;
+        self.core.close_memtable(&mut log);
         let mut version = EngineVersion::clone(&self.core.version());
         version.memtables.remove(0); // it receives only later writes
         Ok(EngineSnapshot(Arc::new(version)))
@@ -310,8 +311,8 @@ impl Engine {
         }
     }
 
-    /// Requests a full compaction and garbage collection, and returns immediately. Space is
-    /// otherwise reclaimed gradually.
+    /// Starts reclaiming space as an idle engine does, and returns immediately. The work is
+    /// proportional to the garbage.
     pub fn reclaim(&self) {
         self.core.maintenance_signal.reclaim();
     }
@@ -344,44 +345,9 @@ pub struct EngineSnapshot(Arc<EngineVersion>);
 impl EngineSnapshot {
     /// Lazily returns the rows whose keys start with `prefix`, in order, beginning at `from`.
     /// Damage appears as in [`Engine::rows`].
-    pub fn rows(
-        &self,
-        prefix: &[u8],
-        from: Bound<&[u8]>,
-    ) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
-        rows(self.0.clone(), prefix, from)
+    pub fn rows(&self, prefix: &[u8], from: Bound<&[u8]>) -> EngineRows {
+        EngineRows::new(self.0.clone(), prefix, from, ScanOptions::default())
     }
-}
-
-fn rows(
-    version: Arc<EngineVersion>,
-    prefix: &[u8],
-    from: Bound<&[u8]>,
-) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
-    let (prefix, from) = (prefix.to_vec(), from.map(RowKey::new));
-    let rows = version.rows(from.as_ref());
-    // Check the prefix before skipping tombstones, because millions may follow the last matching
-    // row.
-    let is_in_prefix = move |row: &std::result::Result<(RowKey, StoredValue), Damage>| match row {
-        Ok((key, _)) => key.as_bytes().starts_with(&prefix),
-        Err(hole) => hole.first <= prefix || hole.first.starts_with(&prefix),
-    };
-    let ends_earlier = move |hole: &Damage| match (&hole.last, &from) {
-        (Some(last), Bound::Included(from)) => **last < *from.as_bytes(),
-        (Some(last), Bound::Excluded(from)) => **last <= *from.as_bytes(),
-        _ => false,
-    };
-    rows.take_while(is_in_prefix).filter_map(move |row| {
-        if row.as_ref().is_err_and(&ends_earlier) {
-            return None;
-        }
-        match row.and_then(|(key, stored)| Ok((version.value(&key, stored)?, key))) {
-            Ok((value, key)) => {
-                value.map(|value| Ok((Bytes::copy_from_slice(key.as_bytes()), value)))
-            }
-            Err(damage) => Some(Err(damage.into())),
-        }
-    })
 }
 
 impl EngineCore {
@@ -393,13 +359,14 @@ impl EngineCore {
         let key_log = KeyLog::create(&*dir, &segment, position.batch)?;
         Arc::make_mut(&mut version.segments).insert(position.segment, segment.clone());
         version.memtables.push(Memtable::new(segment.clone()));
+        let log = WalWriter::new(segment, position, settings.segment_bytes_for(&version));
         let core = EngineCore {
             dir,
             settings,
             salt: manifest.salt,
             shared: version.shared.clone(),
             version: RwLock::new(Arc::new(version)),
-            log: Mutex::new(WalWriter { segment, position, file_bytes: 0, buffer: Vec::new() }),
+            log: Mutex::new(log),
             key_log: Mutex::new(key_log),
             synced: AtomicU64::new(position.batch),
             damage_saved: AtomicU64::new(0),
@@ -474,105 +441,7 @@ impl EngineCore {
         self.maintenance_signal.wake(); // let stalled writers see the failure
     }
 
-    /// Appends a batch and makes it visible to reads. A failure stops all writes, because the next
-    /// batch would follow a partial one.
-    pub fn append(&self, log: &mut WalWriter, changes: Vec<RowChange>) -> EngineResult<()> {
-        if log.position.offset >= self.settings.segment_bytes {
-            self.begin_segment(log).inspect_err(|error| self.fail(error))?;
-        }
-        let synced = self.synced.load(Ordering::Acquire);
-        let appended =
-            log.segment.append(log.position, synced, &changes, &mut log.buffer, &self.key_log);
-        let (stored_values, end) = appended.inspect_err(|error| self.fail(error))?;
-        self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
-        log.position = WalPosition { offset: end, batch: log.position.batch + 1, ..log.position };
-        let version = self.version();
-        let memtable = &version.memtables[0];
-        for (change, stored) in changes.into_iter().zip(stored_values) {
-            memtable.put(RowKey::new(change.key), stored);
-        }
-        let is_full = memtable.bytes() >= self.settings.memtable_bytes;
-        if is_full || memtable.segment_count() > SEGMENTS_MAX {
-            self.close_memtable(log);
-            self.maintenance_signal.wait_for_flush(self, IMMUTABLE_MEMTABLES_MAX)?;
-        }
-        Ok(())
-    }
-
-    /// Preallocates the file after a batch that extended it. The next syncs then write no metadata
-    /// and take a third less time. Large batches skip this, because they would gain nothing and
-    /// write everything twice.
-    fn zero_fill(&self, log: &mut WalWriter, end: u64) -> EngineResult<()> {
-        let step = self.settings.segment_bytes / ZERO_FILL_STEPS;
-        if end <= log.file_bytes || end - log.position.offset > step / 4 {
-            return Ok(());
-        }
-        log.file_bytes = end + step;
-        match log.segment.write_zeros(end..log.file_bytes) {
-            Err(error) if error.is_full => Ok(()), // the batch itself was written
-            written => written,
-        }
-    }
-
-    /// Closes the current segment, so that it can be reclaimed once the memtables are flushed.
-    pub fn end_segment(&self) -> EngineResult<()> {
-        let mut log = self.log()?;
-        self.begin_segment(&mut log).inspect_err(|error| self.fail(error))?;
-        self.begin_memtable(&log);
-        Ok(())
-    }
-
-    /// Switches the WAL to a new segment.
-    fn begin_segment(&self, log: &mut WalWriter) -> EngineResult<()> {
-        log.segment.sync()?;
-        self.synced.fetch_max(log.position.batch, Ordering::AcqRel);
-        self.key_log.lock().finish(log.position.batch)?;
-        log.segment.close(log.position.offset);
-        let number = log.segment.number + 1;
-        let spare = self.spare_segments.lock().pop();
-        log.segment = create_segment(&*self.dir, number, self.salt, spare)?;
-        let key_log = KeyLog::create(&*self.dir, &log.segment, log.position.batch)?;
-        *self.key_log.lock() = key_log;
-        log.file_bytes = log.segment.bytes()?;
-        log.position = WalPosition { segment: number, offset: 0, batch: log.position.batch };
-        self.version().memtables[0].add_segment(log.segment.clone());
-        self.update_version(|version| {
-            Arc::make_mut(&mut version.segments).insert(number, log.segment.clone());
-        });
-        Ok(())
-    }
-
-    /// Switches to a new memtable unless the current one is empty.
-    pub fn close_memtable(&self, log: &WalWriter) {
-        if self.version().memtables[0].len() > 0 {
-            self.begin_memtable(log);
-        }
-    }
-
-    fn begin_memtable(&self, log: &WalWriter) {
-        self.version().memtables[0].close(log.position);
-        self.update_version(|version| {
-            version.memtables.insert(0, Memtable::new(log.segment.clone()))
-        });
-        self.maintenance_signal.wake();
-    }
-
-    pub fn sync(&self) -> EngineResult<()> {
-        let log = self.log()?;
-        let (segment, batch) = (log.segment.clone(), log.position.batch);
-        drop(log);
-        segment.sync()?; // earlier segments were synced when they became full
-        self.synced.fetch_max(batch, Ordering::AcqRel);
-        if batch >= self.first_applied.load(Ordering::Acquire) {
-            let had_loss = self.manifest.lock().lost.take().is_some();
-            if had_loss {
-                self.install(|_| {})?;
-            }
-        }
-        Ok(())
-    }
-
-    fn update_version(&self, change: impl FnOnce(&mut EngineVersion)) {
+    pub fn update_version(&self, change: impl FnOnce(&mut EngineVersion)) {
         let mut current = self.version.write();
         let mut next = EngineVersion::clone(&current);
         change(&mut next);
@@ -592,12 +461,19 @@ impl EngineCore {
         let tables: Vec<_> =
             next.tables.iter().map(|table| (table.number, table.holes())).collect();
         let holes = tables.iter().flat_map(|(_, holes)| holes).map(|hole| hole.damage.id);
+        let ranges = next.ranges.iter().map(|range| ManifestRange {
+            start: range.span.start.clone(),
+            slices: range.slices.iter().map(|slice| (slice.table.number, slice.weight)).collect(),
+            dead_bytes: range.dead_bytes,
+        });
         let written = EngineManifest {
             salt: self.salt,
             generation: manifest.generation + 1,
             replay_from: next.flushed_until,
             resolved: holes.filter(|id| next.resolved.contains(id)).collect(),
             tables,
+            ranges: ranges.collect(),
+            live_bytes: BTreeMap::clone(&next.live_bytes),
             next_table: self.next_table.load(Ordering::Relaxed),
             segments: older.collect(),
             damaged_rows: self.shared.damaged_rows.lock().values().cloned().collect(),
@@ -609,23 +485,4 @@ impl EngineCore {
         self.update_version(change);
         Ok(())
     }
-}
-
-/// Creates an empty segment from a new or recycled file.
-fn create_segment(
-    dir: &dyn EngineDir,
-    number: u32,
-    salt: u64,
-    spare: Option<String>,
-) -> EngineResult<Arc<Segment>> {
-    let name = Segment::name(number);
-    let file = match spare {
-        Some(spare) => match dir.rename(&spare, &name) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => dir.create(&name),
-            renamed => renamed.and_then(|()| dir.open(&name)),
-        },
-        None => dir.create(&name),
-    };
-    let file = file.and_then(|file| dir.sync().map(|()| file));
-    Ok(Arc::new(Segment::new(number, salt, file.map_err(io_error(format!("create {name}")))?)))
 }

@@ -1,65 +1,65 @@
 //! A cache-line-blocked Bloom filter of a table's keys.
 //!
-//! Each key sets six bits in one 512-bit line. With twelve bits per key, the false positive rate is
-//! about 1 %. See Putze, Sanders and Singler, *Cache-, Hash- and Space-Efficient Bloom Filters*,
+//! Each key sets seven bits in one 512-bit line. With 14 bits per key, the false positive rate is
+//! about 0.2 %. See Putze, Sanders and Singler, *Cache-, Hash- and Space-Efficient Bloom Filters*,
 //! 2007, section 3.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 const LINE_BYTES: usize = 64;
-const BITS_PER_ROW: u64 = 12;
-const PROBES: u32 = 6;
+const BITS_PER_ROW: usize = 14;
+const PROBES: u32 = 7;
 /// Bits of a hash that choose one of the 512 bits of a line.
 const PROBE_BITS: u32 = 9;
 
+/// Key prefixes that are added to the Bloom filters, so that a scan with such a prefix, or a longer
+/// one, reads only the tables that have it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FilteredPrefix {
+    /// The first byte of the keys to which this applies.
+    pub first_byte: u8,
+    /// The length of the prefixes in bytes, including the first byte.
+    pub bytes: usize,
+}
+
+impl FilteredPrefix {
+    pub(crate) fn of(self, key: &[u8]) -> Option<&[u8]> {
+        key.get(..self.bytes).filter(|prefix| prefix.first() == Some(&self.first_byte))
+    }
+}
+
+/// A set of key hashes with false positives. The default filter contains every hash.
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct BloomFilter(Bytes);
 
-/// A Bloom filter under construction.
-pub(crate) struct BloomFilterWriter(Vec<u8>);
-
-impl BloomFilterWriter {
-    /// Creates a filter sized for at most `rows` rows.
-    pub fn for_rows(rows: u64) -> BloomFilterWriter {
-        let lines = (rows * BITS_PER_ROW).div_ceil(8 * LINE_BYTES as u64).max(1);
-        BloomFilterWriter(vec![0; lines as usize * LINE_BYTES])
-    }
-
-    pub fn add(&mut self, key: &[u8]) {
-        let (line, bits) = bit_positions(key, self.0.len());
-        for bit in bits {
-            self.0[line + bit / 8] |= 1 << (bit % 8);
-        }
-    }
-
-    pub fn finish(self) -> Bytes {
-        self.0.into()
-    }
+pub(crate) fn key_hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
 }
 
 impl BloomFilter {
-    pub fn from_bytes(bytes: Bytes) -> Option<BloomFilter> {
-        (!bytes.is_empty() && bytes.len().is_multiple_of(LINE_BYTES)).then_some(BloomFilter(bytes))
+    pub fn new(hashes: &[u64]) -> BloomFilter {
+        let lines = (hashes.len() * BITS_PER_ROW).div_ceil(8 * LINE_BYTES).max(1);
+        let mut bytes = vec![0; lines * LINE_BYTES];
+        for hash in hashes {
+            bit_positions(*hash, bytes.len()).for_each(|bit| bytes[bit / 8] |= 1 << (bit % 8));
+        }
+        BloomFilter(bytes.into())
     }
 
-    pub fn bytes(&self) -> Bytes {
-        self.0.clone()
-    }
-
-    pub fn may_contain(&self, key: &[u8]) -> bool {
-        let (line, mut bits) = bit_positions(key, self.0.len());
-        bits.all(|bit| self.0[line + bit / 8] & 1 << (bit % 8) != 0)
+    pub fn may_contain(&self, hash: u64) -> bool {
+        // All bits are tested without a branch, so that the cache misses of several tables overlap.
+        let test = |all, bit: usize| all & self.0[bit / 8] >> (bit % 8);
+        self.0.is_empty() || bit_positions(hash, self.0.len()).fold(1, test) == 1
     }
 }
 
-/// Returns the offset of a key's line, from the upper hash bits, and its bit positions in that
-/// line, from the lower ones.
-fn bit_positions(key: &[u8], bytes: usize) -> (usize, impl Iterator<Item = usize>) {
-    let hash = xxh3_64(key);
-    let lines = (bytes / LINE_BYTES) as u128;
-    let line = ((u128::from(hash) * lines) >> 64) as usize;
-    let bits = (0..PROBES).map(move |probe| (hash >> (probe * PROBE_BITS)) as usize % 512);
-    (line * LINE_BYTES, bits)
+/// Returns the bits of a key. The multiplication makes the line independent of the bits within it.
+fn bit_positions(hash: u64, bytes: usize) -> impl Iterator<Item = usize> {
+    let mixed = u128::from(hash.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let line = ((mixed * (bytes / LINE_BYTES) as u128) >> 64) as usize;
+    (0..PROBES).map(move |probe| line * 512 + (hash >> (probe * PROBE_BITS)) as usize % 512)
 }
 
 #[cfg(test)]
@@ -68,13 +68,11 @@ mod tests {
 
     #[test]
     fn filter_has_no_false_negatives_and_few_false_positives() {
-        let key = |number: u32| number.to_be_bytes();
-        let mut writer = BloomFilterWriter::for_rows(10_000);
-        (0..10_000).for_each(|number| writer.add(&key(number)));
-        let filter = BloomFilter::from_bytes(writer.finish()).expect("whole lines");
-        assert!((0..10_000).all(|number| filter.may_contain(&key(number))));
+        let key = |number: u32| key_hash(&number.to_be_bytes());
+        let filter = BloomFilter::new(&(0..10_000).map(key).collect::<Vec<_>>());
+        assert!((0..10_000).all(|number| filter.may_contain(key(number))));
         let false_positives =
-            (10_000..110_000).filter(|number| filter.may_contain(&key(*number))).count();
-        assert!(false_positives < 2000, "{false_positives} of 100,000");
+            (10_000..110_000).filter(|number| filter.may_contain(key(*number))).count();
+        assert!(false_positives < 300, "{false_positives} of 100,000");
     }
 }

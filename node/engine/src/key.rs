@@ -1,5 +1,6 @@
-//! Row keys, stored values and their encoding.
+//! Row keys, key spans, stored values and their encoding.
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The key of a row. Its first bytes are stored inline, so most comparisons need no pointer access.
@@ -36,6 +37,45 @@ impl PartialOrd for RowKey {
     }
 }
 
+/// The keys from `start` up to, but not including, `end`. The default is all keys.
+#[derive(Clone, Default)]
+pub(crate) struct KeySpan {
+    pub start: Bytes,
+    pub end: Option<Bytes>,
+}
+
+impl KeySpan {
+    pub fn new(start: &[u8], end: Option<&[u8]>) -> KeySpan {
+        KeySpan { start: Bytes::copy_from_slice(start), end: end.map(Bytes::copy_from_slice) }
+    }
+
+    pub fn with_prefix(prefix: &[u8]) -> KeySpan {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        KeySpan::new(prefix, last.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat()).as_deref())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        !self.contains(&self.start)
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_ref().is_none_or(|end| key < end)
+    }
+
+    pub fn intersect(&self, other: &KeySpan) -> KeySpan {
+        let end = self.end.iter().chain(&other.end).min().cloned();
+        KeySpan { start: (&self.start).max(&other.start).clone(), end }
+    }
+
+    /// Returns the part that follows a key in the direction of a scan.
+    pub fn beyond(&self, key: &[u8], is_reverse: bool) -> KeySpan {
+        self.intersect(&match is_reverse {
+            true => KeySpan::new(&[], Some(key)),
+            false => KeySpan { start: [key, &[0]].concat().into(), end: None },
+        })
+    }
+}
+
 /// The latest version of a row in a memtable or table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredValue {
@@ -47,8 +87,12 @@ pub(crate) enum StoredValue {
     Separated(ValuePointer),
 }
 
-/// The maximum size of an inline value. A pointer to such a value would save little space.
-pub(crate) const INLINE_BYTES_MAX: usize = 64;
+/// The maximum size of an inline value. For such values, rewriting them in compactions costs less
+/// than storing their keys twice and reading the disk twice.
+pub(crate) const INLINE_BYTES_MAX: usize = 256;
+
+/// The number of leading bytes of a separated value that are also stored with its key.
+pub const HEAD_BYTES: usize = 25;
 
 /// The location and checksum of a value in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +101,7 @@ pub(crate) struct ValuePointer {
     pub offset: u32,
     pub length: u32,
     pub checksum: u32,
+    pub head: [u8; HEAD_BYTES],
 }
 
 impl ValuePointer {
@@ -71,61 +116,96 @@ impl ValuePointer {
 }
 
 /// The encoded size of a [`ValuePointer`].
-const POINTER_BYTES: usize = 16;
+const POINTER_BYTES: usize = 16 + HEAD_BYTES;
 
-/// Returns the encoded size of a row whose value, if any, has the given length.
-pub(crate) fn row_bytes(key_bytes: usize, value_bytes: Option<usize>) -> usize {
-    let stored_bytes = |bytes| if bytes <= INLINE_BYTES_MAX { 1 + bytes } else { POINTER_BYTES };
-    2 + key_bytes + 1 + value_bytes.map_or(0, stored_bytes)
-}
-
-/// Appends a row in the encoding that table blocks and WAL directories share.
+/// A [`StoredValue`] in the encoding that table blocks and WAL directories share.
 ///
 /// ```text
-///   length of the key u16  | key  | 0: removed
-///                                   1: length u8, value
-///                                   2: segment u32, offset u32, length u32, checksum u32
+///   tag u16:  0: removed
+///             1: segment u32, offset u32, length u32, checksum u32, head
+///         2 + n: a value of n bytes
 /// ```
-pub(crate) fn encode_row(key: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(key.len() as u16).to_le_bytes());
-    out.extend_from_slice(key);
-    match stored {
-        StoredValue::Tombstone => out.push(0),
-        StoredValue::Inline(value) => {
-            out.extend_from_slice(&[1, value.len() as u8]);
-            out.extend_from_slice(value);
+#[derive(Clone, Copy)]
+pub(crate) struct EncodedValue<'a>(pub &'a [u8]);
+
+impl<'a> EncodedValue<'a> {
+    /// Splits a value off the front of bytes whose checksum the caller has verified.
+    pub fn split(bytes: &'a [u8]) -> (EncodedValue<'a>, &'a [u8]) {
+        let (value, rest) = bytes.split_at(match EncodedValue(bytes).tag() {
+            0 => 2,
+            1 => 2 + POINTER_BYTES,
+            tag => tag,
+        });
+        (EncodedValue(value), rest)
+    }
+
+    fn tag(self) -> usize {
+        u16::from_le_bytes([self.0[0], self.0[1]]).into()
+    }
+
+    fn field(self, index: usize) -> u32 {
+        u32::from_le_bytes(*self.0[2 + 4 * index..].first_chunk().expect("four bytes"))
+    }
+
+    pub fn is_tombstone(self) -> bool {
+        self.tag() == 0
+    }
+
+    /// Returns the segment that holds a separated value.
+    pub fn segment(self) -> Option<u32> {
+        (self.tag() == 1).then(|| self.field(0))
+    }
+
+    /// Returns the size of the row in a table before prefix compression, and the size that it keeps
+    /// in the WAL after a flush.
+    pub fn sizes(self, key: &[u8]) -> (u64, u64) {
+        let bytes = (2 + key.len() + self.0.len()) as u64;
+        (bytes, if self.tag() == 1 { bytes + u64::from(self.field(2)) } else { 0 })
+    }
+
+    pub fn decode(self) -> StoredValue {
+        match self.tag() {
+            0 => StoredValue::Tombstone,
+            1 => {
+                let [segment, offset, length, checksum] = [0, 1, 2, 3].map(|at| self.field(at));
+                let head = *self.0.last_chunk().expect("a pointer ends with the head");
+                StoredValue::Separated(ValuePointer { segment, offset, length, checksum, head })
+            }
+            _ => StoredValue::Inline(self.0[2..].into()),
         }
-        StoredValue::Separated(ValuePointer { segment, offset, length, checksum }) => {
-            out.push(2);
-            for number in [segment, offset, length, checksum] {
-                out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
+impl StoredValue {
+    /// Appends the [encoding](EncodedValue).
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            StoredValue::Tombstone => out.extend_from_slice(&[0, 0]),
+            StoredValue::Inline(value) => {
+                out.extend_from_slice(&(2 + value.len() as u16).to_le_bytes());
+                out.extend_from_slice(value);
+            }
+            StoredValue::Separated(ValuePointer { segment, offset, length, checksum, head }) => {
+                out.extend_from_slice(&[1, 0]);
+                let fields = [*segment, *offset, *length, *checksum].map(u32::to_le_bytes);
+                out.extend_from_slice(fields.as_flattened());
+                out.extend_from_slice(head);
             }
         }
     }
-}
 
-/// Splits an encoded row into its key and the remaining bytes. The caller has verified the
-/// checksum.
-pub(crate) fn split_key(row: &[u8]) -> (&[u8], &[u8]) {
-    row[2..].split_at(usize::from(u16::from_le_bytes([row[0], row[1]])))
-}
-
-/// Decodes a row, and returns the bytes that follow it. The caller has verified the checksum.
-pub(crate) fn decode_row(row: &[u8]) -> (&[u8], StoredValue, &[u8]) {
-    let (key, stored) = split_key(row);
-    let number = |at: usize| u32::from_le_bytes(stored[at..at + 4].try_into().expect("four bytes"));
-    match stored[0] {
-        0 => (key, StoredValue::Tombstone, &stored[1..]),
-        1 => {
-            let (value, rest) = stored[2..].split_at(usize::from(stored[1]));
-            (key, StoredValue::Inline(value.into()), rest)
-        }
-        _ => {
-            let [segment, offset, length, checksum] = [1, 5, 9, 13].map(number);
-            let pointer = ValuePointer { segment, offset, length, checksum };
-            (key, StoredValue::Separated(pointer), &stored[1 + POINTER_BYTES..])
-        }
+    /// Replaces the content of a buffer with the encoding.
+    pub fn encode_in<'a>(&self, buffer: &'a mut Vec<u8>) -> EncodedValue<'a> {
+        buffer.clear();
+        self.encode(buffer);
+        EncodedValue(buffer)
     }
+}
+
+/// Returns the size of a row in a WAL directory, given the length of its value, if any.
+pub(crate) fn row_bytes(key_bytes: usize, value_bytes: Option<usize>) -> usize {
+    let stored_bytes = |bytes| if bytes <= INLINE_BYTES_MAX { bytes } else { POINTER_BYTES };
+    2 + key_bytes + 2 + value_bytes.map_or(0, stored_bytes)
 }
 
 #[cfg(test)]

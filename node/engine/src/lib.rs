@@ -1,13 +1,13 @@
 //! The storage engine: an LSM tree with atomic batches, stored in one directory.
 //!
-//! A value is written **once**, to the write-ahead log (WAL), which also serves as the value log.
-//! Only keys and value pointers are sorted, flushed and compacted: for 1 KiB values, a fifteenth of
-//! the bytes. Short values are stored inline. (WiscKey: Lu et al., *Separating Keys from Values in
-//! SSD-conscious Storage*, FAST 2016.)
+//! A value of more than 256 bytes is written **once**, to the write-ahead log (WAL), which also
+//! serves as the value log. Only keys, short values and value pointers are sorted, flushed and
+//! compacted. (WiscKey: Lu et al., *Separating Keys from Values in SSD-conscious Storage*, FAST
+//! 2016.)
 //!
 //! ```text
 //!   apply ──▶ WAL segment      one write per batch, one fdatasync per sync
-//!      └────▶ memtable         key -> value pointer
+//!      └────▶ memtable         key -> short value or value pointer
 //!                │ flush
 //!                ▼
 //!             SSTable ──▶ compacted SSTables
@@ -21,11 +21,12 @@
 //! | `keys-N` | a copy of the batches' headers and keys, until they are in tables |
 //! | `table-N` | an SSTable of sorted keys in checksummed blocks: `src/table.rs` |
 //! | `index-N` | a copy of the table's index and Bloom filter |
-//! | `manifest`, `manifest-copy` | the live files and the WAL replay position: `src/manifest.rs` |
+//! | `manifest`, `manifest-copy` | the key ranges, their files and the replay position: `src/manifest.rs` |
 //!
-//! A read checks the memtables and then the SSTables, newest first, through a block cache.
-//! `src/version.rs` is an immutable snapshot of both. `src/maintenance.rs` flushes memtables,
-//! compacts tables and garbage-collects segments, either on two background threads or on request.
+//! A read checks the memtables and then the SSTables of its key range (`src/ranges.rs`), newest
+//! first, through a block cache. `src/version.rs` is an immutable snapshot of both.
+//! `src/maintenance.rs` runs `src/flush.rs`, `src/compaction.rs` and `src/collection.rs`, either on
+//! three background threads or on request.
 //!
 //! **After a crash**, the WAL is replayed from the end of the newest table. Batches after the last
 //! sync may be lost, but the surviving batches always form a prefix (`src/replay.rs`).
@@ -49,10 +50,13 @@
 
 mod block_cache;
 mod checkpoint;
+mod collection;
+mod compaction;
 mod damage;
 mod engine;
 mod files;
 mod filter;
+mod flush;
 mod key;
 mod log;
 mod maintenance;
@@ -60,18 +64,24 @@ mod manifest;
 mod memory_fs;
 mod memtable;
 mod merge;
+mod ranges;
 mod recovery;
 mod replay;
+mod scan;
 mod table;
 mod verify;
 mod version;
+mod write_path;
 
 pub use checkpoint::CheckpointFile;
 pub use damage::{Damage, EngineMutation, VerifyProgress};
 pub use engine::{Engine, EngineSettings, EngineSnapshot, RowChange};
 pub use files::{EngineDir, EngineFile, OsDirectory};
+pub use filter::FilteredPrefix;
+pub use key::HEAD_BYTES;
 pub use memory_fs::{Corruption, MemoryFs, SECTOR_BYTES};
 pub use recovery::{NewestLog, newest_log};
+pub use scan::{EngineRows, ScanOptions};
 
 /// A failed operation. A read fails only because of [damage](EngineError::damage), and the engine
 /// keeps working. After a failed write or sync the state of the disk is unknown, so the engine

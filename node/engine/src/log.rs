@@ -8,8 +8,8 @@
 //!             batch number u64 | last synced batch u64 | directory checksum u64 | checksum u64
 //! ```
 //!
-//! Numbers are little endian. The directory lists the rows as [`encode_row`] encodes them, with a
-//! checksum for each long value.
+//! Numbers are little endian. The directory lists each row as the length of its key (u16), the key
+//! and an [`EncodedValue`], which holds a short value or the checksum of a long one.
 //!
 //! `keys-N` is a second copy of the headers and directories, so that no single fault loses a key.
 //! It is written lazily, is never synced on the write path, and is removed when its segment is no
@@ -35,7 +35,7 @@ use crate::{
     damage::correct_bit,
     files::{BufferedReader, read_checked},
     io_error,
-    key::{INLINE_BYTES_MAX, RowKey, StoredValue, ValuePointer, decode_row, encode_row, row_bytes},
+    key::{EncodedValue, INLINE_BYTES_MAX, RowKey, StoredValue, ValuePointer, row_bytes},
 };
 
 /// One file of the WAL.
@@ -180,9 +180,10 @@ impl WalHeader {
             bytes = &corrected;
         }
         let mut rows = Vec::new();
-        while !bytes.is_empty() {
-            let (key, stored, rest) = decode_row(bytes);
-            rows.push((RowKey::new(key), stored));
+        while let Some((length, rest)) = bytes.split_first_chunk() {
+            let (key, rest) = rest.split_at(u16::from_le_bytes(*length).into());
+            let (value, rest) = EncodedValue::split(rest);
+            rows.push((RowKey::new(key), value.decode()));
             bytes = rest;
         }
         Some(rows)
@@ -309,10 +310,13 @@ impl Segment {
                         offset,
                         length,
                         checksum,
+                        head: *value.first_chunk().expect("a long value"),
                     })
                 }
             };
-            encode_row(key, &stored, buffer);
+            buffer.extend_from_slice(&(key.len() as u16).to_le_bytes());
+            buffer.extend_from_slice(key);
+            stored.encode(buffer);
             stored_values.push(stored);
         }
         let header = WalHeader {
@@ -416,12 +420,16 @@ pub(crate) struct KeyLog {
     pub written: u64,
     /// The batch number in the last marker.
     marked: u64,
-    is_synced: bool,
+    /// The length of the file at its last sync.
+    synced_bytes: u64,
 }
 
 impl KeyLog {
     /// Pending records are written when they reach this size, and by [`KeyLog::tick`].
     const PENDING_BYTES_MAX: usize = 64 << 10;
+
+    /// The unsynced size at which a tick syncs the file, so that closing the segment is quick.
+    const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
     pub fn name(number: u32) -> String {
         format!("keys-{number:010}")
@@ -435,7 +443,7 @@ impl KeyLog {
         let file = dir.create(&name).and_then(|file| dir.sync().map(|()| file));
         let file = file.map_err(io_error(format!("create {name}")))?;
         let pending = Vec::new();
-        Ok(KeyLog { number, file, seed, pending, written: 0, marked: synced, is_synced: true })
+        Ok(KeyLog { number, file, seed, pending, written: 0, marked: synced, synced_bytes: 0 })
     }
 
     fn push(&mut self, record: &[u8]) -> EngineResult<()> {
@@ -452,7 +460,6 @@ impl KeyLog {
             Err(error) => return Err(error),
         }
         self.pending.clear();
-        self.is_synced = false;
         Ok(())
     }
 
@@ -471,17 +478,22 @@ impl KeyLog {
         self.write()
     }
 
-    /// Writes the pending records and a marker. If there was nothing to write, which means that
-    /// the engine is idle, syncs the file instead.
+    /// Writes the pending records and a marker. Syncs the file if there was nothing to write, which
+    /// means that the engine is idle, or if much is unsynced.
     pub fn tick(key_log: &Mutex<KeyLog>, synced: u64) -> EngineResult<()> {
-        let mut key_log = key_log.lock();
+        let (mut key_log, mut unsynced_max) = (key_log.lock(), 0);
         if synced > key_log.marked || !key_log.pending.is_empty() {
             let synced = synced.max(key_log.marked);
-            return key_log.mark(WalRecordKind::Synced, synced);
+            key_log.mark(WalRecordKind::Synced, synced)?;
+            unsynced_max = Self::UNSYNCED_BYTES_MAX;
         }
-        let file = (!std::mem::replace(&mut key_log.is_synced, true)).then(|| key_log.file.clone());
+        if key_log.written - key_log.synced_bytes <= unsynced_max {
+            return Ok(());
+        }
+        key_log.synced_bytes = key_log.written;
+        let file = key_log.file.clone();
         drop(key_log); // writers do not wait for the sync
-        file.map_or(Ok(()), |file| sync_keys(&*file))
+        sync_keys(&*file)
     }
 
     /// Durably records that the segment ends with this batch, which must be synced.
@@ -493,9 +505,4 @@ impl KeyLog {
 
 fn sync_keys(file: &dyn EngineFile) -> EngineResult<()> {
     file.sync().map_err(io_error("sync the key copy of the write-ahead log"))
-}
-
-/// Returns the number of bytes that a row with a long value takes in the WAL.
-pub(crate) fn wal_bytes(key_bytes: usize, value_bytes: u32) -> u64 {
-    row_bytes(key_bytes, Some(value_bytes as usize)) as u64 + u64::from(value_bytes)
 }

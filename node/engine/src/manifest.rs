@@ -3,6 +3,9 @@
 //! There are two copies. Each is written under a temporary name, synced and renamed. The engine
 //! removes a file only after both copies have stopped naming it, so either copy is sufficient.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,11 +27,15 @@ pub(crate) struct EngineManifest {
     /// The tables contain everything before this position. Segment 0 means that there is no WAL
     /// yet.
     pub replay_from: WalPosition,
-    /// The tables, newest first, each with its known holes.
+    /// The tables, each with its known holes.
     pub tables: Vec<(u32, Vec<Hole>)>,
+    /// The key ranges in order. Empty in a new or rebuilt manifest, whose tables are oldest first.
+    pub ranges: Vec<ManifestRange>,
     pub next_table: u32,
     /// The earlier segments that tables point into, each with its end offset and condition.
     pub segments: Vec<(u32, u64, SegmentCondition)>,
+    /// See [`EngineVersion::live_bytes`](crate::version::EngineVersion::live_bytes).
+    pub live_bytes: BTreeMap<u32, u64>,
     /// The IDs of the holes that have been resolved.
     pub resolved: Vec<u64>,
     pub damaged_rows: Vec<Damage>,
@@ -36,10 +43,19 @@ pub(crate) struct EngineManifest {
     pub lost: Option<String>,
 }
 
+/// The stored form of a [`KeyRange`](crate::ranges::KeyRange).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ManifestRange {
+    pub start: Bytes,
+    /// The number and weight of each table, oldest first.
+    pub slices: Vec<(u32, u64)>,
+    pub dead_bytes: u64,
+}
+
 pub(crate) const NAMES: [&str; 2] = ["manifest", "manifest-copy"];
 
 /// The magic number and format version at the start of the manifest. It applies to all files.
-const FORMAT: [u8; 8] = *b"ATLENG\x01\n";
+const FORMAT: [u8; 8] = *b"ATLENG\x02\n";
 const CHECKSUM_BYTES: usize = 8;
 
 impl EngineManifest {

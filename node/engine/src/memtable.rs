@@ -12,7 +12,7 @@ use std::{
 use parking_lot::RwLock;
 
 use crate::{
-    key::{RowKey, StoredValue},
+    key::{EncodedValue, KeySpan, RowKey, StoredValue},
     log::{Segment, WalPosition},
 };
 
@@ -29,8 +29,8 @@ pub(crate) struct Memtable {
     end: OnceLock<WalPosition>,
 }
 
-/// The memory overhead of a row, excluding its key.
-const ROW_BYTES: usize = 112;
+/// The memory overhead of a row, excluding its key and an inline value.
+const ROW_BYTES: usize = 128;
 
 impl Memtable {
     /// Creates a memtable whose values are in this segment, until another is
@@ -59,28 +59,40 @@ impl Memtable {
     /// Inserts or replaces a row.
     pub fn put(&self, key: RowKey, stored: StoredValue) {
         debug_assert!(self.end.get().is_none(), "cannot write to a closed memtable");
-        let bytes = ROW_BYTES + key.as_bytes().len();
-        if self.rows.write().insert(key, stored).is_none() {
-            self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
+        let inline_bytes = |stored: &StoredValue| match stored {
+            StoredValue::Inline(value) => value.len(),
+            _ => 0,
+        };
+        let key_bytes = ROW_BYTES + key.as_bytes().len();
+        let bytes = self.bytes() + key_bytes + inline_bytes(&stored);
+        let old = self.rows.write().insert(key, stored);
+        let old_bytes = old.map_or(0, |old| key_bytes + inline_bytes(&old));
+        self.bytes.store(bytes - old_bytes, Ordering::Relaxed);
     }
 
     pub fn get(&self, key: &RowKey) -> Option<StoredValue> {
         self.rows.read().get(key).cloned()
     }
 
-    /// Returns up to `rows_max` rows in order.
-    pub fn page(&self, from: Bound<&RowKey>, rows_max: usize) -> Vec<(RowKey, StoredValue)> {
-        let rows = self.rows.read();
-        let page = rows.range((from, Bound::Unbounded)).take(rows_max);
-        page.map(|(key, stored)| (key.clone(), stored.clone())).collect()
+    /// Passes the first `rows_max` rows of a span to `add`, in the order of a scan.
+    pub fn read_rows(
+        &self,
+        span: &KeySpan,
+        is_reverse: bool,
+        rows_max: usize,
+        mut add: impl FnMut(&[u8], EncodedValue),
+    ) {
+        let (rows, mut buffer) = (self.rows.read(), Vec::new());
+        let mut rows = rows.range(bounds(span));
+        let rows = std::iter::from_fn(|| if is_reverse { rows.next_back() } else { rows.next() });
+        for (key, stored) in rows.take(rows_max) {
+            add(key.as_bytes(), stored.encode_in(&mut buffer));
+        }
     }
 
-    /// Returns the number of rows between two keys.
-    pub fn count(&self, from: &RowKey, to: Option<&RowKey>) -> u64 {
-        let rows = self.rows.read();
-        let to = to.map_or(Bound::Unbounded, Bound::Excluded);
-        rows.range((Bound::Included(from), to)).count() as u64
+    /// Returns the number of rows in a span.
+    pub fn count(&self, span: &KeySpan) -> u64 {
+        self.rows.read().range(bounds(span)).count() as u64
     }
 
     /// Returns the number of rows.
@@ -102,4 +114,9 @@ impl Memtable {
     pub fn end(&self) -> Option<WalPosition> {
         self.end.get().copied()
     }
+}
+
+fn bounds(span: &KeySpan) -> (Bound<RowKey>, Bound<RowKey>) {
+    let end = span.end.as_ref().map(|end| RowKey::new(&end.max(&span.start)[..]));
+    (Bound::Included(RowKey::new(&span.start[..])), end.map_or(Bound::Unbounded, Bound::Excluded))
 }

@@ -1,24 +1,85 @@
-//! A k-way merge of sorted row sources.
+//! A k-way merge of memtables and tables over one key span, in either direction.
+//!
+//! Each source is read a page at a time into a reused buffer, so no row needs an allocation.
 
-use std::sync::Arc;
+use std::{cmp::Ordering, sync::Arc};
 
 use crate::{
     Damage,
-    key::{RowKey, StoredValue},
-    table::SsTable,
+    filter::key_hash,
+    key::{EncodedValue, KeySpan},
+    memtable::Memtable,
+    ranges::TableSlice,
+    table::{SsTable, TableReader},
+    version::EngineVersion,
 };
 
-/// Rows in order with unique keys. An error is an unresolved hole, at its position in the order.
-pub(crate) type RowSource =
-    Box<dyn Iterator<Item = Result<(RowKey, StoredValue), (Arc<SsTable>, Damage)>> + Send>;
+/// The origin of a cursor's rows.
+enum RowSource {
+    /// A memtable, and the number of rows in its next page. Paging lets concurrent writes proceed.
+    Memtable(Arc<Memtable>, usize),
+    Table(TableReader),
+}
 
-/// Merges sources that are ordered newest first. For duplicate keys, the first source wins.
+/// A position in one source.
+struct SourceCursor {
+    source: RowSource,
+    /// The keys to return. For a memtable, it shrinks with each page.
+    span: KeySpan,
+    bytes: Vec<u8>,
+    /// The offsets in `bytes` of each remaining row's key, value and end. The last row is current.
+    rows: Vec<[usize; 3]>,
+}
+
+const PAGE_ROWS_MAX: usize = 512;
+
+impl SourceCursor {
+    fn row(&self) -> Option<(&[u8], EncodedValue<'_>)> {
+        let [key, value, end] = *self.rows.last()?;
+        Some((&self.bytes[key..value], EncodedValue(&self.bytes[value..end])))
+    }
+
+    /// Reads the next page, which may be empty. Returns `None` at the end.
+    fn read_page(&mut self, is_reverse: bool) -> Option<Result<(), (Arc<SsTable>, Damage)>> {
+        self.bytes.clear();
+        let add = |key: &[u8], value: EncodedValue| {
+            let start = self.bytes.len();
+            self.bytes.extend_from_slice(key);
+            self.bytes.extend_from_slice(value.0);
+            self.rows.push([start, start + key.len(), self.bytes.len()]);
+        };
+        match &mut self.source {
+            RowSource::Memtable(memtable, rows_max) => {
+                memtable.read_rows(&self.span, is_reverse, *rows_max, add);
+                *rows_max = (2 * *rows_max).min(PAGE_ROWS_MAX);
+                self.span = self.span.beyond(self.row()?.0, is_reverse);
+                self.rows.reverse();
+            }
+            RowSource::Table(reader) => {
+                if let Err(hole) = reader.read_rows(&self.span, add)? {
+                    return Some(Err((reader.table.clone(), hole)));
+                }
+                if !is_reverse {
+                    self.rows.reverse();
+                }
+            }
+        }
+        Some(Ok(()))
+    }
+}
+
+/// Merges sources into the newest version of each key, including tombstones.
 ///
-/// A hole is yielded before the first row in its range. Rows of older sources that the hole may
-/// have replaced are omitted.
-pub(crate) struct MergeIterator {
-    sources: Vec<(Option<(RowKey, StoredValue)>, RowSource)>,
-    /// The holes that the sources have reached and the output has not passed, by first key.
+/// An unresolved hole is returned before the first row in its range. A row of an older source that
+/// the hole may have replaced is marked as hidden.
+pub(crate) struct RowMerge {
+    version: Arc<EngineVersion>,
+    is_reverse: bool,
+    /// Newest first.
+    cursors: Vec<SourceCursor>,
+    /// The cursors that are at the current key, newest first.
+    current: Vec<usize>,
+    /// The holes that the sources have reached and the output has not passed.
     holes: Vec<ReachedHole>,
 }
 
@@ -26,66 +87,97 @@ struct ReachedHole {
     source: usize,
     table: Arc<SsTable>,
     damage: Damage,
-    is_yielded: bool,
+    is_returned: bool,
 }
 
-impl MergeIterator {
-    pub fn new(sources: impl IntoIterator<Item = RowSource>) -> MergeIterator {
-        let sources = sources.into_iter().map(|rows| (None, rows)).collect();
-        let mut merged = MergeIterator { sources, holes: Vec::new() };
-        (0..merged.sources.len()).for_each(|source| merged.advance(source));
-        merged
-    }
-
-    fn advance(&mut self, source: usize) {
-        let (head, rows) = &mut self.sources[source];
-        *head = loop {
-            match rows.next().transpose() {
-                Ok(row) => break row,
-                Err((table, damage)) => {
-                    let at = self.holes.partition_point(|hole| hole.damage.first <= damage.first);
-                    self.holes.insert(at, ReachedHole { source, table, damage, is_yielded: false });
-                }
-            }
-        };
-    }
+/// The newest version of a key.
+pub(crate) struct MergedRow<'a> {
+    pub key: &'a [u8],
+    pub value: EncodedValue<'a>,
+    pub is_hidden: bool,
+    pub is_in_table: bool,
+    /// The number of versions of the key, and their uncompressed size in tables.
+    pub versions: usize,
+    pub bytes: u64,
 }
 
-impl Iterator for MergeIterator {
-    type Item = Result<(RowKey, StoredValue), Damage>;
+impl RowMerge {
+    /// Takes memtables, newest first, and older tables, oldest first.
+    pub fn new<'a>(
+        version: &Arc<EngineVersion>,
+        memtables: &[Arc<Memtable>],
+        slices: impl DoubleEndedIterator<Item = &'a TableSlice>,
+        span: &KeySpan,
+        is_reverse: bool,
+    ) -> RowMerge {
+        let tables = slices.rev().map(|TableSlice { table, .. }| {
+            RowSource::Table(TableReader::new(
+                table.clone(),
+                table.index.blocks_in(span),
+                is_reverse,
+            ))
+        });
+        let memtables = memtables.iter().map(|memtable| RowSource::Memtable(memtable.clone(), 16));
+        let cursor =
+            |source| SourceCursor { source, span: span.clone(), bytes: vec![], rows: vec![] };
+        let cursors: Vec<_> = memtables.chain(tables).map(cursor).collect();
+        let current = (0..cursors.len()).collect();
+        RowMerge { version: version.clone(), is_reverse, cursors, current, holes: Vec::new() }
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let mut least: Option<(usize, &RowKey)> = None;
-            for (index, (head, _)) in self.sources.iter().enumerate() {
-                if let Some((key, _)) = head
-                    && least.is_none_or(|(_, least)| key < least)
-                {
-                    least = Some((index, key));
-                }
-            }
-            if let Some(hole) = self.holes.iter_mut().find(|hole| !hole.is_yielded)
-                && least.is_none_or(|(_, key)| *hole.damage.first <= *key.as_bytes())
+    /// Moves the cursors that are at the current key to their next rows.
+    fn pass_current_key(&mut self) {
+        for source in self.current.drain(..) {
+            let cursor = &mut self.cursors[source];
+            cursor.rows.pop();
+            while cursor.rows.is_empty()
+                && let Some(page) = cursor.read_page(self.is_reverse)
             {
-                hole.is_yielded = true;
-                return Some(Err(hole.damage.clone()));
-            }
-            let newest = least?.0;
-            let (key, stored) =
-                self.sources[newest].0.take().expect("the selected source has a row");
-            self.holes.retain(|hole| !hole.is_yielded || hole.damage.covers(key.as_bytes()));
-            let is_hidden = (self.holes.iter()).any(|hole| {
-                hole.is_yielded && hole.source < newest && hole.table.may_contain(&key)
-            });
-            for index in newest..self.sources.len() {
-                let head = &self.sources[index].0;
-                if index == newest || head.as_ref().is_some_and(|(other, _)| *other == key) {
-                    self.advance(index);
+                if let Err((table, damage)) = page
+                    && !self.version.is_resolved(&damage)
+                    && self.holes.iter().all(|hole| hole.damage.id != damage.id)
+                {
+                    self.holes.push(ReachedHole { source, table, damage, is_returned: false });
                 }
-            }
-            if !is_hidden {
-                return Some(Ok((key, stored)));
             }
         }
+    }
+
+    pub fn next_row(&mut self) -> Option<Result<MergedRow<'_>, Damage>> {
+        self.pass_current_key();
+        let (mut next, mut bytes) = (None::<(&[u8], EncodedValue)>, 0);
+        for (source, cursor) in self.cursors.iter().enumerate() {
+            let Some((key, value)) = cursor.row() else { continue };
+            match next.map(|(next, _)| if self.is_reverse { next.cmp(key) } else { key.cmp(next) })
+            {
+                Some(Ordering::Greater) => continue,
+                Some(Ordering::Equal) => {}
+                Some(Ordering::Less) | None => {
+                    self.current.clear();
+                    (next, bytes) = (Some((key, value)), 0);
+                }
+            }
+            self.current.push(source);
+            bytes += value.sizes(key).0;
+        }
+        let is_reached = |hole: &Damage| match next {
+            Some((key, _)) if self.is_reverse => hole.last.as_ref().is_none_or(|last| key <= last),
+            Some((key, _)) => *hole.first <= *key,
+            None => true,
+        };
+        let reached = |hole: &&mut ReachedHole| !hole.is_returned && is_reached(&hole.damage);
+        if let Some(hole) = self.holes.iter_mut().find(reached) {
+            hole.is_returned = true;
+            self.current.clear();
+            return Some(Err(hole.damage.clone()));
+        }
+        let ((key, value), newest) = (next?, self.current[0]);
+        self.holes.retain(|hole| !hole.is_returned || hole.damage.covers(key));
+        let is_hidden = self.holes.iter().any(|hole| {
+            hole.is_returned && hole.source < newest && hole.table.may_contain(key_hash(key))
+        });
+        let is_in_table = matches!(self.cursors[newest].source, RowSource::Table(_));
+        let versions = self.current.len();
+        Some(Ok(MergedRow { key, value, is_hidden, is_in_table, versions, bytes }))
     }
 }

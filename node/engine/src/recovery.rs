@@ -1,23 +1,22 @@
 //! Recovery: opens the files of a store, even corrupt ones, and replays the WAL into tables.
 
-use std::{
-    collections::BTreeMap,
-    ops::{Bound, Range},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use bytes::Bytes;
 
 use crate::{
     EngineDir, EngineResult, EngineSettings,
     damage::SharedEngineState,
     files::{BufferedReader, open_or_missing, parse_file_number},
+    flush::FlushedMemtable,
     io_error,
-    key::StoredValue,
+    key::{KeySpan, StoredValue},
     log::{ALIGNMENT, KeyLog, Segment, SegmentCondition, SegmentFile, WalPosition},
     manifest::{self, EngineManifest},
-    merge::MergeIterator,
+    ranges::{KeyRange, TableSlice},
     replay::{ReplayResult, replay},
-    table::{SsTable, write_table},
-    version::{EngineVersion, memtable_rows},
+    table::SsTable,
+    version::EngineVersion,
 };
 
 /// The prefixes of the two files of a WAL segment, and of the two files of a table.
@@ -37,8 +36,8 @@ pub(crate) fn recover(
     dir.sync().map_err(io_error("sync the storage directory"))?;
     remove_orphans(dir, &manifest)?;
 
-    let shared =
-        Arc::new(SharedEngineState { mutation: settings.mutation, ..SharedEngineState::default() });
+    let EngineSettings { filtered_prefix, mutation, segment_bytes, .. } = *settings;
+    let shared = Arc::new(SharedEngineState { filtered_prefix, mutation, ..Default::default() });
     let damaged_rows = manifest.damaged_rows.iter().map(|damage| (damage.id, damage.clone()));
     shared.damaged_rows.lock().extend(damaged_rows);
     let mut tables = Vec::new();
@@ -50,6 +49,14 @@ pub(crate) fn recover(
         }
         tables.push(Arc::new(table));
     }
+    let mut version = EngineVersion {
+        ranges: Arc::new(open_ranges(&manifest, &tables)),
+        live_bytes: Arc::new(manifest.live_bytes.clone()),
+        resolved: Arc::new(manifest.resolved.iter().copied().collect()),
+        shared: shared.clone(),
+        ..EngineVersion::default()
+    };
+    version.list_tables();
 
     let (from, salt) = (manifest.replay_from, manifest.salt);
     let open = |number| {
@@ -71,8 +78,9 @@ pub(crate) fn recover(
     let newest = file_numbers(&names, SEGMENT_FILES).into_iter().fold(from.segment, u32::max);
     let to_replay: Vec<_> =
         (from.segment.max(1)..=newest).map(open).collect::<EngineResult<_>>()?;
+    let memtable_bytes = settings.memtable_bytes_for(&version);
     let ReplayResult { memtables, mut gap, damaged, position, .. } =
-        replay(dir, &to_replay, from, settings)?;
+        replay(dir, &to_replay, from, &EngineSettings { memtable_bytes, ..*settings })?;
     if is_rebuilt {
         gap = Some((memtables.len(), "both copies of the manifest are corrupt or missing".into()));
         to_replay.iter().for_each(|segment| segment.degrade(SegmentCondition::Unreplayed));
@@ -87,7 +95,7 @@ pub(crate) fn recover(
         if memtables.iter().rev().find_map(|rows| rows.get(&key))
             == Some(StoredValue::Separated(pointer))
         {
-            shared.report_row(&key, pointer, "corrupt or unreadable during WAL replay");
+            shared.report_row(key.as_bytes(), pointer, "corrupt or unreadable during WAL replay");
         }
     }
     let mut next_number = || {
@@ -96,27 +104,43 @@ pub(crate) fn recover(
     };
     for index in 0..=memtables.len() {
         if let Some((_, cause)) = gap.as_ref().filter(|(before, _)| *before == index) {
-            tables.insert(0, Arc::new(SsTable::gap(&shared, next_number(), cause.clone())));
+            version.push_table(&Arc::new(SsTable::gap(&shared, next_number(), cause.clone())));
         }
         let Some(memtable) = memtables.get(index) else { break };
-        let rows = (
-            MergeIterator::new([memtable_rows(memtable, Bound::Unbounded)]),
-            memtable.len() as u64,
-        );
-        let end = memtable.end().expect("replay closes its memtables");
-        let table = write_table(dir, &shared, next_number(), rows, end, tables.is_empty())?;
-        tables.splice(0..0, table);
+        let older = Arc::new(version.clone());
+        FlushedMemtable::write(dir, &older, memtable, next_number(), segment_bytes)?
+            .add_to(&mut version);
     }
     manifest.lost = gap.map(|(_, cause)| cause).or(manifest.lost);
-    let version = EngineVersion {
-        memtables: Vec::new(),
-        tables,
-        segments: Arc::new(segments),
-        flushed_until: WalPosition { segment: newest + 1, offset: 0, batch: position.batch },
-        resolved: Arc::new(manifest.resolved.iter().copied().collect()),
-        shared,
-    };
+    version.segments = Arc::new(segments);
+    version.flushed_until = WalPosition { segment: newest + 1, offset: 0, batch: position.batch };
     Ok((version, manifest))
+}
+
+/// Returns the key ranges of a manifest. If it has none, a range starts at each table's first key.
+fn open_ranges(manifest: &EngineManifest, tables: &[Arc<SsTable>]) -> Vec<KeyRange> {
+    let mut starts: Vec<Bytes> = manifest.ranges.iter().map(|range| range.start.clone()).collect();
+    if starts.is_empty() {
+        let firsts = tables.iter().map(|table| Bytes::copy_from_slice(table.index.first_key(0)));
+        starts = firsts.chain([Bytes::new()]).collect();
+        starts.sort();
+        starts.dedup();
+    }
+    let by_number: BTreeMap<_, _> = tables.iter().map(|table| (table.number, table)).collect();
+    let open = |(index, start): (usize, &Bytes)| {
+        let span = KeySpan { start: start.clone(), end: starts.get(index + 1).cloned() };
+        let mut range = KeyRange { span, ..KeyRange::default() };
+        if let Some(stored) = manifest.ranges.get(index) {
+            let slice =
+                |&(number, weight)| TableSlice::new(by_number[&number], &range.span, weight);
+            range.slices = stored.slices.iter().map(slice).collect();
+            range.dead_bytes = stored.dead_bytes;
+        } else {
+            tables.iter().for_each(|table| range.push(table, table.bytes));
+        }
+        range
+    };
+    starts.iter().enumerate().map(open).collect()
 }
 
 /// Returns the manifest, and true if it had to be rebuilt. Creates one in an empty directory.
@@ -139,13 +163,13 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
     let shared = Arc::default();
     let mut ends = Vec::new();
     for number in tables {
-        ends.push((SsTable::open(dir, &shared, number, &[], &[])?.end, number));
+        ends.push((SsTable::open(dir, &shared, number, &[], &[])?.index.end, number));
     }
-    ends.sort_by_key(|(end, number)| std::cmp::Reverse((end.batch, *number)));
+    ends.sort_by_key(|(end, number)| (end.batch, *number));
     manifest.tables = ends.iter().map(|(_, number)| (*number, Vec::new())).collect();
     let first =
         WalPosition { segment: segments.first().copied().unwrap_or(0), ..WalPosition::default() };
-    let newest = ends.first().map(|(end, _)| *end).filter(|end| end.batch > 0);
+    let newest = ends.last().map(|(end, _)| *end).filter(|end| end.batch > 0);
     manifest.replay_from = newest.unwrap_or(first);
     let mut salts: BTreeMap<u64, usize> = BTreeMap::new();
     for number in segments {
@@ -155,6 +179,7 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
                 *salts.entry(salt).or_default() += 1;
             }
         }
+        manifest.live_bytes.insert(number, log.bytes().unwrap_or(0));
         if number < manifest.replay_from.segment {
             manifest.segments.push((number, log.bytes().unwrap_or(0), SegmentCondition::Intact));
         }

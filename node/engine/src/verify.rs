@@ -59,10 +59,10 @@ pub(crate) fn verify(
                 match tables.min_by_key(|table| table.number) {
                     None => VerifyStep::Segment(0, SegmentFile::Log, 0),
                     Some(table) if table.number > number => VerifyStep::Table(table.number, 0),
-                    Some(table) => match table.verify_block(block) {
-                        Some(checked) => {
+                    Some(table) => match table.verify_blocks(block, budget_bytes.max(1) - bytes) {
+                        Some((checked, next)) => {
                             bytes += checked;
-                            VerifyStep::Table(number, block + 1)
+                            VerifyStep::Table(number, next)
                         }
                         None => {
                             bytes += table.verify_index(&*core.dir);
@@ -138,7 +138,7 @@ fn verify_segment(
         }
         match segment.end() {
             None => core.end_segment()?,
-            Some(_) => core.close_memtable(&*core.log()?),
+            Some(_) => core.close_memtable(&mut *core.log()?),
         }
         core.maintenance_signal.wake();
     }
@@ -167,7 +167,7 @@ pub(crate) fn verify_records(
             {
                 is_intact = false;
                 if version.get(&key) == Ok(Some(StoredValue::Separated(pointer))) {
-                    drop(version.value(&key, StoredValue::Separated(pointer)));
+                    drop(version.value(key.as_bytes(), StoredValue::Separated(pointer)));
                 }
             }
         }

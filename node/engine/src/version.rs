@@ -5,9 +5,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
+    ops::Range,
     sync::Arc,
-    vec,
 };
 
 use bytes::Bytes;
@@ -16,20 +15,30 @@ use crate::{
     Damage, EngineMutation,
     damage::SharedEngineState,
     files::{ReadFailure, ReadMode},
-    key::{RowKey, StoredValue, ValuePointer},
+    filter::key_hash,
+    key::{KeySpan, RowKey, StoredValue, ValuePointer},
     log::{Segment, WalPosition},
     memtable::Memtable,
-    merge::{MergeIterator, RowSource},
+    ranges::KeyRange,
     table::SsTable,
 };
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct EngineVersion {
     /// Newest first. Only the first one receives writes.
     pub memtables: Vec<Arc<Memtable>>,
-    /// Newest first, all older than the memtables.
+    /// In key order and without gaps. Their tables are older than the memtables.
+    pub ranges: Arc<Vec<KeyRange>>,
+    /// The tables of all ranges, ordered by number.
     pub tables: Vec<Arc<SsTable>>,
+    /// The largest number of tables in one range.
+    pub depth: usize,
+    /// The total size of the tables.
+    pub table_bytes: u64,
     pub segments: Arc<BTreeMap<u32, Arc<Segment>>>,
+    /// The estimated size of the values in each segment that the tables have not replaced. A
+    /// segment without an entry has never had a value that a table points to.
+    pub live_bytes: Arc<BTreeMap<u32, u64>>,
     /// The WAL position up to which all rows are in tables.
     pub flushed_until: WalPosition,
     /// The IDs of the holes that count as empty. An older snapshot still reports them as damage.
@@ -59,8 +68,20 @@ impl EngineVersion {
         if let Some(stored) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
             return Ok(Some(stored));
         }
-        for table in &self.tables {
-            match table.get(key, mode) {
+        let key = key.as_bytes();
+        self.find_in(&self.ranges[self.range_of(key)], key, key_hash(key), mode)
+    }
+
+    /// Looks up a key with its hash in the tables of its range.
+    pub fn find_in(
+        &self,
+        range: &KeyRange,
+        key: &[u8],
+        hash: u64,
+        mode: ReadMode,
+    ) -> Result<Option<StoredValue>, ReadFailure> {
+        for slice in range.slices.iter().rev().filter(|slice| slice.table.may_contain(hash)) {
+            match slice.table.get(key, mode) {
                 Ok(None) => {}
                 Err(ReadFailure::Damaged(hole)) if self.is_resolved(&hole) => {}
                 result => return result,
@@ -71,11 +92,11 @@ impl EngineVersion {
 
     /// Returns the value of a row.
     pub fn read(&self, key: &RowKey) -> Result<Option<Bytes>, Damage> {
-        self.get(key)?.map_or(Ok(None), |stored| self.value(key, stored))
+        self.get(key)?.map_or(Ok(None), |stored| self.value(key.as_bytes(), stored))
     }
 
     /// Resolves a stored value, reading it from the WAL if necessary.
-    pub fn value(&self, key: &RowKey, stored: StoredValue) -> Result<Option<Bytes>, Damage> {
+    pub fn value(&self, key: &[u8], stored: StoredValue) -> Result<Option<Bytes>, Damage> {
         match stored {
             StoredValue::Tombstone => Ok(None),
             StoredValue::Inline(value) => Ok(Some(value.into())),
@@ -95,69 +116,57 @@ impl EngineVersion {
         older.or_else(|| self.memtables.iter().find_map(|memtable| memtable.segment(number)))
     }
 
-    fn is_resolved(&self, hole: &Damage) -> bool {
+    pub fn is_resolved(&self, hole: &Damage) -> bool {
         self.resolved.contains(&hole.id)
             || self.shared.mutation == Some(EngineMutation::HideDamagedBlock)
     }
 
-    /// Returns the unresolved holes of a table.
+    /// Returns the unresolved holes of a table, except those in slices that have been compacted.
     pub fn open_holes(&self, table: &SsTable) -> Vec<Damage> {
+        let is_listed = |hole: &Damage| {
+            let last = hole.last.as_ref().map_or(self.ranges.len() - 1, |last| self.range_of(last));
+            let ranges = self.ranges[self.range_of(&hole.first)..=last].iter();
+            ranges.flat_map(KeyRange::table_numbers).any(|number| number == table.number)
+        };
         let holes = table.holes().into_iter().map(|hole| hole.damage);
-        holes.filter(|hole| !self.is_resolved(hole)).collect()
+        holes.filter(|hole| !self.is_resolved(hole) && is_listed(hole)).collect()
     }
 
-    /// Returns all rows in order, including tombstones.
-    pub fn rows(self: &Arc<Self>, from: Bound<&RowKey>) -> MergeIterator {
-        let newest = self.memtables.iter().map(|memtable| memtable_rows(memtable, from));
-        MergeIterator::new(
-            newest.chain(self.tables.iter().map(|table| self.table_rows(table, from))),
-        )
+    /// Returns the index of the range that contains a key.
+    pub fn range_of(&self, key: &[u8]) -> usize {
+        self.ranges[1..].partition_point(|range| *range.span.start <= *key)
     }
 
-    /// Returns the rows and unresolved holes of one table.
-    pub fn table_rows(self: &Arc<Self>, table: &Arc<SsTable>, from: Bound<&RowKey>) -> RowSource {
-        let (version, table) = (self.clone(), table.clone());
-        Box::new(table.clone().rows(from).filter_map(move |row| match row {
-            Ok(row) => Some(Ok(row)),
-            Err(hole) if version.is_resolved(&hole) => None,
-            Err(hole) => Some(Err((table.clone(), hole))),
-        }))
+    /// Returns the indexes of the ranges that overlap a span.
+    pub fn ranges_in(&self, span: &KeySpan) -> Range<usize> {
+        let starts_earlier = |range: &KeyRange| span.end.iter().all(|end| range.span.start < end);
+        let end = if span.is_empty() { 0 } else { self.ranges.partition_point(starts_earlier) };
+        self.range_of(&span.start)..end
     }
 
-    /// Estimates the number of rows between two keys. Recently overwritten rows may be counted more
-    /// than once.
-    pub fn count(&self, from: &RowKey, to: Option<&RowKey>) -> u64 {
-        let newest = self.memtables.iter().map(|memtable| memtable.count(from, to));
-        newest.chain(self.tables.iter().map(|table| table.count(from, to))).sum()
+    /// Adds a table as the newest of each range in which it has keys.
+    pub fn push_table(&mut self, table: &Arc<SsTable>) {
+        Arc::make_mut(&mut self.ranges).iter_mut().for_each(|range| range.push(table, table.bytes));
+        self.list_tables();
     }
-}
 
-/// Iterates over a memtable in pages, so that concurrent writes are not blocked.
-struct MemtableRows {
-    memtable: Arc<Memtable>,
-    from: Bound<RowKey>,
-    page: vec::IntoIter<(RowKey, StoredValue)>,
-    page_rows: usize,
-}
+    /// Derives `tables`, `depth` and `table_bytes` from the ranges.
+    pub fn list_tables(&mut self) {
+        let slices = self.ranges.iter().flat_map(|range| &range.slices);
+        let tables: BTreeMap<_, _> =
+            slices.map(|slice| (slice.table.number, &slice.table)).collect();
+        self.tables = tables.into_values().cloned().collect();
+        self.depth = self.ranges.iter().map(|range| range.slices.len()).max().unwrap_or(0);
+        self.table_bytes = self.tables.iter().map(|table| table.bytes).sum();
+    }
 
-const PAGE_ROWS_MAX: usize = 512;
-
-/// Returns the rows of one memtable.
-pub(crate) fn memtable_rows(memtable: &Arc<Memtable>, from: Bound<&RowKey>) -> RowSource {
-    let (memtable, from) = (memtable.clone(), from.cloned());
-    Box::new(MemtableRows { memtable, from, page: Vec::new().into_iter(), page_rows: 16 }.map(Ok))
-}
-
-impl Iterator for MemtableRows {
-    type Item = (RowKey, StoredValue);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.page.len() == 0 {
-            let page = self.memtable.page(self.from.as_ref(), self.page_rows);
-            self.from = Bound::Excluded(page.last()?.0.clone());
-            self.page = page.into_iter();
-            self.page_rows = (2 * self.page_rows).min(PAGE_ROWS_MAX);
-        }
-        self.page.next()
+    /// Estimates the number of rows in a span. Recently overwritten rows may be counted more than
+    /// once.
+    pub fn count(&self, span: &KeySpan) -> u64 {
+        let flushed = self.ranges_in(span).flat_map(|index| {
+            let (range, span) = (&self.ranges[index], self.ranges[index].span.intersect(span));
+            range.slices.iter().map(move |slice| slice.table.index.count(&span))
+        });
+        self.memtables.iter().map(|memtable| memtable.count(span)).chain(flushed).sum()
     }
 }

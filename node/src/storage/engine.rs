@@ -14,13 +14,16 @@ use std::{
     sync::Arc,
 };
 
-use atoll_engine::{Engine, EngineDir, EngineError, EngineSettings, OsDirectory, RowChange};
+use atoll_engine::{
+    Engine, EngineDir, EngineError, EngineRows, EngineSettings, FilteredPrefix, OsDirectory,
+    RowChange, ScanOptions,
+};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
 use super::{
-    DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
-    StoreReadError, VerifyProgress, checkpoint::CheckpointFile,
+    DiskCapacity, Keyspace, RowScan, RowWrite, ScanDirection, Store, StoreDamage, StoreError,
+    StorePage, StoreReadError, VerifyProgress, checkpoint::CheckpointFile,
 };
 use crate::mutation::{self, Mutation};
 
@@ -36,6 +39,15 @@ pub struct EngineStore {
 /// The owners of a key receive the same writes. With equal thresholds they would all flush at the
 /// same time, and no quorum could avoid the slow replicas.
 const MEMTABLE_BYTES: Range<usize> = 4 << 20..8 << 20;
+
+/// The range of WAL segment sizes. Filling a segment can also cause a flush.
+const SEGMENT_BYTES: Range<usize> = 48 << 20..64 << 20;
+
+/// Keyspace, partition and bucket. A listing reads only the tables that have rows of its bucket.
+const BUCKET_PREFIX: FilteredPrefix =
+    FilteredPrefix { first_byte: Keyspace::Data as u8, bytes: 1 + 2 + 16 };
+
+const _: () = assert!(atoll_engine::HEAD_BYTES == super::record::HEAD_BYTES);
 
 impl EngineStore {
     /// Opens or creates the store in a directory, with settings that do not depend on a node ID.
@@ -53,8 +65,10 @@ impl EngineStore {
     /// see [`Store::damage`] and [`Store::lost`].
     pub fn open_for(node: NodeId, path: &Path) -> Result<Self, StoreError> {
         let memtable_bytes = size_for_node(node, MEMTABLE_BYTES);
+        let segment_bytes = size_for_node(node, SEGMENT_BYTES) as u64;
         let dir = OsDirectory::create_at(path).map_err(|error| StoreError(error.to_string()))?;
-        let settings = EngineSettings { memtable_bytes, ..EngineSettings::default() };
+        let settings =
+            EngineSettings { memtable_bytes, segment_bytes, ..EngineSettings::default() };
         Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, settings)? })
     }
 
@@ -64,7 +78,7 @@ impl EngineStore {
     /// # Errors
     /// As [`EngineStore::open_for`].
     pub fn open_in(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> Result<Self, StoreError> {
-        let mut settings = settings;
+        let mut settings = EngineSettings { filtered_prefix: Some(BUCKET_PREFIX), ..settings };
         if mutation::is_on(Mutation::StopReplayAtDamage) {
             settings.mutation = Some(atoll_engine::EngineMutation::StopReplayAtDamage);
         } else if mutation::is_on(Mutation::HideDamagedBlock) {
@@ -92,14 +106,11 @@ impl EngineStore {
         space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreReadError>> + use<> {
-        let begin = engine_key(space, prefix);
+        options: ScanOptions,
+    ) -> EngineRows {
         let after = after.map(|after| engine_key(space, after));
-        let from = match &after {
-            Some(after) if *after >= begin => Bound::Excluded(&after[..]),
-            _ => Bound::Included(&begin[..]),
-        };
-        self.engine.rows(&begin, from).map(strip_keyspace)
+        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.engine.scan(&engine_key(space, prefix), from, options)
     }
 }
 
@@ -115,7 +126,8 @@ impl Store for EngineStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.entries(space, prefix, after).take(limit).map(|row| Ok(row?)).collect()
+        let rows = self.entries(space, prefix, after, ScanOptions::default());
+        rows.take(limit).map(|row| Ok(strip_keyspace(row)?)).collect()
     }
 
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
@@ -127,10 +139,15 @@ impl Store for EngineStore {
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
-        if scan.direction == super::ScanDirection::Reverse {
-            return Err(StoreError("the engine cannot scan in reverse".into()));
-        }
-        scan.fill_page(self.entries(scan.space, &scan.prefix, scan.after.as_deref()))
+        let options = ScanOptions {
+            is_reverse: scan.direction == ScanDirection::Reverse,
+            heads_only: scan.heads_only,
+            examined_max: Some(scan.examined_max),
+        };
+        let mut rows = self.entries(scan.space, &scan.prefix, scan.after.as_deref(), options);
+        let mut page = scan.fill_page(rows.by_ref().map(strip_keyspace))?;
+        page.next = page.next.or_else(|| Some(rows.stopped_at()?.slice(1..)));
+        Ok(page)
     }
 
     fn damage(&self) -> Vec<StoreDamage> {
@@ -174,9 +191,8 @@ impl Store for EngineStore {
     fn capacity(&self) -> Option<DiskCapacity> {
         let stats = rustix::fs::statvfs(self.path.as_ref()?).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-        // Not `f_bfree`: blocks reserved for root are unusable. A compaction may need the size of
-        // the SSTables again.
-        let free_bytes = bytes(stats.f_bavail).saturating_sub(self.engine.table_bytes());
+        // Not `f_bfree`: blocks reserved for root are unusable.
+        let free_bytes = bytes(stats.f_bavail).saturating_sub(self.engine.compaction_bytes());
         Some(DiskCapacity { free_bytes, total_bytes: bytes(stats.f_blocks) })
     }
 
@@ -252,6 +268,31 @@ fn to_store_error(error: EngineError) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn page_ends_at_the_examined_limit_and_resumes_in_both_directions() {
+        let settings = EngineSettings { has_threads: false, ..EngineSettings::default() };
+        let fs = Arc::new(atoll_engine::MemoryFs::default());
+        let store = EngineStore::open_in(fs, settings).expect("the store opens");
+        for space in [Keyspace::Data, Keyspace::Hints, Keyspace::Meta] {
+            let write = |row: u8| {
+                let value = matches!(row, 4 | 5).then(|| Bytes::from("v"));
+                RowWrite { space, row: vec![row].into(), value }
+            };
+            store.apply(&(0..10).map(write).collect::<Vec<_>>()).expect("writable");
+        }
+        for (direction, position, expected) in
+            [(ScanDirection::Forward, 2, [4, 5]), (ScanDirection::Reverse, 7, [5, 4])]
+        {
+            let scan = RowScan { direction, ..RowScan::new(Keyspace::Hints, b"", None) };
+            let first =
+                store.read_page(&RowScan { examined_max: 3, ..scan.clone() }).expect("read");
+            assert_eq!((first.rows.len(), first.next.as_deref()), (0, Some(&[position][..])));
+            let rest = store.read_page(&RowScan { after: first.next, ..scan }).expect("read");
+            let rows: Vec<u8> = rest.rows.iter().map(|(row, _)| row[0]).collect();
+            assert_eq!((rows, rest.next), (expected.to_vec(), None));
+        }
+    }
 
     /// With equal sizes, all owners of a key would flush at the same time.
     #[test]

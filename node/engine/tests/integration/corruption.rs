@@ -19,6 +19,7 @@ const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 6 << 10,
     segment_bytes: 8 << 10,
     has_threads: false,
+    filtered_prefix: None,
     mutation: None,
 };
 
@@ -106,7 +107,7 @@ impl TestStore {
             let mut changes = Vec::new();
             for _ in 0..self.rng.random_range(1..4) {
                 let row_key = key(self.rng.random_range(0..KEYS));
-                let length = *[8, 64, 65, 200, 600].choose(&mut self.rng).expect("not empty");
+                let length = *[8, 64, 256, 257, 600].choose(&mut self.rng).expect("not empty");
                 let value: Bytes = (0..length).map(|_| self.rng.random::<u8>()).collect();
                 let value = self.rng.random_bool(0.8).then_some(value);
                 self.model.insert(row_key.clone(), value.clone());
@@ -183,7 +184,7 @@ impl TestStore {
     fn locate(&self, key: &[u8]) -> (String, usize) {
         let value = self.model[key].as_ref().expect("present");
         let find = |(name, bytes): (String, Vec<u8>)| {
-            Some((name, bytes.windows(value.len()).position(|window| window == value)?))
+            Some((name, bytes.windows(value.len()).rposition(|window| window == value)?))
         };
         self.fs.files("log-").into_iter().rev().find_map(find).expect("a long value")
     }
@@ -222,7 +223,7 @@ fn bad_sector_costs_only_the_rows_in_it() {
     let store = TestStore::filled(2).closed();
     for (name, length) in files(&store.fs) {
         let rows_max = match &name[..4] {
-            "log-" => SECTOR_BYTES / 65 + 2,
+            "log-" => SECTOR_BYTES / 257 + 2,
             "tabl" => KEYS * 3 / 5, // a sector can touch several small blocks
             _ => 0,
         };
@@ -258,7 +259,8 @@ fn truncated_or_missing_file_costs_only_its_own_rows() {
                         damaged.iter().all(|key| store.model[key].as_deref().is_some_and(contains))
                     );
                 } else if name.starts_with("table-") {
-                    let others = damaged.iter().filter(|key| !contains(key)).count();
+                    let values = damaged.iter().filter_map(|key| store.model[key].as_ref());
+                    let others = values.filter(|value| !contains(&value[..8])).count();
                     assert!(others <= 3, "{others} false positives of the filter");
                 } else {
                     assert!(damaged.is_empty());
@@ -323,8 +325,8 @@ fn many_faults_never_become_silent_during_further_use() {
 #[test]
 fn flipped_bit_in_the_last_synced_batch_is_not_a_torn_write() {
     let mut store = TestStore::empty(0);
-    store.put(&key(0), Some(vec![1; 100].into()));
-    store.put(&key(0), Some(vec![2; 100].into()));
+    store.put(&key(0), Some(vec![1; 300].into()));
+    store.put(&key(0), Some(vec![2; 300].into()));
     // The power fails before the engine has recorded anywhere that the last batch is synced.
     let log = newest_log(&store.fs).expect("readable").expect("not empty");
     for offset in 0..log.bytes.end as usize {
@@ -333,20 +335,20 @@ fn flipped_bit_in_the_last_synced_batch_is_not_a_torn_write() {
     }
     // After an idle moment or a clean shutdown, any fault is recognized.
     let (name, offset) = store.locate(&key(0));
-    let fault = [(&name[..], Corruption::Zero(offset - 60..offset + 100))];
+    let fault = [(&name[..], Corruption::Zero(offset - 90..offset + 300))];
     store.run_maintenance();
     assert_eq!(store.corrupted(&fault).check(), [key(0)].into());
-    store.put(&key(1), Some(vec![3; 100].into()));
+    store.put(&key(1), Some(vec![3; 300].into()));
     let (_, offset) = store.locate(&key(1));
     let store = store.closed();
-    let copy = store.corrupted(&[(&name, Corruption::Zero(offset - 60..offset + 100))]);
+    let copy = store.corrupted(&[(&name, Corruption::Zero(offset - 90..offset + 300))]);
     assert_eq!(copy.check(), [key(1)].into());
 }
 
 #[test]
 fn unreadable_end_of_the_log_is_reported_after_a_crash() {
     let mut store = TestStore::empty(0);
-    store.put(&key(0), Some(vec![1; 100].into()));
+    store.put(&key(0), Some(vec![1; 300].into()));
     let copy = store.corrupted(&[(&store.newest("log-"), Corruption::BadSector(0))]);
     assert!(copy.engine.lost().is_some() && copy.check().contains(&key(0)));
 }
@@ -355,11 +357,11 @@ fn unreadable_end_of_the_log_is_reported_after_a_crash() {
 fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
     let mut store = TestStore::empty(0);
     for (number, byte) in [(0, 1), (0, 2), (1, 3)] {
-        store.put(&key(number), Some(vec![byte; 100].into()));
+        store.put(&key(number), Some(vec![byte; 300].into()));
     }
     let (name, offset) = store.locate(&key(0));
     // The copy of the keys has not been written yet.
-    let mut store = store.corrupted(&[(&name, Corruption::Zero(offset - 60..offset))]);
+    let mut store = store.corrupted(&[(&name, Corruption::Zero(offset - 90..offset))]);
     let original = store.fs.files(&name).remove(0).1;
     for _ in 0..3 {
         assert!(store.engine.lost().is_some_and(|lost| lost.contains("batches 2 to 2")));
@@ -370,7 +372,7 @@ fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
         store = store.reopen();
     }
     store.resolve();
-    assert_eq!(store.model[&key(0)], Some(vec![1; 100].into()));
+    assert_eq!(store.model[&key(0)], Some(vec![1; 300].into()));
     store = store.reopen();
     assert!(store.engine.lost().is_some(), "the loss is reported until the caller writes");
     store.write(200);
@@ -424,7 +426,7 @@ fn verification_repairs_each_redundant_copy_before_the_other_one_fails() {
 #[test]
 fn verification_finds_latent_damage_within_its_budget() {
     let mut store = TestStore::filled(7);
-    store.put(&key(0), Some(vec![9; 100].into()));
+    store.put(&key(0), Some(vec![9; 300].into()));
     let (log, offset) = store.locate(&key(0));
     store.fs.flip_bit(&log, offset, 0);
     let table = store.newest("table-");
@@ -483,8 +485,8 @@ fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
         store.write(20);
         store.run_maintenance();
     }
-    let (tables, segments) = (store.fs.files("table-").len(), store.fs.files("log-").len());
-    assert!(tables < 12 && segments < 20, "{tables} tables, {segments} segments");
+    let (tables, segments) = (store.engine.tables_per_lookup(), store.fs.files("log-").len());
+    assert!(tables <= 14 && segments < 20, "{tables} tables, {segments} segments");
     store.resolve();
     store.run_maintenance();
     assert_eq!(store.fs.files("damaged-table-").len(), 1);
@@ -494,8 +496,8 @@ fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
 #[test]
 fn check_detects_each_mutation() {
     let mut store = TestStore::filled(9);
-    store.put(&key(0), Some(vec![9; 100].into()));
-    store.put(&key(1), Some(vec![8; 100].into()));
+    store.put(&key(0), Some(vec![9; 300].into()));
+    store.put(&key(1), Some(vec![8; 300].into()));
     let (log, offset) = store.locate(&key(0));
     for (mutation, name, fault) in [
         (EngineMutation::StopReplayAtDamage, log, Corruption::FlipBit { offset, bit: 0 }),

@@ -16,6 +16,7 @@ const SMALL: EngineSettings = EngineSettings {
     memtable_bytes: 4 << 10,
     segment_bytes: 8 << 10,
     has_threads: false,
+    filtered_prefix: None,
     mutation: None,
 };
 
@@ -25,6 +26,7 @@ type RowMap = BTreeMap<Vec<u8>, Bytes>;
 struct CrashHistory {
     rng: SmallRng,
     disk: MemoryFs,
+    settings: EngineSettings,
     engine: Engine,
     /// The expected content after the last synced batch and after each later one.
     states: Vec<RowMap>,
@@ -34,9 +36,18 @@ struct CrashHistory {
 impl CrashHistory {
     fn new(seed: u64) -> CrashHistory {
         let disk = MemoryFs::default();
-        let engine = open(&disk);
+        // With the smaller size, the tables are split into several key ranges.
+        let settings = EngineSettings {
+            segment_bytes: if seed % 4 == 3 { 1 << 10 } else { 8 << 10 },
+            ..SMALL
+        };
+        let engine = Engine::open(Arc::new(disk.clone()), settings).expect("it opens");
         let rng = SmallRng::seed_from_u64(seed);
-        CrashHistory { rng, disk, engine, states: vec![RowMap::new()], snapshot: None }
+        CrashHistory { rng, disk, settings, engine, states: vec![RowMap::new()], snapshot: None }
+    }
+
+    fn reopen(&mut self) {
+        self.engine = Engine::open(Arc::new(self.disk.clone()), self.settings).expect("it opens");
     }
 
     fn latest(&self) -> &RowMap {
@@ -49,7 +60,7 @@ impl CrashHistory {
         let mut after = self.latest().clone();
         let changes = (0..self.rng.random_range(1..6)).map(|_| {
             let key = format!("row {}", self.rng.random_range(0..60)).into_bytes();
-            let length = [0, 10, 64, 65, 300, 3000][self.rng.random_range(0..6)];
+            let length = [0, 10, 200, 256, 257, 3000][self.rng.random_range(0..6)];
             let value = Bytes::from(vec![self.rng.random::<u8>(); length]);
             if self.rng.random_bool(0.3) {
                 after.remove(&key);
@@ -119,14 +130,14 @@ impl CrashHistory {
     /// Restarts the process without losing unsynced writes.
     fn restart(&mut self) {
         self.snapshot = None;
-        self.engine = open(&self.disk);
+        self.reopen();
         assert_eq!(self.engine.lost(), None);
         self.check();
     }
 
     fn crash(&mut self) {
         self.disk = self.disk.after_crash(self.rng.random());
-        self.engine = open(&self.disk);
+        self.reopen();
         assert_eq!(self.engine.lost(), None, "no synced batch is missing");
         assert_eq!(self.engine.damage(), [], "a torn write is not damage");
         let actual = collect_rows(self.engine.rows(b"", Bound::Unbounded));

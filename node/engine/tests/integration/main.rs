@@ -1,5 +1,7 @@
-//! Integration tests of the storage engine: crashes, corruption, I/O errors and concurrent readers.
+//! Integration tests of the storage engine: crashes, corruption, I/O errors, concurrent readers
+//! and the costs of large stores.
 
 mod corruption;
 mod crashes;
+mod large_stores;
 mod threads;

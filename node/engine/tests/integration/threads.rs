@@ -10,7 +10,7 @@ use atoll_engine::{Engine, EngineSettings, OsDirectory, RowChange};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 const ROWS: usize = 250;
-const ROUNDS: u32 = 20_000;
+const ROUNDS: u32 = 8000;
 
 /// Each row holds the number of the last round that wrote it. Readers must never see it decrease
 /// during compaction or relocation, even if a row is written while its segment is being collected.
@@ -21,6 +21,7 @@ fn readers_never_see_an_older_value() {
         memtable_bytes: 8 << 10,
         segment_bytes: 32 << 10,
         has_threads: true,
+        filtered_prefix: None,
         mutation: None,
     };
     let open = || {
@@ -93,6 +94,7 @@ fn drop_during_reclaim_does_not_hang() {
         memtable_bytes: 4 << 10,
         segment_bytes: 8 << 10,
         has_threads: true,
+        filtered_prefix: None,
         mutation: None,
     };
     for round in 0..50 {

@@ -30,7 +30,7 @@ fn overwriting_a_few_rows_uses_bounded_space() {
 /// relocated endlessly.
 #[test]
 fn maintenance_ends_with_long_keys_and_short_values() {
-    for (key_len, value_len) in [(100, 70), (40, 200), (1, 65)] {
+    for (key_len, value_len) in [(400, 270), (40, 200), (1, 257)] {
         let disk = MemoryFs::default();
         let engine = open(&disk);
         for number in 0..1000 {
@@ -98,6 +98,7 @@ fn removed_rows_are_reclaimed_on_a_nearly_full_disk() {
         memtable_bytes: 32 << 10,
         segment_bytes: 32 << 10,
         has_threads: false,
+        filtered_prefix: None,
         mutation: None,
     };
     let disk = MemoryFs::default();
@@ -112,7 +113,7 @@ fn removed_rows_are_reclaimed_on_a_nearly_full_disk() {
     engine.reclaim();
     run_maintenance(&engine);
     let full = disk.bytes();
-    disk.set_capacity(full * 100 / 95 + engine.table_bytes()); // the caller keeps this much space free
+    disk.set_capacity(full * 100 / 95 + engine.compaction_bytes()); // the caller keeps this much space free
     for round in 0..20 {
         let removed = (round * 100..round * 100 + 100).map(|row| RowChange::remove(key(row)));
         engine.apply(removed.collect()).expect("there is free space");
@@ -133,6 +134,7 @@ fn values_resembling_batches_do_not_slow_down_replay() {
         memtable_bytes: 1 << 20,
         segment_bytes: 64 << 20,
         has_threads: false,
+        filtered_prefix: None,
         mutation: None,
     };
     let disk = MemoryFs::default();
@@ -166,6 +168,7 @@ fn emptied_store_releases_almost_all_space() {
         memtable_bytes: 32 << 10,
         segment_bytes: 1 << 20,
         has_threads: false,
+        filtered_prefix: None,
         mutation: None,
     };
     let disk = MemoryFs::default();
@@ -178,7 +181,6 @@ fn emptied_store_releases_almost_all_space() {
         .expect("no I/O error");
     engine.reclaim();
     run_maintenance(&engine);
-    // Mostly the two copies of a filter that was sized for the removed rows.
     assert!(disk.bytes() < 30_000, "{} bytes for one row", disk.bytes());
     let engine = open(&disk.after_crash(1));
     assert_eq!((engine.lost(), collect_rows(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));

@@ -1,0 +1,101 @@
+//! The rows of a table block, with prefix-compressed keys.
+//!
+//! ```text
+//!   row:  2 * shared + has_run | [run length | 8 key bytes] | suffix length | suffix | stored value
+//! ```
+//!
+//! The lengths are LEB128 numbers. A key begins with `shared` bytes of the previous key. A *run* is
+//! a second stretch that equals the previous key, eight bytes later; it compresses keys that have a
+//! hash in the middle. A block has few rows, so a lookup searches it linearly.
+
+use crate::key::EncodedValue;
+
+/// The number of key bytes between the shared prefix and a run.
+const GAP_BYTES: usize = 8;
+
+/// Returns the length of the common prefix.
+pub(super) fn shared_bytes(left: &[u8], right: &[u8]) -> usize {
+    let words = left.as_chunks::<8>().0.iter().zip(right.as_chunks::<8>().0);
+    let at = 8 * words.take_while(|(left, right)| left == right).count();
+    at + left[at..].iter().zip(&right[at..]).take_while(|(left, right)| left == right).count()
+}
+
+/// Appends a row. `previous` is the key before it in the block, or empty.
+pub(super) fn encode_row(previous: &[u8], key: &[u8], value: EncodedValue, out: &mut Vec<u8>) {
+    let mut at = shared_bytes(previous, key);
+    let rests = previous.get(at + GAP_BYTES..).zip(key.get(at + GAP_BYTES..));
+    let run = rests.map_or(0, |(previous, key)| shared_bytes(previous, key));
+    put_number(2 * at + usize::from(run > 1), out);
+    if run > 1 {
+        put_number(run, out);
+        out.extend_from_slice(&key[at..at + GAP_BYTES]);
+        at += GAP_BYTES + run;
+    }
+    put_number(key.len() - at, out);
+    out.extend_from_slice(&key[at..]);
+    out.extend_from_slice(value.0);
+}
+
+fn put_number(mut number: usize, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Decodes the rows of a block with a valid checksum. Malformed content at this point is a bug.
+pub(super) struct BlockReader<'a> {
+    rest: &'a [u8],
+    key: &'a mut Vec<u8>,
+}
+
+impl<'a> BlockReader<'a> {
+    /// Takes a whole block, with its length and checksum, and a buffer for the current key.
+    pub fn new(block: &'a [u8], key: &'a mut Vec<u8>) -> BlockReader<'a> {
+        BlockReader { rest: &block[super::LENGTH_BYTES..block.len() - super::CHECKSUM_BYTES], key }
+    }
+
+    pub fn next_row(&mut self) -> Option<(&[u8], EncodedValue<'a>)> {
+        let first = (!self.rest.is_empty()).then(|| self.number())?;
+        let mut at = first / 2;
+        if first % 2 == 1 {
+            let run = self.number();
+            let gap = self.take(GAP_BYTES);
+            self.key[at..at + GAP_BYTES].copy_from_slice(gap);
+            at += GAP_BYTES + run;
+        }
+        let length = self.number();
+        let suffix = self.take(length);
+        self.key.truncate(at);
+        self.key.extend_from_slice(suffix);
+        let value;
+        (value, self.rest) = EncodedValue::split(self.rest);
+        Some((self.key, value))
+    }
+
+    pub fn find(mut self, wanted: &[u8]) -> Option<EncodedValue<'a>> {
+        loop {
+            let (key, value) = self.next_row()?;
+            if key >= wanted {
+                return (key == wanted).then_some(value);
+            }
+        }
+    }
+
+    fn take(&mut self, length: usize) -> &'a [u8] {
+        self.rest.split_off(..length).expect("a complete row")
+    }
+
+    fn number(&mut self) -> usize {
+        let (mut number, mut shift) = (0, 0);
+        loop {
+            let byte = self.take(1)[0];
+            number |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return number;
+            }
+            shift += 7;
+        }
+    }
+}
