@@ -39,6 +39,11 @@ impl CounterReservation {
         Some(self.issued)
     }
 
+    /// Returns a counter that is at least every issued one, and less than every future one.
+    pub fn issued(&self) -> u64 {
+        self.issued
+    }
+
     /// Returns the number of counters left in the reservation.
     pub fn remaining(&self) -> u64 {
         self.end - self.issued

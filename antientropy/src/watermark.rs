@@ -187,6 +187,17 @@ impl<'de> serde::Deserialize<'de> for GcWatermark {
 }
 
 impl Kind {
+    /// Returns true if a tombstone of this kind can suppress a write that the delete did not
+    /// observe, by its timestamp or by a running total. A watermark covers only dots, so such a
+    /// tombstone must remain for as long as any node may hold an undelivered write.
+    pub fn deletes_unobserved_writes(self) -> bool {
+        match self {
+            Kind::Lww | Kind::Map | Kind::Counter => true,
+            // Only owners store strong keys, and they all take part in a collection.
+            Kind::Register | Kind::Set | Kind::Flag | Kind::Max | Kind::Strong => false,
+        }
+    }
+
     /// Returns true if tombstones of this kind can be collected. A strong key must keep its
     /// revision.
     pub fn is_collectable(self) -> bool {

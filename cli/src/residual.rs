@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use atoll_client::{Client, ErrorCode, NodeId, Options, RequestError, ResidualReport, RowKind};
-use atoll_output::status::gc_warning;
+use atoll_client::{
+    Client, ErrorCode, NodeId, NodeStatus, Options, RequestError, ResidualReport, RowKind,
+};
+use atoll_output::status::{BlockedPartitions, gc_warning};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
@@ -28,9 +30,9 @@ Examples:
   atoll del ann --bucket users && until atoll debug residuals ann --bucket users; do sleep 5; done
 
 Queries every member for records, hints and corrupt copies of the key. Exits with 0 if there are
-none, 8 if there are some, and 5 if a node is unreachable. Backups and obsolete data in files that
-have not been compacted yet are not checked. Requires an operator certificate, which testnet
-profiles include.")]
+none, 8 if there are some, and 5 if a node is unreachable. Also lists the partitions in which
+garbage collection is blocked. Backups and obsolete data in files that have not been compacted yet
+are not checked. Requires an operator certificate, which testnet profiles include.")]
 pub struct ResidualsArgs {
     /// Key to look for
     key: ByteName,
@@ -59,12 +61,17 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
             .await
             .map_err(|error| receipt::failure(RequestClass::Read, &error))?;
     }
-    let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
+    let (mut rows, mut responding, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
+    let mut partition = None;
     for (node, response) in query_all_nodes(client, bucket, key.bytes()).await {
         let row =
             |(kind, bytes)| ResidualRow { node: node.to_string(), record: row_label(kind), bytes };
         match response {
-            Ok(residuals) => rows.extend(residuals.rows.into_iter().map(row)),
+            Ok(residuals) => {
+                responding.push(node);
+                partition = residuals.partition.map(|partition| partition.0);
+                rows.extend(residuals.rows.into_iter().map(row));
+            }
             Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
                 return Err(CliError::refused("this command requires an operator certificate")
                     .hint("atoll cluster client-cert DIR --name NAME --role operator"));
@@ -83,7 +90,20 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
             )
         }
     };
-    let document = object! { schema: "atoll.residuals/v1", gone: exit.is_none(), rows: &rows, unreachable: &unreachable };
+    let blocked = BlockedPartitions::merge(&statuses(client, &responding).await);
+    let conclusion = blocked.iter().fold(conclusion, |text, blocked| {
+        let has_key = partition.is_some_and(|number| blocked.partitions.contains(&number));
+        let subject = if has_key { "garbage collection of this key" } else { "garbage collection" };
+        format!("{text}\n{subject} is blocked in {blocked}")
+    });
+    let document = object! {
+        schema: "atoll.residuals/v1",
+        gone: exit.is_none(),
+        rows: &rows,
+        unreachable: &unreachable,
+        ?partition: partition,
+        gc_blocked: &blocked,
+    };
     if rows.is_empty() && format == OutputFormat::Table {
         println!("{conclusion}");
     } else {
@@ -146,12 +166,14 @@ impl DeletedDataStats {
     }
 }
 
-/// Returns the warning of the node whose garbage collection has been blocked longest, if any.
+/// Returns a warning if garbage collection is blocked on any of these nodes.
 pub async fn gc_delay_warning(client: &Client, nodes: &[NodeId]) -> Option<String> {
-    let statuses = join_all(nodes.iter().map(|node| client.status(*node, NODE_TIMEOUT))).await;
-    let blocked =
-        statuses.into_iter().flatten().filter(|status| !status.gc_blocked_reason.is_empty());
-    gc_warning(&blocked.max_by_key(|status| status.gc_lag_ms)?)
+    gc_warning(&statuses(client, nodes).await.iter().collect::<Vec<_>>())
+}
+
+async fn statuses(client: &Client, nodes: &[NodeId]) -> Vec<NodeStatus> {
+    let responses = join_all(nodes.iter().map(|node| client.status(*node, NODE_TIMEOUT))).await;
+    responses.into_iter().flatten().collect()
 }
 
 async fn query_all_nodes(

@@ -168,8 +168,6 @@ impl Cluster {
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => Scope::Node,
-
-            Request::Collect(_) | Request::Residual(_) => Scope::Node,
             _ => Scope::Background,
         }
     }

@@ -4,9 +4,12 @@
 //! This does not depend on clocks, and there is no grace period after which a node must not rejoin.
 //!
 //! ```text
-//!   sweep.rs      deletes expired values and covered tombstones; records required watermarks
+//!   expiry.rs     deletes expired values
+//!   sweep.rs      removes covered tombstones; records required watermarks
+//!   reindex.rs    rebuilds the index of both after corruption
 //!   round.rs      leads a round: owners fetch all events below the watermarks, then raise them
 //!   member.rs     handles the steps of a round on each member
+//!   absent.rs     decides which shards a round may include while members are down
 //!   catch_up.rs   adopts another owner's watermarks on a new or recovering owner
 //!   residual.rs   reports residual records to operators
 //! ```
@@ -21,12 +24,11 @@ use std::{
 };
 
 use atoll_antientropy::GcWatermark;
-use atoll_ring::{MemberState, NodeId, Partition};
-use atoll_transport::CallError;
+use atoll_ring::{NodeId, Partition, View};
 use atoll_wire::{
-    Channel, FrameError, GcReply, GcRequest, GcStep, Reply, Request, Shard, ShardWatermarks,
+    Channel, GcBlocker, GcReply, GcRequest, GcStep, Reply, Request, Shard, ShardWatermarks,
     gc::{decode_watermarks, encode_watermarks},
-    limits::BUCKET_N_MAX,
+    limits::{BUCKET_N_MAX, ROUND_PARTITIONS_MAX},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -42,8 +44,11 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod absent;
 pub(crate) mod catch_up;
+pub(crate) mod expiry;
 pub(crate) mod member;
+pub(crate) mod reindex;
 pub(crate) mod residual;
 pub(crate) mod round;
 pub(crate) mod sweep;
@@ -51,11 +56,17 @@ pub(crate) mod sweep;
 /// Timeout for a member's response to a step.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Number of times per GC period that a node checks for expired values and tombstones.
+const PASSES_PER_PERIOD: u32 = 4;
+
+/// Pause between pages while the commit queue is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(10);
+
 /// Number of GC periods without progress after which `status` reports the cause. An occasional
 /// blocked round is normal.
 const PERIODS_UNTIL_REPORTED: u32 = 3;
 
-/// A node's garbage collector. Its state is in memory only and is rebuilt after a restart.
+/// A node's garbage collector. Its state is rebuilt after a restart.
 pub(crate) struct GarbageCollector {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
@@ -69,6 +80,7 @@ pub(crate) struct GarbageCollector {
     /// See [`NodeParts::gc_period`](crate::NodeParts::gc_period).
     pub(crate) period: Option<Duration>,
     state: Mutex<GcState>,
+    reports: Mutex<absent::HandoffReports>,
 }
 
 #[derive(Default)]
@@ -79,10 +91,13 @@ struct GcState {
     raised: BTreeSet<Partition>,
     /// The round that this node is participating in.
     round: Option<member::RoundParticipation>,
-    /// The reason that the last round was blocked, as reported by its leader.
-    blocker: String,
+    /// The partitions that the last round skipped, as reported by its leader.
+    blocked: BlockedPartitions,
     expired: u64,
 }
+
+/// Partitions that cannot be collected, each with one reason.
+type BlockedPartitions = BTreeMap<Partition, String>;
 
 /// The garbage collection fields of [`atoll_wire::NodeStatus`].
 pub(crate) struct GcStatus {
@@ -90,6 +105,7 @@ pub(crate) struct GcStatus {
     pub(crate) expired: u64,
     pub(crate) lag_ms: u64,
     pub(crate) blocker: String,
+    pub(crate) blockers: Vec<GcBlocker>,
 }
 
 impl GarbageCollector {
@@ -113,6 +129,7 @@ impl GarbageCollector {
             activity,
             period,
             state,
+            reports: Mutex::default(),
         }
     }
 
@@ -120,24 +137,32 @@ impl GarbageCollector {
         let state = self.state.lock();
         let oldest = state.required.values().map(|(_, since)| *since).min();
         let lag = oldest.map_or(Duration::ZERO, |since| self.clock.now() - since);
-        let blocker = match self.period {
-            Some(period) if lag > period * PERIODS_UNTIL_REPORTED => {
-                let reported = Some(state.blocker.clone()).filter(|reason| !reason.is_empty());
-                describe_absent_members(&self.cluster).or(reported).unwrap_or_else(|| {
+        let (now, view) = (self.clock.now(), self.cluster.view());
+        let (down, mut blocked) = (absent::down_members(&self.cluster), BlockedPartitions::new());
+        for (shard, (_, since)) in &state.required {
+            if self.period.is_none_or(|period| now - *since <= period * PERIODS_UNTIL_REPORTED) {
+                continue;
+            }
+            blocked.entry(shard.partition).or_insert_with(|| {
+                let reported = || state.blocked.get(&shard.partition).cloned();
+                absent::find_needed(&view, &down, *shard).or_else(reported).unwrap_or_else(|| {
                     format!(
                         "no progress from the GC leader {}; check that it can reach all members",
                         leader(&self.cluster)
                     )
                 })
-            }
-            Some(_) | None => String::new(),
-        };
+            });
+        }
+        let blockers = GcBlocker::group(&blocked);
+        let widest = blockers.iter().max_by_key(|blocker| blocker.count);
+        let blocker = widest.map(|blocker| blocker.reason.clone()).unwrap_or_default();
         let lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
         GcStatus {
             collected: self.replica.collected_count(),
             expired: state.expired,
             lag_ms,
             blocker,
+            blockers,
         }
     }
 }
@@ -149,24 +174,37 @@ fn raise_watermarks(collector: &GarbageCollector, watermarks: ShardWatermarks) {
     collector.replica.watermarks.raise(watermarks);
 }
 
-/// Returns the GC leader: the member with the lowest node ID.
-fn leader(cluster: &Cluster) -> NodeId {
-    cluster.others().into_iter().fold(cluster.id, NodeId::min)
+/// Lets other tasks run between two pages of a scan, and waits while the commit queue is full.
+async fn yield_to_clients(collector: &GarbageCollector) {
+    tokio::task::yield_now().await;
+    while collector.replica.disk.is_full() {
+        tokio::time::sleep(FULL_QUEUE_PAUSE).await;
+    }
 }
 
-/// Returns a message naming the unreachable members that block a round, or `None` if all are up.
-fn describe_absent_members(cluster: &Cluster) -> Option<String> {
-    let view = cluster.view();
-    let is_dead =
-        |id: &NodeId| view.member(*id).is_some_and(|member| member.state == MemberState::Dead);
-    let down = cluster.others().into_iter().filter(|other| !cluster.failure_detector.is_up(*other));
-    let (dead, down): (Vec<NodeId>, Vec<NodeId>) = down.partition(is_dead);
-    let (nodes, advice) = match down.is_empty() {
-        true => (dead, "must finish leaving the ring first (see `atoll ring moves`)"),
-        false => (down, "must be started, or removed with `atoll cluster leave --dead`"),
-    };
-    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    (!names.is_empty()).then(|| format!("{} {advice}", names.join(" and ")))
+/// Returns a time that has passed on the clocks of a majority of members.
+fn majority_time_ms(cluster: &Cluster) -> Option<u64> {
+    cluster.hybrid_clock.majority_past_ms(&*cluster.clock, cluster.others().len())
+}
+
+/// Returns the GC leader: the member with the lowest node ID among those that are up. Rounds are
+/// safe with several leaders, so members may disagree.
+fn leader(cluster: &Cluster) -> NodeId {
+    let up = cluster.others().into_iter().filter(|other| cluster.failure_detector.is_up(*other));
+    up.fold(cluster.id, NodeId::min)
+}
+
+/// Returns the first and last partition of each range that one request can cover.
+fn partition_ranges(view: &View) -> Vec<(u16, u16)> {
+    let firsts = view.partitions().all().step_by(ROUND_PARTITIONS_MAX.into());
+    firsts.map(|first| (first.0, first.0 + (ROUND_PARTITIONS_MAX - 1))).collect()
+}
+
+/// Lists each partition of a message's blockers with its reason.
+fn ungroup(blockers: &[GcBlocker]) -> impl Iterator<Item = (Partition, &str)> {
+    blockers.iter().flat_map(|GcBlocker { reason, partitions, .. }| {
+        partitions.iter().map(move |partition| (*partition, reason.as_str()))
+    })
 }
 
 /// Builds the request for one step on the given shards. Only the fence step carries watermarks.
@@ -180,7 +218,7 @@ fn step_request(
         GcStep::Fence => encode_watermarks(watermarks),
         _ => encode_watermarks(&without_watermarks(watermarks.keys().copied())),
     };
-    GcRequest { step, round, partitions, blocked_reason: String::new(), watermarks }
+    GcRequest { step, round, partitions, absent: Vec::new(), blockers: Vec::new(), watermarks }
 }
 
 fn without_watermarks(shards: impl IntoIterator<Item = Shard>) -> ShardWatermarks {
@@ -190,8 +228,6 @@ fn without_watermarks(shards: impl IntoIterator<Item = Shard>) -> ShardWatermark
 /// The reason that a member did not complete a step.
 #[derive(Debug, thiserror::Error)]
 enum GcStepError {
-    #[error("{0} runs an older version without tombstone garbage collection")]
-    OlderVersion(NodeId),
     #[error("{0} did not respond")]
     NoResponse(NodeId),
     #[error("{0} rejected the request: {1}")]
@@ -216,12 +252,8 @@ async fn call_member(
             envelope,
             Request::Collect(request),
         );
-        let (epoch, reply) = match tokio::time::timeout_at(deadline, call).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(CallError::Unsendable(FrameError::TooNew { .. }))) => {
-                return Err(GcStepError::OlderVersion(member));
-            }
-            Ok(Err(_)) | Err(_) => return Err(GcStepError::NoResponse(member)),
+        let Ok(Ok((epoch, reply))) = tokio::time::timeout_at(deadline, call).await else {
+            return Err(GcStepError::NoResponse(member));
         };
         fence::catch_up(&collector.cluster, member, epoch, deadline).await;
         if collector.cluster.view().epoch() < epoch {

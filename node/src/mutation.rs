@@ -173,6 +173,12 @@ pub enum Mutation {
     CollectPartlyCovered,
     /// A GC round does not wait for hints and orphaned rows.
     IgnoreHints,
+    /// A GC round covers the dots of a member that is absent.
+    CoverAbsentDots,
+    /// A GC round runs without a member that has sent no handoff report since a data loss.
+    TrustAbsentMember,
+    /// Tombstones that act by timestamp are collected while a member is absent.
+    CollectStampsWhileAbsent,
     /// A GC round raises watermarks without comparing the owners.
     SkipComparison,
     /// The GC watermark is not applied to a key that has been written again.
@@ -205,7 +211,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 94] = [
+    pub const ALL: [Mutation; 97] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -286,6 +292,9 @@ impl Mutation {
         Mutation::GracePeriod,
         Mutation::CollectPartlyCovered,
         Mutation::IgnoreHints,
+        Mutation::CoverAbsentDots,
+        Mutation::TrustAbsentMember,
+        Mutation::CollectStampsWhileAbsent,
         Mutation::SkipComparison,
         Mutation::WatermarkForAbsentOnly,
         Mutation::WatermarkBeforeComparison,

@@ -303,6 +303,7 @@ impl Node {
         self.replica.lifecycle.set_actor(actor)?;
         self.replica.disk.reset_read_counts();
         self.cluster.confirm_view(); // There may be no peers to wait for.
+        gc::absent::load_reports(&self.collector)?;
         for other in self.cluster.others() {
             self.start_repair_tasks(other);
             self.repair.advance_recovery(other);
@@ -323,9 +324,11 @@ impl Node {
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
         self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
         if let Some(period) = self.collector.period {
-            self.tasks.spawn_in(Scope::Node, gc::sweep::sweep_loop(self.collector.clone(), period));
+            self.tasks.spawn(gc::sweep::sweep_loop(self.collector.clone(), period));
+            self.tasks.spawn(gc::round::leader_loop(self.collector.clone(), period));
             self.tasks
-                .spawn_in(Scope::Node, gc::round::leader_loop(self.collector.clone(), period));
+                .spawn_in(Scope::Shared, gc::expiry::expiry_loop(self.collector.clone(), period));
+            self.tasks.spawn(gc::reindex::reindex_loop(self.collector.clone(), period));
         }
         Ok(())
     }
@@ -335,6 +338,9 @@ impl Node {
     fn start_repair_tasks(self: &Arc<Self>, other: NodeId) {
         self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
         let subsystems = (self.rebalance.clone(), self.repair.clone(), self.collector.clone());
+        if let Some(period) = self.collector.period {
+            self.tasks.spawn(gc::absent::report_loop(self.collector.clone(), other, period));
+        }
         let catch_up = move |unverified_partitions| {
             let (rebalance, repair, collector) = subsystems.clone();
             async move {
@@ -373,7 +379,8 @@ impl Node {
         let witnesses = postcard::to_stdvec(witnesses).expect("serializing node IDs cannot fail");
         let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
         let commit = Scope::Node.run(|| {
-            let commit = self.replica.disk.write(vec![write], AckLevel::Durable);
+            let writes = [write].into_iter().chain(gc::absent::save_reports(&self.collector));
+            let commit = self.replica.disk.write(writes.collect(), AckLevel::Durable);
             // Close before awaiting: the marker would not cover an event created after it.
             self.replica.disk.close();
             commit

@@ -17,6 +17,7 @@ pub(crate) mod buckets;
 pub(crate) mod fence;
 pub(crate) mod hints;
 pub(crate) mod lifecycle;
+pub(crate) mod lifetimes;
 pub(crate) mod listing;
 pub(crate) mod orphans;
 pub(crate) mod permissions;
@@ -89,6 +90,7 @@ pub(crate) struct LocalReplica {
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) buckets: Arc<BucketCatalog>,
     pub(crate) trees: MerkleTrees,
+    pub(crate) lifetimes: lifetimes::LifetimeIndex,
     pub(crate) unverified: unverified::UnverifiedSet,
     pub(crate) quarantine: Quarantine,
     pub(crate) hints: Hints,
@@ -114,6 +116,7 @@ impl LocalReplica {
         let buckets = Arc::new(BucketCatalog::open(disk.clone(), view.bucket_n())?);
         Ok(LocalReplica {
             trees: MerkleTrees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
+            lifetimes: lifetimes::LifetimeIndex::new(view.partitions()),
             disk_space: Arc::new(DiskSpace::new(disk.clone())),
             unverified: unverified::UnverifiedSet::open(disk.clone(), clock.now(), recovery_delay)?,
             quarantine: Quarantine::open(disk.clone(), buckets.clone())?,

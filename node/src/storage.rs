@@ -9,6 +9,7 @@
 //! - [`record`]: the row of one key, with its checksum
 //! - [`meta`]: the node's metadata rows
 //! - [`summary`]: the digest row stored with each record
+//! - [`lifetime_rows`]: the index of expiry times and tombstones
 //! - [`rows`]: the encoding of row keys
 //! - [`checkpoint`]: the store's files at one instant, for a backup
 //! - [`mark`]: the last commit number, kept outside the store
@@ -25,6 +26,7 @@ pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;
 pub mod guard;
+pub mod lifetime_rows;
 pub mod mark;
 pub mod memory;
 pub mod meta;
@@ -51,17 +53,20 @@ pub enum Keyspace {
     Quarantine,
     /// A second copy of [`Keyspace::Meta`], maintained by [`guard::GuardedStore`].
     Mirror,
+    /// The index of expiry times and tombstones; see [`lifetime_rows`].
+    Lifetimes,
 }
 
 impl Keyspace {
     /// All keyspaces.
-    pub const ALL: [Keyspace; 6] = [
+    pub const ALL: [Keyspace; 7] = [
         Keyspace::Data,
         Keyspace::Hints,
         Keyspace::Meta,
         Keyspace::Digests,
         Keyspace::Quarantine,
         Keyspace::Mirror,
+        Keyspace::Lifetimes,
     ];
 }
 

@@ -57,7 +57,7 @@ pub use atoll_ring::{
 };
 pub use atoll_wire::{
     BucketChangeReply, BucketId, ConsensusResult, DumpReply, DumpRequest, DumpedRow, ErrorCode,
-    ExplainReply, Failure, Guarantee, HopLatencyReport, LatencyEstimate, LatencySummary,
+    ExplainReply, Failure, GcBlocker, Guarantee, HopLatencyReport, LatencyEstimate, LatencySummary,
     MoveReport, MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus,
     ReadRepairMode, Receipt, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport,
     ResidualReport, RowKind, SparseHistogram, Trace, TraceEvent, TraceStep, WriteEffect,

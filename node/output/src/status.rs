@@ -2,6 +2,7 @@
 
 mod availability;
 mod connectivity;
+mod gc;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +18,11 @@ use atoll_wire::{MovesReport, SparseHistogram};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
-pub use self::availability::{Availability, ReplicaAvailability};
 use self::connectivity::Connectivity;
+pub use self::{
+    availability::{Availability, ReplicaAvailability},
+    gc::{BlockedPartitions, gc_warning},
+};
 use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
 
 /// A snapshot of the status of all cluster members.
@@ -187,7 +191,7 @@ impl MemberReport {
         if !status.certificate_problem.is_empty() {
             warnings.push(format!("certificate not renewed: {}", status.certificate_problem));
         }
-        warnings.extend(gc_warning(status));
+        warnings.extend(gc_warning(&[status]));
         warnings
     }
 
@@ -373,13 +377,6 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Returns a warning with the duration and cause if tombstone garbage collection is blocked.
-pub fn gc_warning(status: &NodeStatus) -> Option<String> {
-    let reason = unless_empty(&status.gc_blocked_reason)?;
-    let lag = humantime::format_duration(Duration::from_secs(status.gc_lag_ms / 1000));
-    Some(format!("tombstones have not been collected for {lag}: {reason}"))
-}
-
 fn node_names(nodes: &[u32]) -> Option<Vec<String>> {
     (!nodes.is_empty()).then(|| nodes.iter().map(|node| NodeId(*node).to_string()).collect())
 }
@@ -434,6 +431,8 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         // age of the oldest uncollected tombstones, and the cause of the delay
         gc_lag_ms: status.gc_lag_ms,
         ?gc_blocked_by: unless_empty(&status.gc_blocked_reason),
+        // the partitions of this node that are not collected, grouped by cause
+        ?gc_blocked: Some(BlockedPartitions::merge([status])).filter(|all| !all.is_empty()),
         writes: status.writes,
         reads: status.reads,
         hedges: status.hedges,

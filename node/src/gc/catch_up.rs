@@ -43,9 +43,6 @@ pub(crate) async fn with_peer(
     for batch in all.chunk_by(|a, b| a.0 / ROUND_PARTITIONS_MAX == b.0 / ROUND_PARTITIONS_MAX) {
         match catch_up(collector, peer, batch, mode).await {
             Ok(partitions) => done.extend(partitions),
-            Err(GcStepError::OlderVersion(_)) if mode == CompareMode::IfBehind => {
-                done.extend(batch)
-            }
             Err(reason) => tracing::debug!(%reason, "cannot adopt the peer's GC watermarks"),
         }
     }

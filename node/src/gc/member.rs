@@ -5,17 +5,18 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use atoll_ring::{Epoch, Partition};
+use atoll_antientropy::GcWatermark;
+use atoll_ring::{Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{
-    ErrorCode, Failure, GcReply, GcRequest, GcStep, Reply, Shard, ShardWatermarks,
+    ErrorCode, Failure, GcBlocker, GcReply, GcRequest, GcStep, Reply, Shard, ShardWatermarks,
     gc::encode_watermarks, limits::ROUND_PARTITIONS_MAX,
 };
 use bytes::Bytes;
 
 use super::{
-    GarbageCollector, RING_CHANGING,
+    BlockedPartitions, GarbageCollector, RING_CHANGING, absent,
     catch_up::{self, CompareMode},
-    parse_watermarks, raise_watermarks, without_watermarks,
+    parse_watermarks, raise_watermarks, ungroup, without_watermarks,
 };
 use crate::{
     mutation::{self, Mutation},
@@ -77,8 +78,12 @@ async fn run_step(
     if request.step != GcStep::Watermarks && epoch != collector.cluster.view().epoch() {
         return Err(Failure::refused(ErrorCode::StaleView, RING_CHANGING));
     }
-    if request.round != 0 {
-        collector.state.lock().blocker = request.blocked_reason;
+    let range = Partition(first)..=Partition(last);
+    if request.step == GcStep::Watermarks && request.round != 0 {
+        let blocked = &mut collector.state.lock().blocked;
+        blocked.retain(|partition, _| !range.contains(partition));
+        blocked
+            .extend(ungroup(&request.blockers).map(|(partition, text)| (partition, text.into())));
     }
     let id = RoundId {
         number: request.round,
@@ -95,7 +100,13 @@ async fn run_step(
             watermark_response(&required_watermarks(collector, Partition(first), Partition(last)))
         }
         GcStep::Fence => {
-            fence(collector, id, watermarks).await.map_err(|error| storage_failure(&error))?
+            let absent: Vec<NodeId> = request.absent.iter().copied().map(NodeId).collect();
+            let fenced = fence(collector, id, watermarks, &absent).await;
+            fenced.map_err(|error| storage_failure(&error))?
+        }
+        GcStep::Report => {
+            let report = absent::build_report(&collector.replica, range, epoch).await;
+            watermark_response(&report.map_err(|error| storage_failure(&error))?)
         }
         GcStep::Compare => compare(collector, id, &watermarks)?,
         GcStep::Raise => finish(collector, id, &watermarks)?,
@@ -129,20 +140,28 @@ fn required_watermarks(
 async fn fence(
     collector: &GarbageCollector,
     id: RoundId,
-    proposed: ShardWatermarks,
+    mut watermarks: ShardWatermarks,
+    absent: &[NodeId],
 ) -> Result<GcReply, StoreError> {
-    let (mut watermarks, mut blocker) = (ShardWatermarks::new(), String::new());
-    for (shard, watermark) in proposed {
-        match find_blocker(collector, shard)? {
-            Some(reason) => blocker = format!("{reason} partition {}", shard.partition),
-            None => drop(watermarks.insert(shard, watermark)),
-        }
-    }
+    // The fence comes first, so that no hint below it is stored after the search.
     if !mutation::is_on(Mutation::CollectWithoutFence) {
         collector.replica.watermarks.fence(&watermarks);
     }
+    let hinted = match (watermarks.keys().next(), watermarks.keys().next_back()) {
+        (Some(first), Some(last)) => {
+            absent::partitions_with_hints(&collector.replica, first.partition..=last.partition)
+                .await?
+        }
+        _ => BTreeSet::new(),
+    };
+    let mut blocked = BlockedPartitions::new();
+    watermarks.retain(|shard, watermark| {
+        let has_hints = hinted.contains(&shard.partition);
+        let reason = find_blocker(collector, *shard, watermark, has_hints, absent);
+        reason.map(|reason| blocked.insert(shard.partition, reason)).is_none()
+    });
     let response = GcReply {
-        blocked_reason: blocker,
+        blockers: GcBlocker::group(&blocked),
         ..watermark_response(&without_watermarks(watermarks.keys().copied()))
     };
     {
@@ -160,33 +179,44 @@ async fn fence(
     Ok(response)
 }
 
-/// Returns the reason that a shard cannot be collected, if any. The caller appends "partition N".
+/// Returns the reason that a shard's watermark cannot be raised to `proposed`, if any. The leader
+/// puts this node's name in front of it.
 fn find_blocker(
     collector: &GarbageCollector,
     shard: Shard,
-) -> Result<Option<&'static str>, StoreError> {
-    let (partition, epoch) = (shard.partition, collector.cluster.view().epoch());
-    let (acknowledged, all) = collector.cluster.start_acknowledgements();
-    Ok(if acknowledged < all || collector.replica.lifecycle.may_be_outdated() {
-        Some("has not contacted all members since startup and cannot verify")
-    } else if collector.replica.unverified.covers_partition(partition) {
-        Some("is recovering from data loss in")
-    } else if collector.replica.lifecycle.recovery.is_pending(partition) {
-        Some("has restarted and not yet synchronized")
-    } else if has_corrupt_key(&collector.replica, shard) {
-        Some("has a corrupt record in")
+    proposed: &GcWatermark,
+    has_hints: bool,
+    absent: &[NodeId],
+) -> Option<String> {
+    let (cluster, replica) = (&collector.cluster, &collector.replica);
+    let (partition, view) = (shard.partition, cluster.view());
+    let knows_of_start = view.members().iter().all(|member| {
+        member.id == cluster.id
+            || member.state == MemberState::Dead
+            || absent.contains(&member.id)
+            || cluster.starts.is_acknowledged_by(member.id)
+    });
+    let is_confirmed = knows_of_start && cluster.is_start_known_to_majority();
+    let checks_hints = !mutation::is_on(Mutation::IgnoreHints);
+    let reason = if !is_confirmed || replica.lifecycle.may_be_outdated() {
+        "has not contacted enough members since it started"
+    } else if replica.unverified.covers_partition(partition) {
+        "is recovering from data loss"
+    } else if replica.lifecycle.recovery.is_pending(partition) {
+        "has restarted and not yet synchronized"
+    } else if has_corrupt_key(replica, shard) {
+        "has a corrupt record"
     } else if collector.state.lock().raised.contains(&partition) {
         // Safe, but the comparison would refetch tombstones that other owners have already removed.
-        Some("is still removing tombstones from")
-    } else if mutation::is_on(Mutation::IgnoreHints) {
-        None
-    } else if collector.replica.hints.any_for_partition(partition)? {
-        Some("has undelivered hints for")
-    } else if collector.replica.orphans().may_exist(partition, epoch) {
-        Some("has not yet handed off its orphaned rows in")
+        "is still removing tombstones"
+    } else if checks_hints && has_hints {
+        "has undelivered hints"
+    } else if checks_hints && replica.orphans().may_exist(partition, view.epoch()) {
+        "has not yet handed off its orphaned rows"
     } else {
-        None
-    })
+        return absent::find_risk(collector, absent, shard, proposed);
+    };
+    Some(reason.into())
 }
 
 /// Starts comparing the given shards, unless already started. Once the comparison has finished,
@@ -208,11 +238,12 @@ fn compare(
         if round.comparison == ComparisonProgress::Running {
             return GcReply { pending: true, ..GcReply::default() };
         }
-        let failed = shards.keys().find(|shard| !round.watermarks.contains_key(shard));
-        let describe = |shard: &Shard| format!("could not repair partition {}", shard.partition);
-        let blocker = failed.map(describe).unwrap_or_default();
+        let failed = shards.keys().filter(|shard| !round.watermarks.contains_key(shard));
+        let blocked: BlockedPartitions = failed
+            .map(|shard| (shard.partition, "could not repair the partition".into()))
+            .collect();
         GcReply {
-            blocked_reason: blocker,
+            blockers: GcBlocker::group(&blocked),
             ..watermark_response(&without_watermarks(round.watermarks.keys().copied()))
         }
     })

@@ -1,5 +1,7 @@
 //! Reports residual records of deleted data: all rows of one key, or the counts for a bucket.
 
+use std::sync::Arc;
+
 use atoll_antientropy::Lifetime;
 use atoll_wire::{BucketId, Reply, ResidualQuery, ResidualReport, RowKind};
 use bytes::Bytes;
@@ -10,40 +12,47 @@ use crate::{
         watermarks::KeyWatermark,
     },
     request::failed,
-    storage::{Keyspace, StoreError, rows, summary::RecordSummary},
+    storage::{Keyspace, RowScan, StoreError, lifetime_rows, rows},
+    threads::Scope,
 };
 
-/// Maximum number of rows scanned to count expired values. The scan blocks all other tasks.
-const ROWS_MAX: usize = 20_000;
+/// Maximum number of full pages of the lifetime index that are read to count expired values.
+const PAGES_MAX: usize = 64;
 
-pub(crate) fn handle_query(
-    replica: &LocalReplica,
+pub(crate) async fn handle_query(
+    replica: Arc<LocalReplica>,
     bucket: BucketId,
-    request: &ResidualQuery,
+    request: ResidualQuery,
 ) -> Reply {
-    let residuals = match request.key.is_empty() {
-        true => bucket_residuals(replica, bucket),
-        false => key_residuals(replica, &replica::row_of(&replica.cluster, bucket, &request.key).1),
+    let residuals = if request.key.is_empty() {
+        bucket_residuals(&replica, bucket).await
+    } else {
+        let (partition, row) = replica::row_of(&replica.cluster, bucket, &request.key);
+        replica.disk.prefetch([row.clone()]).await;
+        Scope::Partition(partition).run(|| key_residuals(&replica, &row))
     };
     residuals.map_or_else(|error| failed(storage_failure(&error)), Reply::Residual)
 }
 
-fn bucket_residuals(
+async fn bucket_residuals(
     replica: &LocalReplica,
     bucket: BucketId,
 ) -> Result<ResidualReport, StoreError> {
     let (trees, now_ms) = (&replica.trees, replica.clock.wall_ms());
-    let (mut expired, mut rows_left) = (0, ROWS_MAX);
-    let has_expired = |(row, digest_value): &&(Bytes, Bytes)| {
-        bucket_of_row(&rows::data_of_digest(row)) == bucket
-            && row_kind(RecordSummary::read(digest_value).lifetime, now_ms) == RowKind::Expired
-    };
+    let (mut expired, mut pages_left) = (0, PAGES_MAX);
+    let is_due = |row: &Bytes| lifetime_rows::expiry_ms(row).is_some_and(|end| end <= now_ms);
     for partition in replica.cluster.view().partitions().all() {
-        if rows_left > 0 && trees.next_expiry_ms(partition) <= now_ms {
-            let prefix = partition.0.to_be_bytes();
-            let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, None, rows_left)?;
-            rows_left -= page.len();
-            expired += page.iter().filter(has_expired).count() as u64;
+        let prefix = lifetime_rows::expiries(partition, b"");
+        let from_ms = replica.lifetimes.earliest_expiry_ms(partition);
+        let mut after = Some(lifetime_rows::expiries(partition, &from_ms.to_be_bytes()));
+        while pages_left > 0 && after.as_ref().is_some_and(is_due) {
+            let scan = RowScan::new(Keyspace::Lifetimes, &prefix, after);
+            let page = replica.disk.read_page(RowScan { rows_max: 256, ..scan }).await?;
+            let due = page.rows.iter().filter(|(entry, _)| is_due(entry));
+            let due = due.filter_map(|(entry, _)| lifetime_rows::decode(entry));
+            expired += due.filter(|(row, _)| bucket_of_row(row) == bucket).count() as u64;
+            after = page.next;
+            pages_left -= usize::from(after.as_ref().is_some_and(is_due));
         }
     }
     let tombstones = trees.tombstones(Some(bucket));
@@ -51,7 +60,7 @@ fn bucket_residuals(
         tombstones: tombstones.to_collect,
         permanent_tombstones: tombstones.permanent,
         expired,
-        more_expired: rows_left == 0,
+        more_expired: pages_left == 0,
         ..ResidualReport::default()
     })
 }
@@ -75,6 +84,7 @@ fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, 
     add(RowKind::Damaged, quarantined.or(replica.quarantine.covers(row).then(Bytes::new)));
     Ok(ResidualReport {
         rows: residual_rows,
+        partition: rows::partition_of_data(row),
         watermark: KeyWatermark::for_row(replica, row).current,
         ..ResidualReport::default()
     })

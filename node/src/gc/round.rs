@@ -1,14 +1,15 @@
-//! The leader side of a garbage collection round. The leader is the member with the lowest node ID.
+//! The leader side of a garbage collection round. The leader is the live member with the lowest
+//! node ID.
 //!
 //! ```text
 //!   propose   owners        report the watermarks that their tombstones need
-//!   fence     all members   reject changes below them; check for hints and orphaned rows
+//!   fence     live members  reject changes below them; check for hints and orphaned rows
 //!   compare   owners        fetch the data of every other owner and fsync it
 //!   confirm   owners        check that no data was lost since the fence
 //!   raise     owners        raise the watermarks
 //! ```
 //!
-//! Each step starts after all members have finished the previous one. A shard that any member
+//! Each step starts after all live members have finished the previous one. A shard that any member
 //! cannot verify is deferred to the next round.
 //!
 //! **Safety.** An actor assigns its counters in order, and a proposed watermark ends at a counter
@@ -17,21 +18,20 @@
 //! on every owner's disk. If an event is not on any disk, the fence prevents it from being
 //! acknowledged later.
 //!
-//! Any member may hold a hint, so a round requires all members. For the same reason, the leader
-//! does not need to be elected.
+//! A member that is down may hold hints too; [`super::absent`] selects the shards in which none of
+//! them can be the only copy of an event. Every owner of a shard takes part and follows one round
+//! at a time, so the leader does not need to be elected.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::GcWatermark;
-use atoll_ring::{NodeId, View};
-use atoll_wire::{
-    GcReply, GcRequest, GcStep, Shard, ShardWatermarks, limits::ROUND_PARTITIONS_MAX,
-};
+use atoll_ring::{NodeId, Partition, View};
+use atoll_wire::{GcBlocker, GcReply, GcRequest, GcStep, Shard, ShardWatermarks};
 use futures_util::future::try_join_all;
 
 use super::{
-    GarbageCollector, GcStepError, RING_CHANGING, call_member, describe_absent_members, leader,
-    step_request,
+    BlockedPartitions, GarbageCollector, GcStepError, RING_CHANGING, absent, call_member, leader,
+    partition_ranges, step_request, ungroup,
 };
 
 /// The delay before the fence is the GC period divided by this. It lets in-flight changes arrive
@@ -41,33 +41,32 @@ const FENCE_DELAY_DIVISOR: u32 = 4;
 /// Number of times per GC period that the leader polls for finished comparisons.
 const POLLS_PER_PERIOD: u32 = 16;
 
-/// Runs a round every period while this node is the leader and all members are up. Never returns.
+/// Runs a round every period while this node is the leader. Never returns.
 pub(crate) async fn leader_loop(collector: Arc<GarbageCollector>, period: Duration) {
-    let (mut number, mut blocker) = (collector.replica.lifecycle.start_id(), String::new());
+    let mut number = collector.replica.lifecycle.start_id();
+    let mut blocked = BlockedPartitions::new();
     loop {
         tokio::time::sleep(period).await;
-        if leader(&collector.cluster) != collector.cluster.id
-            || describe_absent_members(&collector.cluster).is_some()
-        {
+        let previous = std::mem::take(&mut blocked);
+        if leader(&collector.cluster) != collector.cluster.id {
             continue;
         }
-        let reported = std::mem::take(&mut blocker);
-        for first in
-            collector.cluster.view().partitions().all().step_by(ROUND_PARTITIONS_MAX.into())
-        {
+        for (first, last) in partition_ranges(&collector.cluster.view()) {
             number = number.wrapping_add(1);
             let mut round = GcRound {
                 collector: &collector,
                 view: collector.cluster.view(),
+                absent: absent::down_members(&collector.cluster),
                 number,
-                partitions: (first.0, first.0 + (ROUND_PARTITIONS_MAX - 1)),
+                partitions: (first, last),
                 watermarks: ShardWatermarks::new(),
-                last_blocker: &reported,
-                blocker: &mut blocker,
+                to_report: GcBlocker::group(previous.range(Partition(first)..=Partition(last))),
+                blocked: &mut blocked,
             };
             if let Err(reason) = round.run(period).await {
-                blocker = reason.to_string();
-                break;
+                for partition in first..=last {
+                    blocked.entry(Partition(partition)).or_insert_with(|| reason.to_string());
+                }
             }
         }
     }
@@ -76,14 +75,16 @@ pub(crate) async fn leader_loop(collector: Arc<GarbageCollector>, period: Durati
 struct GcRound<'a> {
     collector: &'a Arc<GarbageCollector>,
     view: Arc<View>,
+    /// The members that do not take part.
+    absent: Vec<NodeId>,
     number: u64,
     partitions: (u16, u16),
     /// The watermarks to raise. Each step may remove shards.
     watermarks: ShardWatermarks,
-    /// The reason that the previous rounds were blocked. Members show it in their status.
-    last_blocker: &'a str,
-    /// The reason that this round is blocked.
-    blocker: &'a mut String,
+    /// The conditions that blocked the previous round. Members show them in their status.
+    to_report: Vec<GcBlocker>,
+    /// The partitions that this round skips.
+    blocked: &'a mut BlockedPartitions,
 }
 
 type StepResponses = BTreeMap<NodeId, (GcReply, ShardWatermarks)>;
@@ -117,7 +118,7 @@ impl GcRound<'_> {
             highest.entry(*shard).or_default().join(watermark);
         }
         for (shard, watermark) in highest {
-            let Shard { partition, copies } = shard;
+            let Shard { partition, copies, .. } = shard;
             let has_watermark = |owner| {
                 current.get(owner).and_then(|(_, watermarks)| watermarks.get(&shard))
                     == Some(&watermark)
@@ -125,16 +126,19 @@ impl GcRound<'_> {
             if self.view.owners(partition).first(copies).all().iter().all(has_watermark) {
                 continue;
             }
-            if self.view.moves().contains_key(&partition) {
-                *self.blocker = format!("partition {partition} is moving");
+            let reason = if let Some(reason) = absent::find_needed(&self.view, &self.absent, shard)
+            {
+                reason
+            } else if self.view.moves().contains_key(&partition) {
+                "the partition is moving".into()
             } else if watermark.context().intervals() > GcWatermark::ACTORS_MAX {
-                *self.blocker = format!(
-                    "more than {} node incarnations have written to partition {partition}",
-                    GcWatermark::ACTORS_MAX
-                );
+                let limit = GcWatermark::ACTORS_MAX;
+                format!("more than {limit} node incarnations have written to the partition")
             } else {
                 self.watermarks.insert(shard, watermark);
-            }
+                continue;
+            };
+            self.blocked.entry(partition).or_insert(reason);
         }
         Ok(())
     }
@@ -143,8 +147,8 @@ impl GcRound<'_> {
     fn retain_verified(&mut self, responses: StepResponses) {
         for (member, (response, verified)) in responses {
             self.watermarks.retain(|shard, _| verified.contains_key(shard));
-            if !response.blocked_reason.is_empty() {
-                *self.blocker = format!("{member} {}", response.blocked_reason);
+            for (partition, reason) in ungroup(&response.blockers) {
+                self.blocked.entry(partition).or_insert_with(|| format!("{member} {reason}"));
             }
         }
     }
@@ -153,9 +157,16 @@ impl GcRound<'_> {
         if self.collector.cluster.view().epoch() != self.view.epoch() {
             return Err(GcStepError::Refused(self.collector.cluster.id, RING_CHANGING.into()));
         }
-        let request = step_request(step_kind, self.number, self.partitions, &self.watermarks);
-        let request = GcRequest { blocked_reason: self.last_blocker.into(), ..request };
-        let members: Vec<NodeId> = self.view.members().iter().map(|member| member.id).collect();
+        let request = GcRequest {
+            absent: self.absent.iter().map(|member| member.0).collect(),
+            blockers: match step_kind {
+                GcStep::Watermarks => self.to_report.clone(),
+                _ => Vec::new(),
+            },
+            ..step_request(step_kind, self.number, self.partitions, &self.watermarks)
+        };
+        let members = self.view.members().iter().map(|member| member.id);
+        let members: Vec<NodeId> = members.filter(|id| !self.absent.contains(id)).collect();
         let calls: Vec<_> = members
             .iter()
             .map(|member| call_member(self.collector, *member, request.clone()))

@@ -339,7 +339,8 @@ impl Node {
             }
             // Operator requests.
             Request::Residual(args) => {
-                HandlerReply::Ready(residual::handle_query(&self.replica, envelope.bucket, &args))
+                let query = residual::handle_query(self.replica.clone(), envelope.bucket, args);
+                HandlerReply::Deferred(Box::pin(query))
             }
             Request::Faults(args) => {
                 let active = self.active_faults.get().map(Arc::as_ref);

@@ -68,6 +68,7 @@ impl Node {
             expired: gc_status.expired,
             gc_lag_ms: gc_status.lag_ms,
             gc_blocked_reason: gc_status.blocker,
+            gc_blockers: gc_status.blockers,
         }
     }
 }

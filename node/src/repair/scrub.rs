@@ -248,7 +248,7 @@ fn check_digest(
         let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
         drop(replica.disk.write(writes, AckLevel::Written));
     }
-    Ok(())
+    replica::lifetimes::rewrite_entry(replica, row)
 }
 
 /// Scrubs a batch of hints and drops corrupt ones.

@@ -22,7 +22,7 @@ use std::{
 };
 
 use atoll_antientropy::CrdtState;
-use atoll_ring::{NodeId, Partition};
+use atoll_ring::NodeId;
 use atoll_wire::{AckLevel, limits::STATE_TAIL_BYTES_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -232,17 +232,6 @@ impl Hints {
     pub(crate) fn count(&self, target: NodeId) -> u64 {
         let usage = self.usage.lock();
         usage.get(&target).map_or(0, |usage| usage.count)
-    }
-
-    /// Returns true if there are hints for the partition, for any owner.
-    pub(crate) fn any_for_partition(&self, partition: Partition) -> Result<bool, StoreError> {
-        for target in self.targets() {
-            let prefix = rows::hint(target, &partition.0.to_be_bytes());
-            if !self.disk.scan_queued(Keyspace::Hints, &prefix, None, 1)?.is_empty() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Returns the owners for which there are hints.

@@ -70,5 +70,7 @@ pub(crate) fn index_writes(
     let mut writes = Vec::with_capacity(2); // The caller usually adds the record.
     let value = after.map(|summary| summary.encode());
     writes.push(RowWrite { space: Keyspace::Digests, row: digest_row, value });
+    let lifetime = |summary: Option<RecordSummary>| summary.map(|summary| summary.lifetime);
+    replica.lifetimes.update(row, lifetime(before), lifetime(after), &mut writes);
     writes
 }

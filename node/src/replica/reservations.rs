@@ -13,7 +13,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use atoll_antientropy::{Actor, CounterReservation};
+use atoll_antientropy::{Actor, CausalContext, CounterReservation, GcWatermark};
 use atoll_ring::Partition;
 use atoll_wire::AckLevel;
 use parking_lot::Mutex;
@@ -120,6 +120,16 @@ impl CounterReservations {
                 reservation.extend_to(end);
             }
         }
+    }
+
+    /// Returns a watermark that covers the actor's past dots in a partition, and no future one.
+    pub(crate) fn issued(&self, partition: Partition) -> GcWatermark {
+        let mut dots = CausalContext::new();
+        let last = self.by_partition.lock().get(&partition).map(CounterReservation::issued);
+        if let Some(last) = last.filter(|last| *last > 0) {
+            dots.add_interval(self.actor, 0, last);
+        }
+        GcWatermark::covering(&dots)
     }
 
     /// Discards a partition's reservation. Used only by a mutation.

@@ -7,14 +7,14 @@
 //! that this node no longer owns.
 //!
 //! ```text
-//!   meta   `floor/<partition><N>`   the encoded watermark
+//!   meta   `floor/<partition><N><needs all members>`   the encoded watermark
 //! ```
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
 use atoll_ring::{NodeId, Partition, View};
-use atoll_wire::{AckLevel, ErrorCode, Failure, Shard, ShardWatermarks};
+use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure, Shard, ShardWatermarks};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -130,8 +130,17 @@ pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> boo
 
 /// Returns the shard of a row, or `None` if its bucket's tombstones are not collected.
 pub(crate) fn shard_of(replica: &LocalReplica, row: &Bytes) -> Option<Shard> {
-    let bucket = replica.buckets.entry(bucket_of_row(row))?;
-    let shard = Shard { partition: rows::partition_of_data(row)?, copies: bucket.definition.n };
+    shard_of_bucket(replica, rows::partition_of_data(row)?, bucket_of_row(row))
+}
+
+/// Like [`shard_of`], for all of a bucket's keys in a partition.
+pub(crate) fn shard_of_bucket(
+    replica: &LocalReplica,
+    partition: Partition,
+    bucket: BucketId,
+) -> Option<Shard> {
+    let bucket = replica.buckets.entry(bucket)?;
+    let shard = Shard::new(partition, bucket.definition.n, bucket.definition.kind);
     bucket.definition.kind.is_collectable().then_some(shard)
 }
 
@@ -208,7 +217,8 @@ impl WatermarkStore {
         self.raise(current);
     }
 
-    /// Rejects changes below these watermarks from now on.
+    /// Rejects changes below these watermarks from now on. Steps that have accepted such a change
+    /// have ended when this returns.
     pub(crate) fn fence(&self, watermarks: &ShardWatermarks) {
         let mut tables = self.tables.lock();
         for (shard, watermark) in watermarks {
@@ -271,5 +281,6 @@ pub(crate) fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
 
 /// Returns the range of all shards of the partitions from `first` to `last`.
 pub(crate) fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
-    Shard { partition: first, copies: 0 }..=Shard { partition: last, copies: u8::MAX }
+    let shard = |partition, copies| Shard { partition, copies, needs_all_members: false };
+    shard(first, 0)..=shard(last, u8::MAX)
 }

@@ -582,6 +582,7 @@ impl CommitState {
 pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
     let partition = match space {
         Keyspace::Data | Keyspace::Digests | Keyspace::Quarantine => rows::partition_of_data(row),
+        Keyspace::Lifetimes => rows::partition_of_data(row),
         Keyspace::Hints => rows::partition_of_hint(row),
         Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
         Keyspace::Meta | Keyspace::Mirror => return Scope::Shared,

@@ -9,12 +9,14 @@
 //! |---|---|
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
 //! | `Meta`, `Mirror` | copied from the other; if both are bad, [`Store::lost`] at next start |
+//! | `Lifetimes` | its partitions are indexed again (`gc::reindex`) |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
 //! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
 //!
 //! ```text
 //!   meta   damage/<id><space>   postcard   reported corruption that has not been processed yet
 //!   meta   range/<id>           postcard   a quarantined range of data rows
+//!   meta   reindex/<range><n>   empty      partitions whose lifetime index must be rebuilt
 //!   meta   damage-count         u64        the number of times that corruption was processed
 //!   meta   metadata-lost        text       the reason that the next start must assume data loss
 //! ```
@@ -206,6 +208,9 @@ impl GuardedStore {
         for range in digests {
             writes.extend(state.add_damage(&range, RangeLoss::Digests));
         }
+        let unindexed = damaged_in(Keyspace::Lifetimes);
+        let reindex = |range| rows::reindex(range, self.count.load(Ordering::SeqCst));
+        writes.extend(unindexed.iter().map(|range| meta::write(reindex(range), b"")));
         if !reconciled.lost.is_empty() {
             let reason = "both copies of some of the node's metadata were corrupt";
             tracing::error!("{reason}; its next start will assume that it has lost data");

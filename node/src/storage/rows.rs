@@ -7,10 +7,14 @@
 //! meta    ASCII names
 //! ```
 
+use std::ops::RangeInclusive;
+
 use atoll_antientropy::{Actor, GcWatermark};
 use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_wire::{BucketId, Shard};
 use bytes::{BufMut as _, Bytes, BytesMut};
+
+use super::guard::RowRange;
 
 /// The offset of the bucket ID in a data row key, and of the token in a digest row key.
 const BUCKET_AT: usize = 2;
@@ -127,14 +131,16 @@ pub fn watermark(shard: Shard) -> Bytes {
     let mut row = BytesMut::from(WATERMARK);
     row.put_u16(shard.partition.0);
     row.put_u8(shard.copies);
+    row.put_u8(shard.needs_all_members.into());
     row.freeze()
 }
 
 /// Decodes a watermark row. Returns `None` if it is corrupt.
 pub fn read_watermark(row: &[u8], sealed: &Bytes) -> Option<(Shard, GcWatermark)> {
-    let &[high, low, copies] = row.strip_prefix(WATERMARK)? else { return None };
+    let &[high, low, copies, class] = row.strip_prefix(WATERMARK)? else { return None };
     let decoded = GcWatermark::decode(&super::meta::open(row, sealed).ok()?).ok()?;
-    Some((Shard { partition: Partition(u16::from_be_bytes([high, low])), copies }, decoded))
+    let partition = Partition(u16::from_be_bytes([high, low]));
+    Some((Shard { partition, copies, needs_all_members: class != 0 }, decoded))
 }
 
 /// Returns the partition in a data or digest row key.
@@ -212,6 +218,20 @@ pub fn id_of_range(row: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(row.strip_prefix(RANGE)?.try_into().ok()?))
 }
 
+/// Returns the row that requests a rebuild of the lifetime index for the partitions in a range of
+/// its rows. `number` distinguishes repeated requests.
+pub fn reindex(range: &RowRange, number: u64) -> Bytes {
+    let first = partition_of_data(&range.after).map_or(0, |partition| partition.0);
+    let last = partition_of_data(&range.last).map_or(u16::MAX, |partition| partition.0);
+    [REINDEX, &first.to_be_bytes(), &last.to_be_bytes(), &number.to_be_bytes()].concat().into()
+}
+
+/// Returns the partition numbers in a [`reindex`] row key.
+pub fn partitions_of_reindex(row: &[u8]) -> Option<RangeInclusive<u16>> {
+    let range = row.strip_prefix(REINDEX)?;
+    Some(partition_of_data(range)?.0..=partition_of_data(range.get(2..)?)?.0)
+}
+
 /// Returns the row that records that the key of a data row is quarantined.
 pub fn quarantined(data_row: &[u8]) -> Bytes {
     [QUARANTINED, data_row].concat().into()
@@ -221,7 +241,7 @@ pub fn quarantined(data_row: &[u8]) -> Bytes {
 /// buckets, grants, the ring, GC watermarks and unverified data. Assigned dots, votes and records
 /// of peers apply to one incarnation only, and a restored node starts a new one.
 pub fn belongs_in_backup(row: &[u8]) -> bool {
-    [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED]
+    [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED, REINDEX]
         .iter()
         .any(|prefix| row.starts_with(prefix))
         || [VIEW, ACCESS, MIN_REVISION].contains(&row)
@@ -231,6 +251,8 @@ pub fn belongs_in_backup(row: &[u8]) -> bool {
 pub const RANGE: &[u8] = b"range/";
 /// The prefix of the rows that record quarantined keys.
 pub const QUARANTINED: &[u8] = b"quarantined/";
+/// The prefix of the rows that request a rebuild of the lifetime index.
+pub const REINDEX: &[u8] = b"reindex/";
 /// The prefix of the rows that hold unprocessed corruption reports.
 pub const DAMAGE: &[u8] = b"damage/";
 /// The number of times that corruption has been processed; absent means 0.
@@ -281,6 +303,8 @@ pub const STEPS: &[u8] = b"steps";
 pub const ROUNDS: &[u8] = b"rounds";
 /// The round up to which this node rejects all ballots.
 pub const MIN_ROUND: &[u8] = b"round-floor";
+/// The other members' handoff reports, written at a clean stop.
+pub const HANDOFF_REPORTS: &[u8] = b"handoff-reports";
 /// The position of the scrub.
 pub const SCRUB: &[u8] = b"scrub";
 /// The number of starts that did not follow a clean stop.

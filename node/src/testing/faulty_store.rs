@@ -53,6 +53,7 @@ pub struct FaultyStore {
 pub struct StoreFaults {
     writes: OperationCounter,
     syncs: OperationCounter,
+    scanned: AtomicU64,
     /// The injected error that made the disk fail.
     broken: OnceLock<StoreError>,
     free_bytes: Mutex<Option<u64>>,
@@ -91,6 +92,12 @@ impl StoreFaults {
     /// Returns the number of times the operation was attempted.
     pub fn count(&self, operation: StoreOperation) -> u64 {
         self.counter(operation).attempts.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of pages plus the number of rows read from the digests and the lifetime
+    /// index.
+    pub fn scanned(&self) -> u64 {
+        self.scanned.load(Ordering::Relaxed)
     }
 
     /// Returns the injected error, if the disk has failed.
@@ -197,7 +204,11 @@ impl Store for FaultyStore {
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
-        self.store.read_page(scan)
+        let page = self.store.read_page(scan)?;
+        if matches!(scan.space, Keyspace::Digests | Keyspace::Lifetimes) {
+            self.faults.scanned.fetch_add(1 + page.rows.len() as u64, Ordering::Relaxed);
+        }
+        Ok(page)
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

@@ -22,9 +22,14 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{TestBucket, TestSession, VisibleValue, WriteParams, add, once, put, remove, update},
+    bucket::{TestBucket, TestSession, VisibleValue, WriteParams, add, put, remove, update},
     cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w},
 };
+
+#[path = "gc/absent.rs"]
+pub mod absent;
+#[path = "gc/index.rs"]
+mod index;
 
 const KEY: &str = "k";
 
@@ -97,7 +102,13 @@ async fn assert_gone(cluster: &TestCluster, key: &str) {
 
 fn assert_no_rows(cluster: &TestCluster) {
     for node in cluster.up() {
-        for space in [Keyspace::Data, Keyspace::Digests, Keyspace::Hints, Keyspace::Quarantine] {
+        for space in [
+            Keyspace::Data,
+            Keyspace::Digests,
+            Keyspace::Lifetimes,
+            Keyspace::Hints,
+            Keyspace::Quarantine,
+        ] {
             assert_eq!(cluster.store(node).rows(space), 0, "{space:?} of {node}");
         }
     }
@@ -233,22 +244,16 @@ async fn deleted_key_stays_deleted_after_wal_truncation_or_stale_restore() {
     }
 }
 
-/// A non-owner may store a hint for the key, and a recovering owner may lack data that it should
-/// pass on.
+/// A recovering owner may lack data that it should pass on.
 #[tokio::test(start_paused = true)]
-async fn gc_waits_for_all_members_and_for_recovery_to_finish() {
+async fn gc_waits_for_recovery_to_finish() {
     let mut cluster = start_with_gc(4).await;
     cluster.enable_anti_entropy();
-    let (owners, other) = (cluster.owners(KEY), cluster.non_owner(KEY));
+    let owners = cluster.owners(KEY);
     write(&cluster, KEY, "v").await;
-    cluster.crash(other);
     delete(&cluster, KEY).await;
-    sleep(RECOVERY_TIME).await;
-    let blocker = cluster.status(owners[0]).await.gc_blocked_reason;
-    assert!(blocker.starts_with(&format!("{other} must be started")), "{blocker}");
-
     cluster.wipe(owners[2]);
-    cluster.boot_all(&[other, owners[2]]).await;
+    cluster.boot(owners[2]).await;
     sleep(GC_TIME).await;
     let blocker = cluster.status(owners[0]).await.gc_blocked_reason;
     assert!(
@@ -322,7 +327,7 @@ async fn every_node_reports_why_gc_is_blocked() {
     cluster.network.cut(NodeId(3), NodeId(1));
     sleep(RECOVERY_TIME).await;
     for (node, reason) in
-        [(1, "n3 must be started"), (2, "GC leader n1"), (3, "n1 must be started")]
+        [(1, "n3 must be started"), (2, "n3 must be started"), (3, "n1 must be started")]
     {
         let blocker = cluster.status(NodeId(node)).await.gc_blocked_reason;
         assert!(blocker.contains(reason), "n{node}: {blocker}");
@@ -612,21 +617,6 @@ pub async fn silently_lost_record_is_repaired() {
     cluster.assert_converged(KEY, &["v"]).await;
 }
 
-/// A reset must be remembered: a client may send its running total again at any time.
-#[tokio::test(start_paused = true)]
-async fn counters_keep_their_tombstones() {
-    let in_map = update(&[("a", Kind::Counter, once(1))]);
-    for (kind, change) in [(Kind::Counter, once(1)), (Kind::Map, in_map)] {
-        let cluster = start_with_gc(3).await;
-        let bucket = TestBucket::create(&cluster, kind).await;
-        bucket.apply(NodeId(1), KEY, &change).await;
-        bucket.apply(NodeId(1), KEY, &Operation::Clear).await;
-        sleep(RECOVERY_TIME).await;
-        let status = cluster.status(NodeId(1)).await;
-        assert_eq!((status.tombstones, status.gc_lag_ms), (1, 0), "{kind}");
-    }
-}
-
 /// The value is deleted soon after it expires, even across a restart and while the first owner is
 /// down. The key is collected when that owner returns.
 #[tokio::test(start_paused = true)]
@@ -780,7 +770,8 @@ async fn one_skewed_clock_does_not_expire_values() {
 async fn invalid_gc_steps_are_rejected() {
     let cluster = start_with_gc(3).await;
     let encode_shard = |partition, copies| {
-        let shard = Shard { partition: atoll_ring::Partition(partition), copies };
+        let shard =
+            Shard { partition: atoll_ring::Partition(partition), copies, needs_all_members: false };
         encode_watermarks(&[(shard, Default::default())].into())
     };
     for (step, partitions, watermarks, code) in [
@@ -792,7 +783,7 @@ async fn invalid_gc_steps_are_rejected() {
         (GcStep::Raise, (0, 99), encode_shard(1, 3), ErrorCode::StaleView),
     ] {
         let request =
-            GcRequest { step, round: 7, partitions, blocked_reason: String::new(), watermarks };
+            GcRequest { step, round: 7, partitions, absent: vec![], blockers: vec![], watermarks };
         let reply = send_as_peer(&cluster, NodeId(2), Request::Collect(request)).await;
         assert!(matches!(&reply, Reply::Failed(failure) if failure.code == code), "{reply:?}");
     }

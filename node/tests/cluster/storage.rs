@@ -65,8 +65,8 @@ fn check_snapshot(store: &dyn Store) {
 #[test]
 fn keyspace_numbers_are_stable() {
     let names = Keyspace::ALL.map(|space| (space as u8, format!("{space:?}")));
-    let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror"];
-    assert_eq!(names, [0, 1, 2, 3, 4, 5].map(|number| (number, expected[number as usize].into())));
+    let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror", "Lifetimes"];
+    assert_eq!(names.to_vec(), (0..).zip(expected.map(String::from)).collect::<Vec<_>>());
 }
 
 fn check(store: &dyn Store) {

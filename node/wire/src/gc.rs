@@ -3,21 +3,72 @@
 
 use std::collections::BTreeMap;
 
-use atoll_antientropy::GcWatermark;
+use atoll_antientropy::{GcWatermark, Kind};
 use atoll_ring::Partition;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::SHARDS_MAX, parts};
+use crate::{
+    limits::{ROUND_PARTITIONS_MAX, SHARDS_MAX},
+    parts,
+};
 
 /// The keys that share a GC watermark: those of one partition in buckets with the same N. They have
-/// the same owners.
+/// the same owners, and need the same members for a GC round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Shard {
     /// The partition.
     pub partition: Partition,
     /// The N of the buckets.
     pub copies: u8,
+    /// True for the buckets whose tombstones cannot be collected while any member is down.
+    pub needs_all_members: bool,
+}
+
+impl Shard {
+    /// Returns the shard of a partition's keys in a bucket with this N and kind.
+    pub fn new(partition: Partition, copies: u8, kind: Kind) -> Shard {
+        Shard { partition, copies, needs_all_members: kind.deletes_unobserved_writes() }
+    }
+}
+
+/// A condition that prevents garbage collection, and the partitions that it affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcBlocker {
+    /// A human-readable description that names the responsible member, if there is one.
+    pub reason: String,
+    /// The number of affected partitions.
+    pub count: u32,
+    /// The affected partitions in ascending order. One message lists at most
+    /// [`ROUND_PARTITIONS_MAX`] partitions in all, so this may be fewer than `count`.
+    pub partitions: Vec<Partition>,
+}
+
+impl GcBlocker {
+    /// The maximum number of distinct reasons in one message.
+    const REASONS_MAX: usize = 32;
+
+    /// Groups partitions by their reason, within the size limits of a message.
+    pub fn group<'a>(
+        reasons: impl IntoIterator<Item = (&'a Partition, &'a String)>,
+    ) -> Vec<GcBlocker> {
+        let mut blockers: Vec<GcBlocker> = Vec::new();
+        for (number, (partition, reason)) in reasons.into_iter().enumerate() {
+            let find = |reason: &str| blockers.iter().position(|known| known.reason == reason);
+            let is_full = blockers.len() >= Self::REASONS_MAX && find(reason).is_none();
+            let reason = if is_full { "other conditions" } else { reason };
+            let known = find(reason);
+            let index = known.unwrap_or_else(|| {
+                blockers.push(GcBlocker { reason: reason.into(), ..GcBlocker::default() });
+                blockers.len() - 1
+            });
+            blockers[index].count += 1;
+            if number < usize::from(ROUND_PARTITIONS_MAX) {
+                blockers[index].partitions.push(*partition);
+            }
+        }
+        blockers
+    }
 }
 
 /// GC watermarks by shard. If only the set of shards matters, the values are [`GcWatermark::NONE`].
@@ -32,8 +83,10 @@ pub struct GcRequest {
     pub round: u64,
     /// The first and last partition covered by the request.
     pub partitions: (u16, u16),
-    /// A human-readable reason why the leader's last round was blocked; empty if it was not.
-    pub blocked_reason: String,
+    /// The members that do not take part in the round, because the leader cannot reach them.
+    pub absent: Vec<u32>,
+    /// In the first step of a round: the conditions that blocked the leader's previous round.
+    pub blockers: Vec<GcBlocker>,
     /// Tail: see [`encode_watermarks`].
     #[serde(skip)]
     pub watermarks: Bytes,
@@ -54,6 +107,9 @@ pub enum GcStep {
     Compare,
     /// Raise the watermarks of these shards as proposed.
     Raise,
+    /// Return one shard for each partition of which the node holds no data on behalf of other
+    /// nodes, with a watermark that covers the dots that it has assigned there. Not part of a round.
+    Report,
 }
 
 /// The reply to a [`GcRequest`].
@@ -64,8 +120,8 @@ pub struct GcReply {
     /// A value that changes whenever the node may have lost a record: on each start, new
     /// incarnation and detected corruption.
     pub continuity: u64,
-    /// A human-readable reason why shards are missing from the reply; empty if none are.
-    pub blocked_reason: String,
+    /// The reasons why shards are missing from the reply.
+    pub blockers: Vec<GcBlocker>,
     /// Tail: see [`encode_watermarks`].
     #[serde(skip)]
     pub watermarks: Bytes,
@@ -100,7 +156,7 @@ pub struct ResidualQuery {
 }
 
 /// The residual records on one node. A bucket query fills in the counts, and a key query fills in
-/// the last two fields.
+/// the last three fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResidualReport {
     /// Tombstones awaiting garbage collection.
@@ -116,6 +172,8 @@ pub struct ResidualReport {
     pub rows: Vec<(RowKind, u64)>,
     /// The GC watermark that applies to the key.
     pub watermark: GcWatermark,
+    /// The partition of the key.
+    pub partition: Option<Partition>,
 }
 
 /// The kind of a stored row.

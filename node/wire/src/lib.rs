@@ -59,7 +59,8 @@ pub use failure::{ErrorCode, Failure, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
 pub use frame::{Frame, FrameError};
 pub use gc::{
-    GcReply, GcRequest, GcStep, ResidualQuery, ResidualReport, RowKind, Shard, ShardWatermarks,
+    GcBlocker, GcReply, GcRequest, GcStep, ResidualQuery, ResidualReport, RowKind, Shard,
+    ShardWatermarks,
 };
 pub use histogram::SparseHistogram;
 pub use hop_latencies::{

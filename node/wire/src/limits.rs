@@ -156,7 +156,7 @@ pub const REGISTRY_TAIL_BYTES_MAX: usize = 4 << 20;
 pub const ROUND_PARTITIONS_MAX: u16 = 1024;
 
 /// Maximum number of shards in one message: those of one round, with buckets of every N.
-pub const SHARDS_MAX: usize = ROUND_PARTITIONS_MAX as usize * BUCKET_N_MAX as usize;
+pub const SHARDS_MAX: usize = 2 * ROUND_PARTITIONS_MAX as usize * BUCKET_N_MAX as usize;
 
 /// Maximum tail size for the GC watermarks of one round. A watermark usually takes 40 bytes.
 pub const WATERMARKS_TAIL_BYTES_MAX: usize = 16 << 20;

@@ -257,6 +257,8 @@ pub struct NodeStatus {
     pub gc_lag_ms: u64,
     /// A human-readable reason why GC is blocked; empty if tombstones only await the next round.
     pub gc_blocked_reason: String,
+    /// All conditions that have blocked garbage collection for several rounds, by partition.
+    pub gc_blockers: Vec<crate::GcBlocker>,
     /// Key ranges that are quarantined because stored data was corrupt.
     pub quarantined_ranges: u64,
 }

@@ -677,11 +677,7 @@ pub enum RowContent {
 pub fn decode_row(space: Keyspace, row: &Bytes, value: &Bytes) -> (Bytes, RowContent) {
     let data_row = match space {
         Keyspace::Hints => rows::data_of_hint(row),
-        Keyspace::Data
-        | Keyspace::Meta
-        | Keyspace::Digests
-        | Keyspace::Quarantine
-        | Keyspace::Mirror => row.clone(),
+        _ => row.clone(),
     };
     let content = StoredRecord::decode(row, value).map(|record| RowContent::State(record.state));
     (data_row, content.unwrap_or(RowContent::Damaged))

@@ -65,8 +65,11 @@ impl DurableState {
 
 /// Returns the synced GC watermark that applies to a key on a disk.
 pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) -> GcWatermark {
-    let row =
-        rows::watermark(Shard { partition: cluster.partition(key), copies: cluster.replicas(key) });
+    let row = rows::watermark(Shard::new(
+        cluster.partition(key),
+        cluster.replicas(key),
+        kinds::key_kind(key),
+    ));
     let applies = kinds::key_kind(key).is_collectable()
         && store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
     let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);

@@ -115,6 +115,9 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::GracePeriod => "grace-period",
         Mutation::CollectPartlyCovered => "collect-partly-covered",
         Mutation::IgnoreHints => "ignore-hints",
+        Mutation::CoverAbsentDots => "cover-absent-dots",
+        Mutation::TrustAbsentMember => "trust-absent-member",
+        Mutation::CollectStampsWhileAbsent => "collect-stamps-while-absent",
         Mutation::SkipComparison => "skip-comparison",
         Mutation::WatermarkForAbsentOnly => "watermark-for-absent-only",
         Mutation::WatermarkBeforeComparison => "watermark-before-comparison",
@@ -259,6 +262,9 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         Mutation::GracePeriod | Mutation::SkipComparison => SearchScope::Gc,
         Mutation::CollectPartlyCovered
         | Mutation::IgnoreHints
+        | Mutation::CoverAbsentDots
+        | Mutation::TrustAbsentMember
+        | Mutation::CollectStampsWhileAbsent
         | Mutation::WatermarkForAbsentOnly
         | Mutation::WatermarkBeforeComparison
         | Mutation::CopyWithoutWatermark

@@ -1,4 +1,4 @@
-//! Statistics kept with the Merkle trees: tombstones per bucket, and the next expiry time.
+//! Statistics kept with the Merkle trees: tombstones per bucket.
 //!
 //! Every queued record updates the trees, so these are available without reading any rows.
 
@@ -10,15 +10,13 @@ use atoll_wire::BucketId;
 use bytes::Bytes;
 
 use super::{MerkleTrees, PartitionTrees, TreesState};
-use crate::{replica::buckets::bucket_of_row, storage::rows};
+use crate::replica::buckets::bucket_of_row;
 
 /// The statistics of one tree.
 #[derive(Default)]
 pub(super) struct TreeStats {
     /// Tombstone counts for the buckets that have any.
     tombstones: BTreeMap<BucketId, TombstoneCounts>,
-    /// A lower bound on the next expiry time. Replacing a value does not raise it.
-    next_expiry_ms: Option<u64>,
 }
 
 /// The numbers of collectable and permanent tombstones.
@@ -32,9 +30,6 @@ impl TreeStats {
     /// Counts a record as added (`by` = 1) or removed (`by` = -1).
     pub(super) fn count(&mut self, row: &Bytes, lifetime: Lifetime, by: i64) {
         match lifetime {
-            Lifetime::Expires(end) if by > 0 => {
-                self.next_expiry_ms = Some(self.next_expiry_ms.map_or(end, |next| next.min(end)));
-            }
             Lifetime::Alive | Lifetime::Expires(_) => {}
             Lifetime::Tombstone | Lifetime::PermanentTombstone => {
                 let bucket = bucket_of_row(row);
@@ -72,30 +67,6 @@ impl MerkleTrees {
         let has_any =
             |stats: &&mut TreeStats| stats.tombstones.values().any(|entry| entry.to_collect > 0);
         self.state.lock().partition_stats(partition).filter(has_any).count()
-    }
-
-    /// Returns a lower bound on the partition's next expiry time, or `u64::MAX` if no value
-    /// expires.
-    pub(crate) fn next_expiry_ms(&self, partition: Partition) -> u64 {
-        let next = self
-            .state
-            .lock()
-            .partition_stats(partition)
-            .filter_map(|entry| entry.next_expiry_ms)
-            .min();
-        next.unwrap_or(u64::MAX)
-    }
-
-    /// Clears a partition's expiry times. The caller must scan all its rows and
-    /// [record](MerkleTrees::note_expiry) each expiry again.
-    pub(crate) fn forget_expiries(&self, partition: Partition) {
-        self.state.lock().partition_stats(partition).for_each(|stats| stats.next_expiry_ms = None);
-    }
-
-    pub(crate) fn note_expiry(&self, row: &Bytes, end_ms: u64) {
-        let Some(partition) = rows::partition_of_data(row) else { return };
-        let note = |stats: &mut TreeStats| stats.count(row, Lifetime::Expires(end_ms), 1);
-        self.state.lock().partition_stats(partition).for_each(note);
     }
 }
 

@@ -358,7 +358,11 @@ fn batch(frames: usize) -> Vec<u8> {
 }
 
 fn watermarks(partitions: &[u16]) -> Vec<u8> {
-    let shard = |partition: &u16| Shard { partition: Partition(*partition), copies: 3 };
+    let shard = |partition: &u16| Shard {
+        partition: Partition(*partition),
+        copies: 3,
+        needs_all_members: false,
+    };
     let encoded = |shard| encode_watermarks(&[(shard, GcWatermark::covering(&context(2)))].into());
     partitions.iter().map(shard).flat_map(encoded).collect()
 }

@@ -547,7 +547,8 @@ fn write_with_tail(
             step: GcStep::Fence,
             round: 1,
             partitions: (0, 1),
-            blocked_reason: String::new(),
+            absent: Vec::new(),
+            blockers: Vec::new(),
             watermarks: tail,
         })),
         (MessageKind::Collect, FLAG_REPLY) => {
@@ -1082,6 +1083,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             expired: counts[2],
             gc_lag_ms: counts[3],
             gc_blocked_reason: counts[4].to_string(),
+            gc_blockers: Vec::new(),
             quarantined_ranges: counts[5],
             unconfirmed: vec![ids.1; (counts[0] % 3) as usize],
             waits_for: vec![ids.0; (counts[1] % 3) as usize],

@@ -367,7 +367,8 @@ fn requests() -> Vec<Request> {
             step: GcStep::Fence,
             round: 310,
             partitions: (1024, 2047),
-            blocked_reason: "n4 does not answer".into(),
+            absent: vec![4],
+            blockers: gc_blockers(),
             watermarks: watermarks(),
         }),
         Request::Residual(ResidualQuery { key: Bytes::from_static(b"a key") }),
@@ -563,13 +564,14 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Collected(GcReply {
                 pending: true,
                 continuity: 311,
-                blocked_reason: "keeps hints".into(),
+                blockers: gc_blockers(),
                 watermarks: watermarks(),
             }),
         ),
         (
             MessageKind::Residual,
             Reply::Residual(ResidualReport {
+                partition: Some(atoll_ring::Partition(1030)),
                 tombstones: 312,
                 permanent_tombstones: 313,
                 expired: 314,
@@ -820,8 +822,13 @@ fn watermark() -> GcWatermark {
     GcWatermark::covering(&DotEvent::single(Actor::new(3, 4), 412).context())
 }
 
+fn gc_blockers() -> Vec<atoll_wire::GcBlocker> {
+    atoll_wire::GcBlocker::group([(&atoll_ring::Partition(1030), &"n4 did not respond".into())])
+}
+
 fn watermarks() -> Bytes {
-    let shard = Shard { partition: atoll_ring::Partition(1030), copies: 3 };
+    let shard =
+        Shard { partition: atoll_ring::Partition(1030), copies: 3, needs_all_members: true };
     encode_watermarks(&[(shard, watermark())].into())
 }
 
@@ -889,6 +896,7 @@ fn status() -> NodeStatus {
         expired: 4200,
         gc_lag_ms: 43_000,
         gc_blocked_reason: "n4 does not answer".into(),
+        gc_blockers: gc_blockers(),
         quarantined_ranges: 77,
     }
 }

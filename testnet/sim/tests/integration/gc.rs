@@ -10,13 +10,25 @@ mod scenarios;
 
 #[test]
 fn each_gc_mutation_is_detected() {
-    let table: [(Mutation, fn()); 14] = [
+    let table: [(Mutation, fn()); 17] = [
         (Mutation::GracePeriod, scenarios::deleted_key_stays_deleted_after_a_disk_restore),
         (
             Mutation::CollectPartlyCovered,
             scenarios::tombstone_partly_below_the_watermark_is_not_collected,
         ),
         (Mutation::IgnoreHints, scenarios::value_stored_only_in_a_hint_survives_gc),
+        (
+            Mutation::CoverAbsentDots,
+            scenarios::absent::write_held_only_by_its_absent_coordinator_survives,
+        ),
+        (
+            Mutation::TrustAbsentMember,
+            scenarios::absent::hint_on_an_absent_member_survives_the_loss_of_the_other_copy,
+        ),
+        (
+            Mutation::CollectStampsWhileAbsent,
+            scenarios::absent::older_lww_write_on_an_absent_member_stays_deleted,
+        ),
         (Mutation::SkipComparison, scenarios::gc_round_propagates_a_delete_to_all_owners),
         (
             Mutation::WatermarkForAbsentOnly,

@@ -1,0 +1,337 @@
+//! Garbage collection while members are down.
+//!
+//! A member that is down may hold hints and orphaned rows of shards that it does not own. Its
+//! obsolete values are harmless, because the owners' watermarks reject them. The risk is a live
+//! value of which it has the only copy: a watermark that covers its dot would reject it too.
+//!
+//! A coordinator stores each of its events, and deletes its copy only after an owner has fsynced
+//! it. An event therefore exists only on an absent member in two cases:
+//!
+//! 1. Its coordinator is absent as well, or has been removed.
+//! 2. Its coordinator or an owner has lost data since the event was sent to the absent member.
+//!
+//! To rule them out, every node regularly obtains a *handoff report* from each member: the
+//! partitions of which the member holds nothing for other nodes, and the dots that it has assigned
+//! there. A round covers an absent member's dots only up to its report (1). A node discards its
+//! reports whenever it may have lost data, so a report shows that the member has delivered whatever
+//! it received before the loss (2). Reports survive a clean stop, but not a crash.
+//!
+//! None of this applies to a shard that [needs all members](Shard::needs_all_members). An absent
+//! member may have coordinated a write there that only the tombstone itself can suppress.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
+
+use atoll_antientropy::{CausalContext, GcWatermark};
+use atoll_ring::{Epoch, MemberState, NodeId, Partition, View};
+use atoll_wire::{GcStep, Shard, ShardWatermarks};
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{GarbageCollector, call_member, partition_ranges, step_request};
+use crate::{
+    cluster::Cluster,
+    config::RECOVERY_DELAY,
+    mutation::{self, Mutation},
+    replica::{LocalReplica, watermarks::owns},
+    storage::{Keyspace, RowScan, RowWrite, StoreError, meta, rows},
+    threads::Scope,
+};
+
+/// For this many GC periods after a start, a missing report is requested at short intervals.
+const STARTUP_PERIODS: u32 = 4;
+
+/// Number of requests per GC period during that time.
+const STARTUP_REQUESTS_PER_PERIOD: u32 = 64;
+
+/// The handoff reports that this node has obtained since it last may have lost data.
+#[derive(Default)]
+pub(super) struct HandoffReports {
+    by_member: BTreeMap<NodeId, HandoffReport>,
+    /// The value under which the reports were obtained; `None` before the first use.
+    losses: Option<LossCounters>,
+    /// Writes that were in flight during a loss may reach other members until this time.
+    valid_from: Option<Instant>,
+}
+
+/// Values that change when a running node finds that it has lost a record or a hint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LossCounters {
+    continuity: u64,
+    corrupt_rows: u64,
+    has_lost_data: bool,
+}
+
+/// The accumulated reports of one member.
+#[derive(Clone, Serialize, Deserialize)]
+struct HandoffReport {
+    /// The epoch of the latest report. It does not apply to partitions that have changed since.
+    epoch: Epoch,
+    /// The members in that epoch.
+    members: Vec<NodeId>,
+    /// The partitions of which the member had hints or orphaned rows in every report.
+    pending: BTreeSet<Partition>,
+    /// The member's own dots that it has delivered, in partitions where it can be a fallback.
+    delivered: BTreeMap<Partition, GcWatermark>,
+}
+
+impl HandoffReport {
+    fn covers(&self, view: &View, partition: Partition) -> bool {
+        view.last_changed(partition) <= self.epoch && !self.pending.contains(&partition)
+    }
+}
+
+/// The value of [`rows::HANDOFF_REPORTS`].
+#[derive(Serialize, Deserialize)]
+struct SavedReports {
+    /// The start ID, incarnation and corruption count of the process that stopped.
+    process: (u64, u32, u64),
+    by_member: BTreeMap<NodeId, HandoffReport>,
+}
+
+/// Locks the reports, after discarding them if this node has lost data.
+fn reports(collector: &GarbageCollector) -> MutexGuard<'_, HandoffReports> {
+    let replica = &collector.replica;
+    let losses = LossCounters {
+        continuity: replica.watermarks.continuity(replica),
+        corrupt_rows: replica.corrupt_count(),
+        has_lost_data: replica.lifecycle.has_lost_data(),
+    };
+    let mut reports = collector.reports.lock();
+    let has_lost = match reports.losses.replace(losses) {
+        Some(before) => before != losses,
+        None => losses.has_lost_data || losses.corrupt_rows > 0,
+    };
+    if has_lost && !mutation::is_on(Mutation::TrustAbsentMember) {
+        reports.by_member.clear();
+        reports.valid_from = Some(collector.clock.now() + RECOVERY_DELAY);
+    }
+    reports
+}
+
+/// Returns the write that keeps the reports across a clean stop.
+pub(crate) fn save_reports(collector: &GarbageCollector) -> Option<RowWrite> {
+    let (lifecycle, guard) = (&collector.replica.lifecycle, collector.replica.disk.guard());
+    let process = (lifecycle.start_id(), lifecycle.incarnation(), guard.damage_count());
+    let saved = SavedReports { process, by_member: reports(collector).by_member.clone() };
+    let value = postcard::to_stdvec(&saved).expect("serializing to memory cannot fail");
+    let row = Bytes::from_static(rows::HANDOFF_REPORTS);
+    (!saved.by_member.is_empty()).then(|| meta::write(row, &value))
+}
+
+/// Loads the reports that the previous process saved, unless data may have been lost since. With
+/// `unverified_start = "wait"`, every start is assumed to follow a rollback.
+pub(crate) fn load_reports(collector: &GarbageCollector) -> Result<(), StoreError> {
+    let (lifecycle, disk) = (&collector.replica.lifecycle, &collector.replica.disk);
+    let row = Bytes::from_static(rows::HANDOFF_REPORTS);
+    let value = disk.get(Keyspace::Meta, &row)?.and_then(|sealed| meta::open(&row, &sealed).ok());
+    let saved = value.and_then(|value| postcard::from_bytes::<SavedReports>(&value).ok());
+    let previous =
+        (lifecycle.boot_info.previous.id, lifecycle.incarnation(), disk.guard().damage_count());
+    let mut reports = reports(collector);
+    if let Some(saved) = saved.filter(|saved| saved.process == previous)
+        && reports.valid_from.is_none()
+        && !lifecycle.recovery.waits()
+    {
+        reports.by_member = saved.by_member;
+    }
+    Ok(())
+}
+
+/// Keeps the report of one member current. Returns when the member has left the cluster.
+pub(crate) async fn report_loop(
+    collector: Arc<GarbageCollector>,
+    member: NodeId,
+    period: Duration,
+) {
+    let (cluster, started_at) = (&collector.cluster, collector.clock.now());
+    let mut refresh_at = started_at;
+    while cluster.view().member(member).is_some() {
+        let is_starting = collector.clock.now() < started_at + period * STARTUP_PERIODS;
+        let is_complete = reports(&collector).by_member.get(&member).is_some_and(|report| {
+            report.epoch == cluster.view().epoch() && report.pending.is_empty()
+        });
+        // The failure detector may not know yet that a member has just started.
+        let is_reachable = is_starting || cluster.failure_detector.is_up(member);
+        if is_reachable && (!is_complete || collector.clock.now() >= refresh_at) {
+            request_report(&collector, member).await;
+            // This amounts to one request per node and period, whatever the size of the cluster.
+            let members = u32::try_from(cluster.others().len()).unwrap_or(u32::MAX);
+            refresh_at = collector.clock.now() + period * members;
+        }
+        let is_missing = !reports(&collector).by_member.contains_key(&member);
+        let divisor = if is_starting && is_missing { STARTUP_REQUESTS_PER_PERIOD } else { 1 };
+        tokio::time::sleep(period / divisor).await;
+    }
+    reports(&collector).by_member.remove(&member);
+}
+
+/// Requests a member's report and adds it to the earlier ones. Returns `None` on failure.
+async fn request_report(collector: &Arc<GarbageCollector>, member: NodeId) -> Option<()> {
+    let view = collector.cluster.view();
+    let losses = {
+        let reports = reports(collector);
+        let is_settled = reports.valid_from.is_none_or(|from| collector.clock.now() >= from);
+        reports.losses.filter(|_| is_settled)?
+    };
+    let mut clean = BTreeMap::new();
+    for range in partition_ranges(&view) {
+        let request = step_request(GcStep::Report, 0, range, &ShardWatermarks::new());
+        let (_, shards) = call_member(collector, member, request).await.ok()?;
+        clean.extend(shards.into_iter().map(|(shard, dots)| (shard.partition, dots)));
+    }
+    let is_same_view = collector.cluster.view().epoch() == view.epoch();
+    let mut reports = reports(collector);
+    if clean.is_empty() || !is_same_view || reports.losses != Some(losses) {
+        return None;
+    }
+    // The events of a removed member may exist only in hints that arrived after the older report.
+    let is_usable =
+        |older: &HandoffReport| older.members.iter().all(|node| view.member(*node).is_some());
+    let older = reports.by_member.remove(&member).filter(is_usable);
+    let is_pending = |partition: &Partition| {
+        !clean.contains_key(partition)
+            && older.as_ref().is_none_or(|older| !older.covers(&view, *partition))
+    };
+    let pending = view.partitions().all().filter(is_pending).collect();
+    let mut delivered = older.map(|older| older.delivered).unwrap_or_default();
+    for (partition, dots) in clean.into_iter().filter(|(_, dots)| !dots.is_none()) {
+        delivered.entry(partition).or_default().join(&dots);
+    }
+    let members = view.members().iter().map(|member| member.id).collect();
+    let report = HandoffReport { epoch: view.epoch(), members, pending, delivered };
+    reports.by_member.insert(member, report);
+    Some(())
+}
+
+/// Builds this node's reply to [`GcStep::Report`] under the view of `epoch`.
+pub(super) async fn build_report(
+    replica: &LocalReplica,
+    range: RangeInclusive<Partition>,
+    epoch: Epoch,
+) -> Result<ShardWatermarks, StoreError> {
+    let (view, incarnation) = (replica.cluster.view(), replica.lifecycle.incarnation_state());
+    let mut report = ShardWatermarks::new();
+    // The dots come first: the hint of each is stored in the step that assigns it.
+    for partition in view.partitions().all().filter(|partition| range.contains(partition)) {
+        let dots = match view.owners(partition).min_n(replica.cluster.id) {
+            Some(1) => GcWatermark::NONE, // No round runs without the first owner.
+            _ => Scope::Partition(partition).run(|| incarnation.reservations.issued(partition)),
+        };
+        report.insert(Shard { partition, copies: 1, needs_all_members: false }, dots);
+    }
+    let hinted = partitions_with_hints(replica, range).await?;
+    report.retain(|Shard { partition, .. }, _| {
+        !hinted.contains(partition) && !replica.orphans().may_exist(*partition, epoch)
+    });
+    Ok(report)
+}
+
+/// Returns the partitions in a range for which this node has hints, including queued ones.
+pub(super) async fn partitions_with_hints(
+    replica: &LocalReplica,
+    range: RangeInclusive<Partition>,
+) -> Result<BTreeSet<Partition>, StoreError> {
+    let mut found = BTreeSet::new();
+    for target in replica.hints.targets() {
+        let before = |partition: u16| rows::hint(target, &partition.to_be_bytes());
+        let mut after = Some(before(range.start().0));
+        while after.as_ref().is_some_and(|row| rows::partition_of_hint(row) <= Some(*range.end())) {
+            let scan = RowScan::new(Keyspace::Hints, &rows::hints_for(target), after);
+            let scan = RowScan { rows_max: 1, heads_only: true, ..scan };
+            let page = replica.disk.read_page(scan).await?;
+            after = match page.rows.first().and_then(|(row, _)| rows::partition_of_hint(row)) {
+                Some(partition) => {
+                    found.insert(partition);
+                    partition.0.checked_add(1).map(before)
+                }
+                None => page.next,
+            };
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the other members that this node cannot reach.
+pub(super) fn down_members(cluster: &Cluster) -> Vec<NodeId> {
+    cluster.others().into_iter().filter(|other| !cluster.failure_detector.is_up(*other)).collect()
+}
+
+/// Names the absent members without which no round can include the shard, if there are any.
+pub(super) fn find_needed(view: &View, absent: &[NodeId], shard: Shard) -> Option<String> {
+    let owners: Vec<NodeId> =
+        absent.iter().copied().filter(|member| owns(view, *member, shard)).collect();
+    if !owners.is_empty() {
+        return Some(advice(view, &owners));
+    }
+    let needs_all = shard.needs_all_members && !mutation::is_on(Mutation::CollectStampsWhileAbsent);
+    (needs_all && !absent.is_empty()).then(|| {
+        let advice = advice(view, absent);
+        format!("{advice}; `lww`, `map` and `counter` buckets need all members")
+    })
+}
+
+/// Checks that raising a shard's watermark to `proposed` covers no event that exists only on the
+/// absent members, as far as this node is responsible. Otherwise returns the reason, which the
+/// leader puts after this node's name.
+pub(super) fn find_risk(
+    collector: &GarbageCollector,
+    absent: &[NodeId],
+    shard: Shard,
+    proposed: &GcWatermark,
+) -> Option<String> {
+    let (me, view) = (collector.cluster.id, collector.cluster.view());
+    let is_owner = owns(&view, me, shard);
+    if !is_owner && proposed.context().iter().all(|interval| interval.actor.node != me.0) {
+        return None; // Any other event that this node has held is also on its coordinator.
+    }
+    let new_dots = match is_owner && !mutation::is_on(Mutation::CoverAbsentDots) {
+        true => proposed.context().without(collector.replica.watermarks.get(shard).context()),
+        false => CausalContext::new(),
+    };
+    let reports = reports(collector);
+    absent.iter().find_map(|member| {
+        let report = reports.by_member.get(member);
+        let Some(report) = report.filter(|report| report.covers(&view, shard.partition)) else {
+            return (!mutation::is_on(Mutation::TrustAbsentMember)).then(|| {
+                format!(
+                    "has not confirmed since its last crash, data loss or partition move that \
+                     {member} holds no undelivered writes; {}",
+                    advice(&view, &[*member])
+                )
+            });
+        };
+        // Dots that the member itself has lost may still be in the hints of another absent member.
+        let delivered = report.delivered.get(&shard.partition).filter(|_| absent.len() == 1);
+        let unknown = new_dots.without(delivered.unwrap_or(&GcWatermark::NONE).context());
+        let coordinator =
+            unknown.iter().map(|interval| NodeId(interval.actor.node)).find(|node| {
+                absent.contains(node)
+                    || (view.member(*node).is_none() && report.members.contains(node))
+            })?;
+        Some(format!(
+            "has tombstones of writes that {coordinator} coordinated, and {member} may hold others \
+             that are undelivered; {}",
+            advice(&view, &[*member])
+        ))
+    })
+}
+
+/// Tells the operator what to do about absent members.
+fn advice(view: &View, absent: &[NodeId]) -> String {
+    let is_dead =
+        |id: &&NodeId| view.member(**id).is_some_and(|member| member.state == MemberState::Dead);
+    let (dead, down): (Vec<&NodeId>, Vec<&NodeId>) = absent.iter().partition(is_dead);
+    let (nodes, advice) = match down.is_empty() {
+        true => (dead, "must finish leaving the ring first (see `atoll ring moves`)"),
+        false => (down, "must be started, or removed with `atoll cluster leave --dead`"),
+    };
+    let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    format!("{} {advice}", names.join(" and "))
+}

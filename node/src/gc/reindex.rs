@@ -1,0 +1,76 @@
+//! Rebuilds the [lifetime index](crate::replica::lifetimes) from the digest rows after corruption.
+//!
+//! The storage guard records the affected partitions in a metadata row, which is deleted when they
+//! are done. A rebuild only adds the missing index rows. The sweeps delete stale ones.
+
+use std::{sync::Arc, time::Duration};
+
+use atoll_ring::Partition;
+use atoll_wire::AckLevel;
+use bytes::Bytes;
+
+use super::{GarbageCollector, yield_to_clients};
+use crate::{
+    replica::lifetimes,
+    storage::{
+        Keyspace, RowScan, RowWrite, StoreError, lifetime_rows, rows, summary::RecordSummary,
+    },
+    threads::Scope,
+};
+
+/// Number of digest rows per page.
+const PAGE_ROWS: usize = 512;
+
+/// Rebuilds the index whenever corruption has been found in it. Returns only if storage fails.
+pub(crate) async fn reindex_loop(collector: Arc<GarbageCollector>, period: Duration) {
+    let mut checked_at = None;
+    loop {
+        tokio::time::sleep(period).await;
+        let damage_count = Some(collector.replica.disk.guard().damage_count());
+        if std::mem::replace(&mut checked_at, damage_count) != damage_count
+            && rebuild_requested(&collector).await.is_err()
+        {
+            return; // Storage failed; the node is stopping.
+        }
+    }
+}
+
+async fn rebuild_requested(collector: &GarbageCollector) -> Result<(), StoreError> {
+    let disk = &collector.replica.disk;
+    for (row, _) in disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)? {
+        let Some(range) = rows::partitions_of_reindex(&row) else { continue };
+        tracing::warn!(?range, "rebuilding the index of expiry times and tombstones");
+        for partition in collector.cluster.view().partitions().all() {
+            if range.contains(&partition.0) {
+                rebuild(collector, partition).await?;
+            }
+        }
+        let done = RowWrite { space: Keyspace::Meta, row, value: None };
+        disk.write(vec![done], AckLevel::Durable).done().await?;
+    }
+    Ok(())
+}
+
+async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(), StoreError> {
+    let (replica, mut after) = (&collector.replica, None);
+    loop {
+        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), after);
+        let page = replica.disk.read_page(RowScan { rows_max: PAGE_ROWS, ..scan }).await?;
+        let mut indexed: Vec<Bytes> = Vec::new();
+        for (digest_row, value) in &page.rows {
+            let row = rows::data_of_digest(digest_row);
+            if lifetime_rows::entry(&row, RecordSummary::read(value).lifetime).is_some() {
+                indexed.push(row);
+            }
+        }
+        replica.disk.prefetch_digests(indexed.clone()).await;
+        for row in &indexed {
+            Scope::Partition(partition).run(|| lifetimes::rewrite_entry(replica, row))?;
+        }
+        yield_to_clients(collector).await;
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
