@@ -135,6 +135,32 @@ impl MerkleTree {
         tree
     }
 
+    /// Rebuilds a tree of `keys` keys from the cells of one [level](MerkleTree::level), which
+    /// becomes its deepest.
+    ///
+    /// # Panics
+    /// Panics if the number of leaves is not that of a level.
+    pub fn restore(partition_bits: u32, keys: u64, leaves: &[u64]) -> MerkleTree {
+        let depth = (0..=DEPTH_MAX).find(|depth| leaves.len() == 1 << (4 * depth));
+        let depth = depth.expect("the leaves form a level");
+        let mut tree = MerkleTree { keys, ..MerkleTree::with_depth(partition_bits, depth) };
+        tree.cells[level_offset(depth)..].copy_from_slice(leaves);
+        // The children of the cell at index i are at 16 i + 1 and the following indices.
+        for index in (0..level_offset(depth)).rev() {
+            let children = &tree.cells[16 * index + 1..][..16];
+            tree.cells[index] = children.iter().fold(0, |sum, child| sum.wrapping_add(*child));
+        }
+        tree
+    }
+
+    /// Returns the 16^`level` cells of a level in token order.
+    ///
+    /// # Panics
+    /// Panics if the level is below the leaves.
+    pub fn level(&self, level: u8) -> &[u64] {
+        &self.cells[level_offset(level)..level_offset(level + 1)]
+    }
+
     /// Replaces a key's fingerprint. `None` means that the key is absent.
     pub fn update(&mut self, token: u64, before: Option<u64>, after: Option<u64>) {
         let change = after.unwrap_or(0).wrapping_sub(before.unwrap_or(0));

@@ -167,7 +167,6 @@ impl Cluster {
             // These are read-only and can be sent by any peer at any rate.
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
-            Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => Scope::Node,
             _ => Scope::Background,
         }
     }

@@ -41,7 +41,7 @@ use crate::{
         lifecycle::{DiskHistory, Lifecycle},
         permissions::Permissions,
         strong::min_revision,
-        trees::{self, TreeName},
+        trees::TreeName,
     },
     request::{
         activity::Activity, fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
@@ -250,9 +250,10 @@ impl Node {
 
         log.attach(&node.membership);
         node.tasks.spawn(node.clone().follow_views());
+        let replica = node.replica.clone();
+        node.tasks.spawn_in(Scope::Shared, async move { replica.trees.maintain().await });
         node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
-        node.tasks
-            .spawn_in(Scope::Node, scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
+        node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
         for other in node.cluster.others() {
             node.tasks.spawn(heartbeat::heartbeat_loop(node.clone(), other));
         }
@@ -315,12 +316,11 @@ impl Node {
                 .spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), former_member));
         }
         self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
-        self.tasks.spawn_in(Scope::Node, trees::grow(self.replica.clone()));
         self.tasks.spawn(min_revision::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::recovery_loop(self.replica.clone()));
-        self.tasks.spawn_in(Scope::Node, repair::ranges::verify(self.replica.clone()));
+        self.tasks.spawn(repair::ranges::verify(self.replica.clone()));
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
-        self.tasks.spawn_in(Scope::Node, rebalance::copy::copy_loop(self.rebalance.clone()));
+        self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
         self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
         if let Some(period) = self.collector.period {
@@ -354,10 +354,7 @@ impl Node {
                 .await
             }
         };
-        self.tasks.spawn_in(
-            Scope::Node,
-            repair::exchange::compare_with(self.repair.clone(), other, catch_up),
-        );
+        self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
     }
 
     /// Chooses the witnesses of a clean stop among the peers that currently respond. Call it before
@@ -426,6 +423,15 @@ impl Node {
     /// this node has no such tree. Tests compare it with the digests on disk.
     pub fn root(&self, partition: Partition, n: u8) -> Option<u64> {
         self.replica.trees.root(TreeName { partition, n })
+    }
+
+    /// Returns a partition whose Merkle trees or counts differ from those of the stored digests, if
+    /// any. It reads all digests without yielding, and is meant for tests.
+    ///
+    /// # Errors
+    /// The storage failed.
+    pub fn find_wrong_tree(&self) -> Result<Option<Partition>, StoreError> {
+        self.replica.trees.find_wrong()
     }
 
     /// Allows authorized callers to inject faults until the node stops.

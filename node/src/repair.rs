@@ -32,7 +32,7 @@ use crate::{
     cluster::Cluster,
     replica::{LocalReplica, strong::unrecovered_partitions, trees::TreeName},
     request::activity::Activity,
-    storage::{StoreError, guard::RowRange},
+    storage::guard::RowRange,
     strong::StrongCoordinator,
 };
 
@@ -180,7 +180,7 @@ impl AntiEntropy {
     }
 
     /// Applies a new view. Newly shared trees count as never compared.
-    pub(crate) fn follow(&self, view: &View) -> Result<(), StoreError> {
+    pub(crate) fn follow(&self, view: &View) {
         let mut state = self.state.lock();
         for (peer, peer_state) in &mut state.peers {
             if let Some(at) = peer_state.all_in_sync_at.take() {
@@ -191,7 +191,7 @@ impl AntiEntropy {
             }
             peer_state.differs_since = None;
         }
-        self.replica.trees.follow(view, self.cluster.id)?;
+        self.replica.trees.follow(view, self.cluster.id);
         let peers = self.replica.trees.peers();
         state.peers.retain(|peer, _| peers.contains(peer));
         for peer in peers {
@@ -201,7 +201,6 @@ impl AntiEntropy {
         }
         drop(state);
         self.changed.notify_waiters();
-        Ok(())
     }
 
     /// Returns the root summary for a ping or pong to this peer. A node that is not serving yet

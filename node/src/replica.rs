@@ -103,7 +103,7 @@ pub(crate) struct LocalReplica {
 }
 
 impl LocalReplica {
-    /// Loads the buckets, hints and GC watermarks from disk, and builds the Merkle trees.
+    /// Loads the buckets, hints, GC watermarks and Merkle trees from disk.
     pub(crate) fn open(
         cluster: Arc<Cluster>,
         lifecycle: Arc<Lifecycle>,

@@ -26,6 +26,7 @@ pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;
 pub mod guard;
+pub(crate) mod journal;
 pub mod lifetime_rows;
 pub mod mark;
 pub mod memory;
@@ -55,11 +56,13 @@ pub enum Keyspace {
     Mirror,
     /// The index of expiry times and tombstones; see [`lifetime_rows`].
     Lifetimes,
+    /// Checkpoints of the Merkle trees and the journal of their changes.
+    Trees,
 }
 
 impl Keyspace {
     /// All keyspaces.
-    pub const ALL: [Keyspace; 7] = [
+    pub const ALL: [Keyspace; 8] = [
         Keyspace::Data,
         Keyspace::Hints,
         Keyspace::Meta,
@@ -67,6 +70,7 @@ impl Keyspace {
         Keyspace::Quarantine,
         Keyspace::Mirror,
         Keyspace::Lifetimes,
+        Keyspace::Trees,
     ];
 }
 

@@ -42,6 +42,7 @@ async fn bucket_residuals(
     let (mut expired, mut pages_left) = (0, PAGES_MAX);
     let is_due = |row: &Bytes| lifetime_rows::expiry_ms(row).is_some_and(|end| end <= now_ms);
     for partition in replica.cluster.view().partitions().all() {
+        trees.built(partition).await; // Until then, its tombstones are not counted.
         let prefix = lifetime_rows::expiries(partition, b"");
         let from_ms = replica.lifetimes.earliest_expiry_ms(partition);
         let mut after = Some(lifetime_rows::expiries(partition, &from_ms.to_be_bytes()));

@@ -322,12 +322,10 @@ impl Node {
             Request::Covered(args) => rebalance::covers(&self.rebalance, caller, &args),
             // Anti-entropy.
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
-                HandlerReply::Ready(repair::responder::handle_request(
-                    &self.repair,
-                    caller,
-                    &envelope,
-                    &request,
-                ))
+                let repair = self.repair.clone();
+                HandlerReply::Deferred(Box::pin(async move {
+                    repair::responder::handle_request(&repair, caller, &envelope, &request).await
+                }))
             }
             Request::Collect(args) => {
                 let collector = self.collector.clone();

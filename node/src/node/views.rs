@@ -82,7 +82,7 @@ impl Node {
         leftovers: &[Bytes],
     ) -> Result<(), StoreError> {
         if mutation::is_on(Mutation::PublishViewEarly) {
-            self.publish(Arc::new(next.clone()))?;
+            self.publish(Arc::new(next.clone()));
         }
         let bytes = postcard::to_stdvec(&next).expect("serializing a view cannot fail");
         extra_writes.push(meta::write(Bytes::from_static(rows::VIEW), &bytes));
@@ -131,11 +131,12 @@ impl Node {
                 .done()
                 .await?;
         }
-        self.publish(Arc::new(next))
+        self.publish(Arc::new(next));
+        Ok(())
     }
 
     /// Updates all subsystems to the new view atomically.
-    fn publish(self: &Arc<Self>, next: Arc<View>) -> Result<(), StoreError> {
+    fn publish(self: &Arc<Self>, next: Arc<View>) {
         Scope::Node.assert_held();
         let before = self.cluster.replace_view(next.clone());
         tracing::info!(from = %before.epoch(), to = %next.epoch(), "new view");
@@ -148,7 +149,7 @@ impl Node {
             });
             // Nothing may be acknowledged under this node ID any more.
             self.replica.disk.fail_permanently(removed);
-            return Ok(());
+            return;
         }
         if mutation::is_on(Mutation::ForgetReservation) && self.replica.lifecycle.actor().is_some()
         {
@@ -171,7 +172,7 @@ impl Node {
         self.cluster.hybrid_clock.set_peers(&others);
         self.replica.watches.reread_all();
         self.replica.watermarks.follow(&next, self.cluster.id);
-        self.repair.follow(&next)?;
+        self.repair.follow(&next);
         for other in others.into_iter().filter(|other| before.member(*other).is_none()) {
             self.tasks.spawn(heartbeat::heartbeat_loop(self.clone(), other));
             if self.replica.lifecycle.actor().is_some() {
@@ -181,6 +182,5 @@ impl Node {
         self.cluster.confirm_view();
         self.cluster.others().into_iter().for_each(|other| self.repair.advance_recovery(other));
         self.cluster.catch_up.changed.notify_waiters();
-        Ok(())
     }
 }

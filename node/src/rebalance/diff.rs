@@ -42,6 +42,7 @@ pub(super) async fn differing_ranges(
         (*tokens.start(), *tokens.end())
     };
     let trees = &replica.trees;
+    trees.resized(partition).await;
     let mut parts: Vec<TokenInterval> = Vec::new();
     for name in trees.shared_of(source, partition) {
         parts.extend(differing_in(replica, name, source).await?.into_iter().map(tokens));
@@ -70,12 +71,7 @@ async fn differing_in(
     for level in 0..depth {
         let mut next = Vec::new();
         for chunk in paths.chunks(CELLS_PER_CALL) {
-            let children = |path: &u32| {
-                let cell = CellId { level, path: *path };
-                Ok((*path, trees.children(name, cell)?))
-            };
-            let local =
-                chunk.iter().map(children).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+            let local = trees.children_of(name, level, chunk).await.map_err(failed)?;
             let mut hashes = Vec::new();
             // Use full-width hashes: a missed difference would lose data.
             CellBatch::new(HashWidth::Full, local.iter().copied()).encode_into(&mut hashes);

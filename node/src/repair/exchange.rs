@@ -45,6 +45,7 @@ use crate::{
         trees::{LEVEL_MAX, TreeName},
     },
     storage::rows,
+    threads,
 };
 
 /// Timeout for one request to the peer.
@@ -249,6 +250,7 @@ impl<'a> MerkleExchange<'a> {
         let recovered: Vec<Partition> =
             unverified.copied().filter(|partition| is_equal(partition)).collect();
         if !recovered.is_empty() {
+            threads::wait_for_steps(); // A write that made the trees equal may not be queued yet.
             let inherited = super::ranges::inherit(&self.repair.replica, self.peer, &recovered);
             if !inherited.await.map_err(failed)? {
                 return Err(ExchangeError("the peer did not report its quarantined ranges".into()));
@@ -355,6 +357,7 @@ impl<'a> MerkleExchange<'a> {
         remote_depth: u8,
         capacity: usize,
     ) -> Result<TreeDiff, ExchangeError> {
+        self.repair.replica.trees.built(tree.partition).await;
         let depth = self.repair.replica.trees.depth(tree).max(remote_depth).min(LEVEL_MAX);
         let mut width = self.width;
         let mut paths = vec![0u32];
@@ -389,11 +392,7 @@ impl<'a> MerkleExchange<'a> {
     ) -> Result<Vec<u32>, ExchangeError> {
         let mut next = Vec::new();
         for chunk in paths.chunks(CELLS_PER_CALL) {
-            let children = |path: &u32| {
-                let cell = CellId { level, path: *path };
-                Ok((*path, self.repair.replica.trees.children(tree, cell)?))
-            };
-            let children = chunk.iter().map(children).collect::<Result<Vec<_>, _>>();
+            let children = self.repair.replica.trees.children_of(tree, level, chunk).await;
             let mut hashes = Vec::new();
             CellBatch::new(width, children.map_err(failed)?).encode_into(&mut hashes);
             let (partition, n) = (tree.partition.0, tree.n);
@@ -436,7 +435,8 @@ impl<'a> MerkleExchange<'a> {
                 && sent.len() < KEYS_PER_CALL
             {
                 let cell = CellId { level, path: **path };
-                let entries = self.repair.replica.trees.entries(tree, cell).map_err(failed)?;
+                let entries =
+                    self.repair.replica.trees.entries(tree, cell).await.map_err(failed)?;
                 if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
                     if sent.is_empty() {
                         // The tree is about to grow, which leaves fewer keys per cell.

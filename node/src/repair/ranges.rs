@@ -156,10 +156,10 @@ async fn verify_range(
             }
         }
     }
-    replica.disk.synced().done().await?;
     if range.loss == RangeLoss::Digests {
-        replica.trees.rebuild(partition)?;
+        replica.trees.discard(partition);
     }
+    replica.disk.synced().done().await?;
     replica.disk.guard().replace(range.id, Vec::new())
 }
 

@@ -27,6 +27,7 @@ use crate::{
     },
     storage::{rows, summary::RecordSummary},
     strong::proposer,
+    threads::Scope,
 };
 
 /// Maximum number of keys in flight. The value lets them share fsyncs on both sides with little
@@ -267,7 +268,7 @@ impl MerkleExchange<'_> {
                 KeyRepairOutcome::Deferred
             };
         }
-        match self.repair.replica.quarantine.try_add(row) {
+        match Scope::Partition(partition).run(|| self.repair.replica.quarantine.try_add(row)) {
             true => KeyRepairOutcome::WasInFlight, // Synced together with the other repairs.
             false => KeyRepairOutcome::Deferred,
         }
@@ -284,6 +285,8 @@ impl MerkleExchange<'_> {
             && let Some(correct_summary) = correct_summary
         {
             tracing::warn!("the stored digest of a record was wrong; rewriting it");
+            // The tree may hold either the old or the new digest.
+            rows::partition_of_data(row).inspect(|partition| trees.discard(*partition));
             let replica = &self.repair.replica;
             let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
             drop(replica.disk.write(writes, AckLevel::Durable));

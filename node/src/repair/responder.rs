@@ -13,7 +13,7 @@ use atoll_antientropy::merkle::{
     CellBatch, CellId, ChildHashes, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
     MerkleTree, UnmatchedKeys as Keys, unmatched,
 };
-use atoll_ring::{NodeId, Partition};
+use atoll_ring::{Epoch, NodeId, Partition};
 use atoll_transport::Caller;
 use atoll_wire::{
     CompareReply as DifferingReply, CompareRequest, CompareRootsRequest, EntriesReply,
@@ -31,10 +31,11 @@ use crate::{
     },
     request::failed,
     storage::{guard::RowRange, rows},
+    threads::Scope,
 };
 
 /// Handles one request of an exchange.
-pub(crate) fn handle_request(
+pub(crate) async fn handle_request(
     repair: &AntiEntropy,
     caller: Caller,
     envelope: &Envelope,
@@ -48,11 +49,14 @@ pub(crate) fn handle_request(
         Request::CompareRoots(request) => compare_roots(repair, peer, envelope, request)
             .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
         Request::Compare(request) => compare_cells(&repair.replica, peer, request)
+            .await
             .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
-        Request::Entries(request) => compare_entries(&repair.replica, peer, request).map(|keys| {
-            let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
-            Reply::Unmatched(EntriesReply { entries })
-        }),
+        Request::Entries(request) => {
+            compare_entries(&repair.replica, peer, request).await.map(|keys| {
+                let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
+                Reply::Unmatched(EntriesReply { entries })
+            })
+        }
         _ => unreachable!("only the three comparison requests are routed here"),
     };
     response.unwrap_or_else(failed)
@@ -109,7 +113,7 @@ fn compare_roots(
 }
 
 /// Returns the differing children of the given cells.
-fn compare_cells(
+async fn compare_cells(
     replica: &LocalReplica,
     peer: NodeId,
     request: &CompareRequest,
@@ -119,35 +123,39 @@ fn compare_cells(
     if request.level >= LEVEL_MAX {
         return Err(malformed());
     }
-    let trees = &replica.trees;
+    let (trees, before) = (&replica.trees, continuity(replica, name));
+    let requested =
+        cells.cells.iter().map(|remote| Ok(checked_cell(request.level, remote.path)?.path));
+    let requested = requested.collect::<Result<Vec<u32>, Failure>>()?;
+    let local = trees.children_of(name, request.level, &requested).await;
+    let local = local.map_err(|error| storage_failure(&error))?;
+    check_continuity(replica, name, before)?;
     let hidden = hidden(replica, name, cells.width)?;
     let paths: Vec<u32> =
         hidden.iter().filter_map(|row| Some(trees.cell_of(row, request.level + 1)?.path)).collect();
-    let differing = |remote: &ChildHashes| {
-        let cell = checked_cell(request.level, remote.path)?;
-        let local = trees.children(name, cell).map_err(|error| storage_failure(&error))?;
+    let differing = |(remote, (_, local)): (&ChildHashes, &(u32, [u64; 16]))| {
         let hiding = paths.iter().filter(|path| *path >> 4 == remote.path);
         let hiding = hiding.fold(0, |bits, path| bits | 1 << (path % 16));
-        Ok(remote.differing(cells.width, &local) | hiding)
+        remote.differing(cells.width, local) | hiding
     };
-    let children = cells.cells.iter().map(differing).collect::<Result<_, Failure>>()?;
+    let children = cells.cells.iter().zip(&local).map(differing).collect();
     Ok(DifferingCells { children, depths: Vec::new() })
 }
 
 /// Returns the differing keys in the given cells.
-fn compare_entries(
+async fn compare_entries(
     replica: &LocalReplica,
     peer: NodeId,
     request: &EntriesRequest,
 ) -> Result<Keys, Failure> {
     let name = checked_tree(replica, peer, request.partition, request.n)?;
     let remote = Fingerprints::decode(&request.fingerprints).map_err(|_| malformed())?;
-    let hidden = hidden(replica, name, remote.width)?;
+    let (before, hidden) = (continuity(replica, name), hidden(replica, name, remote.width)?);
     let mut response = Keys::default();
     let mut offset = 0;
     for (path, count) in remote.cells {
         let cell = checked_cell(request.level, path)?;
-        let local = replica.trees.entries(name, cell);
+        let local = replica.trees.entries(name, cell).await;
         let local = local.map_err(|error| storage_failure(&error))?;
         let fingerprints: Vec<u64> = local.iter().map(|entry| entry.fingerprint).collect();
         let (missing, local_only) =
@@ -164,7 +172,23 @@ fn compare_entries(
         response.keys.extend(hiding.map(|(bucket, key)| (bucket.0, key)));
         offset += count;
     }
+    check_continuity(replica, name, before)?;
     Ok(response)
+}
+
+/// Returns a value that changes whenever keys may have left a tree without being deleted: through
+/// a change of owners or through corruption.
+fn continuity(replica: &LocalReplica, name: TreeName) -> (Epoch, u64) {
+    (replica.cluster.view().last_changed(name.partition), replica.corruption_generation())
+}
+
+/// Checks that a tree which was read without a lock has lost no keys in the meantime.
+fn check_continuity(
+    replica: &LocalReplica,
+    name: TreeName,
+    before: (Epoch, u64),
+) -> Result<(), Failure> {
+    if continuity(replica, name) == before { Ok(()) } else { Err(verifying(&replica.cluster)) }
 }
 
 /// Returns the quarantined keys of a tree that have no local record and so do not appear in it.
@@ -179,7 +203,8 @@ fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Ve
         if replica.buckets.copies(buckets::bucket_of_row(&row)) != name.n {
             continue;
         }
-        let summary = replica.trees.summary(&row).map_err(|error| storage_failure(&error))?;
+        let summary = Scope::Partition(name.partition).run(|| replica.trees.summary(&row));
+        let summary = summary.map_err(|error| storage_failure(&error))?;
         hidden.extend(summary.is_none().then_some(row));
     }
     Ok(hidden)

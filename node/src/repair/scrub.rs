@@ -1,10 +1,12 @@
 //! The scrub: periodically reads all stored data, so that corruption is found while other replicas
 //! are still intact.
 //!
-//! Records and hints are read in small batches, with pauses that spread a full scan over the scrub
-//! period. A corrupt record is quarantined and refetched ([`super::quarantine`]); a corrupt hint is
-//! dropped. The scrub's share of time is bounded, so it takes longer if the period is too short for
-//! the disk. Small stores finish earlier, because a pause lasts at most one hour.
+//! Records, digests and hints are read in small batches on the I/O pool, with pauses that spread a
+//! full scan over the scrub period. A corrupt or lost record is quarantined and refetched
+//! ([`super::quarantine`]); a corrupt hint is dropped. After a partition's digests, its Merkle trees
+//! are checked against them, which a start does not do. The scrub's share of time is bounded, so it
+//! takes longer if the period is too short for the disk. Small stores finish earlier, because a
+//! pause lasts at most one hour.
 //!
 //! The position is saved once a minute, so that a node that restarts often also completes its
 //! scrub:
@@ -21,18 +23,22 @@ use std::{
     time::Duration,
 };
 
+use atoll_ring::Partition;
 use atoll_wire::AckLevel;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
     repair::AntiEntropy,
     replica::{self, LocalCopy, LocalReplica, record_writes::index_writes},
-    storage::{Keyspace, Store as _, StoreError, meta, record::StoredRecord, rows},
+    storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows},
+    threads::Scope,
 };
 
-/// Rows read per step. Small, because each row may be as large as the per-key limit and the step
-/// blocks all other tasks.
+/// Records or hints read per step. Small, because each may be as large as the per-key limit.
 const SCAN_BATCH_ROWS: usize = 16;
+
+/// Digests read per step.
+const DIGEST_BATCH_ROWS: usize = 256;
 
 /// Bytes of the store's files that each step verifies, in addition to twice the bytes of its rows.
 const VERIFY_BYTES_MIN: u64 = 64 << 10;
@@ -133,7 +139,7 @@ pub(crate) async fn scrub_loop(repair: Arc<AntiEntropy>, period: Duration) {
         repair.scrubbed.total.store(position.total, Ordering::Relaxed);
         tokio::time::sleep(pause).await;
         let started_at = repair.clock.now();
-        let Ok(complete) = step(&repair.replica, &mut position) else {
+        let Ok(complete) = step(&repair.replica, &mut position).await else {
             return; // Storage failed; the node is stopping.
         };
         let ended = repair.clock.now();
@@ -156,36 +162,41 @@ fn total_rows(replica: &LocalReplica) -> u64 {
 
 /// Returns the pause after a step of duration `step`, in a scrub of `rows` rows.
 fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
-    let steps = u32::try_from(rows / SCAN_BATCH_ROWS as u64 + 1).unwrap_or(u32::MAX);
+    let steps = rows / SCAN_BATCH_ROWS as u64 + rows / DIGEST_BATCH_ROWS as u64 + 1;
+    let steps = u32::try_from(steps).unwrap_or(u32::MAX);
     (period / steps).max(step * (TIME_SHARE_DIVISOR - 1)).min(PAUSE_MAX)
 }
 
-/// Scrubs one batch of rows. Returns true if the scrub is complete.
-fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, StoreError> {
-    let read = match position.space {
-        Keyspace::Hints => read_hints(replica, &position.after)?,
-        Keyspace::Digests => read_digests(replica, &position.after)?,
-        _ => read_records(replica, &position.after)?,
-    };
-    position.rows += read.rows;
-    // Indexes, redundant copies and shadowed rows are reached only by checking the files.
-    let guard = replica.disk.guard();
-    let mut verified = guard.verify(VERIFY_BYTES_MIN + 2 * read.bytes).map(drop);
-    if read.last.is_none() && position.space == Keyspace::Hints {
-        verified = verified.and_then(|()| guard.check_metadata());
-    }
-    verified.inspect_err(|error| replica.disk.fail_permanently(error.clone()))?;
-    match (read.last, position.space) {
-        (Some(last), _) => {
-            position.after = last;
-            Ok(false)
-        }
-        (None, Keyspace::Hints) => Ok(true),
-        (None, space) => {
-            let next = if space == Keyspace::Data { Keyspace::Digests } else { Keyspace::Hints };
-            (position.space, position.after) = (next, Bytes::new());
-            Ok(false)
-        }
+/// Scrubs one batch of rows, and the first of the next keyspace if it was the last. Returns true if
+/// the scrub is complete.
+async fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, StoreError> {
+    loop {
+        let after = Some(position.after.clone()).filter(|after| !after.is_empty());
+        let scan =
+            RowScan { rows_max: SCAN_BATCH_ROWS, ..RowScan::new(position.space, b"", after) };
+        let read = match position.space {
+            Keyspace::Hints => read_hints(replica, scan).await?,
+            Keyspace::Digests => read_digests(replica, scan).await?,
+            _ => read_records(replica, scan).await?,
+        };
+        position.rows += read.rows;
+        let is_complete = read.next.is_none() && position.space == Keyspace::Hints;
+        // Indexes, redundant copies and shadowed rows are reached only by checking the files.
+        let (disk, budget) = (replica.disk.clone(), VERIFY_BYTES_MIN + 2 * read.bytes);
+        let verified = replica.disk.run_blocking(move || {
+            disk.guard().verify(budget)?;
+            if is_complete { disk.guard().check_metadata() } else { Ok(()) }
+        });
+        verified.await.inspect_err(|error| replica.disk.fail_permanently(error.clone()))?;
+        (position.space, position.after) = match (position.space, read.next) {
+            (_, Some(next)) => {
+                position.after = next;
+                return Ok(false);
+            }
+            (Keyspace::Data, None) => (Keyspace::Digests, Bytes::new()),
+            (Keyspace::Digests, None) => (Keyspace::Hints, Bytes::new()),
+            (_, None) => return Ok(true),
+        };
     }
 }
 
@@ -193,76 +204,94 @@ fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, St
 struct ScrubBatch {
     rows: u64,
     bytes: u64,
-    /// The last row read, or `None` at the end of the keyspace.
-    last: Option<Bytes>,
+    /// The position at which to resume, or `None` at the end of the keyspace.
+    next: Option<Bytes>,
 }
 
 /// Scrubs a batch of records. Each must be intact and match its digest.
-fn read_records(replica: &LocalReplica, after: &Bytes) -> Result<ScrubBatch, StoreError> {
-    let after = (!after.is_empty()).then_some(&after[..]);
-    let records = replica.disk.scan(Keyspace::Data, b"", after, SCAN_BATCH_ROWS)?;
-    for (row, value) in &records {
-        match LocalCopy::decode(row, Some(value.clone())).record() {
-            // Read again: a queued write may have replaced the record.
-            None => drop(replica::read(replica, row)?),
-            Some(record) => check_digest(replica, row, value, &record)?,
-        }
-    }
-    let last = records.get(SCAN_BATCH_ROWS - 1).map(|(row, _)| row.clone());
-    Ok(ScrubBatch { rows: records.len() as u64, bytes: bytes_of(&records), last })
+async fn read_records(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch, StoreError> {
+    let page = replica.disk.read_page(RowScan { heads_only: true, ..scan }).await?;
+    let keys: Vec<Bytes> = page.rows.into_iter().map(|(row, _)| row).collect();
+    let bytes = check_records(replica, &keys).await?;
+    Ok(ScrubBatch { rows: keys.len() as u64, bytes, next: page.next })
 }
 
-/// Scrubs a batch of digests. Each must have a record.
-fn read_digests(replica: &LocalReplica, after: &Bytes) -> Result<ScrubBatch, StoreError> {
-    let after = (!after.is_empty()).then_some(&after[..]);
-    let digests = replica.disk.scan(Keyspace::Digests, b"", after, SCAN_BATCH_ROWS)?;
-    for (digest_row, _) in &digests {
-        // Quarantines the key if its record is missing.
-        replica::read(replica, &rows::data_of_digest(digest_row))?;
+/// Scrubs a batch of digests, each of which must have a record, and has the Merkle trees of the
+/// completed partitions checked.
+async fn read_digests(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch, StoreError> {
+    let first = scan.after.as_deref().and_then(rows::partition_of_data).unwrap_or(Partition(0));
+    let page = replica.disk.read_page(RowScan { rows_max: DIGEST_BATCH_ROWS, ..scan }).await?;
+    let (disk, bytes) = (replica.disk.clone(), bytes_of(&page.rows));
+    let suspects = replica.disk.run_blocking(move || {
+        // A scan of heads finds a record without reading its value.
+        let has_record = |row: &Bytes| {
+            let scan = RowScan::new(Keyspace::Data, row, None);
+            let found = disk.guard().read_page(&RowScan { rows_max: 1, heads_only: true, ..scan });
+            found.is_ok_and(|found| found.rows.iter().any(|(found, _)| found == row))
+        };
+        let keys = page.rows.iter().map(|(digest_row, _)| rows::data_of_digest(digest_row));
+        keys.filter(|row| !has_record(row)).collect::<Vec<Bytes>>()
+    });
+    for batch in suspects.await.chunks(SCAN_BATCH_ROWS) {
+        check_records(replica, batch).await?;
     }
-    let last = digests.get(SCAN_BATCH_ROWS - 1).map(|(row, _)| row.clone());
-    Ok(ScrubBatch { rows: 0, bytes: bytes_of(&digests), last })
+    let current = page.next.as_deref().and_then(rows::partition_of_data);
+    for partition in replica.cluster.view().partitions().all() {
+        if first <= partition && current.is_none_or(|current| partition < current) {
+            replica.trees.verify(partition);
+        }
+    }
+    Ok(ScrubBatch { rows: 0, bytes, next: page.next })
 }
 
 fn bytes_of(page: &[(Bytes, Bytes)]) -> u64 {
     page.iter().map(|(row, value)| (row.len() + value.len()) as u64).sum()
 }
 
-/// Rewrites a record's digest if it does not match. A wrong digest makes anti-entropy report false
-/// differences or miss real ones.
-fn check_digest(
+/// Checks the records of these keys, and returns their total size.
+async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, StoreError> {
+    replica.disk.prefetch(keys.to_vec()).await;
+    let check = |row: &Bytes| match rows::partition_of_data(row) {
+        Some(partition) => {
+            Scope::Partition(partition).run(|| check_record(replica, partition, row))
+        }
+        None => Ok(0),
+    };
+    keys.iter().map(check).sum()
+}
+
+/// Reads a record, which quarantines it if it is corrupt or lost, and returns its size. Rewrites its
+/// digest if it does not match: a wrong digest makes anti-entropy report false differences or miss
+/// real ones.
+fn check_record(
     replica: &LocalReplica,
+    partition: Partition,
     row: &Bytes,
-    value: &Bytes,
-    record: &StoredRecord,
-) -> Result<(), StoreError> {
-    let trees = &replica.trees;
-    replica::quarantine::verify(replica, row)?; // The record, not the digest, may be the stale one.
-    let stored_summary = trees.summary(row)?;
-    let correct_summary = record.summary();
-    let is_current =
-        || replica.disk.get(Keyspace::Data, row).map(|current| current.as_ref() == Some(value));
-    if stored_summary != Some(correct_summary) && is_current()? {
+) -> Result<u64, StoreError> {
+    let Some(record) = replica::read(replica, row)? else { return Ok(0) };
+    let (stored_summary, correct_summary) = (replica.trees.summary(row)?, Some(record.summary()));
+    if stored_summary != correct_summary {
         replica.count_corrupt();
         tracing::warn!(row = %row.escape_ascii(), "the stored digest of a record was wrong; rewriting it");
-        let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
+        replica.trees.discard(partition); // The tree may hold either the old or the new digest.
+        let writes = index_writes(replica, row, stored_summary, correct_summary);
         drop(replica.disk.write(writes, AckLevel::Written));
     }
-    replica::lifetimes::rewrite_entry(replica, row)
+    replica::lifetimes::rewrite_entry(replica, row)?;
+    Ok((row.len() + record.bytes.len()) as u64)
 }
 
 /// Scrubs a batch of hints and drops corrupt ones.
-fn read_hints(replica: &LocalReplica, after: &Bytes) -> Result<ScrubBatch, StoreError> {
-    let after = (!after.is_empty()).then_some(&after[..]);
-    let hints = replica.disk.scan(Keyspace::Hints, b"", after, SCAN_BATCH_ROWS)?;
-    for (row, value) in &hints {
+async fn read_hints(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch, StoreError> {
+    let page = replica.disk.read_page(scan).await?;
+    for (row, value) in &page.rows {
         if let LocalCopy::Corrupt = LocalCopy::decode(row, Some(value.clone())) {
             replica.count_corrupt();
-            replica.hints.discard(row, value)?;
+            let scope = rows::partition_of_hint(row).map_or(Scope::Node, Scope::Partition);
+            scope.run(|| replica.hints.discard(row, value))?;
         }
     }
-    let last = hints.last().filter(|_| hints.len() == SCAN_BATCH_ROWS).map(|(row, _)| row.clone());
-    Ok(ScrubBatch { rows: hints.len() as u64, bytes: bytes_of(&hints), last })
+    Ok(ScrubBatch { rows: page.rows.len() as u64, bytes: bytes_of(&page.rows), next: page.next })
 }
 
 #[cfg(test)]
@@ -276,9 +305,9 @@ mod tests {
         let hours = |hours: u64| Duration::from_secs(hours * 60 * 60);
         let quick = Duration::from_millis(1);
         assert_eq!(pause_after(quick, hours(14 * 24), 0), hours(1));
-        assert_eq!(pause_after(quick, hours(14 * 24), 16 * 336 - 1), hours(1));
+        assert_eq!(pause_after(quick, hours(14 * 24), 5_000), hours(1));
         let many = pause_after(quick, hours(14 * 24), 100_000_000);
-        assert!((193..194).contains(&many.as_millis()), "{many:?}");
+        assert!((182..183).contains(&many.as_millis()), "{many:?}");
         let slow = Duration::from_millis(100);
         assert_eq!(pause_after(slow, hours(24), 100_000_000), 19 * slow);
         assert_eq!(pause_after(quick, hours(24), u64::MAX), 19 * quick);

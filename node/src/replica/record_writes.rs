@@ -64,10 +64,10 @@ pub(crate) fn index_writes(
 ) -> Vec<RowWrite> {
     begin_changes();
     let digest_row = rows::digest(row);
+    let mut writes = Vec::with_capacity(3); // The caller usually adds the record.
     if let Some(token) = rows::token_of_digest(&digest_row) {
-        replica.trees.update(row, token, before, after);
+        writes.extend(replica.trees.update(row, token, before, after));
     }
-    let mut writes = Vec::with_capacity(2); // The caller usually adds the record.
     let value = after.map(|summary| summary.encode());
     writes.push(RowWrite { space: Keyspace::Digests, row: digest_row, value });
     let lifetime = |summary: Option<RecordSummary>| summary.map(|summary| summary.lifetime);

@@ -36,6 +36,7 @@ use super::{
     DiskCapacity, Keyspace, RowWrite, Store, StoreError,
     causal_cache::{CausalCache, CausalSummary},
     guard::GuardedStore,
+    journal::{self, JournalHead, TreeJournal},
     mark::{self, DurableMark},
     meta, rows,
 };
@@ -86,6 +87,7 @@ pub struct CommitQueue {
 struct CommitState {
     store: GuardedStore,
     pool: IoPool,
+    journal: TreeJournal,
     /// Rows to include in the next commit, whenever it happens.
     piggybacked: Mutex<BTreeMap<Bytes, RowWrite>>,
     /// Writes that are queued but not yet applied. Reads check here first.
@@ -221,17 +223,20 @@ impl CommitQueue {
         mark: Option<DurableMark>,
     ) -> Result<(Self, mpsc::UnboundedReceiver<QueuedBatch>), StoreError> {
         let store = GuardedStore::open(store)?;
-        let last_commit = match store.get(Keyspace::Meta, rows::SEQUENCE)? {
-            Some(value) => meta::open_number(rows::SEQUENCE, &value)?,
-            None => 0,
-        };
+        let sequence = store.get(Keyspace::Meta, rows::SEQUENCE)?;
+        let sequence = sequence.map(|value| meta::open_numbers(rows::SEQUENCE, &value));
+        let [last_commit, segment, slots, checksum] = sequence.transpose()?.unwrap_or_default();
         let behind =
             mark.as_ref().and_then(|mark| mark::describe_lost_commits(last_commit, mark.read()));
         let lost = behind.or_else(|| store.lost());
+        // After data loss, an empty journal invalidates all stored Merkle trees.
+        let (slots, checksum) = if lost.is_some() { (0, 0) } else { (slots, checksum) };
+        let journal = TreeJournal::open(&store, JournalHead { segment, slots, checksum })?;
         let (sender, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(CommitState {
             store,
             pool: IoPool::default(),
+            journal,
             piggybacked: Mutex::default(),
             pending: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
@@ -320,7 +325,7 @@ impl CommitQueue {
         let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
         {
             let mut pending = shared.pending.lock();
-            for write in &writes {
+            for write in writes.iter().filter(|write| !journal::is_entry(write)) {
                 let name = (write.space, write.row.clone());
                 pending.insert(name, (number, write.value.clone()));
             }
@@ -354,6 +359,11 @@ impl CommitQueue {
     /// Clears the causal cache, because records may have changed without being written.
     pub(crate) fn clear_causal_cache(&self) {
         self.causal_cache.clear();
+    }
+
+    /// Returns the journal of changes to the Merkle trees.
+    pub(crate) fn journal(&self) -> &TreeJournal {
+        &self.shared.journal
     }
 
     /// Returns the guarded store, which tracks corruption.
@@ -517,7 +527,9 @@ impl CommitState {
         writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
         let bytes: usize = writes[piggybacked_count..].iter().map(RowWrite::bytes).sum();
         let commit = *self.fsynced.lock() + 1;
-        writes.push(meta::write_number(Bytes::from_static(rows::SEQUENCE), commit));
+        let JournalHead { segment, slots, checksum } = self.journal.append(&mut writes);
+        let sequence = [commit, segment, slots, checksum];
+        writes.push(meta::write_numbers(Bytes::from_static(rows::SEQUENCE), &sequence));
         self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
         {
@@ -585,7 +597,7 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
         Keyspace::Lifetimes => rows::partition_of_data(row),
         Keyspace::Hints => rows::partition_of_hint(row),
         Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
-        Keyspace::Meta | Keyspace::Mirror => return Scope::Shared,
+        Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)
 }

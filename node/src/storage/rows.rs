@@ -282,7 +282,7 @@ pub const UNCONFIRMED: &[u8] = b"unheard/";
 /// The human-readable reason that partitions are unverified. Its key is longer than that of any
 /// partition's row.
 pub const UNVERIFIED_REASON: &[u8] = b"doubt/why";
-/// The number of the last commit.
+/// The number of the last commit, and the head of the Merkle trees' journal after it.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The incarnation under which the node creates events; absent means 0.
 pub const INCARNATION: &[u8] = b"incarnation";

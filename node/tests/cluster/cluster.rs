@@ -408,6 +408,15 @@ impl TestCluster {
         self.stores.insert(id, Arc::new(store));
     }
 
+    /// Deletes a node's stored Merkle trees, so that its next start builds them from the digests.
+    pub fn delete_trees(&self, id: NodeId) {
+        let (store, space) = (self.store(id), Keyspace::Trees);
+        let rows = store.scan(space, b"", None, usize::MAX).expect("the store does not fail");
+        let removals: Vec<_> =
+            rows.into_iter().map(|(row, _)| RowWrite { space, row, value: None }).collect();
+        store.apply(&removals).and_then(|()| store.sync()).expect("the store does not fail");
+    }
+
     /// Kills a node and empties its disk.
     pub fn wipe(&mut self, id: NodeId) {
         self.crash(id);

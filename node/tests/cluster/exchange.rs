@@ -279,6 +279,7 @@ async fn merkle_trees_match_records_after_a_crash_at_any_point() {
             cluster.crash_keeping(NodeId(2), keep);
             recompute_roots(&cluster, NodeId(2)); // Asserts that the digests match the records.
             cluster.boot(NodeId(2)).await;
+            assert_eq!(cluster.node(NodeId(2)).find_wrong_tree(), Ok(None));
         }
         writing.abort();
         cluster.settle().await;
@@ -319,6 +320,7 @@ async fn corrupt_digest_is_rewritten() {
     put(&cluster, NodeId(1), "k", "v", 3).await;
     cluster.crash(NodeId(2));
     assert!(cluster.store(NodeId(2)).damage(Keyspace::Digests, &rows::digest(&cluster.row("k"))));
+    cluster.delete_trees(NodeId(2));
     cluster.boot(NodeId(2)).await;
     cluster.enable_anti_entropy();
     tokio::time::sleep(CONVERGENCE_TIME).await;
@@ -440,4 +442,47 @@ async fn recovery_finishes_if_several_owners_recover_at_once() {
     }
     assert_owners_agree(&cluster, keys);
     assert_trees(&cluster);
+}
+
+/// Fetching the keys one by one would take two messages each.
+#[tokio::test(start_paused = true)]
+async fn wiped_node_streams_a_partition_from_one_owner() {
+    let mut cluster = start(3).await;
+    let keys = cluster.keys_in_same_partition("k", 300);
+    for key in &keys {
+        put(&cluster, NodeId(1), key, "v", 3).await;
+    }
+    cluster.wipe(NodeId(2));
+    cluster.enable_anti_entropy();
+    let sent = cluster.network.traffic().sent;
+    cluster.boot(NodeId(2)).await;
+    while cluster.store(NodeId(2)).rows(Keyspace::Data) < 300 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let sent = cluster.network.traffic().sent - sent;
+    assert!(sent < 600, "{sent} messages");
+    tokio::time::sleep(CONVERGENCE_TIME).await;
+    let status = cluster.status(NodeId(2)).await;
+    assert_eq!((status.keys, status.exchanged), (300, 300));
+    assert_eq!(status.unverified_partitions, 64, "streaming verifies nothing");
+    assert_eq!(assert_owners_agree(&cluster, keys), 300);
+    assert_trees(&cluster);
+}
+
+/// The node has lost a write and its trees. The trees of its peers may be missing too.
+#[tokio::test(start_paused = true)]
+async fn recovery_fetches_a_lost_write_while_trees_are_rebuilt() {
+    let mut cluster = start(3).await;
+    let all = cluster.up();
+    let older = cluster.backup(NodeId(2));
+    put(&cluster, NodeId(1), "k", "v", 3).await;
+    cluster.crash_all(&all);
+    cluster.restore(NodeId(2), &older);
+    all.iter().for_each(|node| cluster.delete_trees(*node));
+    cluster.enable_anti_entropy();
+    cluster.boot_all(&all).await;
+    while !cluster.node(NodeId(2)).is_recovered() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(cluster.state(NodeId(2), "k").is_some());
 }

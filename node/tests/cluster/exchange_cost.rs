@@ -275,6 +275,10 @@ async fn measure_time_to_converge() {
             CommitQueue::on_thread(Arc::new(store), None).expect("the store opens");
         let started_at = Instant::now();
         nodes.push(start(id, &view, &network, disk, &counters, false).await);
+        let node = &nodes[nodes.len() - 1];
+        while view.partitions().all().any(|partition| node.root(partition, 2).is_none()) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         println!("n{id}: built trees of {keys} keys in {:?}", started_at.elapsed());
     }
     let started_at = Instant::now();

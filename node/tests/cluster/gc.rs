@@ -607,6 +607,7 @@ pub async fn silently_lost_record_is_repaired() {
         [(Keyspace::Data, cluster.row(KEY)), (Keyspace::Digests, rows::digest(&cluster.row(KEY)))];
     let removals = removals.map(|(space, row)| RowWrite { space, row, value: None });
     cluster.store(NodeId(2)).apply(&removals).expect("the in-memory store does not fail");
+    cluster.delete_trees(NodeId(2));
     cluster.boot(NodeId(2)).await;
     cluster.settle().await;
     assert_eq!(

@@ -250,6 +250,7 @@ impl RebalanceFixture {
         let summary = RecordSummary::from_state(state).write(&row);
         let store = self.cluster.store(self.nodes[position]);
         let writes = [RowWrite { space: Keyspace::Data, row, value }, summary];
+        self.cluster.delete_trees(self.nodes[position]);
         store
             .apply(&writes)
             .and_then(|()| store.sync())
@@ -669,6 +670,7 @@ async fn move_waits_for_a_corrupt_record_that_is_in_neither_tree() {
         ])
         .and_then(|()| store.sync())
         .expect("the in-memory store does not fail");
+    ring.cluster.delete_trees(ring.nodes[3]);
     ring.boot_paused(3, &[MoveStep::Clean]).await;
     assert!(ring.cluster.store(ring.nodes[0]).damage(Keyspace::Data, &row));
     for position in [1, 2] {

@@ -199,6 +199,7 @@ async fn write_only_on_the_last_owner_survives_a_replica_decrease() {
     let value = Some(StoredRecord::encode(&row, None, &state.encode()));
     let summary = RecordSummary::from_state(&state).write(&row);
     let writes = [RowWrite { space: Keyspace::Data, row: row.clone(), value }, summary];
+    ring.cluster.delete_trees(last);
     let store = ring.cluster.store(last);
     store.apply(&writes).and_then(|()| store.sync()).expect("the in-memory store does not fail");
     ring.cluster.boot(last).await;

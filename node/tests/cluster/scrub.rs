@@ -131,3 +131,22 @@ async fn scrub_checks_records_against_their_digests() {
         cluster.assert_converged(key, &["v"]).await;
     }
 }
+
+/// A start trusts the stored trees, so only the scrub notices that both rows of a key are gone.
+#[tokio::test(start_paused = true)]
+async fn scrub_rebuilds_a_tree_that_does_not_match_its_digests() {
+    let mut cluster = TestCluster::start(3).await;
+    let (node, row) = (cluster.owners("k")[1], cluster.row("k"));
+    cluster.put(node, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.crash(node);
+    let removals = [(Keyspace::Digests, rows::digest(&row)), (Keyspace::Data, row.clone())];
+    let removals = removals.map(|(space, row)| RowWrite { space, row, value: None });
+    cluster.store(node).apply(&removals).expect("the in-memory store does not fail");
+    cluster.enable_anti_entropy();
+    cluster.boot(node).await;
+    cluster.settle().await;
+    assert_eq!(cluster.node(node).find_wrong_tree(), Ok(rows::partition_of_data(&row)));
+    tokio::time::sleep(MINUTE + Duration::from_secs(15)).await;
+    assert_eq!(cluster.node(node).find_wrong_tree(), Ok(None));
+    assert!(cluster.state(node, "k").is_some(), "anti-entropy has restored the key");
+}

@@ -65,8 +65,9 @@ fn check_snapshot(store: &dyn Store) {
 #[test]
 fn keyspace_numbers_are_stable() {
     let names = Keyspace::ALL.map(|space| (space as u8, format!("{space:?}")));
-    let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror", "Lifetimes"];
-    assert_eq!(names.to_vec(), (0..).zip(expected.map(String::from)).collect::<Vec<_>>());
+    let expected =
+        ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror", "Lifetimes", "Trees"];
+    assert!(names.into_iter().eq((0..).zip(expected.map(String::from))));
 }
 
 fn check(store: &dyn Store) {

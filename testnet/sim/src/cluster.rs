@@ -8,7 +8,7 @@
 //! for the ring. Each node's view may lag behind it, so checks use the log's
 //! [head](SimCluster::head).
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, ClusterSecret, ContextToken, CrdtState, Kind};
 use atoll_node::{
@@ -87,6 +87,7 @@ pub struct SimCluster {
     rng: SeededRng,
     /// Seeds the disk of each new machine, if the nodes use the real storage engine.
     engine_seeds: Option<SeededRng>,
+    wrong_trees: RefCell<Vec<String>>,
 }
 
 /// The simulated hardware that a node runs on.
@@ -141,6 +142,7 @@ impl SimCluster {
         let machine = |id| (NodeId(id), SimMachine::new(initial_view.clone()));
         let seed = rng.next_u64();
         SimCluster {
+            wrong_trees: RefCell::default(),
             network: Network::with_seed(seed),
             rng: SeededRng::from_seed(seed ^ 0x57a7),
             log: SeededLog::new(view, rng.next_u64()),
@@ -188,9 +190,10 @@ impl SimCluster {
         self.machines.iter().find(|(_, machine)| machine.is_corrupt).map(|(id, _)| *id)
     }
 
-    /// Returns the wrong results of all storage engines since the last call.
+    /// Returns the wrong results of all storage engines, and the wrong Merkle trees that were
+    /// loaded, since the last call.
     pub fn engine_violations(&self) -> Vec<String> {
-        let mut all = Vec::new();
+        let mut all = self.wrong_trees.take();
         for (id, machine) in &self.machines {
             let violations = machine.engine.iter().flat_map(EngineDisk::take_violations);
             all.extend(violations.map(|text| format!("storage engine of {id}: {text}")));
@@ -357,6 +360,14 @@ impl SimCluster {
     /// Connects a started node to the network and marks it as running.
     pub fn register_started(&mut self, started: StartedNode) {
         let StartedNode { node, writer } = started;
+        // Reading the digests would reveal corruption that the node should find for itself.
+        if self.corrupt_node() != Some(node.id())
+            && let Ok(Some(partition)) = node.find_wrong_tree()
+        {
+            let id = node.id();
+            let violation = format!("{id} loaded a wrong Merkle tree for partition {partition}");
+            self.wrong_trees.borrow_mut().push(violation);
+        }
         let machine = self.machines.get_mut(&node.id()).expect("a node of this cluster");
         machine.is_starting = false;
         if machine.is_removed {

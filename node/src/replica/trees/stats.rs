@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 use atoll_antientropy::Lifetime;
 use atoll_ring::Partition;
 use atoll_wire::BucketId;
-use bytes::Bytes;
 
-use super::{MerkleTrees, PartitionTrees, TreesState};
-use crate::replica::buckets::bucket_of_row;
+use super::{CountedTree, MerkleTrees};
 
 /// The statistics of one tree.
 #[derive(Default)]
 pub(super) struct TreeStats {
     /// Tombstone counts for the buckets that have any.
-    tombstones: BTreeMap<BucketId, TombstoneCounts>,
+    pub(super) tombstones: BTreeMap<BucketId, TombstoneCounts>,
 }
 
 /// The numbers of collectable and permanent tombstones.
@@ -28,11 +26,10 @@ pub(crate) struct TombstoneCounts {
 
 impl TreeStats {
     /// Counts a record as added (`by` = 1) or removed (`by` = -1).
-    pub(super) fn count(&mut self, row: &Bytes, lifetime: Lifetime, by: i64) {
+    pub(super) fn count(&mut self, bucket: BucketId, lifetime: Lifetime, by: i64) {
         match lifetime {
             Lifetime::Alive | Lifetime::Expires(_) => {}
             Lifetime::Tombstone | Lifetime::PermanentTombstone => {
-                let bucket = bucket_of_row(row);
                 let counts = self.tombstones.entry(bucket).or_default();
                 let count = match lifetime {
                     Lifetime::Tombstone => &mut counts.to_collect,
@@ -64,17 +61,10 @@ impl MerkleTrees {
 
     /// Returns the number of the partition's trees that have collectable tombstones.
     pub(crate) fn with_tombstones_to_collect(&self, partition: Partition) -> usize {
-        let has_any =
-            |stats: &&mut TreeStats| stats.tombstones.values().any(|entry| entry.to_collect > 0);
-        self.state.lock().partition_stats(partition).filter(has_any).count()
-    }
-}
-
-impl TreesState {
-    fn partition_stats(&mut self, partition: Partition) -> impl Iterator<Item = &mut TreeStats> {
-        let owned = self.owned.get_mut(partition.index()).into_iter().flatten();
-        owned
-            .flat_map(|PartitionTrees { trees, .. }| trees.values_mut())
-            .map(|counted| &mut counted.stats)
+        let has_any = |counted: &&CountedTree| {
+            counted.stats.tombstones.values().any(|entry| entry.to_collect > 0)
+        };
+        let state = self.state.lock();
+        state.partition(partition).map_or(0, |owned| owned.trees.values().filter(has_any).count())
     }
 }
