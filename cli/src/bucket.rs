@@ -171,7 +171,7 @@ pub struct PropertyFlags {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 
-    /// Time to live of values, e.g. 1h; at most 100 years (register and lww only)
+    /// Time to live of values, e.g. 1h; at most 100 years
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
 

@@ -203,17 +203,27 @@ fn malformed_states_return_specific_errors() {
     check(again, Err(DecodeError::Uncovered));
     let nothing = &[0x24, 1, 1, 0, 1, 0, 2, 0, 0, 1, 1, b't', 0, 0, 0, 0, 0, 0];
     check(nothing, Err(DecodeError::Empty));
-    check(&[0x26, 0, 1, 9], Ok(1));
-    check(&[0x26, 0, 2, 9], Err(DecodeError::Tag(2)));
+    check(&[0x26, 1, 1, 0, 1, 0, 2, 0, 1, 1, 0, 2, 9], Ok(1));
+    check(&[0x26, 0, 0, 1, 1, 0, 2, 9], Err(DecodeError::Uncovered));
+    // a flag with two deadlines, the first for n1.0:(0,1] and the second for (lo, lo + 1]
+    let flag = |second_ms: u8, lo: u8| {
+        let entry = |end_ms, lo| [&[0; 8][..], &[end_ms, 1, 1, 0, 1, lo, 1]].concat();
+        [&[0x35, 1, 1, 0, 1, 0, 2, 0, 2][..], &entry(5, 0), &entry(second_ms, lo), &[0]].concat()
+    };
+    check(flag(6, 1).leak(), Ok(0));
+    check(flag(5, 1).leak(), Err(DecodeError::Order));
+    check(flag(6, 0).leak(), Err(DecodeError::Interval));
+    check(&[0x31, 0, 0], Err(DecodeError::Tag(0x31))); // a register has no deadlines
     check(&[0x29, 0, 0], Err(DecodeError::Tag(0x29))); // no such kind
     check(&[0x04, 0, 0], Err(DecodeError::Tag(0x04))); // no such format
-    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1], Ok(0)); // a chain of n1.0.1, all reset
-    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 4, 8], Ok(1));
-    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 5, 8], Err(DecodeError::Reset)); // must use tag 1
-    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 6, 0], Err(DecodeError::Reset));
+    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1, 0, 5, 1, 0, 1, 1], Ok(0)); // a chain of n1.0.1, all reset
+    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1, 0, 5, 1, 0, 1, 2, 4, 8], Ok(1));
+    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1, 0, 5, 1, 0, 1, 2, 5, 8], Err(DecodeError::Reset)); // must use tag 1
+    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1, 0, 5, 1, 0, 1, 2, 6, 0], Err(DecodeError::Reset));
     check(&[0x27, 0, 0, 1, 1, b'f', 6, 0, 0], Err(DecodeError::Empty));
-    check(&[0x27, 0, 0, 1, 1, b'f', 6, 1, 9, 0], Ok(1));
-    check(&[0x27, 0, 0, 2, 1, b'f', 6, 1, 9, 1, b'f', 6, 1, 9, 0], Err(DecodeError::Order));
+    check(&[0x27, 1, 1, 0, 1, 0, 2, 0, 1, 1, b'f', 6, 1, 1, 0, 2, 9, 0], Ok(1));
+    let field = [1, b'f', 6, 1, 1, 0, 2, 9];
+    check([&[0x27, 0, 0, 2][..], &field, &field, &[0]].concat().leak(), Err(DecodeError::Order));
     check(&[0x27, 0, 0, 1, 1, b'f', 8, 1, 9, 0], Err(DecodeError::Tag(8)));
 }
 
@@ -228,9 +238,12 @@ fn covers_agrees_with_join_for_inconsistent_states() {
     for (less, more) in [
         (state(0x24, &[0, 0, 0]), state(0x24, &[0, 0, 1, 1, b't', 1, 1, 0, 1, 2, 1])),
         (state(0x24, &[0, 0, 0]), state(0x24, &[1, 1, 0, 1, 2, 1, 0, 0])),
-        (state(0x27, &[0, 0, 0]), state(0x27, &[0, 1, 1, b'f', 6, 1, 9, 0])),
+        (
+            state(0x27, &[0, 0, 0]),
+            state(0x27, &[0, 1, 1, b'f', 3, 1, 0, 1, 0, 1, 1, 2, 1, 0, 1, 1, 0, 1, 0, 0]),
+        ),
         (state(0x27, &[0, 0, 0]), state(0x27, &[0, 0, 1, 1, b'f', 4, 1, 1, 0, 1, 2, 1])),
-        (state(0x26, &[1, 4]), state(0x26, &[1, 6])),
+        (state(0x26, &[0, 1, 1, 0, 2, 4]), state(0x26, &[0, 1, 1, 0, 2, 6])),
     ] {
         assert!(!less.covers(&more) && more.covers(&less), "{less:?} {more:?}");
         let mut joined = less.clone();
@@ -270,6 +283,10 @@ fn encodings_match_golden_bytes() {
         ] {
             all += &format!("{label} {kind}: {}\n", hex(&bytes));
         }
+    }
+    if std::env::var_os("ATOLL_BLESS").is_some() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden.txt");
+        return std::fs::write(path, all).expect("the golden file is writable");
     }
     assert_eq!(all, include_str!("golden.txt"));
     assert_eq!(

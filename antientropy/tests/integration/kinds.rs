@@ -274,7 +274,7 @@ fn increments_without_a_session_form_one_chain_per_coordinator() {
         a.apply(&session(1, 1, 5), None);
     }
     assert_eq!(a.read(), ReadValue::Counter(26));
-    assert!(a.state.encode().len() < length + 25, "two sessions");
+    assert!(a.state.encode().len() < length + 30, "two sessions");
 }
 
 /// A node that has lost its record but not its counter reservation starts a new chain. Both chains

@@ -80,7 +80,6 @@ fn invalid_bucket_commands_report_the_violated_rule() {
         (&["create", "b", "--kind", "set", "--n", "0"], 2, "N=0"),
         (&["create", "b", "--kind", "lww", "--ttl", "0s"], 2, "time to live of 0"),
         (&["create", "b", "--kind", "lww", "--ttl", "101years"], 2, "at most 100 years"),
-        (&["create", "b", "--kind", "set", "--ttl", "1h"], 2, "does not expire"),
         (&["create", "b", "--kind", "set", "-r", "4"], 2, "r=4"),
         (&["create", "b", "--kind", "set", "--timeout", "61s"], 2, "60000 ms"),
         (&["create", "b", "--kind", "register", "--value-bytes-max", "1048577"], 2, "1048576"),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from datetime import datetime
 
 from ._encoding import Data, Document, from_json, to_bytes
 from .errors import NotANumberError, SiblingsError, WrongKindError
@@ -61,10 +60,9 @@ class Reading:
         return str(self._document["kind"])
 
     @property
-    def expires(self) -> datetime | None:
-        """The expiry time of a counter, set, flag, maximum, map or strong key, if it has one."""
-        text = self._document.get("expires")
-        return None if text is None else datetime.fromisoformat(text.replace("Z", "+00:00"))
+    def expires(self) -> str | None:
+        """The RFC 3339 expiry time of a counter, set, flag, maximum, map or strong key."""
+        return self._document.get("expires")
 
     def get(self) -> GetResult:
         document = self._expect("get", "register", "lww", "strong")

@@ -140,6 +140,18 @@ class ClientTest(unittest.TestCase):
             thread.join()
         self.assertEqual(self.atoll.bucket("counter", r="all").count("visits"), 200)
 
+    def test_ttl_applies_to_the_whole_key(self) -> None:
+        counters, sets = self.atoll.bucket("counter"), self.atoll.bucket("set")
+        counters.increment("window", ttl=3600, keep_ttl=True)
+        expires = counters.read("window").expires
+        self.assertIsNotNone(expires)
+        self.assertEqual(counters.increment("window", ttl=7200, keep_ttl=True), 2)
+        self.assertEqual(counters.read("window").expires, expires)
+        sets.add("online", "ann", ttl=3600)
+        self.assertIsNotNone(sets.read("online").expires)
+        sets.add("online", "ben", ttl="forever")
+        self.assertIsNone(sets.read("online").expires)
+
     def test_forked_children_count_every_increment(self) -> None:
         visits = self.atoll.bucket("counter", r="all")
         self.assertEqual(visits.increment("forked"), 1)

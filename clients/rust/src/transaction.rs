@@ -15,6 +15,8 @@ const MAX_SNAPSHOT_RETRIES: usize = 5;
 pub struct Transaction<'a> {
     client: &'a Client,
     parts: Vec<TransactionPart>,
+    /// The TTL of each part.
+    ttls: Vec<Ttl>,
 }
 
 impl Client {
@@ -37,7 +39,7 @@ impl Client {
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, parts: Vec::new() }
+        Transaction { client: self, parts: Vec::new(), ttls: Vec::new() }
     }
 
     /// Reads a consistent snapshot of several keys in a strong bucket.
@@ -115,11 +117,12 @@ impl Transaction<'_> {
         self
     }
 
-    /// Sets the time to live of the most recently added key. Default: [`Options::ttl`].
+    /// Sets the time to live of the most recently added key. Default: [`Options::ttl`]. An
+    /// increment does not support [`Ttl::Until`].
     #[must_use]
     pub fn ttl(mut self, ttl: Ttl) -> Self {
-        if let Some(last) = self.parts.last_mut() {
-            last.ttl_ms = ttl.to_wire();
+        if let Some(last) = self.ttls.last_mut() {
+            *last = ttl;
         }
         self
     }
@@ -133,6 +136,7 @@ impl Transaction<'_> {
             ttl_ms: None,
             operation,
         });
+        self.ttls.push(Ttl::BucketDefault);
     }
 
     /// Commits the transaction and returns the result for each key, in order. A result is `None` if
@@ -150,8 +154,12 @@ impl Transaction<'_> {
         options: &Options,
     ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
         let client = self.client;
-        for part in &mut self.parts {
-            (part.token, part.ttl_ms) = (options.token, part.ttl_ms.or(options.ttl_ms()));
+        for (part, ttl) in self.parts.iter_mut().zip(self.ttls) {
+            let ttl = if ttl == Ttl::BucketDefault { options.ttl } else { ttl };
+            (part.token, part.ttl_ms) = (options.token, ttl.to_wire());
+            if let Ttl::Until(end_ms) = ttl {
+                part.operation = with_expiry(&part.operation, end_ms)?;
+            }
         }
         let bucket = client.bucket(options).await?;
         if bucket.definition().kind != Kind::Strong {
@@ -181,6 +189,19 @@ impl Transaction<'_> {
             _ => None,
         };
         Ok(replies.into_iter().map(result).collect())
+    }
+}
+
+/// Adds an expiry time to an encoded put that has none.
+fn with_expiry(operation: &Bytes, end_ms: u64) -> Result<Bytes, RequestError> {
+    match Operation::decode(operation) {
+        Ok(Operation::Put { value, expires_ms: None }) => {
+            Ok(Operation::Put { value, expires_ms: Some(end_ms) }.encode().into())
+        }
+        Ok(Operation::Increment(_)) => Err(RequestError::Limit(
+            "an increment in a transaction needs a duration as its TTL, not a time".into(),
+        )),
+        _ => Ok(operation.clone()),
     }
 }
 

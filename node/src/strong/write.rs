@@ -204,7 +204,14 @@ fn build_proposal(
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     reject_quorum_options(&write.quorum)?;
-    let (change, expiry) = decode_change(replica, route, &write.operation, write.ttl_ms)?;
+    let (change, mut expiry) = decode_change(replica, route, &write.operation, write.ttl_ms)?;
+    if write.expires_ms.is_some() {
+        expiry = ValueExpiry::Set(write.expires_ms);
+    }
+    if let (ValueChange::Add(_), ValueExpiry::Set(end_ms), true) = (&change, expiry, write.keep_ttl)
+    {
+        expiry = ValueExpiry::KeepOr(end_ms);
+    }
     if matches!(phase, TransactionPhase::Prepare { .. } | TransactionPhase::Commit { .. }) {
         replica.check_change_allowed(false)?;
     }

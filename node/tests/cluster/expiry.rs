@@ -179,12 +179,4 @@ async fn out_of_range_ttl_is_rejected() {
             }
         }
     }
-    // A flag stores no value, so it does not expire.
-    let flags = TestBucket::create(&cluster, Kind::Flag).await;
-    let params = WriteParams::ttl_ms(MINUTE_MS);
-    let answer = flags.change(NodeId(1), KEY, &Operation::Enable, &params, &DEFAULT).await;
-    if answer.is_ok() {
-        sleep_ms(2 * MINUTE_MS).await;
-        assert_eq!(flags.read_value(NodeId(1), KEY).await, VisibleValue::IsOn(true));
-    }
 }

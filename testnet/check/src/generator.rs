@@ -38,8 +38,8 @@ pub struct ChangeGenerator<'a, C> {
     pub op: Op,
     /// The key.
     pub key: &'a str,
-    /// Whether maps of this key include a maximum. A maximum cannot be cleared, so neither can a
-    /// map that contains one.
+    /// Whether maps of this key include a maximum. The checker does not model the removal of a
+    /// maximum, so such a map is never cleared.
     pub has_maximum: bool,
 }
 

@@ -126,6 +126,10 @@ impl Oracle {
                     contained.counted |= total;
                 }
             }
+            if effect.counts != 0 {
+                // An increment repeats the reset that its coordinator knows.
+                effect.may_remove = self.maybe_removed(position, record.truth);
+            }
             effects.push(effect);
         }
         self.writes.push(OracleWrite { dot, effects });

@@ -32,14 +32,15 @@ pub(crate) struct KeySlot {
     pub(crate) edit: Option<KeyEdit>,
 }
 
-/// The value and expiry of a Redis key. Strong buckets store it with postcard, so the order of
-/// fields and variants must not change here or in nested types.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The value and expiry of a Redis key.
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RedisEntry {
     pub(crate) value: RedisValue,
     pub(crate) expires_ms: Option<i64>,
 }
 
+/// Strong buckets store this type with postcard, so the order of fields and variants must not
+/// change here or in nested types.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RedisValue {
     String(Bytes),

@@ -68,7 +68,10 @@ pub(super) fn entry_from_value(
     };
     match read_value {
         ReadValue::Map(fields) => value_from_map(fields).map(whole_key),
-        ReadValue::Strong { value, .. } => value.as_ref().map(strong::decode),
+        ReadValue::Strong { value, expires_ms, .. } => value.as_ref().map(|value| RedisEntry {
+            value: strong::decode(value),
+            expires_ms: expires_ms.and_then(|end| end.try_into().ok()),
+        }),
         ReadValue::Lww(latest) => latest.as_ref().map(string),
         ReadValue::Register(siblings) => {
             siblings.iter().max_by_key(|candidate| candidate.written_ms).map(string)

@@ -6,8 +6,9 @@
 //! A read that finds an expired value deletes it by compare-and-set before any command sees the key
 //! as missing. Expiry is thus a write like any other, and clocks decide only when it happens.
 //!
-//! A string without expiry is stored unchanged, so other clients of the bucket can share it. Any
-//! other value is stored as [`MAGIC`] followed by the [`RedisEntry`] in postcard.
+//! The expiry is that of the strong key, so the nodes also delete keys that no client reads. A
+//! string is stored unchanged, so other clients of the bucket can share it. Any other value is
+//! stored as [`MAGIC`] followed by the [`RedisValue`] in postcard.
 
 mod latches;
 pub(crate) mod queue;
@@ -27,7 +28,7 @@ use super::{DatabaseHandle, LoadedKeys, layout};
 use crate::redis::{
     commands::CommandCall,
     error::{RedisError, RedisResult},
-    keys::{RedisEntry, RedisValue},
+    keys::RedisValue,
     reply::RespReply,
 };
 use queue::StrongJob;
@@ -169,21 +170,18 @@ pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
     )))
 }
 
-fn encode(entry: &RedisEntry) -> Bytes {
-    match (&entry.value, entry.expires_ms) {
-        (RedisValue::String(string), None) if !string.starts_with(MAGIC) => string.clone(),
-        _ => postcard::to_extend(entry, MAGIC.to_vec())
-            .expect("entries are always serializable")
+fn encode(value: &RedisValue) -> Bytes {
+    match value {
+        RedisValue::String(string) if !string.starts_with(MAGIC) => string.clone(),
+        _ => postcard::to_extend(value, MAGIC.to_vec())
+            .expect("values are always serializable")
             .into(),
     }
 }
 
-pub(super) fn decode(stored: &Bytes) -> RedisEntry {
-    let entry = stored.strip_prefix(MAGIC).and_then(|rest| postcard::from_bytes(rest).ok());
-    entry.unwrap_or_else(|| RedisEntry {
-        value: RedisValue::String(stored.clone()),
-        expires_ms: None,
-    })
+pub(super) fn decode(stored: &Bytes) -> RedisValue {
+    let value = stored.strip_prefix(MAGIC).and_then(|rest| postcard::from_bytes(rest).ok());
+    value.unwrap_or_else(|| RedisValue::String(stored.clone()))
 }
 
 #[cfg(test)]
@@ -194,19 +192,17 @@ mod tests {
     /// These bytes are stored on disk. Changing them requires a new format version.
     #[test]
     fn stored_encoding_is_stable() {
-        let check = |value, expires_ms, bytes: &'static [u8]| {
-            let entry = RedisEntry { value, expires_ms };
-            assert_eq!(encode(&entry), bytes);
-            assert_eq!(decode(&bytes.into()), entry);
+        let check = |value, bytes: &'static [u8]| {
+            assert_eq!(encode(&value), bytes);
+            assert_eq!(decode(&bytes.into()), value);
         };
         let singleton = |collection_type, value: &'static str| {
             RedisValue::Collection(collection_type, [("k".into(), value.into())].into())
         };
-        check(RedisValue::String("v".into()), None, b"v");
-        check(RedisValue::String("v".into()), Some(3), b"\xffresp\x01\0\x01v\x01\x06");
-        check(RedisValue::String(MAGIC.into()), None, b"\xffresp\x01\0\x06\xffresp\x01\0");
-        check(singleton(Hash, "v"), None, b"\xffresp\x01\x01\0\x01\x01k\x01v\0");
-        check(singleton(Set, ""), None, b"\xffresp\x01\x01\x01\x01\x01k\0\0");
-        check(singleton(SortedSet, "7"), None, b"\xffresp\x01\x01\x02\x01\x01k\x017\0");
+        check(RedisValue::String("v".into()), b"v");
+        check(RedisValue::String(MAGIC.into()), b"\xffresp\x01\0\x06\xffresp\x01");
+        check(singleton(Hash, "v"), b"\xffresp\x01\x01\0\x01\x01k\x01v");
+        check(singleton(Set, ""), b"\xffresp\x01\x01\x01\x01\x01k\0");
+        check(singleton(SortedSet, "7"), b"\xffresp\x01\x01\x02\x01\x01k\x017");
     }
 }

@@ -252,7 +252,7 @@ fn changes(keys: &KeySet<'_>, is_stored: impl Fn(&Bytes) -> bool) -> KeyChanges 
     let changes = edited.filter_map(|(key, slot)| match &slot.entry {
         Some(entry) => {
             let expires_ms = entry.expires_ms.map(i64::unsigned_abs);
-            Some((key.clone(), Operation::Put { value: encode(entry), expires_ms }))
+            Some((key.clone(), Operation::Put { value: encode(&entry.value), expires_ms }))
         }
         None => is_stored(key).then(|| (key.clone(), Operation::Clear)),
     });
