@@ -266,7 +266,7 @@ impl BackupBucket {
         partition: Partition,
     ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
         let Definition { n, kind, .. } = self.definition;
-        let row = rows::watermark(Shard { partition, copies: n });
+        let row = rows::watermark(Shard::new(partition, n, kind));
         let owners = self.set.view().owners(partition).first(n);
         let read = |(id, node): (&NodeId, &BackupNode)| {
             let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
