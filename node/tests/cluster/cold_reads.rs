@@ -62,7 +62,6 @@ fn keys(count: usize) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "scrubbing still blocks"]
 async fn no_request_blocks_a_thread() {
     let cluster = TestCluster::start(4).await;
     let strong = StrongBucket::create(&cluster).await;
@@ -95,7 +94,6 @@ async fn no_request_blocks_a_thread() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "scrubbing still blocks"]
 async fn hints_and_read_repair_do_not_block_a_thread() {
     let mut cluster = TestCluster::start(4).await;
     let (owners, fallback) = (cluster.owners("k"), cluster.non_owner("k"));
@@ -136,7 +134,6 @@ async fn hints_and_read_repair_do_not_block_a_thread() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "scrubbing still blocks"]
 async fn repair_and_collection_do_not_block_a_thread() {
     let mut cluster = TestCluster::start(3).await;
     cluster.gc_period = Some(Duration::from_secs(1));
@@ -165,7 +162,6 @@ async fn repair_and_collection_do_not_block_a_thread() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "scrubbing still blocks"]
 async fn partition_move_does_not_block_a_thread() {
     let mut ring = RebalanceFixture::start().await;
     StrongBucket::create(&ring.cluster).await;
