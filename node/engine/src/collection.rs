@@ -1,7 +1,8 @@
 //! Garbage collection of WAL segments, and the reclaiming of space on an idle engine.
 //!
 //! A segment is collected by appending its live values to the WAL, and released once they are
-//! flushed. The counts of [`crate::flush`] select the segment; lookups decide which values are live.
+//! flushed. The counts of [`crate::flush`] select the segment; lookups decide which values are
+//! live.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -83,9 +84,9 @@ pub(crate) fn expose_garbage(core: &EngineCore, is_idle: bool) -> EngineResult<(
     Ok(())
 }
 
-/// Returns the flushed segment with the smallest live share, if it should be collected: it is almost
-/// empty, or the garbage in all segments exceeds 30 % of their live bytes. A corrupt segment is
-/// collected first, regardless of how much is live.
+/// Returns the flushed segment with the smallest live share, if it should be collected: it is
+/// almost empty, or the garbage in all segments exceeds 30 % of their live bytes. A corrupt segment
+/// is collected first, regardless of how much is live.
 fn choose_segment(core: &EngineCore) -> Option<Arc<Segment>> {
     let (version, segment_bytes) = (core.version(), core.settings.segment_bytes);
     if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {

@@ -1,9 +1,9 @@
 //! Compaction: size-tiered merging within each [key range](crate::ranges), in jobs of bounded size.
 //!
 //! A job merges adjacent tables in one or more ranges. Small slices of many ranges become one file,
-//! and a large input becomes several files and splits its range. The *target size* of a file is that
-//! of a WAL segment. The lightest job runs first, so a sweep over the largest tables never delays
-//! the merging of recent flushes by more than one job.
+//! and a large input becomes several files and splits its range. The *target size* of a file is
+//! that of a WAL segment. The lightest job runs first, so a sweep over the largest tables never
+//! delays the merging of recent flushes by more than one job.
 
 use std::{
     collections::BTreeMap,
@@ -86,7 +86,8 @@ impl CompactionPlanner<'_> {
     }
 
     /// Returns true if all tables of a range should be merged: it is too large, a third of it is
-    /// dead (a fifth if the engine is idle), or its tombstones have cost scans as much as that would.
+    /// dead (a fifth if the engine is idle), or its tombstones have cost scans as much as that
+    /// would.
     fn is_due_fully(&self, range: &KeyRange) -> bool {
         let (bytes, tables) = (range.bytes(), range.slices.len());
         let row_bytes: u64 = range.slices.iter().map(TableSlice::row_bytes).sum();
@@ -173,7 +174,7 @@ pub(crate) fn compact_next(core: &EngineCore) -> EngineResult<bool> {
     if let Err(error) = write_tables(core, &version, &job, &mut output) {
         output.numbers.iter().for_each(|number| remove_table(core, *number));
         if error.is_full {
-            tracing::warn!(error = %error, "not enough disk space for compaction; will retry later");
+            tracing::warn!(error = %error, "not enough disk space for compaction; will retry");
             signal.full_at.store(generation, Ordering::Relaxed);
         } else if error.damage().is_some() {
             // Find all holes now, so that each does not abort a merge of its own.
@@ -242,8 +243,8 @@ fn write_tables(
     Ok(())
 }
 
-/// Replaces the inputs of a job with its output. Since the version `planned`, flushes may have added
-/// newer tables; only compaction changes anything else in the ranges.
+/// Replaces the inputs of a job with its output. Since the version `planned`, flushes may have
+/// added newer tables; only compaction changes anything else in the ranges.
 fn replace_slices(
     version: &mut EngineVersion,
     planned: &EngineVersion,

@@ -36,8 +36,8 @@ pub struct EngineSettings {
     /// four times this size in a large store, and up to three full memtables may wait for a flush.
     /// A larger value means less compaction but slower crash recovery.
     pub memtable_bytes: usize,
-    /// The size of a WAL segment and the target size of a table, in bytes. Defaults to 64 MiB. Space
-    /// is reclaimed in whole segments, so a small store uses down to a quarter of this size.
+    /// The size of a WAL segment and the target size of a table, in bytes. Defaults to 64 MiB.
+    /// Space is reclaimed in whole segments, so a small store uses down to a quarter of this size.
     pub segment_bytes: u64,
     /// The key prefixes that scans can look up in the Bloom filters. Defaults to none.
     pub filtered_prefix: Option<FilteredPrefix>,

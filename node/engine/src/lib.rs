@@ -21,7 +21,7 @@
 //! | `keys-N` | a copy of the batches' headers and keys, until they are in tables |
 //! | `table-N` | an SSTable of sorted keys in checksummed blocks: `src/table.rs` |
 //! | `index-N` | a copy of the table's index and Bloom filter |
-//! | `manifest`, `manifest-copy` | the key ranges, their files and the replay position: `src/manifest.rs` |
+//! | `manifest`, `manifest-copy` | key ranges, files and the replay position: `src/manifest.rs` |
 //!
 //! A read checks the memtables and then the SSTables of its key range (`src/ranges.rs`), newest
 //! first, through a block cache. `src/version.rs` is an immutable snapshot of both.

@@ -172,8 +172,8 @@ impl MaintenanceSignal {
     }
 }
 
-/// Spawns one thread for each kind of work. Collection writes, writers wait for flushes, and flushes
-/// wait for compaction, so no two of them could share a thread.
+/// Spawns one thread for each kind of work. Collection writes, writers wait for flushes, and
+/// flushes wait for compaction, so no two of them could share a thread.
 pub(crate) fn spawn_threads(core: &Arc<EngineCore>) -> EngineResult<Vec<JoinHandle<()>>> {
     let thread = |name: &str, run: fn(&EngineCore, &MaintenanceSignal)| {
         let core = core.clone();
@@ -209,7 +209,8 @@ pub(crate) fn step(core: &EngineCore) -> EngineResult<bool> {
     core.tick()?; // the first tick writes, the second syncs
     core.tick()?;
     let is_flushed = flush(core)?;
-    // Both run in each step, so that neither starves the other. A stuck compaction unblocks a flush.
+    // Both run in each step, so that neither starves the other. A stuck compaction unblocks a
+    // flush.
     Ok(is_flushed || (collect_next(core)? | compact_next(core)?) || flush(core)?)
 }
 

@@ -63,8 +63,8 @@ impl EngineRows {
         EngineRows { version, options, prefix, span, ranges, merge, examined, stopped_at, reported }
     }
 
-    /// Returns the last key examined, if the scan has reached [`ScanOptions::examined_max`]. Another
-    /// scan can resume after that key.
+    /// Returns the last key examined, if the scan has reached [`ScanOptions::examined_max`].
+    /// Another scan can resume after that key.
     pub fn stopped_at(&self) -> Option<&Bytes> {
         self.stopped_at.as_ref()
     }

@@ -20,7 +20,8 @@ use crate::{
 
 const FOOTER_BYTES: u64 = 16;
 
-/// The length to which a block's first key is cut, if that still separates it from the block before.
+/// The length to which a block's first key is cut, if that still separates it from the block
+/// before.
 const SEPARATOR_BYTES: usize = 64;
 
 /// The metadata stored after the blocks.

@@ -9,7 +9,7 @@ type FrameField = (&'static str, Range<usize>);
 
 /// Creates a store whose newest commits are only in the WAL, each with a short and a long value.
 fn image() -> (Image, PathBuf, Vec<Vec<FrameField>>) {
-    let image = Image::create(120, 40, 60, false);
+    let image = Image::create(120, 40, 220, false);
     let mut logs = image.files("log-");
     assert_eq!(logs.len(), 1, "{logs:?}");
     let (log, _) = logs.remove(0);
