@@ -43,6 +43,7 @@ mod recover;
 mod removals;
 pub mod restore;
 pub mod restore_access;
+mod restore_bucket;
 
 /// Manage cluster membership, certificates, access and backups
 #[derive(Subcommand)]
@@ -192,7 +193,7 @@ Existing buckets keep their number of copies; additional owners are used by buck
     },
     /// Take a consistent backup of a running cluster, or verify a backup
     Backup(backup::BackupArgs),
-    /// Restore a node, a cluster or a testnet from a backup
+    /// Restore a bucket, a node, a cluster or a testnet from a backup
     Restore(restore::RestoreArgs),
     /// Reissue credentials for restoring a cluster at new addresses
     Credentials(credentials::CredentialsArgs),
@@ -369,12 +370,14 @@ impl std::str::FromStr for NodeArg {
 impl ClusterSubcommand {
     /// Returns true if the command connects to a cluster, so that `--cluster` applies.
     pub fn connects(&self) -> bool {
+        if let ClusterSubcommand::Restore(args) = self {
+            return args.one_bucket.bucket.is_some();
+        }
         !matches!(
             self,
             ClusterSubcommand::Init(_)
                 | ClusterSubcommand::Renew(_)
                 | ClusterSubcommand::Credentials(_)
-                | ClusterSubcommand::Restore(_)
         )
     }
 }
@@ -436,7 +439,7 @@ pub async fn run(
             options.apply(topology_change, cluster, format).boxed_local().await
         }
         ClusterSubcommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Restore(args) => restore::run(args, format).boxed_local().await,
+        ClusterSubcommand::Restore(args) => restore::run(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Credentials(args) => credentials::run(args, format),
         ClusterSubcommand::Recover(args) => {
             recover::run(&args, cluster, format).boxed_local().await

@@ -123,7 +123,6 @@ pub async fn run(args: ImportArgs, cluster: Option<&str>, format: OutputFormat) 
 }
 
 /// Imports an export into an existing bucket, prints the summary and closes the client.
-#[allow(dead_code)]
 pub async fn import_from(
     input: impl Read + Send + 'static,
     client: Client,

@@ -1,4 +1,4 @@
-//! `atoll cluster restore`: restores nodes from a backup.
+//! `atoll cluster restore`: restores nodes, or with `--bucket` one bucket, from a backup.
 //!
 //! Without `--config`, the command restores an entire testnet. With `--config`, it restores that
 //! node on its host, either into a running cluster or, with `--whole-cluster`, as part of a cluster
@@ -33,6 +33,7 @@ use clap::{Args, ValueHint};
 use super::{
     access::merged_access,
     restore_access::{AccessArgs, AccessReport, AccessSinceBackup},
+    restore_bucket::{self, BucketRestoreArgs},
 };
 use crate::{
     change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses},
@@ -44,6 +45,10 @@ use crate::{
 /// The arguments of `atoll cluster restore`.
 #[derive(Args)]
 #[command(after_help = "\
+Restore one bucket into a running cluster, under its own or another name:
+  atoll cluster restore /backups/monday --bucket carts
+  atoll cluster restore /backups/monday --bucket carts --as carts-monday
+
 Restore one node of a running cluster (on its host, while it is stopped):
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
   atolld run --config /etc/atoll/n2/node.toml
@@ -62,13 +67,18 @@ Revocations and ungrants made since the backup are kept if the old data or a rem
 has them. If a whole cluster is restored without its old data, only operators are served until
 `atoll cluster grants --confirm`.
 
-The backup is verified first. Existing data is never overwritten: the command fails unless
---set-aside is given, which moves it to another directory. Each host needs only its node's
-subdirectory, backup.toml and view.json. See docs/operate/backup.md.")]
+Before a node is restored, the backup is verified. Existing data is never overwritten:
+the command fails unless --set-aside is given, which moves it to another directory.
+Each host needs only its node's subdirectory, backup.toml and view.json.
+See docs/operate/backup.md.")]
 pub struct RestoreArgs {
     /// Backup directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub backup: PathBuf,
+
+    /// The options that restore one bucket
+    #[command(flatten)]
+    pub(super) one_bucket: BucketRestoreArgs,
 
     /// Configuration file of the node on this host; if omitted, a testnet is restored
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -109,8 +119,11 @@ fn parse_revision(text: &str) -> Result<u64, String> {
 }
 
 /// Runs the command.
-pub async fn run(args: RestoreArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: RestoreArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let set = BackupSet::open(&args.backup)?;
+    if let Some(name) = &args.one_bucket.bucket {
+        return restore_bucket::run(set, name, &args.one_bucket, cluster, format).await;
+    }
     match &args.config {
         Some(config) => restore_one_node(&args, &set, config, format).await,
         None => Err(program::exec_tools()),

@@ -135,6 +135,40 @@ fn restored_node_catches_up_with_writes_made_after_the_backup() {
 }
 
 #[test]
+fn one_bucket_is_restored_into_the_running_cluster() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 30_250, 16);
+    let (_dir, backup) = backup_location();
+    testnet.create_bucket("carts", "register");
+    testnet.ok(&["put", "cart", "tea", "--ttl", "1h", "--bucket", "carts"]);
+    testnet.ok(&["put", "other", "old"]);
+    testnet.ok(&["cluster", "backup", path(&backup)]);
+    testnet.ok(&["put", "other", "new"]);
+    let entries = |bucket| {
+        let export = testnet.ok(&["export", "--bucket", bucket]);
+        export.lines().filter(|line| line.starts_with("{\"key\"")).collect::<String>()
+    };
+    let original = entries("carts");
+    assert!(original.contains("expires_ms"), "{original}");
+
+    let restore = |options: &[&str]| {
+        testnet.run(&[&["cluster", "restore", path(&backup), "--bucket"], options].concat())
+    };
+    assert_refused(&restore(&["missing"]), &["has these buckets", "carts"]);
+    assert_refused(&restore(&["carts"]), &["`carts` exists", "--overwrite"]);
+    assert_eq!(restore(&["carts", "--as", "copy", "--set-aside"]).code, 2);
+    let restore_and_compare = |options: &[&str], target| {
+        let output = restore(options);
+        assert_eq!((output.code, entries(target)), (0, original.clone()), "{output:?}");
+    };
+    restore_and_compare(&["carts", "--as", "copy"], "copy");
+    testnet.ok(&["del", "cart", "--bucket", "carts"]);
+    restore_and_compare(&["carts", "--overwrite"], "carts");
+    testnet.ok(&["bucket", "drop", "carts", "--yes"]);
+    restore_and_compare(&["carts"], "carts");
+    assert!(testnet.ok(&["get", "other"]).contains("new"));
+}
+
+#[test]
 fn invalid_backup_and_restore_commands_are_rejected_without_changes() {
     let testnet = ProcessTestnet::up(2, 30_300);
     let (dir, backup) = backup_location();

@@ -38,8 +38,10 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum BackupBucketError {
     /// The backup has no such bucket.
-    #[error("cannot find the bucket in the backup: {source}")]
+    #[error("`{name}` does not name exactly one bucket in the backup")]
     NotFound {
+        /// The requested name.
+        name: String,
         /// The cause.
         source: ResolveBucketError,
         /// The names of the buckets in the backup.
@@ -113,7 +115,7 @@ impl BackupBucket {
         let (id, entry) = registry.resolve(name).map_err(|source| {
             let live = registry.entries().filter(|(_, entry)| !entry.dropped);
             let buckets = live.map(|(_, entry)| entry.definition.name.as_str().into()).collect();
-            BackupBucketError::NotFound { source, buckets }
+            BackupBucketError::NotFound { name: name.into(), source, buckets }
         })?;
         let definition = entry.definition.clone();
         coverage.buckets.insert((definition.n, definition.kind == Kind::Strong));
