@@ -50,7 +50,7 @@ impl BloomFilter {
 
     pub fn may_contain(&self, hash: u64) -> bool {
         // All bits are tested without a branch, so that the cache misses of several tables overlap.
-        let test = |all, bit: usize| all & self.0[bit / 8] >> (bit % 8);
+        let test = |all, bit: usize| all & (self.0[bit / 8] >> (bit % 8));
         self.0.is_empty() || bit_positions(hash, self.0.len()).fold(1, test) == 1
     }
 }

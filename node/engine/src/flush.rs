@@ -61,7 +61,7 @@ impl SpaceChanges {
                     continue;
                 }
                 keep(key, row.value)?;
-                let threshold = (hash >> 32) * unit >> 32;
+                let threshold = ((hash >> 32) * unit) >> 32;
                 let sample = |value: EncodedValue| {
                     let (table_bytes, wal_bytes) = value.sizes(key);
                     let size = table_bytes + wal_bytes;

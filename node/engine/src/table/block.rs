@@ -1,8 +1,8 @@
 //! The rows of a table block, with prefix-compressed keys.
 //!
 //! ```text
-//!   row:  2 * shared + has_run | [run length | 8 key bytes] | suffix length | suffix | stored
-//! value ```
+//!   row:  2 * shared + has_run | [run length | 8 key bytes] | suffix length | suffix | value
+//! ```
 //!
 //! The lengths are LEB128 numbers. A key begins with `shared` bytes of the previous key. A *run* is
 //! a second stretch that equals the previous key, eight bytes later; it compresses keys that have a
