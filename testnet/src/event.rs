@@ -9,6 +9,8 @@ use atoll_ring::{NodeId, PlacementWarning};
 pub enum TestnetEvent {
     /// Another command is starting or stopping the testnet, and this command waits for it.
     WaitingForLock,
+    /// Nodes have exceeded the startup timeout, but are still loading their data.
+    StillStarting,
     /// The placement planner has a warning about the requested settings.
     Warning(PlacementWarning),
     /// All nodes of an existing testnet are running, but the test put and get failed.

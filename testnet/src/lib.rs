@@ -53,6 +53,7 @@ pub mod stop;
 mod testnet;
 pub mod torture;
 mod up;
+pub mod usage;
 
 pub use atoll_pki::FileError;
 pub use claim::ClaimError;

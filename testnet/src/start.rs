@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use tokio::{
     process::{Child, Command},
     task::JoinSet,
-    time::Instant,
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
     probe::{NodeProbe, ProbeError},
     stop::stop_running,
     testnet::{Testnet, TestnetOpenError},
+    usage::ProcessUsage,
 };
 
 /// The executables, arguments and timeouts used to start and stop nodes.
@@ -44,7 +45,8 @@ pub struct Launcher {
     /// Extra arguments for each node, for this start only. `--allow-faults` is added automatically
     /// if the testnet allows faults.
     pub node_arguments: Vec<String>,
-    /// Startup timeout of a node. Default 20 s, to allow for recovery of a large data directory.
+    /// The time for which a starting node may be idle. It is extended for as long as the node
+    /// reads, writes or computes. Default 20 s.
     pub ready_timeout: Duration,
     /// Shutdown timeout, after which a node is killed. Default 10 s.
     pub stop_timeout: Duration,
@@ -284,13 +286,13 @@ impl StartingNode {
             status = self.child.wait() => {
                 Err(status.map_err(|source| StartError::Spawn { node: self.node.id, source })?)
             }
-            readiness = probe.until_ready(&self.node, limit) => Ok(readiness),
+            readiness = until_ready_or_idle(&probe, &self.node, limit) => Ok(readiness),
         };
         let log = self.node.log();
         let node = self.node.id;
         let last_lines = || last_lines(&log, self.log_from);
         match outcome {
-            Ok(Ok(_)) => {
+            Ok(Ok(())) => {
                 self.node.mark_was_ready()?;
                 Ok(WaitOutcome::Ready(self.node, Some(self.started_at.elapsed())))
             }
@@ -344,7 +346,12 @@ pub(crate) async fn start_all(
             }
         }
     }
-    while let Some(wait) = waits.join_next().await {
+    loop {
+        let Ok(wait) = timeout(limit + limit / 10, waits.join_next()).await else {
+            on_event(TestnetEvent::StillStarting);
+            continue;
+        };
+        let Some(wait) = wait else { break };
         match wait.expect("waiting does not panic")? {
             WaitOutcome::Ready(node, after) => {
                 on_event(TestnetEvent::Ready { node: node.id, after })
@@ -394,6 +401,38 @@ enum WaitOutcome {
     Removed(NodeId),
 }
 
+/// Polls a node until it is ready. Returns the last error if it is neither ready after `limit` nor
+/// was busy in the second half of that time; otherwise the time starts again.
+async fn until_ready_or_idle(
+    probe: &NodeProbe,
+    node: &TestnetNode,
+    limit: Duration,
+) -> Result<(), String> {
+    let usage = || match node.condition() {
+        Ok(ProcessCondition::Running(process)) => ProcessUsage::read(process.pid),
+        _ => None,
+    };
+    loop {
+        let mut halfway = None;
+        let sample = async {
+            sleep(limit / 2).await;
+            halfway = usage();
+            std::future::pending().await
+        };
+        let reason = tokio::select! { biased;
+            readiness = probe.until_ready(node, limit) => match readiness {
+                Ok(_) => return Ok(()),
+                Err(reason) => reason,
+            },
+            never = sample => never,
+        };
+        let spent = usage().zip(halfway).map(|(now, halfway)| now.since(&halfway));
+        if !spent.is_some_and(|spent| spent.is_busy(limit / 2)) {
+            return Err(reason);
+        }
+    }
+}
+
 /// Polls a node that another command started until it is ready or its process exits.
 async fn wait_for_existing(
     node: TestnetNode,
@@ -406,11 +445,11 @@ async fn wait_for_existing(
         }
     };
     let readiness = tokio::select! { biased;
-        readiness = probe.until_ready(&node, limit) => readiness,
+        readiness = until_ready_or_idle(&probe, &node, limit) => readiness,
         () = gone => return Ok(WaitOutcome::Exited(node)),
     };
     match readiness {
-        Ok(_) => {
+        Ok(()) => {
             node.mark_was_ready()?;
             Ok(WaitOutcome::Ready(node, None))
         }

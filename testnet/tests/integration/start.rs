@@ -54,7 +54,7 @@ impl StartFixture {
 fn launcher(program: &str) -> Launcher {
     // Use a short timeout for programs that never respond, and a long one for those that exit.
     let ready_limit = match program {
-        "unresponsive" | "ignores-sigterm" => Duration::from_millis(700),
+        "unresponsive" | "ignores-sigterm" | "slow-recovery" => Duration::from_millis(700),
         _ => Duration::from_secs(20),
     };
     Launcher {
@@ -117,6 +117,16 @@ async fn unresponsive_node_times_out_and_is_stopped() {
     let StartError::Timeout { last_lines, .. } = error else { panic!("{error}") };
     assert_eq!(last_lines, ["running but unresponsive"]);
     fixture.assert_all_stopped();
+}
+
+/// The program reads for longer than the timeout, and then exits to show that it was not stopped.
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn node_that_is_still_reading_its_data_is_not_stopped() {
+    let fixture = StartFixture::new();
+    let one_node = SpecOverrides { nodes: Some(1), replicas: Some(1), ..overrides(21_251) };
+    let error = fixture.fails_to_start("slow-recovery", &one_node).await;
+    assert!(matches!(error, StartError::Exited { .. }), "{error}");
 }
 
 /// An ephemeral testnet is also removed.

@@ -15,6 +15,7 @@ pub fn format_event(event: &TestnetEvent) -> String {
         TestnetEvent::WaitingForLock => {
             "waiting for another command that is starting or stopping this testnet".to_owned()
         }
+        TestnetEvent::StillStarting => "  waiting for nodes that are still starting".to_owned(),
         TestnetEvent::Warning(warning) => format!("\x1b[33mwarning\x1b[0m: {warning}"),
         TestnetEvent::SmokeCheckFailed { reason } => {
             format!(
