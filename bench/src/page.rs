@@ -6,6 +6,7 @@
 //! - `behind`: the number of versions that stale reads missed.
 //! - `time_line`: results over time, with the injected faults.
 //! - `sweep`: latency against freshness for each setting of a sweep.
+//! - `sizing`: the stand-alone chart of the `large-data` workload.
 //! - `figure`: a chart with its title, legend, wide and narrow drawings, and data table.
 //! - `axis`, `drawing` and `html`: rendering helpers.
 //! - `figure.css` styles the charts, and `style.css` the rest.
@@ -20,6 +21,7 @@ mod figure;
 mod fresh;
 mod html;
 mod percentiles;
+pub(crate) mod sizing;
 mod sweep;
 mod time_line;
 

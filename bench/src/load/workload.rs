@@ -57,7 +57,8 @@ pub enum WorkloadParseError {
     Scans,
     /// Any other unknown name.
     #[error(
-        "unknown workload {0:?}; expected a, b, c, d or f (YCSB), counter, set, mget or transfers"
+        "unknown workload {0:?}; expected a, b, c, d or f (YCSB), counter, set, mget, \
+         transfers or large-data"
     )]
     Unknown(String),
 }

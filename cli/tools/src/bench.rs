@@ -17,6 +17,7 @@ use crate::{
 };
 
 mod diff;
+mod large_data;
 pub mod model;
 mod print;
 mod report_file;
