@@ -100,13 +100,11 @@ impl PlannedWrite<'_> {
         }
     }
 
-    /// Returns true if the change resumes a counter session of which the local copy may be
-    /// outdated: it lacks the session, or other replicas may have collected it.
-    pub(super) fn resumes_doubtful_session(&self) -> Result<bool, Failure> {
+    /// Returns true if the local copy of the counter session that the change resumes may be outdated:
+    /// it lacks the session, or other replicas may have collected it.
+    pub(super) fn is_session_doubtful(&self) -> Result<bool, Failure> {
         let (operation, now_ms) = (&self.change.operation, self.coordinator.clock.wall_ms());
-        if !operation.resumes_session() {
-            return Ok(false);
-        }
+
         let local = self.read_local_copy(|part| part.for_change(operation, None, 0))?;
         Ok(local.is_none_or(|local| !local.state.has_recent_sessions(operation, now_ms)))
     }

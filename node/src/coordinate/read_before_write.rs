@@ -72,8 +72,9 @@ impl PlannedWrite<'_> {
         }
         // Read no more replicas than the write needs, so that the read costs no availability.
         let r = self.quorum.r().min(self.quorum.w());
-        let needs_quorum =
-            (sets_deadline && self.context.is_empty()) || self.resumes_doubtful_session()?;
+        let needs_quorum = (sets_deadline && self.context.is_empty())
+            || (operation.resumes_session()
+                && self.read_in_order(|| self.is_session_doubtful()).await??);
         let others = if needs_quorum && r > 1 {
             let quorum = self.read_quorum(ConsistencyLevel::Count(r), self.quorum.sloppy())?;
             Some(self.read_unrepaired(quorum, required_context.clone()).await?)
@@ -121,8 +122,7 @@ impl PlannedWrite<'_> {
             if required_context.is_empty() {
                 return Ok(None);
             }
-            let (disk, read) = (&self.coordinator.replica.disk, || self.local_context());
-            let local = disk.run_step_in_order(&self.route.row, self.ctx.deadline, read).await??;
+            let local = self.read_in_order(|| self.local_context()).await??;
             let missing = required_context.without(&local);
             if missing.is_empty() || self.local_watermark().current.context().covers(&missing) {
                 return Ok(None);

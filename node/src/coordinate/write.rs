@@ -17,7 +17,10 @@
 //! A node that does not own the key forwards the request to an owner. If none is reachable, a
 //! fallback coordinates and stores its local copy as a hint for the partition's first owner.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use atoll_antientropy::{CausalContext, ExpiryRule, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
@@ -40,6 +43,7 @@ use crate::{
         strong::is_strong,
     },
     request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
+    storage::commit::DiskTimeout,
     strong,
 };
 
@@ -190,6 +194,8 @@ pub(super) struct PlannedWrite<'a> {
     pub(super) context: CausalContext,
     /// The session's context for the key, if the write is part of a session.
     pub(super) session: Option<CausalContext>,
+    /// True if the write has waited for the disk or for an earlier write to its key.
+    has_waited: AtomicBool,
 }
 
 /// Makes one attempt under the current view. Fails with `StaleView` and no effect if the view
@@ -221,9 +227,7 @@ async fn try_planned(
     }
     write.reserve_counters().await?;
     coordinator.traces.record(ctx, TraceEvent::CounterReserved);
-    let read = || write.read_for_change(&prior);
-    let local =
-        coordinator.replica.disk.run_step_in_order(&write.route.row, ctx.deadline, read).await??;
+    let local = write.read_in_order(|| write.read_for_change(&prior)).await??;
     if mutation::is_on(Mutation::DotOutsideCriticalSection) {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -263,7 +267,21 @@ impl<'a> PlannedWrite<'a> {
             slot: ReplicaSlot::Owner,
             context,
             session,
+            has_waited: AtomicBool::new(false),
         })
+    }
+
+    /// Reads the local copy in a repeatable step, after the earlier writes to the key.
+    pub(super) fn read_in_order<T>(
+        &self,
+        read: impl FnMut() -> T,
+    ) -> impl Future<Output = Result<T, DiskTimeout>> {
+        self.coordinator.replica.disk.run_step_in_order(
+            &self.route.row,
+            &self.has_waited,
+            self.ctx.deadline,
+            read,
+        )
     }
 
     /// Checks that this node can accept the write: it has disk space and, if the operation uses

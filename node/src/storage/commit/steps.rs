@@ -15,7 +15,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -175,13 +175,17 @@ impl CommitQueue {
 
     /// Like `run_step`, but steps for the same key complete in the order of their calls. Otherwise a
     /// write could overtake an earlier one that is waiting for the disk.
+    ///
+    /// `has_waited` is shared by the steps of one request. Once it has had its turn, the request does
+    /// not queue again behind later ones.
     pub(crate) async fn run_step_in_order<T>(
         &self,
         row: &Bytes,
+        has_waited: &AtomicBool,
         deadline: Instant,
         mut step: impl FnMut() -> T,
     ) -> Result<T, DiskTimeout> {
-        let cold = match self.turns.has_waiters(row) {
+        let cold = match self.turns.has_waiters(row) && !has_waited.load(Ordering::Relaxed) {
             true => None,
             false => match self.try_step(&mut step) {
                 Ok(result) => return Ok(result),
@@ -189,6 +193,7 @@ impl CommitQueue {
             },
         };
         Box::pin(async move {
+            has_waited.store(true, Ordering::Relaxed);
             let (_turn, previous) = self.turns.join(row);
             if let Some(previous) = previous {
                 let _ = timeout_at(deadline, previous).await.map_err(|_| DiskTimeout)?;
