@@ -284,9 +284,10 @@ pub(crate) fn quarantine_record(
     let before = replica.trees.summary(row)?;
     replica.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
-    let removal = removal_writes(replica, row, before);
-    replica.watermarks.record_corruption();
-    replica.quarantine.add(row, corrupt_bytes, removal)?;
+    replica.quarantine.add(row, corrupt_bytes, || {
+        replica.watermarks.record_corruption();
+        removal_writes(replica, row, before)
+    })?;
     if strong::is_strong(replica, buckets::bucket_of_row(row)) {
         owner::reset_lost_promise(replica, row);
     }

@@ -155,14 +155,16 @@ impl Quarantine {
         rows.take_while(|row| row.starts_with(&prefix)).take(limit).cloned().collect()
     }
 
-    /// Quarantines a newly corrupt key, keeping `corrupt_bytes` for inspection. `writes` go into
-    /// the same batch. Writes queued later become durable no earlier than the quarantine.
+    /// Quarantines a newly corrupt key, keeping `corrupt_bytes` for inspection. The result of
+    /// `change` goes into the same batch. Writes queued later become durable no earlier than the
+    /// quarantine. `change` runs last, so background work that sees its effect also sees the quarantine.
     pub(crate) fn add(
         &self,
         row: &Bytes,
         corrupt_bytes: Bytes,
-        mut writes: Vec<RowWrite>,
+        change: impl FnOnce() -> Vec<RowWrite>,
     ) -> Result<(), StoreError> {
+        let mut writes = Vec::new();
         if self.insert(row) {
             writes.extend(key_rows(row, Some(corrupt_bytes)));
         } else if let Some(partition) = rows::partition_of_data(row) {
@@ -172,6 +174,7 @@ impl Quarantine {
                 .quarantine(RowRange::for_partition(partition), RangeLoss::ALL_KEYS);
             result.inspect_err(|error| self.disk.fail_permanently(error.clone()))?;
         }
+        writes.extend(change());
         drop(self.disk.write(writes, AckLevel::Written));
         self.added.notify_waiters();
         Ok(())
@@ -317,12 +320,12 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
         (LocalCopy::Missing, Some(_)) if trusts_record => super::remove(replica, row)?,
         (LocalCopy::Present(record), _) => {
             let writes =
-                super::record_writes::index_writes(replica, row, digest, Some(record.summary()));
+                || super::record_writes::index_writes(replica, row, digest, Some(record.summary()));
             if trusts_digest && !trusts_record {
                 replica.count_corrupt();
                 replica.quarantine.add(row, Bytes::new(), writes)?;
             } else {
-                drop(replica.disk.write(writes, AckLevel::Written));
+                drop(replica.disk.write(writes(), AckLevel::Written));
             }
         }
         // The caller quarantines it.
@@ -353,7 +356,7 @@ mod tests {
     }
 
     fn damage(quarantine: &Quarantine, number: u8) {
-        quarantine.add(&row(number), Bytes::from_static(b"damaged"), Vec::new()).expect("memory");
+        quarantine.add(&row(number), Bytes::from_static(b"damaged"), Vec::new).expect("memory");
     }
 
     #[tokio::test(start_paused = true)]
