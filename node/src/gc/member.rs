@@ -230,10 +230,11 @@ fn compare(
         round.watermarks.retain(|shard, _| shards.contains_key(shard));
         if round.comparison == ComparisonProgress::NotStarted {
             round.comparison = ComparisonProgress::Running;
-            collector.tasks.spawn_in(
-                crate::threads::Scope::Node,
-                compare_with_all(collector.clone(), id, round.watermarks.keys().copied().collect()),
-            );
+            collector.tasks.spawn(compare_with_all(
+                collector.clone(),
+                id,
+                round.watermarks.keys().copied().collect(),
+            ));
         }
         if round.comparison == ComparisonProgress::Running {
             return GcReply { pending: true, ..GcReply::default() };
