@@ -24,7 +24,7 @@ pub enum Exit {
     Timeout = 7,
     /// The request conflicts with the stored data.
     Conflict = 8,
-    /// `bench diff`: a result regressed by more than `--fail-if` allows.
+    /// `bench show`: a result regressed by more than `--fail-if` allows.
     Regression = 9,
     /// A node stopped because its storage failed.
     StorageFailed = 10,

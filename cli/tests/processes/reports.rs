@@ -58,7 +58,7 @@ fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
     let (_, again, _) = bench(dir.path(), &["show", "sweep.json", "-o", "json"]);
     let document = |text: &str| serde_json::from_str::<Value>(text).expect("a document");
     assert_eq!(document(&again), document(golden));
-    let (code, _, output) = bench(dir.path(), &["diff", "a.json", "sweep.json"]);
+    let (code, _, output) = bench(dir.path(), &["show", "a.json", "sweep.json"]);
     assert!(code == 2 && output.contains("is a sweep report"), "{output}");
 }
 
@@ -92,7 +92,7 @@ fn exceeded_fail_if_limit_exits_9() {
     save_reports(dir.path());
     let limit = ["--fail-if", "ops<-3%,p99>+5%"];
     let diff = |before, after, limit: &[&str]| {
-        bench(dir.path(), &[&["diff", before, after][..], limit].concat())
+        bench(dir.path(), &[&["show", before, after][..], limit].concat())
     };
     assert_eq!(diff("a.json", "a.json", &limit).0, 0);
     let (code, _, output) = diff("a.json", "b.json", &limit);
@@ -114,7 +114,7 @@ fn exceeded_fail_if_limit_exits_9() {
 fn diff_of_three_reports_lists_each_run_and_its_settings() {
     let dir = tempfile::tempdir().unwrap();
     save_reports(dir.path());
-    let diff = |more: &[&str]| bench(dir.path(), &[&["diff", "a.json", "b.json"], more].concat());
+    let diff = |more: &[&str]| bench(dir.path(), &[&["show", "a.json", "b.json"], more].concat());
     let (code, output, _) = diff(&["c.json", "-o", "json"]);
     assert_eq!(code, 0);
     let trend: Value = serde_json::from_str(&output).expect("a document");

@@ -32,15 +32,12 @@ pub enum BenchCommand {
     /// Run a read/write workload against the cluster
     #[command(after_help = run::HELP)]
     Run(Box<run::BenchRunArgs>),
-    /// Print a saved report or render it as a chart
+    /// Print a saved report, render it as a chart, or compare several
     #[command(after_help = show::HELP)]
     Show(show::BenchShowArgs),
     /// Run a workload at increasing rates, to choose n, r and w or to test overload
     #[command(after_help = sweep::HELP)]
     Sweep(Box<sweep::SweepArgs>),
-    /// Compare two saved reports, or tabulate the results of several
-    #[command(after_help = diff::HELP)]
-    Diff(diff::DiffArgs),
     /// Predict staleness and latency from message delays
     #[command(after_help = model::HELP)]
     Model(model::ModelArgs),
@@ -56,7 +53,6 @@ pub async fn run(
         BenchCommand::Run(args) => run::run(*args, cluster, format).boxed_local().await,
         BenchCommand::Show(args) => show::show(&args, format),
         BenchCommand::Sweep(args) => sweep::sweep(*args, cluster, format).boxed_local().await,
-        BenchCommand::Diff(args) => diff::diff(&args, format),
         BenchCommand::Model(args) => model::model(&args, cluster, format).boxed_local().await,
     }
 }

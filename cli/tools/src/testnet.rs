@@ -63,7 +63,7 @@ Examples:
   atoll testnet status --watch               show node and link status every second
   atoll testnet watch                        interactive dashboard with fault injection
   atoll testnet check run.jsonl              check a history from `bench run --history`
-  atoll testnet tour                         guided demonstration of failure handling
+  atoll testnet scenario --tour              guided demonstration of failure handling
   atoll testnet torture --for 10m            random faults under load, then check the history
   atoll testnet down                         stop all nodes and keep their data
 
@@ -107,8 +107,6 @@ pub enum TestnetCommand {
     Check(check::CheckArgs),
     /// Run a failure scenario on real nodes, or list the scenarios
     Scenario(scenario::ScenarioArgs),
-    /// Run four introductory scenarios (under three minutes)
-    Tour(scenario::tour::TourArgs),
     /// Inject random faults under load, then check the history
     Torture(torture::TortureArgs),
 }
@@ -240,9 +238,6 @@ pub async fn run(
         TestnetCommand::Check(args) => check::run(args, cluster, format).boxed_local().await,
         TestnetCommand::Scenario(args) => {
             scenario::run(&state_dir, args, format).boxed_local().await
-        }
-        TestnetCommand::Tour(args) => {
-            scenario::tour::run(&state_dir, args, format).boxed_local().await
         }
         TestnetCommand::Torture(args) => torture::run(&state_dir, args, format).boxed_local().await,
     }

@@ -19,7 +19,7 @@ pub const BUILT_IN: [(&str, &str); 15] = [
     ("grow-under-load", include_str!("../../scenarios/grow-under-load.toml")),
 ];
 
-/// The scenarios that `testnet tour` runs.
+/// The scenarios that `testnet scenario --tour` runs.
 pub const TOUR: [&str; 4] = ["stale-read", "sloppy-quorum", "shopping-cart", "kill-all"];
 
 /// Returns the file of a built-in scenario.

@@ -1,4 +1,4 @@
-//! `atoll bench diff`: compares saved benchmark reports.
+//! Compares the saved benchmark reports that `atoll bench show` receives.
 
 use std::{
     path::PathBuf,
@@ -9,46 +9,15 @@ use atoll_bench::{
     Diff, Finding, Limit, MetricComparison, Trend, Unit,
     format::{grouped_rate, milliseconds, percent, sparkline},
 };
-use clap::Args;
 
-use super::show;
+use super::show::{self, BenchShowArgs};
 use crate::{
     exit::{CliError, Exit},
     output::{self, OutputFormat},
 };
 
-/// Arguments of `bench diff`.
-#[derive(Debug, Args)]
-pub struct DiffArgs {
-    /// Saved reports: two (before and after) to compare them, or more to list them by start time
-    #[arg(value_name = "REPORT", required = true, num_args = 2..)]
-    reports: Vec<PathBuf>,
-    /// Exit with code 9 if a metric regresses beyond a limit, e.g. 'p99>+5%,stale>+0.1pp'. Units: %
-    /// (relative), pp (percentage points) or ms
-    #[arg(long, value_name = "LIMITS", value_delimiter = ',')]
-    fail_if: Vec<Limit>,
-}
-
-pub const HELP: &str = "\
-Examples:
-  atoll bench diff before.json after.json
-  atoll bench diff before.json after.json --fail-if 'p99>+5%,stale>+0.1pp,ops<-3%'
-  atoll bench diff runs/*.json                    one row for each run, oldest first
-
-A difference is reported if it is large enough (5 % of a rate or latency, 0.1 percentage points of
-a ratio) and statistically significant (p < 0.01). The test accounts for autocorrelation between
-consecutive seconds. Runs must last at least 10 seconds; one minute is recommended.
-
-Metrics: ops, reads.p50, reads.p99, reads.p99_9, writes.p50, writes.p99, writes.p99_9, stale,
-failed. p99 matches both reads.p99 and writes.p99.
-
-Results also vary from run to run. To confirm a difference, alternate the runs (A B A B) and
-compare both pairs.
-
-Exit codes: 0 success, 2 invalid report or limit, 9 a limit was exceeded.";
-
 /// Prints the differences.
-pub fn diff(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
+pub fn diff(args: &BenchShowArgs, format: OutputFormat) -> Result<(), CliError> {
     if let Some(unknown) = args.fail_if.iter().find(|limit| !Diff::is_valid_limit(limit)) {
         let message =
             format!("invalid limit {unknown}: no metric {:?} has this unit", unknown.metric);
@@ -94,7 +63,7 @@ const TREND_COLUMNS: [(&str, &str, Unit); 7] = [
 ];
 
 /// Prints one row for each of more than two reports.
-fn trend(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
+fn trend(args: &BenchShowArgs, format: OutputFormat) -> Result<(), CliError> {
     if !args.fail_if.is_empty() {
         return Err(CliError::refused("--fail-if requires exactly two reports"));
     }

@@ -79,7 +79,7 @@ pub struct BenchRunArgs {
     verify: bool,
     #[command(flatten)]
     probes: ProbeArgs,
-    /// Save the report as JSON in a new file, for `atoll bench show` and `atoll bench diff`
+    /// Save the report as JSON in a new file, for `atoll bench show`
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Write the report as a self-contained HTML page

@@ -1,4 +1,4 @@
-//! `atoll testnet scenario` and `atoll testnet tour`: run failure scenarios on real nodes.
+//! `atoll testnet scenario`: runs failure scenarios on real nodes.
 //!
 //! `atoll_testnet::scenario` defines the file format. Here, [`testbed`] provides the testnet,
 //! [`processes`] runs the commands, [`runner`] executes the steps, [`reporter`] prints them and
@@ -27,7 +27,7 @@ mod processes;
 mod reporter;
 mod runner;
 mod testbed;
-pub mod tour;
+mod tour;
 
 use reporter::{ScenarioReport, ScenarioReporter};
 use runner::ScenarioRunner;
@@ -38,7 +38,8 @@ use testbed::{ScenarioTestbed, TestbedRetention};
 #[command(after_help = "\
 Examples:
   atoll testnet scenario                        list the built-in scenarios
-  atoll testnet scenario sloppy-quorum          run it on a temporary testnet
+  atoll testnet scenario --tour                 run four introductory scenarios
+  atoll testnet scenario sloppy-quorum          run one on a temporary testnet
   atoll testnet scenario sloppy-quorum --step   wait for Enter before each step
   atoll testnet scenario sloppy-quorum --keep   leave the testnet running for inspection
   atoll testnet scenario sloppy-quorum --print  print its file, e.g. as a template
@@ -53,6 +54,10 @@ pub struct ScenarioArgs {
     /// A built-in scenario or a file [default: list the built-in scenarios]
     #[arg(value_name = "NAME|FILE.toml")]
     name: Option<String>,
+
+    /// Run four introductory scenarios, which take under three minutes
+    #[arg(long, conflicts_with_all = ["name", "on", "keep"])]
+    tour: bool,
 
     /// Print the file of a built-in scenario instead of running it
     #[arg(long, requires = "name", conflicts_with_all = ["on", "keep", "short", "step", "base_port"])]
@@ -70,7 +75,7 @@ pub struct ScenarioArgs {
     keep: bool,
 }
 
-/// Options shared by `scenario` and `tour`.
+/// Options shared by single scenarios and the tour.
 #[derive(Args, Clone, Copy, Debug)]
 struct PlaybackOptions {
     /// Run a shortened version, for automated tests
@@ -92,7 +97,10 @@ pub async fn run(
     args: ScenarioArgs,
     format: OutputFormat,
 ) -> Result<(), CliError> {
-    let ScenarioArgs { name, print, options, on, keep } = args;
+    let ScenarioArgs { name, tour, print, options, on, keep } = args;
+    if tour {
+        return tour::run(state_dir, options, format).await;
+    }
     let Some(name) = name else {
         ls(format);
         return Ok(());

@@ -60,7 +60,7 @@ fn check_line(program: &Command, line: &CommandLine) -> Result<(), ScenarioError
                     return parse_error(message);
                 }
             };
-            if SCENARIO_COMMANDS.contains(&full_name(command).as_str()) {
+            if full_name(command) == "atoll testnet scenario" {
                 return parse_error("a scenario cannot run another scenario".to_owned());
             }
         }
@@ -92,8 +92,6 @@ pub fn with_testnet_name(arguments: &[String], testnet: &str) -> Vec<String> {
 fn full_name(command: &Command) -> String {
     command.get_bin_name().unwrap_or_else(|| command.get_name()).to_owned()
 }
-
-const SCENARIO_COMMANDS: [&str; 2] = ["atoll testnet scenario", "atoll testnet tour"];
 
 #[cfg(test)]
 mod tests {
@@ -140,7 +138,7 @@ mod tests {
                 "no subcommand brake; available: up, down",
             ),
             ("atoll get cart --stict", "line 3, column 23", "`atoll get` has no option --stict"),
-            ("atoll testnet tour", "line 3, column 22", "cannot run another"),
+            ("atoll testnet scenario --tour", "line 3, column 22", "cannot run another"),
             ("atoll testnet scenario x", "line 3, column 22", "cannot run another"),
         ] {
             let refused = checked(bad).unwrap_err();

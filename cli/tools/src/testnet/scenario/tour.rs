@@ -1,10 +1,9 @@
-//! `atoll testnet tour`: runs four introductory scenarios in sequence.
+//! `atoll testnet scenario --tour`: runs four introductory scenarios in sequence.
 
 use atoll_testnet::{
     StateDir,
     scenario::{ScenarioOutcome, TOUR},
 };
-use clap::Args;
 use serde::Serialize;
 
 use super::{
@@ -17,19 +16,6 @@ use crate::{
     output::{self, OutputFormat},
 };
 
-/// Arguments of `testnet tour`.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  atoll testnet tour                 takes under three minutes and cleans up afterwards
-  atoll testnet tour --step          wait for Enter before each step
-
-The exit codes are the same as for `atoll testnet scenario`.")]
-pub struct TourArgs {
-    #[command(flatten)]
-    options: PlaybackOptions,
-}
-
 #[derive(Serialize)]
 struct TourReport {
     schema: &'static str,
@@ -37,13 +23,12 @@ struct TourReport {
     scenarios: Vec<ScenarioReport>,
 }
 
-/// Runs the command.
-pub async fn run(
+/// Runs the tour.
+pub(super) async fn run(
     state_dir: &StateDir,
-    args: TourArgs,
+    options: PlaybackOptions,
     format: OutputFormat,
 ) -> Result<(), CliError> {
-    let options = args.options;
     options.check()?;
     if format == OutputFormat::Table {
         for line in wrap_text(WELCOME, 92) {
