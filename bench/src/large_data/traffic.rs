@@ -6,11 +6,12 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use atoll_client::{
-    BulkClient, Client, KeyChange, Operation, Options, Profile, ReadReply, ReadValue, RequestError,
+    BulkClient, Client, ErrorCode, KeyChange, Operation, Options, Profile, ReadReply, ReadValue,
+    RequestError,
 };
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
@@ -23,7 +24,7 @@ use crate::KeyName;
 /// The number of batches of writes in flight.
 const WRITE_BATCHES: usize = 8;
 
-const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for the keys `bench:0000000000` and so on. Errors are messages for the user.
 pub struct DataSetClient {
@@ -159,6 +160,22 @@ impl DataSetClient {
         Ok(wrong)
     }
 
+    /// Reads one key. Retries while the node sheds load, so that the wait counts as latency.
+    async fn get(&self, key: &[u8]) -> Result<ReadReply, RequestError> {
+        let started_at = Instant::now();
+        let is_shed = |error: &RequestError| {
+            matches!(error, RequestError::Throttled) || error.code() == Some(ErrorCode::Overloaded)
+        };
+        loop {
+            match self.client().read(key, &self.options).await {
+                Err(error) if is_shed(&error) && started_at.elapsed() < TIMEOUT => {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
     fn has_value(&self, index: u32, read: &ReadReply) -> bool {
         matches!(&read.value, ReadValue::Register(siblings)
             if matches!(&siblings[..], [only] if only.value == self.values.get(index)))
@@ -180,7 +197,7 @@ impl DataSetClient {
                 let sent_at = Instant::now();
                 if let ReadPattern::Gets { keys, .. } = pattern {
                     let index = rand::random_range(0..keys);
-                    let read = self.client().read(names.get(index), &self.options).await;
+                    let read = self.get(names.get(index)).await;
                     if !self.has_value(index, &read.map_err(describe)?) {
                         return Err(format!("the key with the number {index} has a wrong value"));
                     }
