@@ -40,7 +40,8 @@ struct LeafOperations {
 struct Planner<'a> {
     context: Option<&'a ContextToken>,
     leaves: Vec<LeafOperations>,
-    is_complete: bool,
+    /// The first sibling of each map field whose siblings cannot be written without a context.
+    deferred: Vec<LeafOperations>,
 }
 
 impl ReplacementPlan {
@@ -58,9 +59,15 @@ impl ReplacementPlan {
         // A read does not distinguish a counter without a value from one whose sum is 0.
         let current = ExportEntry::from_read(target.key.clone(), current, expires_ms)
             .filter(|entry| entry.value != ExportValue::Counter(0) || entry.expires_ms.is_some());
-        let mut planner = Planner { context, leaves: Vec::new(), is_complete: true };
+        let mut planner = Planner { context, leaves: Vec::new(), deferred: Vec::new() };
         planner.replace(&[], current.as_ref(), target)?;
-        let Planner { mut leaves, is_complete, .. } = planner;
+        let Planner { mut leaves, deferred, .. } = planner;
+        let is_complete = deferred.is_empty();
+        // Any write creates a context. Deferred fields are written only by themselves, because that
+        // update is repeated by the next plan under the same ID, and so cannot add a sibling.
+        if leaves.is_empty() {
+            leaves = deferred;
+        }
         let mut steps = match target.value.kind() {
             Kind::Map => pack_updates(leaves),
             _ => leaves.pop().map(|leaf| leaf.operations).unwrap_or_default(),
@@ -85,10 +92,12 @@ impl Planner<'_> {
         let put = |value: &Bytes, expires_ms| Operation::Put { value: value.clone(), expires_ms };
         let operations = match (&target.value, current.map(|current| &current.value)) {
             (ExportValue::Register(siblings), _) => {
-                let can_add_siblings = path.is_empty() || self.context.is_some();
-                self.is_complete &= can_add_siblings || siblings.len() == 1;
-                let siblings = if can_add_siblings { &siblings[..] } else { &siblings[..1] };
                 let put = |sibling: &ExportSibling| put(&sibling.value, sibling.expires_ms);
+                if siblings.len() > 1 && !path.is_empty() && self.context.is_none() {
+                    let (path, operations) = (path.to_vec(), vec![put(&siblings[0])]);
+                    self.deferred.push(LeafOperations { path, operations });
+                    return Ok(());
+                }
                 siblings.iter().map(put).collect()
             }
             (ExportValue::Lww(value) | ExportValue::Strong(value), _) => {

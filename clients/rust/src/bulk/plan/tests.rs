@@ -84,6 +84,7 @@ const VALUES: &[(Kind, &[&str])] = &[
             r#"[{"key":"r","register":[{"value":"a"},{"value":"b"}]},{"key":"r","counter":3}]"#,
             r#"[{"key":"m","map":[{"key":"c","counter":0},{"key":"s","set":["a","b"]}]},
                 {"key":"l","lww":"v","expires_ms":9},{"key":"r","counter":4}]"#,
+            r#"[{"key":"r","register":[{"value":"a"},{"value":"c"}]}]"#,
             r#"[{"key":"m","map":[{"key":"f","flag":true},{"key":"s","set":["b","c"]}]}]"#,
         ],
     ),
