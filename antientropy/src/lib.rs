@@ -108,7 +108,7 @@ pub use limits::{
     SESSIONS_MAX,
 };
 pub use operation::{FieldChange, Increment, MapField, Operation};
-pub use paxos_record::PaxosRecord;
+pub use paxos_record::{PaxosPosition, PaxosRecord};
 pub use read_view::{ReadValue, Sibling};
 pub use reservation::CounterReservation;
 pub use state::CrdtState;

@@ -20,8 +20,7 @@ pub enum Lifetime {
     Expires(u64),
     /// It is deleted and will be removed once the GC watermark covers it.
     Tombstone,
-    /// It is deleted but never collected: a strong key (see
-    /// [`Kind::is_collectable`](crate::Kind::is_collectable)).
+    /// It is a deleted strong key that must be kept, for its fencing token or for a transaction.
     PermanentTombstone,
 }
 
@@ -49,6 +48,9 @@ impl CrdtState {
     /// [`Lifetime`].
     pub fn watermark_to_collect(&self) -> Option<GcWatermark> {
         (self.lifetime() == Lifetime::Tombstone).then(|| {
+            if let Some(record) = self.paxos_record() {
+                return record.position().watermark();
+            }
             let mut known = self.effective_context().into_owned();
             self.store().add_extra_contexts(&mut known);
             GcWatermark::covering(&known)
@@ -98,8 +100,8 @@ impl CrdtState {
 impl ValueStore {
     fn is_collectable(&self) -> bool {
         match self {
-            ValueStore::Map(fields) => fields.iter().all(|(_, field)| field.is_collectable()),
-            other => other.kind().is_collectable(),
+            ValueStore::Strong(Some(record)) => !record.is_pinned,
+            _ => true,
         }
     }
 

@@ -64,6 +64,14 @@ impl WatermarkedState {
         if self.watermark.covers(watermark) {
             return false;
         }
+        if let Some(record) = self.state.paxos_record() {
+            // A covered tombstone stays until this replica has the watermark that replaces it.
+            let is_behind = |floor| !self.watermark.covers_ballot(floor);
+            return state.paxos_record().is_none_or(|other| other.position().round == 0)
+                && watermark.paxos_floor().is_some_and(is_behind)
+                && watermark.covers_ballot(record.position())
+                && !watermark.subsumes(&self.state);
+        }
         let (store, covered) = (self.state.store(), watermark.context());
         store.has_obsolete_undotted(Some(state.store()), covered)
             || !(store.survives(covered) || store.survives(&covered.without(state.context())))
@@ -74,6 +82,9 @@ impl WatermarkedState {
     fn without_obsolete(&self, other: &WatermarkedState) -> Option<CrdtState> {
         if !self.has_obsolete(&other.state, &other.watermark) {
             return None;
+        }
+        if self.state.kind() == Kind::Strong {
+            return Some(CrdtState::unknown(Kind::Strong));
         }
         let covered = other.watermark.context();
         if other.watermark.covers(&self.watermark) && covered.covers(self.state.context()) {
@@ -195,16 +206,6 @@ impl Kind {
             Kind::Lww | Kind::Map | Kind::Counter => true,
             // Only owners store strong keys, and they all take part in a collection.
             Kind::Register | Kind::Set | Kind::Flag | Kind::Max | Kind::Strong => false,
-        }
-    }
-
-    /// Returns true if tombstones of this kind can be collected. A strong key must keep its
-    /// revision.
-    pub fn is_collectable(self) -> bool {
-        match self {
-            Kind::Register | Kind::Lww | Kind::Set | Kind::Flag | Kind::Map => true,
-            Kind::Counter | Kind::Max => true,
-            Kind::Strong => false,
         }
     }
 }

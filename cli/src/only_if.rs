@@ -19,7 +19,7 @@ pub struct FencingFlags {
 #[group(multiple = false)]
 #[command(next_help_heading = "Conditions (strong buckets only)")]
 pub struct ConditionFlags {
-    /// Require this revision; 0 means that the key was never written
+    /// Require this revision; 0 means that the key was never written or was garbage-collected
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
 

@@ -1,6 +1,6 @@
 //! `atoll watch`: streams the changes of strong keys.
 
-use std::{future::pending, process::Stdio};
+use std::{collections::BTreeSet, future::pending, process::Stdio};
 
 use atoll_client::{Options, ReadReply, ReadValue, Watch};
 use atoll_output::key;
@@ -77,6 +77,9 @@ pub async fn run(
              the kinds",
         ));
     }
+    // The keys that have had a value. For them, revision 0 is a deletion that was collected.
+    let resumed = args.keys.iter().zip(&positions).filter(|(_, since)| **since > Some(0));
+    let mut written: BTreeSet<&[u8]> = resumed.map(|(key, _)| key.as_bytes()).collect();
     let mut pending_watches: FuturesUnordered<_> = args
         .keys
         .iter()
@@ -100,9 +103,12 @@ pub async fn run(
                     output::warn(format_args!("resumed watching `{key}`"));
                 }
                 show(key, read_reply, format);
+                if revisions(read_reply).0 > 0 {
+                    written.insert(key.as_bytes());
+                }
                 // do not run the command for a key that was never written
                 if let Some((command, supervisor)) = &mut exec
-                    && revisions(read_reply).0 > 0
+                    && written.contains(key.as_bytes())
                 {
                     execute(supervisor, command, cluster, key, read_reply).await?;
                 }

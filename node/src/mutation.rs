@@ -203,6 +203,10 @@ pub enum Mutation {
     ExpireLocally,
     /// Members keep accepting changes below the watermarks that a GC round has proposed.
     CollectWithoutFence,
+    /// Owners of strong keys do not promise the ballot of the floor that a GC round has proposed.
+    CollectWithoutPromise,
+    /// Proposers and acceptors ignore the floor that replaces collected strong keys.
+    IgnoreStrongFloor,
     /// The GC watermark also rejects a value held by an owner with the same watermark.
     WatermarkAgainstOwners,
     /// The GC watermark is not persisted and is lost on restart.
@@ -211,7 +215,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 97] = [
+    pub const ALL: [Mutation; 99] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -307,6 +311,8 @@ impl Mutation {
         Mutation::ExpireAll,
         Mutation::ExpireLocally,
         Mutation::CollectWithoutFence,
+        Mutation::CollectWithoutPromise,
+        Mutation::IgnoreStrongFloor,
         Mutation::WatermarkAgainstOwners,
         Mutation::ForgetWatermark,
     ];

@@ -76,7 +76,7 @@ use lifecycle::Lifecycle;
 use orphans::OrphanedRows;
 use quarantine::Quarantine;
 use record_writes::{RecordWrites, record_writes, removal_writes};
-use strong::{StrongState, owner, steps::PaxosCounters, watches::Watches};
+use strong::{owner, steps::PaxosCounters, watches::Watches};
 use trees::MerkleTrees;
 use watermarks::{KeyWatermark, WatermarkStore};
 
@@ -673,7 +673,9 @@ fn accept_write(
             return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
         None if is_strong => {
-            let outcome = owner::accept(replica, &row, StrongState(incoming), replicate.ack)?;
+            let incoming =
+                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
+            let outcome = owner::accept(replica, &row, incoming, replicate.ack)?;
             // Check only now, because reading the record may reveal corruption.
             may_vote = Some(owner::may_vote(replica, &row));
             match outcome {
@@ -803,7 +805,7 @@ fn join_with_watermark(
     watermark_of: fn(&LocalReplica, &Bytes) -> KeyWatermark,
 ) -> Result<CommitTicket, Failure> {
     if incoming.state.kind() == Kind::Strong {
-        return match owner::accept(replica, row, StrongState(incoming.state), ack)? {
+        return match owner::accept_under(replica, row, incoming, ack, watermark_of)? {
             owner::AcceptOutcome::Accepted(ticket) => Ok(ticket),
             owner::AcceptOutcome::Outbid(_) => Err(Failure::refused(
                 ErrorCode::StaleView,

@@ -217,7 +217,7 @@ impl<'a> ConvergenceWaiter<'a> {
                 for (bytes, key) in keys {
                     let state = rows.get(bytes);
                     let is_owner = owners.first(key.replication_factor).all().contains(&node);
-                    let shard = (key.replication_factor, key.kind.is_collectable());
+                    let shard = (key.replication_factor, key.kind.deletes_unobserved_writes());
                     let watermark = match watermarks.entry(shard) {
                         Entry::Occupied(cached) => cached.into_mut(),
                         Entry::Vacant(new) => {

@@ -32,6 +32,9 @@ const MAX_NODE_REJECTIONS: u32 = 2;
 /// timeout for each.
 const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
 
+/// The read that obtains a client's first context may take the timeout divided by this.
+const CONTEXT_READ_TIME_DIVISOR: u32 = 8;
+
 /// The keys, conditions and operations of a change.
 #[derive(Clone, Copy)]
 pub(crate) enum ChangeTarget<'a> {
@@ -84,6 +87,16 @@ impl Client {
             timeout = TIMEOUT_MS_MAX.min(timeout * OPERATION_ID_TIMEOUT_FACTOR);
         }
         let deadline = Instant::now() + Duration::from_millis(timeout.into());
+        if options.operation.is_none()
+            && self.strong_context().is_empty()
+            && let Some(key) = target.keys().next()
+        {
+            // Without a context, a partition that has collected tombstones rejects the first
+            // attempt, and the outcome would be unknown if that attempt had to be resent.
+            let timeout = Some(time_until(deadline) / CONTEXT_READ_TIME_DIVISOR);
+            let options = Options { timeout, trace: false, ..options.clone() };
+            drop(Box::pin(self.read(key, &options)).await);
+        }
         let change = StrongChange::new(self, target, options, deadline);
         match options.operation {
             None => change.apply().await,

@@ -140,7 +140,7 @@ impl Log<'_> {
         'read: while page.after < page.last && page.entries.len() < max && bytes < PAGE_BYTES {
             let mut largest = 1;
             for (offset, entry) in self.entries(layout.next(page.after, batch as u64)).await? {
-                // Below the watermark, an offset has no revision only if its entry was lost.
+                // Below the watermark, an offset has no revision only if it was lost or collected.
                 never_written = if entry.0 == 0 { never_written + 1 } else { 0 };
                 match entry.1 {
                     Some(_) if page.entries.len() == max || bytes >= PAGE_BYTES => break 'read,

@@ -18,7 +18,7 @@ pub(crate) const TOKENS_NEED_STRONG_BUCKET: &str = "fencing tokens require a str
 
 impl Client {
     /// Writes a value to a strong key if its current revision is `revision`. Revision 0 means that
-    /// the key has never had a value.
+    /// the key has never had a value, or that its tombstone was collected.
     ///
     /// Every read and write returns the current revision in
     /// [`Receipt::consensus`](crate::Receipt::consensus). On a mismatch, [`RequestError::revision`]

@@ -61,8 +61,11 @@ impl Client {
         let read = async || -> Result<Vec<ReadReply>, RequestError> {
             self.read_many(keys, options).await.into_iter().collect()
         };
-        let revision =
-            |read: &ReadReply| read.receipt.consensus.as_ref().map(|consensus| consensus.revision);
+        // A key that was written and collected in between has revision 0 again, but a higher ballot.
+        let revision = |read: &ReadReply| {
+            let ConsensusResult { revision, ballot, .. } = *read.receipt.consensus.as_deref()?;
+            Some((revision, (revision == 0).then_some(ballot)))
+        };
         let mut before = read().await?;
         for _ in 0..=MAX_SNAPSHOT_RETRIES {
             let current = read().await?;

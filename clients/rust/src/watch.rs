@@ -21,6 +21,8 @@ pub struct Watch<'a> {
     key: Bytes,
     options: Options,
     last_revision: Option<u64>,
+    /// True if the state that was delivered last had no value.
+    is_absent: bool,
     backoff: Duration,
     /// The owner that replied last. It is already polling the key, whereas another owner would have
     /// to read it first.
@@ -34,7 +36,8 @@ impl Client {
     /// Revisions are delivered in increasing order, and the latest state is always delivered.
     /// Intermediate states may be skipped if the key changes quickly. To detect this, check each
     /// value's previous revision
-    /// ([`previous_revision`](crate::ConsensusResult::previous_revision) in the receipt).
+    /// ([`previous_revision`](crate::ConsensusResult::previous_revision) in the receipt). A
+    /// deletion whose tombstone was already collected is delivered with revision 0.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -57,6 +60,7 @@ impl Client {
             key,
             options: options.clone(),
             last_revision: since,
+            is_absent: false,
             backoff: Duration::ZERO,
             owner: None,
         }
@@ -102,8 +106,12 @@ impl Watch<'_> {
             self.owner = owners.find(|owner| *owner == reply.receipt.coordinator).map(NodeId);
             let revision =
                 reply.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
-            if self.last_revision.is_none_or(|last| revision > last) {
-                self.last_revision = Some(revision);
+            let is_new = |last| revision > last || (revision == 0 && last > 0 && !self.is_absent);
+            let is_new = self.last_revision.is_none_or(is_new);
+            if is_new || revision == 0 {
+                (self.last_revision, self.is_absent) = (Some(revision), reply.value.is_absent());
+            }
+            if is_new {
                 return Ok(reply);
             }
         }

@@ -9,11 +9,24 @@ use crate::{Ballot, RegisterRecord, Stamp};
 pub trait Stamped: Clone {
     /// Returns the version of the record.
     fn stamp(&self) -> Stamp;
+
+    /// Returns true if the record holds nothing that a [floor](crate::CollectionFloor) cannot
+    /// replace: no value, fencing token, intent or unfinished commit.
+    fn is_collectable(&self) -> bool {
+        false
+    }
 }
 
 impl Stamped for RegisterRecord {
     fn stamp(&self) -> Stamp {
         self.stamp
+    }
+
+    fn is_collectable(&self) -> bool {
+        self.value.is_none()
+            && self.token == 0
+            && self.intent().is_none()
+            && self.committed().is_empty()
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, LockNumber, Stamp, ValueChange,
-    ValueExpiry, transaction::Transactions,
+    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, CollectionFloor, LockNumber, Stamp,
+    ValueChange, ValueExpiry, transaction::Transactions,
 };
 
 /// The value of a strong key and the history of its recent operations.
@@ -15,8 +15,8 @@ use crate::{
 pub struct RegisterRecord {
     /// The version of the record.
     pub stamp: Stamp,
-    /// The step at which the value last changed, or 0 if it never had one. Revisions increase but
-    /// may skip numbers.
+    /// The step at which the value last changed, or 0 if it never had one or its tombstone was
+    /// collected. Other revisions increase but may skip numbers.
     pub revision: u64,
     /// The previous revision, or 0 if there was none.
     pub before: u64,
@@ -47,6 +47,17 @@ pub struct RecordHeader {
 }
 
 impl RegisterRecord {
+    /// Returns the state of a key that has no record under this floor. It has revision 0, continues
+    /// above the floor's step, and may have forgotten any operation up to that step.
+    #[must_use]
+    pub fn collected(floor: CollectionFloor) -> RegisterRecord {
+        let CollectionFloor { ballot, step } = floor;
+        let stamp = Stamp { ballot, step };
+        let mut record = RegisterRecord { stamp, max_evicted_step: step, ..Default::default() };
+        record.transactions.max_evicted_step = step;
+        record
+    }
+
     /// Returns the ID, step and outcome of recent operations, oldest first.
     pub fn recent_operations(&self) -> impl Iterator<Item = &(u128, u64, ChangeOutcome)> {
         self.recent_operations.iter()
@@ -184,14 +195,14 @@ impl RegisterRecord {
     ///
     /// A failed condition also takes a step and is recorded, so that a late duplicate cannot
     /// succeed after the value has changed. The exceptions are outdated revisions and tokens, which
-    /// can never match again.
+    /// can never match again. Revision 0 can, after the key is collected.
     pub(crate) fn apply(&mut self, request: &ChangeRequest, max_step: u64) -> ChangeOutcome {
         let max_step = max_step.max(request.since);
         let (outcome, value) = self.evaluate(request, self.next_step(max_step));
         let is_permanent = match outcome {
             ChangeOutcome::Outdated { .. } => true,
             ChangeOutcome::NotMet { .. } => {
-                matches!(request.condition, ChangeCondition::Revision(_))
+                matches!(request.condition, ChangeCondition::Revision(1..))
             }
             _ => false,
         };
@@ -236,7 +247,7 @@ impl RegisterRecord {
                 .is_some_and(|value| ChangeCondition::value(value) == request.condition),
             ChangeCondition::AtLeast(min) => self.number().is_some_and(|number| number >= min),
             // Only `ChangeCondition::with_min_revision` can evaluate these.
-            ChangeCondition::AtLeastMinRevision | ChangeCondition::UnusedSince(_) => false,
+            ChangeCondition::AtLeastMinRevision | ChangeCondition::UnusedSince { .. } => false,
         };
         match self.changed_value(&request.change) {
             _ if !is_met => (ChangeOutcome::NotMet { revision }, None),

@@ -102,7 +102,7 @@ pub enum ChangeCondition {
     /// The change is unconditional.
     #[default]
     None,
-    /// The key has this revision, where 0 means that it was never written.
+    /// The key has this revision, where 0 means that it was never written or was collected.
     Revision(u64),
     /// The key has no value.
     Absent,
@@ -114,24 +114,32 @@ pub enum ChangeCondition {
     /// A log allocates offsets under this condition, so that it never reuses one from a lost
     /// history.
     AtLeastMinRevision,
-    /// The key was never written, and the cluster's minimum revision is not above this number. A
-    /// log writes an entry under this condition, with the entry's offset as the number.
-    UnusedSince(u64),
+    /// The key was never written, not even in a lost history or before a collection. A log writes
+    /// an entry under this condition.
+    UnusedSince {
+        /// The entry's offset. The cluster's minimum revision must not be above it.
+        offset: u64,
+        /// The revision at which the offset was allocated. Any write to the key has a later step.
+        allocated: u64,
+    },
 }
 
 impl ChangeCondition {
     /// Replaces a condition on the minimum revision with the equivalent condition on the key alone.
-    /// The proposer calls this before each round, with the minimum revision that it knows.
+    /// The proposer calls this before each round, with the minimum revision that it knows and the
+    /// highest step of an operation that the key may have forgotten.
     #[must_use]
-    pub fn with_min_revision(self, min_revision: u64) -> ChangeCondition {
+    pub fn with_min_revision(self, min_revision: u64, forgotten_step: u64) -> ChangeCondition {
         match self {
             ChangeCondition::AtLeastMinRevision => {
                 ChangeCondition::AtLeast(i64::try_from(min_revision).unwrap_or(i64::MAX))
             }
-            ChangeCondition::UnusedSince(number) if min_revision <= number => {
+            ChangeCondition::UnusedSince { offset, allocated }
+                if min_revision <= offset && forgotten_step <= allocated =>
+            {
                 ChangeCondition::Revision(0)
             }
-            ChangeCondition::UnusedSince(_) => ChangeCondition::Revision(u64::MAX),
+            ChangeCondition::UnusedSince { .. } => ChangeCondition::Revision(u64::MAX),
             other => other,
         }
     }

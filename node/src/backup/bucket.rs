@@ -272,8 +272,7 @@ impl BackupBucket {
         let owners = self.set.view().owners(partition).first(n);
         let read = |(id, node): (&NodeId, &BackupNode)| {
             let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
-            let stored = sealed.filter(|_| kind.is_collectable());
-            let stored = stored.and_then(|sealed| rows::read_watermark(&row, &sealed));
+            let stored = sealed.and_then(|sealed| rows::read_watermark(&row, &sealed));
             Ok((*id, stored.map_or(GcWatermark::NONE, |(_, watermark)| watermark)))
         };
         self.nodes.iter().filter(|(id, _)| owners.contains(**id)).map(read).collect()

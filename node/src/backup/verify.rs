@@ -165,13 +165,16 @@ pub struct BackupContents<'a> {
     damaged_rows: u64,
     /// The newest record of each key of interest, by the name of its row.
     newest: BTreeMap<Bytes, RegisterRecord>,
+    /// The highest step of a strong key's tombstone that was collected, by partition.
+    collected_steps: BTreeMap<Partition, u64>,
 }
 
 impl<'a> BackupContents<'a> {
     /// Creates an empty summary for a backup with this view.
     pub fn new(view: &'a View) -> Self {
         let registry = Registry::new(view.bucket_n());
-        BackupContents { view, registry, damaged_rows: 0, newest: BTreeMap::new() }
+        let (newest, collected_steps) = Default::default();
+        BackupContents { view, registry, damaged_rows: 0, newest, collected_steps }
     }
 
     /// Records the buckets, the corrupt rows and the unfinished transactions in a node's store, and
@@ -188,6 +191,15 @@ impl<'a> BackupContents<'a> {
         let metadata = StoredMetadata::read(store, self.view)?;
         self.registry.join(&metadata.registry);
         self.damaged_rows += (metadata.ranges.len() + metadata.quarantined.len()) as u64;
+        for row in stored::scan(store, Keyspace::Meta, rows::WATERMARK) {
+            let (row, value) = row?;
+            if let Some((shard, watermark)) = rows::read_watermark(&row, &value)
+                && let Some(floor) = watermark.paxos_floor()
+            {
+                let step = self.collected_steps.entry(shard.partition).or_default();
+                *step = floor.step.max(*step);
+            }
+        }
         let buckets = metadata.registry.entries().filter(|(_, entry)| {
             !entry.dropped
                 && (records == RecordSelection::All || entry.definition.kind == Kind::Strong)
@@ -260,7 +272,15 @@ impl<'a> BackupContents<'a> {
             };
             for committed in record.committed() {
                 for key in &committed.others {
-                    if record_of(key).is_some_and(|other| other.lacks(committed)) {
+                    // A key may have finished the transaction and then been collected.
+                    let collected_step = rows::partition_of_data(&self.row_of(bucket, key))
+                        .and_then(|partition| self.collected_steps.get(&partition));
+                    let may_be_collected = |other: &RegisterRecord| {
+                        other.revision == 0 && collected_step > Some(&committed.revision())
+                    };
+                    if record_of(key)
+                        .is_some_and(|other| other.lacks(committed) && !may_be_collected(other))
+                    {
                         report(committed.id, &row_key, key);
                     }
                 }

@@ -102,7 +102,7 @@ fn join_row(
     }
     let incoming = incoming.state;
     if incoming.kind() == Kind::Strong {
-        return owner::recover(replica, row, StrongState(incoming)).ok().map(|()| Vec::new());
+        return owner::recover(replica, row, incoming.into()).ok().map(|()| Vec::new());
     }
     let (note, before, state) = match local {
         None if watermark.current.subsumes(&incoming) => return Some(Vec::new()),

@@ -18,12 +18,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{
-    Kind,
-    merkle::{
-        CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints, MerkleTree,
-        UnmatchedKeys as Keys,
-    },
+use atoll_antientropy::merkle::{
+    CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints, MerkleTree,
+    UnmatchedKeys as Keys,
 };
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Token, changed_slots};
 use atoll_wire::{
@@ -112,8 +109,7 @@ pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
 }
 
 /// Compares the given partitions with a peer immediately, using full-width hashes. Returns those
-/// for which this node now has everything that the peer had at the start, in the buckets subject to
-/// garbage collection.
+/// for which this node now has everything that the peer had at the start.
 pub(crate) async fn compare_fully(
     repair: &Arc<AntiEntropy>,
     peer: NodeId,
@@ -492,14 +488,12 @@ impl<'a> MerkleExchange<'a> {
         rows.iter().all(is_known)
     }
 
-    /// Returns true if a row belongs to this tree and is relevant to the exchange. Rows of dropped
+    /// Returns true if a row belongs to this tree. Rows of dropped
     /// buckets are purged separately on each side.
     fn needs_repair(&self, tree: TreeName, row: &Bytes) -> bool {
         let bucket = bucket_of_row(row);
         let is_in_tree = self.repair.replica.trees.for_bucket(tree.partition, bucket) == Some(tree);
-        let is_relevant =
-            !self.for_gc || self.repair.replica.kind_of(bucket).is_some_and(Kind::is_collectable);
-        is_in_tree && is_relevant && !self.repair.replica.buckets.is_dropped(bucket)
+        is_in_tree && !self.repair.replica.buckets.is_dropped(bucket)
     }
 
     /// Validates a key reported by the peer and returns its row key.

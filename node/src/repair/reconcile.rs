@@ -19,11 +19,7 @@ use futures_util::stream::{self, StreamExt as _};
 use super::exchange::{ExchangeError, MerkleExchange, TreeDiff};
 use crate::{
     replica::{
-        self,
-        record_writes::index_writes,
-        strong::{StrongState, owner},
-        trees::TreeName,
-        watermarks::KeyWatermark,
+        self, record_writes::index_writes, strong::owner, trees::TreeName, watermarks::KeyWatermark,
     },
     storage::{rows, summary::RecordSummary},
     strong::proposer,
@@ -225,8 +221,9 @@ impl MerkleExchange<'_> {
         };
         let (local_is_stale, remote_is_stale) =
             (lacks(&local, &watermark), lacks(&remote.state, &remote.watermark));
-        let store = || match kind == Kind::Strong && self.recovering.contains(&partition) {
-            true => owner::recover(replica, row, StrongState(remote.state.clone())),
+        let ignores_promises = self.for_gc || self.recovering.contains(&partition);
+        let store = || match kind == Kind::Strong && ignores_promises {
+            true => owner::recover(replica, row, remote.clone()),
             false => replica::join(replica, row, remote.clone(), AckLevel::Durable).map(drop),
         };
         if local_is_stale && store().is_err() {

@@ -3,13 +3,14 @@
 //!
 //! ```text
 //!   owner.rs          accepting, promising and reporting records
+//!   floor.rs          the floor behind which tombstones are collected
 //!   moves.rs          the sources from which owners copy while a partition moves
 //!   min_revision.rs   raising the minimum revision, so that none is reused after data loss
 //!   steps.rs          the highest step and round that this node has seen
 //!   watches.rs        the keys on which clients wait for a change
 //! ```
 
-use atoll_antientropy::{CrdtState, Kind, PaxosRecord};
+use atoll_antientropy::{CrdtState, Kind, Lifetime, PaxosRecord};
 use atoll_paxos::{RecordHeader, RegisterRecord, Stamp, Stamped};
 use atoll_ring::Partition;
 use atoll_wire::{BucketId, ErrorCode, Failure};
@@ -20,6 +21,7 @@ use crate::{
     storage::rows,
 };
 
+pub(crate) mod floor;
 pub(crate) mod min_revision;
 pub(crate) mod moves;
 pub(crate) mod owner;
@@ -33,6 +35,10 @@ pub(crate) struct StrongState(pub(crate) CrdtState);
 impl Stamped for StrongState {
     fn stamp(&self) -> Stamp {
         self.0.paxos_record().map_or_else(Stamp::default, |record| Stamp::from_bytes(&record.stamp))
+    }
+
+    fn is_collectable(&self) -> bool {
+        self.0.lifetime() == Lifetime::Tombstone
     }
 }
 
@@ -48,13 +54,14 @@ impl StrongState {
             revision: record.revision,
             value: record.value.clone(),
             expires_ms: record.expires_ms,
+            is_pinned: record.value.is_none() && !record.is_collectable(),
             operations: record.encode_history().into(),
         }))
     }
 
     /// Decodes the full record, including its operation history.
     pub(crate) fn record(&self) -> Result<RegisterRecord, Failure> {
-        let Some(PaxosRecord { stamp, revision, value, expires_ms, operations }) =
+        let Some(PaxosRecord { stamp, revision, value, expires_ms, operations, .. }) =
             self.0.paxos_record()
         else {
             return Ok(RegisterRecord::default());

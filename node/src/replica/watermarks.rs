@@ -87,22 +87,35 @@ impl KeyWatermark {
             && !mutation::is_on(Mutation::WatermarkAgainstOwners)
     }
 
-    /// Joins another node's state into the local state of the key.
+    /// Checks that an incoming state can be joined into the local one.
     ///
     /// # Errors
     /// The incoming state has a value below an awaited watermark. This node cannot determine yet
     /// whether it is obsolete, so the sender must keep it.
-    pub(crate) fn join(
+    pub(crate) fn check_not_awaited(
         &self,
-        local: CrdtState,
-        mut incoming: WatermarkedState,
-    ) -> Result<WatermarkedState, Failure> {
-        if incoming.has_obsolete(&local, &self.awaited) {
+        local: &CrdtState,
+        incoming: &WatermarkedState,
+    ) -> Result<(), Failure> {
+        if incoming.has_obsolete(local, &self.awaited) {
             let detail =
                 "this owner is catching up and cannot determine yet whether the value was deleted";
             let failure = Failure::refused(ErrorCode::StaleView, detail);
             return Err(Failure { retry_after_ms: 100, ..failure });
         }
+        Ok(())
+    }
+
+    /// Joins another node's state into the local state of the key.
+    ///
+    /// # Errors
+    /// See [`KeyWatermark::check_not_awaited`].
+    pub(crate) fn join(
+        &self,
+        local: CrdtState,
+        mut incoming: WatermarkedState,
+    ) -> Result<WatermarkedState, Failure> {
+        self.check_not_awaited(&local, &incoming)?;
         if mutation::is_on(Mutation::WatermarkForAbsentOnly) && !local.is_unknown() {
             incoming.watermark.join(&self.current);
         }
@@ -128,7 +141,7 @@ pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> boo
         })
 }
 
-/// Returns the shard of a row, or `None` if its bucket's tombstones are not collected.
+/// Returns the shard of a row, or `None` if its bucket is unknown.
 pub(crate) fn shard_of(replica: &LocalReplica, row: &Bytes) -> Option<Shard> {
     shard_of_bucket(replica, rows::partition_of_data(row)?, bucket_of_row(row))
 }
@@ -140,8 +153,7 @@ pub(crate) fn shard_of_bucket(
     bucket: BucketId,
 ) -> Option<Shard> {
     let bucket = replica.buckets.entry(bucket)?;
-    let shard = Shard::new(partition, bucket.definition.n, bucket.definition.kind);
-    bucket.definition.kind.is_collectable().then_some(shard)
+    Some(Shard::new(partition, bucket.definition.n, bucket.definition.kind))
 }
 
 impl WatermarkStore {

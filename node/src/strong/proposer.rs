@@ -17,8 +17,9 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_paxos::{
-    Acceptor, Ballot, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest, Majority,
-    MajorityVerdict, Promises, ProposalError, ProposalPlan, Proposer,
+    Acceptor, Ballot, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest,
+    CollectionFloor, FloorVotes, Majority, MajorityVerdict, ProposalError, ProposalPlan, Proposer,
+    RegisterRecord,
 };
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::BoxFuture;
@@ -37,7 +38,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, min_revision, owner},
+        strong::{StrongState, floor, min_revision, owner},
     },
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
     storage::{commit::CommitTicket, summary::RecordSummary},
@@ -329,7 +330,7 @@ impl<'a> ProposerRound<'a> {
             has_voted |= owner == me;
             match vote {
                 OwnerVote::Accepted => majority.agree(owner),
-                OwnerVote::Promised(_) | OwnerVote::Copied(_) | OwnerVote::Refused(_) => {
+                OwnerVote::Promised(..) | OwnerVote::Copied(..) | OwnerVote::Refused(_) => {
                     majority.refuse(owner)
                 }
             };
@@ -378,7 +379,7 @@ impl<'a> ProposerRound<'a> {
     }
 
     /// Runs the prepare phase: collects promises for `ballot` from a majority and returns the
-    /// newest record among them.
+    /// newest record among them that is not obsolete.
     async fn prepare(
         &mut self,
         route: &KeyRoute,
@@ -388,7 +389,8 @@ impl<'a> ProposerRound<'a> {
         reports: &mut ReplicaReports,
     ) -> Result<StrongState, AttemptError> {
         let (strong, key_id) = (self.strong, self.key_id);
-        let local = local.record().clone();
+        let (local, own_floor) =
+            (local.record().clone(), floor::for_row(&strong.replica, &key_id.row));
         let ticket = match owner::promise(&strong.replica, &key_id.row, ballot)? {
             Ok(ticket) => ticket,
             Err(promised) => {
@@ -415,24 +417,30 @@ impl<'a> ProposerRound<'a> {
             (
                 me,
                 if is_durable {
-                    OwnerVote::Promised(Some(local_record))
+                    OwnerVote::Promised(Some(local_record), own_floor)
                 } else {
                     OwnerVote::Refused(ReplicaOutcome::Refused)
                 },
             )
         }));
-        let mut promises = Promises::new(votes.majority, local.clone());
+        let (mut promises, mut records) = (votes.majority, FloorVotes::default());
+        records.add(&local, own_floor);
         while promises.verdict() == MajorityVerdict::Pending {
             match self.next_vote(&mut votes.responses, route, ctx, reports).await? {
-                (owner, OwnerVote::Promised(record) | OwnerVote::Copied(record)) => {
-                    promises.promised(owner, record.as_ref().unwrap_or(&local))
+                (owner, OwnerVote::Promised(record, floor) | OwnerVote::Copied(record, floor)) => {
+                    records.add(record.as_ref().unwrap_or(&local), floor);
+                    promises.agree(owner)
                 }
-                (owner, OwnerVote::Accepted | OwnerVote::Refused(_)) => promises.refused(owner),
+                (owner, OwnerVote::Accepted | OwnerVote::Refused(_)) => promises.refuse(owner),
             };
         }
         match promises.verdict() {
             MajorityVerdict::Failed => Err(self.majority_error(reports)),
-            MajorityVerdict::Reached | MajorityVerdict::Pending => Ok(promises.base().clone()),
+            MajorityVerdict::Reached | MajorityVerdict::Pending => {
+                Ok(records.newest().cloned().unwrap_or_else(|| {
+                    StrongState::from_record(&RegisterRecord::collected(records.highest_floor()))
+                }))
+            }
         }
     }
 
@@ -461,7 +469,9 @@ impl<'a> ProposerRound<'a> {
         let proposals = self.batch.iter().filter_map(|pending| pending.proposal.clone());
         let proposals: Vec<ProposalRequest> = proposals
             .map(|proposal| ProposalRequest {
-                condition: proposal.condition.with_min_revision(log_min_revision),
+                condition: proposal
+                    .condition
+                    .with_min_revision(log_min_revision, base.max_evicted_step()),
                 ..proposal
             })
             .collect();
@@ -516,7 +526,7 @@ impl<'a> ProposerRound<'a> {
             return Err(AttemptError::Failed(Failure::refused(ErrorCode::DeadlinePassed, detail)));
         };
         let outcome = match &vote {
-            OwnerVote::Accepted | OwnerVote::Promised(_) | OwnerVote::Copied(_) => {
+            OwnerVote::Accepted | OwnerVote::Promised(..) | OwnerVote::Copied(..) => {
                 ReplicaOutcome::Durable
             }
             OwnerVote::Refused(outcome) => *outcome,
@@ -536,10 +546,11 @@ impl<'a> ProposerRound<'a> {
 
 /// An owner's response to a prepare, accept or read request.
 pub(super) enum OwnerVote {
-    /// The owner has promised and stores this record. `None` means the same record as the proposer.
-    Promised(Option<StrongState>),
+    /// The owner has promised and stores this record under this floor. `None` means the same record
+    /// as the proposer.
+    Promised(Option<StrongState>, CollectionFloor),
     /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
-    Copied(Option<StrongState>),
+    Copied(Option<StrongState>, CollectionFloor),
     Accepted,
     Refused(ReplicaOutcome),
 }
@@ -625,15 +636,18 @@ pub(super) fn request_vote(
                 strong.traces.merge_remote(ctx, fetched.trace);
                 let make_vote =
                     if fetched.copied { OwnerVote::Copied } else { OwnerVote::Promised };
+                let floor = floor::from_watermark(&fetched.watermark);
                 match (fetched.promised, fetched.recovery_status) {
                     (Some(promised), _) => outbid(promised),
-                    (None, RecoveryStatus::Verified) if fetched.digest_matches => make_vote(None),
+                    (None, RecoveryStatus::Verified) if fetched.digest_matches => {
+                        make_vote(None, floor)
+                    }
                     (None, RecoveryStatus::Verified) if !fetched.exists => {
-                        OwnerVote::Promised(Some(StrongState::empty()))
+                        OwnerVote::Promised(Some(StrongState::empty()), floor)
                     }
                     (None, RecoveryStatus::Verified) => {
                         match strong.replica.decode_state(bucket, &fetched.state) {
-                            Some(state) => make_vote(Some(StrongState(state))),
+                            Some(state) => make_vote(Some(StrongState(state)), floor),
                             None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
                         }
                     }

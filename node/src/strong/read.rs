@@ -7,7 +7,9 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_paxos::{Acceptor, Ballot, PaxosRead, ReadStep, Stamped as _};
+use atoll_paxos::{
+    Acceptor, Ballot, FloorVotes, PaxosRead, ReadStep, RegisterRecord, Stamped as _,
+};
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
 use atoll_wire::{
@@ -29,7 +31,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, owner},
+        strong::{StrongState, floor, owner},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
@@ -50,6 +52,15 @@ pub(crate) async fn get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
+    Ok(get_with_record(strong, get, ctx).await?.0)
+}
+
+/// Like [`get`], but also returns the record from which the response was built.
+pub(super) async fn get_with_record(
+    strong: &Arc<StrongCoordinator>,
+    get: GetRequest,
+    ctx: RequestContext,
+) -> Result<(ReadResponse, StrongState), Failure> {
     reject_quorum_options(&get.quorum)?;
     let (started_at, mut round_trips) = (strong.clock.now(), 0);
     let mut expiry_rounds = 0;
@@ -74,7 +85,7 @@ pub(crate) async fn get(
             continue;
         }
         strong.request_stats.count_read();
-        return Ok(read.into_response(&record, previous_revision, round_trips));
+        return Ok((read.into_response(&record, previous_revision, round_trips), record));
     }
 }
 
@@ -111,7 +122,7 @@ async fn read_newest(
             }
             return Ok((read, record));
         }
-        if attempt >= MAX_PLAIN_READ_ATTEMPTS {
+        if attempt >= MAX_PLAIN_READ_ATTEMPTS || read.saw_obsolete {
             force_new_round(strong, &read.route, ctx).await;
         }
         let backoff = RETRY_BACKOFF * (1 << attempt.min(6));
@@ -168,6 +179,7 @@ struct MajorityRead<'a> {
     ctx: RequestContext,
     reports: ReplicaReports,
     tally: PaxosRead<StrongState>,
+    floors: FloorVotes<StrongState>,
     local: Option<StrongState>,
     responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
     /// Owners that have not been queried yet, best first.
@@ -176,6 +188,8 @@ struct MajorityRead<'a> {
     fence: FenceMark,
     /// True if an owner stored the record only as a recovery copy.
     saw_copy: bool,
+    /// True if some owners have collected the key and another still has a record of it.
+    saw_obsolete: bool,
 }
 
 impl<'a> MajorityRead<'a> {
@@ -199,12 +213,14 @@ impl<'a> MajorityRead<'a> {
             ctx,
             reports: ReplicaReports::new(&route, started_at),
             tally: PaxosRead::new(owners, StrongState::empty()),
+            floors: FloorVotes::default(),
             local: None,
             responses: FuturesUnordered::new(),
             remaining_owners: order.into(),
             round_trips: 1,
             fence: strong.cluster.restart_fence.mark(),
             saw_copy: false,
+            saw_obsolete: false,
             route,
         };
         for _ in 0..needed {
@@ -291,7 +307,17 @@ impl<'a> MajorityRead<'a> {
             }
             match self.count_vote(next) {
                 ReadStep::Wait => {}
+                ReadStep::Return(record) if owner::is_absent(&record) => {
+                    return Ok(Some(self.collected_record()));
+                }
                 ReadStep::Return(record) => return Ok(Some(record)),
+                ReadStep::WriteBack(record)
+                    if !owner::is_absent(&record) && self.floors.newest().is_none() =>
+                {
+                    // Unless both states read the same, a round must decide between them.
+                    self.saw_obsolete = record.revision() > 0 || !record.is_collectable();
+                    return Ok((!self.saw_obsolete).then(|| self.collected_record()));
+                }
                 ReadStep::Retry => return self.retry_or_fail(),
                 ReadStep::WriteBack(record) if mutation::is_on(Mutation::ReadUnfinished) => {
                     return Ok(Some(record));
@@ -301,24 +327,36 @@ impl<'a> MajorityRead<'a> {
         }
     }
 
+    /// Returns the state of a key that has no record. The client's next write must start above it.
+    fn collected_record(&self) -> StrongState {
+        let floor = self.floors.highest_floor();
+        self.strong.replica.paxos.observe_step(floor.step);
+        StrongState::from_record(&RegisterRecord::collected(floor))
+    }
+
     fn count_vote(&mut self, (owner, vote): (NodeId, OwnerVote)) -> ReadStep<StrongState> {
         let outcome = match &vote {
-            OwnerVote::Promised(_) | OwnerVote::Copied(_) | OwnerVote::Accepted => {
+            OwnerVote::Promised(..) | OwnerVote::Copied(..) | OwnerVote::Accepted => {
                 ReplicaOutcome::Current
             }
             OwnerVote::Refused(outcome) => *outcome,
         };
         self.reports.update(owner, outcome, self.strong.clock.now());
+        if let OwnerVote::Promised(record, floor) | OwnerVote::Copied(record, floor) = &vote
+            && let Some(record) = record.as_ref().or(self.local.as_ref())
+        {
+            self.floors.add(record, *floor);
+        }
         match vote {
-            OwnerVote::Promised(Some(record)) => {
+            OwnerVote::Promised(Some(record), _) => {
                 self.strong.replica.paxos.observe_step(record.stamp().step);
                 self.tally.on_record(owner, &record)
             }
-            OwnerVote::Promised(None) => match self.local.clone() {
+            OwnerVote::Promised(None, _) => match self.local.clone() {
                 Some(local) => self.tally.on_record(owner, &local),
                 None => self.tally.refused(owner), // Unexpected: no local digest was sent.
             },
-            OwnerVote::Copied(record) => match record.or_else(|| self.local.clone()) {
+            OwnerVote::Copied(record, _) => match record.or_else(|| self.local.clone()) {
                 Some(record) => {
                     self.saw_copy = true;
                     self.strong.replica.paxos.observe_step(record.stamp().step);
@@ -376,7 +414,7 @@ impl<'a> MajorityRead<'a> {
         let accepting = self.strong.replica.disk.start_step(self.ctx.deadline, move || {
             let accepted =
                 fence::check_local_plan(&replica.cluster, route.partition, route.epoch()).and_then(
-                    |()| owner::accept(&replica, &row, record.clone(), AckLevel::Durable),
+                    |()| owner::accept(&replica, &row, record.0.clone().into(), AckLevel::Durable),
                 );
             (accepted, owner::may_vote(&replica, &row))
         });
@@ -460,13 +498,14 @@ fn local_vote(
 ) -> impl Future<Output = (NodeId, OwnerVote)> + use<> {
     replica.traces.record(ctx, TraceEvent::LocalRead);
     let (me, synced) = (replica.cluster.id, replica.disk.synced());
+    let floor = floor::for_row(replica, row);
     let is_damaged = local.is_none() && replica.quarantine.covers(row);
     async move {
         let vote = match (local, synced.done().await) {
             (Some(local), Ok(())) if local.is_copy() => {
-                OwnerVote::Copied(Some(local.record().clone()))
+                OwnerVote::Copied(Some(local.record().clone()), floor)
             }
-            (Some(local), Ok(())) => OwnerVote::Promised(Some(local.record().clone())),
+            (Some(local), Ok(())) => OwnerVote::Promised(Some(local.record().clone()), floor),
             (None, _) if is_damaged => OwnerVote::Refused(ReplicaOutcome::Corrupt),
             (Some(_) | None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
         };

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Watchers see only states that the key actually had, in increasing revision order. States between
-//! two polls are skipped, but the latest state is always delivered.
+//! two polls are skipped, but the latest state is always delivered. The exception is a key whose
+//! tombstone was collected, which is delivered as deleted with revision 0.
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,17 +98,26 @@ async fn try_wait_for_newer(
         );
     }
     let until = ctx.deadline - REPLY_MARGIN.min(ctx.deadline - strong.clock.now());
-    let (mut was_notified, mut is_verified) = (false, mutation::is_on(Mutation::WatchLostRevision));
+    let (mut was_notified, mut verified) = (false, None);
     loop {
         let next = changed.notified();
-        let is_ahead =
-            matches!(&*latest.borrow(), Some(Ok(response)) if revision(response) < after_revision);
-        if is_ahead && !is_verified {
-            verify_revision(strong, &get, after_revision, ctx).await?;
-            is_verified = true;
+        let shared = latest.borrow().as_ref().and_then(|read| read.as_ref().ok().map(revision));
+        // Revision 0 is not ordered with the others, because collection returns a key to it.
+        let is_in_doubt = match shared {
+            Some(0) => after_revision > 0,
+            Some(_) if after_revision == 0 => !was_notified,
+            Some(shared) => shared < after_revision && verified.is_none(),
+            None => false,
+        };
+        if is_in_doubt && !mutation::is_on(Mutation::WatchLostRevision) {
+            let current = verify_revision(strong, &get, after_revision, ctx).await?;
+            if revision(&current) != after_revision {
+                return Ok(current);
+            }
+            verified = Some(current);
         }
         match &*latest.borrow() {
-            Some(Ok(response)) if revision(response) > after_revision => {
+            Some(Ok(response)) if revision(response) > after_revision && !is_in_doubt => {
                 return Ok(response.clone());
             }
             // A failure from before this request arrived may be outdated.
@@ -119,24 +129,28 @@ async fn try_wait_for_newer(
             Err(_) => break,
         }
     }
-    latest.borrow().clone().unwrap_or_else(|| {
+    verified.map(Ok).or_else(|| latest.borrow().clone()).unwrap_or_else(|| {
         let detail = "timed out reading the watched key from its owners";
         Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
     })
 }
 
-/// Rejects a revision that the key has not reached. The state that watchers share may merely be
-/// stale, so this takes a linearizable read, which returns at least any revision a client has seen.
+/// Returns the current state, or rejects a revision that the key has not reached. The state that
+/// watchers share may merely be stale, so this takes a linearizable read, which returns at least any
+/// revision that a client has seen, unless the key was collected.
 async fn verify_revision(
     strong: &Arc<StrongCoordinator>,
     get: &GetRequest,
     client_revision: u64,
     ctx: RequestContext,
-) -> Result<(), Failure> {
-    let current =
-        revision(&read::get(strong, GetRequest { newer_than: None, ..get.clone() }, ctx).await?);
-    if current >= client_revision {
-        return Ok(());
+) -> Result<ReadResponse, Failure> {
+    let get = GetRequest { newer_than: None, ..get.clone() };
+    let (response, record) = read::get_with_record(strong, get, ctx).await?;
+    let current = revision(&response);
+    if current >= client_revision
+        || (current == 0 && record.record()?.max_evicted_step() >= client_revision)
+    {
+        return Ok(response);
     }
     let detail = format!(
         "cannot watch from revision {client_revision}: the key is at revision {current}. The \

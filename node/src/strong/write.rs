@@ -474,11 +474,11 @@ fn build_reply(
         }
         Some(Ok(ProposalOutcome::NotMet { revision })) => {
             let actual = match revision {
-                0 => "the key has never had a value".into(),
+                0 => "the key is at revision 0 (never written, or deleted and collected)".into(),
                 revision => format!("the key is at revision {revision}"),
             };
             let expected = match proposal.condition {
-                ChangeCondition::Revision(0) => "expected a key that has never had a value".into(),
+                ChangeCondition::Revision(0) => "expected revision 0".into(),
                 ChangeCondition::Revision(expected_revision) => {
                     format!("expected revision {expected_revision}")
                 }
@@ -490,7 +490,7 @@ fn build_reply(
                 ChangeCondition::AtLeastMinRevision => {
                     "expected a number of at least the minimum revision".into()
                 }
-                ChangeCondition::UnusedSince(_) => "expected an unused log offset".into(),
+                ChangeCondition::UnusedSince { .. } => "expected an unused log offset".into(),
                 ChangeCondition::None => String::new(),
             };
             let detail = format!("{expected}, but {actual}; nothing was changed");

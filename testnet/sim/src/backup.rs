@@ -282,6 +282,12 @@ impl RestoredBackup {
         let violation = observed.into_iter().find_map(|(invocation, at_us, revision)| {
             let (restored, _) =
                 self.keys.get(&invocation.key).filter(|(own, _)| *own < revision)?;
+            let deletes = |other: &&StrongInvocation| {
+                other.key == invocation.key && matches!(other.operation, StrongOperation::Delete(_))
+            };
+            if *restored == 0 && requests.values().any(deletes) {
+                return None; // The key may have been collected.
+            }
             let is_part = |put: &&&StrongInvocation| {
                 put.transaction.is_some() && put.transaction == invocation.transaction
             };

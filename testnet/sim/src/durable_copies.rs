@@ -70,8 +70,7 @@ pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) ->
         cluster.replicas(key),
         kinds::key_kind(key),
     ));
-    let applies = kinds::key_kind(key).is_collectable()
-        && store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
+    let applies = store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
     let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);
     sealed
         .and_then(|sealed| rows::read_watermark(&row, &sealed))
@@ -106,6 +105,12 @@ fn synced_replica(
 
 /// Returns true if `own` contains everything in `other`.
 fn covers(own: &WatermarkedState, other: &WatermarkedState) -> bool {
+    if let Some(record) = other.state.paxos_record() {
+        let is_collected = own.state.paxos_record().is_none_or(|own| own.position().round == 0)
+            && own.watermark.covers_ballot(record.position());
+        return own.watermark.covers(&other.watermark)
+            && (own.state.covers(&other.state) || is_collected);
+    }
     own.watermark.covers(&other.watermark)
         && (own.state.covers(&other.state)
             || (!own.watermark.is_none() && own.covers_events(other.state.context())))

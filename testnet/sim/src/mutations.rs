@@ -130,6 +130,8 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::ExpireAll => "expire-all",
         Mutation::ExpireLocally => "expire-locally",
         Mutation::CollectWithoutFence => "collect-without-fence",
+        Mutation::CollectWithoutPromise => "collect-without-promise",
+        Mutation::IgnoreStrongFloor => "ignore-strong-floor",
         Mutation::WatermarkAgainstOwners => "watermark-against-owners",
         Mutation::ForgetWatermark => "forget-watermark",
     }
@@ -275,6 +277,8 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::ListingSkipsDamage
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
+        | Mutation::CollectWithoutPromise
+        | Mutation::IgnoreStrongFloor
         | Mutation::WatermarkAgainstOwners
         | Mutation::ForgetWatermark
         | Mutation::ExpireLocally => SearchScope::ScenarioTest,

@@ -61,6 +61,8 @@ pub struct SimStats {
     pub moved: u64,
     /// Tombstones removed by the processes still running at the end.
     pub collected: u64,
+    /// Times that a client found revision 0 in a strong key that it had written.
+    pub strong_collected: u64,
     /// Owners that became replicas of a key without replacing a departing node, because they moved
     /// forward in the preference list or filled a new replica slot. Counted per key.
     pub promoted_owners: u64,
@@ -106,6 +108,7 @@ impl SimStats {
         self.ring_refused += other.ring_refused;
         self.moved += other.moved;
         self.collected += other.collected;
+        self.strong_collected += other.strong_collected;
         self.promoted_owners += other.promoted_owners;
         self.epochs += other.epochs;
         self.exempt += other.exempt;
@@ -134,6 +137,7 @@ impl fmt::Display for SimStats {
         )?;
         writeln!(f, "    replicas promoted or in a new slot  {}", self.promoted_owners)?;
         writeln!(f, "  tombstones collected  {}", self.collected)?;
+        writeln!(f, "  strong keys collected {}", self.strong_collected)?;
         writeln!(f, "  operations checked    {}", self.operations())?;
         writeln!(
             f,

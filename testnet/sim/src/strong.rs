@@ -7,7 +7,9 @@ use atoll_antientropy::ReadValue;
 use atoll_check::{
     FailureEffect as CheckEffect, HistoryEvent, Op,
     generator::strong::{self as generator, ObservedState},
-    history::strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
+    history::strong::{
+        StrongCompletion, StrongInvocation, StrongOperation, StrongPrecondition, StrongResult,
+    },
 };
 use atoll_ring::{Epoch, NodeId, QuorumRequest};
 use atoll_transport::CallError;
@@ -26,6 +28,9 @@ pub const CLIENTS: u32 = 3;
 /// The keys used. The last one is only incremented.
 const KEYS: [&str; 3] = ["strong/a", "strong/b", "strong/n"];
 
+/// A key that one client writes, deletes and then only reads until its tombstone is collected.
+const COLLECTED_KEY: &str = "strong/c";
+
 /// Extra time that a client waits after its request's timeout.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
@@ -34,7 +39,7 @@ const MAX_ATTEMPTS: u32 = 4;
 
 /// Creates the clients, numbered from `first`, and registers their keys with the run.
 pub fn clients(world: &mut SimWorld, rng: &mut SeededRng, first: u32) -> Vec<StrongClient> {
-    world.strong_keys = KEYS.map(str::to_owned).to_vec();
+    world.strong_keys = KEYS.into_iter().chain([COLLECTED_KEY]).map(str::to_owned).collect();
     let pause_ms = rng.choose(&[60, 300, 1200]);
     (0..CLIENTS).map(|index| StrongClient::new(first + index, rng.split(), pause_ms)).collect()
 }
@@ -78,11 +83,18 @@ impl StrongClient {
 
     /// Sends requests until the run ends.
     pub async fn run(mut self, world: &RefCell<SimWorld>) {
+        let cycles_key =
+            self.number.is_multiple_of(CLIENTS) && world.borrow().cluster.gc_period.is_some();
+        let mut was_written = false;
         loop {
             let pause = if self.rng.below(3) == 0 { 3 } else { self.pause_ms };
             tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
             if world.borrow().is_finished {
                 return;
+            }
+            if cycles_key && self.rng.happens(400) {
+                self.cycle_collected_key(world, &mut was_written).await;
+                continue;
             }
             if self.rng.happens(300) {
                 self.transact(world).await;
@@ -98,6 +110,22 @@ impl StrongClient {
                 generator::random_operation(key == KEYS[2], observed, |end| self.rng.below(end));
             self.execute(world, &key, strong_op).await;
         }
+    }
+
+    /// Reads [`COLLECTED_KEY`], deletes it if it has a value, and writes it if it has no record.
+    async fn cycle_collected_key(&mut self, world: &RefCell<SimWorld>, was_written: &mut bool) {
+        let next = match self.execute(world, COLLECTED_KEY, StrongOperation::Get).await {
+            Some(StrongResult::Found { revision: 0, .. }) => {
+                world.borrow_mut().stats.strong_collected += u64::from(std::mem::take(was_written));
+                StrongOperation::Put(StrongPrecondition::Revision(0))
+            }
+            Some(StrongResult::Found { value: Some(_), .. }) => {
+                *was_written = true;
+                StrongOperation::Delete(StrongPrecondition::Always)
+            }
+            _ => return,
+        };
+        self.execute(world, COLLECTED_KEY, next).await;
     }
 
     /// Sends a request, retrying until its outcome is known or the attempts are exhausted. Returns

@@ -57,7 +57,7 @@ pub async fn run_during(
         scenario.await;
         let history = WatchedKeyHistory::from_events(world.borrow().recorder.events());
         let until = Instant::now() + FINAL_STATE_TIMEOUT;
-        while watchers.iter().any(|watcher| watcher.revision() < history.last_revision())
+        while watchers.iter().any(|watcher| !history.ends_at(watcher.revision()))
             && Instant::now() < until
         {
             sleep(RETRY_DELAY).await;
@@ -86,7 +86,7 @@ impl Watcher {
                 world
                     .recorder
                     .log(format_args!("{via} delivers to watcher {}: {state:?}", self.number));
-                if state.0 > last_revision {
+                if state.0 > last_revision || (state.0 == 0 && last_revision > 0) {
                     world.stats.watched += 1;
                     self.delivered.borrow_mut().push(state);
                 } else if requested_at.elapsed() < WAIT - SLACK {
@@ -144,7 +144,12 @@ impl Watcher {
             world.report_violation(format!("a watcher received {state:?}, which {KEY} never had"));
         }
         let (revision, last) = (self.revision(), history.last_revision());
-        if revision != last {
+        let mut revisions = Vec::from_iter(self.delivered.borrow().iter().map(|state| state.0));
+        revisions.retain(|revision| *revision > 0);
+        if !revisions.is_sorted_by(|earlier, later| earlier < later) {
+            world.report_violation(format!("a watcher of {KEY} received revisions {revisions:?}"));
+        }
+        if !history.ends_at(revision) {
             world.report_violation(format!(
                 "a watcher of {KEY} ended at revision {revision}, but the key is at {last}"
             ));
@@ -160,6 +165,8 @@ struct WatchedKeyHistory {
     gaps: Vec<Range<u64>>,
     /// The values of changes whose outcome is unknown.
     possible: Vec<Option<i64>>,
+    /// True if the latest read found no value, so that the key may be collected.
+    ends_deleted: bool,
 }
 
 impl WatchedKeyHistory {
@@ -182,10 +189,13 @@ impl WatchedKeyHistory {
     fn add(&mut self, op: Op, strong_op: StrongOperation, response: &StrongResult) {
         let written = matches!(strong_op, StrongOperation::Put(_)).then_some(op.cast_signed());
         match *response {
-            StrongResult::Found { revision, value } => drop(self.states.insert(revision, value)),
+            StrongResult::Found { revision, value } => {
+                self.states.insert(revision, value);
+                self.ends_deleted = value.is_none();
+            }
             StrongResult::Done { revision, before, .. } => {
                 self.states.insert(revision, written);
-                self.gaps.push(before + 1..revision);
+                self.gaps.extend((before > 0).then_some(before + 1..revision));
             }
             StrongResult::NoResponse
             | StrongResult::Failed { effect: FailureEffect::Unknown, .. }
@@ -203,12 +213,19 @@ impl WatchedKeyHistory {
 
     fn allows(&self, (revision, value): WatchedState) -> bool {
         match self.states.get(&revision) {
+            None if revision == 0 => {
+                self.states.values().chain(&self.possible).any(Option::is_none)
+            }
             Some(known_value) => *known_value == value,
             None => {
                 self.possible.contains(&value)
                     && !self.gaps.iter().any(|gap| gap.contains(&revision))
             }
         }
+    }
+
+    fn ends_at(&self, revision: u64) -> bool {
+        revision == self.last_revision() || (revision == 0 && self.ends_deleted)
     }
 
     fn last_revision(&self) -> u64 {
@@ -227,10 +244,11 @@ mod tests {
         let (mut history, put) =
             (WatchedKeyHistory::default(), StrongOperation::Put(StrongPrecondition::Always));
         history.add(1, put, &StrongResult::Done { revision: 5, before: 0, sum: None });
+        history.add(4, put, &StrongResult::Done { revision: 7, before: 5, sum: None });
         history.add(2, put, &StrongResult::NoResponse);
         history.add(3, put, &StrongResult::NotMet { revision: 5 });
-        assert!(history.allows((5, Some(1))) && history.allows((7, Some(2))));
-        for state in [(5, Some(2)), (4, Some(2)), (7, Some(3)), (7, None)] {
+        assert!(history.allows((5, Some(1))) && history.allows((9, Some(2))));
+        for state in [(5, Some(2)), (6, Some(2)), (9, Some(3)), (9, None), (0, None)] {
             assert!(!history.allows(state), "{state:?}");
         }
     }

@@ -126,8 +126,9 @@ impl Log<'_> {
             {
                 return Ok(offset);
             }
-            let Some(offset) = self.allocate().await? else { continue };
-            let (key, unused) = (self.key(offset), ChangeCondition::UnusedSince(offset));
+            let Some((offset, allocated)) = self.allocate().await? else { continue };
+            let (key, unused) =
+                (self.key(offset), ChangeCondition::UnusedSince { offset, allocated });
             let written = match &operation {
                 None => self
                     .client
@@ -143,8 +144,8 @@ impl Log<'_> {
             let Err(error) = written else { return Ok(offset) };
             // Spare the next writer the wait. If this fails, that writer seals the offset.
             let _ = self.seal(offset).await;
-            // A condition fails if the offset was sealed, if the minimum revision has passed it, or
-            // if a concurrent attempt has recorded the operation.
+            // A condition fails if the offset was sealed, if the minimum revision has passed it, if
+            // a seal may have been collected, or if a concurrent attempt has recorded the operation.
             if error.code() != Some(ErrorCode::ConditionNotMet) {
                 return Err(error);
             }
@@ -175,8 +176,9 @@ impl Log<'_> {
         offset.parse().map(Some).map_err(|_| invalid_log_error())
     }
 
-    /// Allocates an offset. Returns `None` if the offsets had to pass the minimum revision first.
-    async fn allocate(&self) -> Result<Option<u64>, RequestError> {
+    /// Allocates an offset and returns it with the revision of the allocation. Returns `None` if
+    /// the offsets had to pass the minimum revision first.
+    async fn allocate(&self) -> Result<Option<(u64, u64)>, RequestError> {
         let next = Operation::Increment(Increment::Once(1));
         let options = self.only_if(ChangeCondition::AtLeastMinRevision);
         match self.client.change(&self.key("last"), &next, None, &options).await {
@@ -184,8 +186,9 @@ impl Log<'_> {
                 self.skip_to_min_revision().await.map(|()| None)
             }
             allocated => {
-                let sum = allocated?.receipt.consensus.and_then(|consensus| consensus.sum);
-                sum.and_then(|sum| u64::try_from(sum).ok()).map(Some).ok_or_else(invalid_log_error)
+                let consensus = allocated?.receipt.consensus.ok_or_else(invalid_log_error)?;
+                let offset = consensus.sum.and_then(|sum| u64::try_from(sum).ok());
+                Ok(Some((offset.ok_or_else(invalid_log_error)?, consensus.revision)))
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Randomized histories of one register, of locks and of transactions.
 
 mod ballot;
+mod collection;
 mod histories;
 mod locks;
 mod majority;

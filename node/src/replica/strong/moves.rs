@@ -70,6 +70,10 @@ pub(crate) async fn clear_regained_partitions(
             && (!owns(&view, partition, n)
                 || (is_another_move && !sources(next, me, partition, n).is_empty()))
     };
+    // A watermark would claim that the deleted keys were collected.
+    replica.watermarks.drop_where(|shard| {
+        copies.contains(&shard.copies) && is_new(shard.partition, shard.copies)
+    });
     let is_regained = |partition: &Partition| copies.iter().any(|n| is_new(*partition, *n));
     let regained: Vec<Partition> = next.partitions().all().filter(is_regained).collect();
     for partition in regained {

@@ -3,16 +3,19 @@
 //! A promise is stored next to the record ([`LocalNote::Promise`]) unless the record implies it:
 //! accepting a record also promises its ballot.
 
-use atoll_antientropy::{CausalPart, CrdtState};
+use atoll_antientropy::{CausalPart, CrdtState, WatermarkedState};
 use atoll_paxos::{Acceptor, Ballot, Stamped as _};
 use atoll_ring::Partition;
 use atoll_wire::{AckLevel, ErrorCode, Failure, RecoveryStatus};
 use bytes::Bytes;
 
-use super::StrongState;
+use super::{StrongState, floor};
 use crate::{
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, PriorCopy, buckets, fence, record_writes::record_writes},
+    replica::{
+        self, LocalReplica, PriorCopy, buckets, fence, record_writes::record_writes,
+        watermarks::KeyWatermark,
+    },
     storage::{
         RowWrite, StoreError, commit::CommitTicket, record::LocalNote, rows, summary::RecordSummary,
     },
@@ -34,24 +37,35 @@ pub(crate) fn may_vote(replica: &LocalReplica, row: &Bytes) -> bool {
 }
 
 /// Accepts a record from the proposer, from a read that spreads it to more owners, or from repair.
-/// An owner that may not vote stores any newer record as a copy.
+/// An owner that may not vote stores any newer record as a copy. Only repair sends a watermark.
 pub(crate) fn accept(
     replica: &LocalReplica,
     row: &Bytes,
-    record: StrongState,
+    incoming: WatermarkedState,
     ack: AckLevel,
 ) -> Result<AcceptOutcome, Failure> {
-    accept_or_copy(replica, row, record, ack, false)
+    accept_or_copy(replica, row, incoming, ack, false, KeyWatermark::for_row)
 }
 
-/// Stores a record that was fetched during recovery. If a promise forbids accepting it, it is
-/// stored as a copy, which does not count as a vote.
+/// Like [`accept`], but `watermark_of` selects the local watermarks that apply.
+pub(crate) fn accept_under(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: WatermarkedState,
+    ack: AckLevel,
+    watermark_of: fn(&LocalReplica, &Bytes) -> KeyWatermark,
+) -> Result<AcceptOutcome, Failure> {
+    accept_or_copy(replica, row, incoming, ack, false, watermark_of)
+}
+
+/// Stores a record that was fetched during recovery or a GC round. If a promise forbids accepting
+/// it, it is stored as a copy, which does not count as a vote.
 pub(crate) fn recover(
     replica: &LocalReplica,
     row: &Bytes,
-    record: StrongState,
+    incoming: WatermarkedState,
 ) -> Result<(), Failure> {
-    accept_or_copy(replica, row, record, AckLevel::Durable, true).map(drop)
+    accept_or_copy(replica, row, incoming, AckLevel::Durable, true, KeyWatermark::for_row).map(drop)
 }
 
 /// Returns true if the row holds a strong key's record that was copied and not accepted.
@@ -65,16 +79,38 @@ pub(crate) fn holds_copy(replica: &LocalReplica, row: &Bytes) -> bool {
 fn accept_or_copy(
     replica: &LocalReplica,
     row: &Bytes,
-    record: StrongState,
+    incoming: WatermarkedState,
     ack: AckLevel,
     is_recovery: bool,
+    watermark_of: fn(&LocalReplica, &Bytes) -> KeyWatermark,
 ) -> Result<AcceptOutcome, Failure> {
+    let record = StrongState(incoming.state.clone());
     check_ownership(replica, row)?;
     // Accepting a copy stores it again, so its value must be read.
     let is_copy = holds_copy(replica, row);
     let local = read_prior(replica, row, |part| part.for_join(&record.0).filter(|_| !is_copy));
     let (summary, mut acceptor) =
         build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
+    let watermark = watermark_of(replica, row);
+    let (own_floor, sender_floor) =
+        (floor::from_watermark(&watermark.current), floor::from_watermark(&incoming.watermark));
+    if is_absent(acceptor.record()) {
+        if own_floor.supersedes(&record, &sender_floor) {
+            return Ok(AcceptOutcome::Outbid(acceptor.promised()));
+        }
+        watermark.check_not_awaited(&acceptor.record().0, &incoming)?;
+    } else if is_absent(&record) {
+        let state = acceptor.record().0.clone();
+        let local = WatermarkedState { state, watermark: watermark.current.clone() };
+        if local.has_obsolete(&incoming.state, &incoming.watermark) {
+            // The promise stays until this owner has a floor that covers it.
+            let emptied = Acceptor::new(acceptor.promised(), StrongState::empty());
+            return Ok(AcceptOutcome::Accepted(store(replica, row, summary, &emptied, ack)));
+        }
+    }
+    if is_absent(&record) && watermark.current.subsumes(&record.0) && !is_copy {
+        return Ok(AcceptOutcome::Accepted(replica.disk.all_queued(ack)));
+    }
     let position = |acceptor: &Acceptor<StrongState>| {
         (acceptor.record().stamp(), acceptor.promised(), acceptor.is_copy())
     };
@@ -96,6 +132,11 @@ fn accept_or_copy(
     }
     replica.check_change_allowed(record.0.is_tombstone())?;
     Ok(AcceptOutcome::Accepted(store(replica, row, summary, &acceptor, ack)))
+}
+
+/// Returns true if an owner with this state has accepted nothing, or has collected the key.
+pub(crate) fn is_absent(record: &StrongState) -> bool {
+    record.stamp().ballot == Ballot::NONE
 }
 
 /// Accepts the local proposer's record, which is newer than the local copy. No other task may have
@@ -124,6 +165,16 @@ pub(crate) fn store_moved_record(
 ) -> Result<Vec<RowWrite>, StoreError> {
     let (summary, mut acceptor) = build_acceptor(replica, row, read_prior(replica, row, |_| None)?);
     let stamp = acceptor.record().stamp();
+    if is_absent(acceptor.record()) {
+        // The stream carries no watermark, so the source may be behind one that this node adopts.
+        let watermark = KeyWatermark::for_row(replica, row);
+        if floor::from_watermark(&watermark.current).supersedes(&record, &Default::default()) {
+            return Ok(Vec::new());
+        }
+        if watermark.check_not_awaited(&acceptor.record().0, &record.0.clone().into()).is_err() {
+            replica.watermarks.record_corruption(); // Restarts the adoption, which checks the record.
+        }
+    }
     replica.paxos.observe_step(record.stamp().step);
     if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < acceptor.promised() {
         return Ok(Vec::new());
@@ -223,6 +274,7 @@ fn build_acceptor(
 ) -> (Option<RecordSummary>, Acceptor<StrongState>) {
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
     let min_ballot = replica.paxos.promised_for_all(replica.cluster.view().last_changed(partition));
+    let min_ballot = min_ballot.max(floor::for_row(replica, row).ballot);
     let Some(PriorCopy { note, state, summary, .. }) = local else {
         return (None, Acceptor::new(min_ballot, StrongState::empty()));
     };

@@ -100,7 +100,7 @@ pub enum StrongResult {
     Outdated,
     /// The read succeeded.
     Found {
-        /// The revision, or 0 if the key was never written.
+        /// The revision, or 0 if the key was never written or was collected.
         revision: u64,
         /// The value, if the key has one.
         value: Option<i64>,

@@ -18,6 +18,7 @@ use crate::{
     strong::fixture::{KEY, StrongFixture, write},
 };
 
+mod collection;
 mod fixture;
 mod positions;
 mod rollback;

@@ -68,7 +68,7 @@ pub fn check_history(responses: &[ClientResponse], not_applied: &[usize]) -> Res
                 | ChangeCondition::Value(_)
                 | ChangeCondition::AtLeast(_)
                 | ChangeCondition::AtLeastMinRevision
-                | ChangeCondition::UnusedSince(_),
+                | ChangeCondition::UnusedSince { .. },
                 _,
             ) => None,
         };

@@ -82,6 +82,9 @@ impl PrecedenceGraph {
                 _ => {}
             }
         }
+        if entries.iter().any(|entry| matches!(entry.operation, StrongOperation::Delete(_))) {
+            replaced_by.remove(&0); // Collection returns a deleted key to revision 0.
+        }
         for entry in entries {
             let (observed_revision, has_changed) = match entry.reply {
                 StrongResult::Done { before, .. } => (before, true),

@@ -46,6 +46,7 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
         if let Some(last) = last
             && let StrongResult::Done { revision, .. } = last.by.reply
             && current.before < revision
+            && !(current.before == 0 && may_be_collected(entries, revision, current.by))
         {
             report(
                 &[current.by, last.by],
@@ -123,6 +124,19 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
         }
     }
     check_real_time(entries, &mut report);
+}
+
+/// Returns true if `observer` may find revision 0 after the key had `revision`, because a delete at
+/// or after that revision may have been collected.
+fn may_be_collected(entries: &[StrongEntry], revision: u64, observer: &StrongEntry) -> bool {
+    let deletes =
+        entries.iter().filter(|entry| matches!(entry.operation, StrongOperation::Delete(_)));
+    deletes.filter(|delete| delete.op != observer.op && delete.started < observer.ended).any(
+        |delete| match delete.reply {
+            StrongResult::Done { revision: deleted, .. } => deleted >= revision,
+            _ => delete.is_outcome_unknown(),
+        },
+    )
 }
 
 /// Checks fencing: no write succeeds after one with a higher token, and a token is rejected only if
@@ -209,6 +223,7 @@ fn check_real_time(entries: &[StrongEntry], report: &mut impl FnMut(&[&StrongEnt
         };
         if let Some(Some((before, other))) = latest_at_start.get(&entry.op)
             && revision < before + min_increase
+            && !(revision == 0 && may_be_collected(entries, *before, entry))
         {
             report(
                 &[entry, other],

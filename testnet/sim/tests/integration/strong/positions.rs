@@ -106,11 +106,18 @@ fn log_cannot_allocate_an_offset_below_the_minimum_revision() {
 fn log_cannot_write_an_offset_that_was_allocated_in_a_dropped_bucket() {
     check(Mutation::ReuseLogOffsets, async || {
         let (mut fixture, [a, _, _]) = StrongFixture::start().await;
-        store(&fixture.bucket, a, "entry", ChangeCondition::UnusedSince(1))
-            .await
-            .expect("the minimum revision is 0");
+        store(
+            &fixture.bucket,
+            a,
+            "entry",
+            ChangeCondition::UnusedSince { offset: 1, allocated: 1 },
+        )
+        .await
+        .expect("the minimum revision is 0");
         let bucket = recreate(&mut fixture).await;
-        let written = store(&bucket, a, "entry", ChangeCondition::UnusedSince(1)).await;
+        let written =
+            store(&bucket, a, "entry", ChangeCondition::UnusedSince { offset: 1, allocated: 1 })
+                .await;
         written.is_err_and(|failure| failure.code == ErrorCode::ConditionNotMet)
     });
 }
