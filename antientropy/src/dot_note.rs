@@ -6,10 +6,10 @@
 //! coordinates, including hint records on a fallback:
 //!
 //! ```text
-//!   actor              4 + 4 bytes    the actor of the last local event
-//!   last               8 bytes        its counter
-//!   unclean starts     8 bytes        the node's number of unclean starts at that time
-//!   role changes       8 bytes        its number of role changes for the partition at that time
+//!   actor              the actor of the last local event
+//!   last               its counter
+//!   unclean starts     the node's number of unclean starts at that time
+//!   role changes       its number of role changes for the partition at that time
 //! ```
 //!
 //! A note is trusted only if it cannot have missed an event. A crash may roll the note back, and in
@@ -17,7 +17,7 @@
 //! the same reason: the record may have lost an event that other replicas still hold.
 //! `tests/integration/oracle` counts the writes that each of these shortcuts loses.
 
-use crate::{Actor, DotEvent, codec::DecodeError};
+use crate::{Actor, DotEvent};
 
 /// A node's local record of its last event on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,38 +66,5 @@ impl ActorState {
         note.actor == self.actor
             && note.unclean_starts == self.unclean_starts
             && note.role_changes == self.role_changes
-    }
-}
-
-impl DotNote {
-    /// The encoded length.
-    pub const BYTES: usize = 32;
-
-    /// Encodes the fields big-endian, in the order shown in the module documentation.
-    pub fn encode(&self) -> [u8; DotNote::BYTES] {
-        let mut out = [0; DotNote::BYTES];
-        out[0..4].copy_from_slice(&self.actor.node.to_be_bytes());
-        out[4..8].copy_from_slice(&self.actor.incarnation.to_be_bytes());
-        out[8..16].copy_from_slice(&self.last.to_be_bytes());
-        out[16..24].copy_from_slice(&self.unclean_starts.to_be_bytes());
-        out[24..32].copy_from_slice(&self.role_changes.to_be_bytes());
-        out
-    }
-
-    /// Reads exactly [`DotNote::BYTES`] bytes.
-    pub fn decode(input: &[u8]) -> Result<DotNote, DecodeError> {
-        let (fields, rest) =
-            input.split_first_chunk::<{ DotNote::BYTES }>().ok_or(DecodeError::Truncated)?;
-        if !rest.is_empty() {
-            return Err(DecodeError::Trailing(rest.len()));
-        }
-        let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| fields[at + i]));
-        let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| fields[at + i]));
-        Ok(DotNote {
-            actor: Actor::new(u32_at(0), u32_at(4)),
-            last: u64_at(8),
-            unclean_starts: u64_at(16),
-            role_changes: u64_at(24),
-        })
     }
 }

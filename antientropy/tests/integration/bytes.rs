@@ -3,7 +3,7 @@
 //! Golden bytes ensure that later versions can read the records and tokens written today.
 
 use atoll_antientropy::{
-    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DecodeError, DotEvent, DotNote,
+    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DecodeError, DotEvent,
     FieldChange, HybridTimestamp, Increment, Kind, MapField, Operation, ReadValue, WriteStamp,
 };
 use bytes::Bytes;
@@ -22,9 +22,6 @@ fn check(input: &Bytes) {
     }
     if let Ok(context) = CausalContext::decode(input) {
         assert_eq!(context.encode(), *input, "{context}");
-    }
-    if let Ok(note) = DotNote::decode(input) {
-        assert_eq!(note.encode()[..], *input);
     }
     let token = ContextToken::from(input.clone());
     if let Ok(context) = token.peek() {
@@ -112,12 +109,8 @@ fn other_context() -> CausalContext {
 }
 
 fn valid_encodings() -> Vec<Bytes> {
-    let note = DotNote { actor: Actor::new(1, 2), last: 3, unclean_starts: 4, role_changes: 5 };
-    let mut valid: Vec<Bytes> = vec![
-        golden_context().encode().into(),
-        golden_token().as_bytes().clone(),
-        Bytes::copy_from_slice(&note.encode()),
-    ];
+    let mut valid: Vec<Bytes> =
+        vec![golden_context().encode().into(), golden_token().as_bytes().clone()];
     for kind in Kind::MERGEABLE {
         let (state, operation) = golden(kind);
         valid.push(state.encode().into());

@@ -1,6 +1,6 @@
 //! Tests of `antientropy/src/dot_note.rs`.
 
-use atoll_antientropy::{Actor, ActorState, DecodeError, DotEvent, DotNote};
+use atoll_antientropy::{Actor, ActorState, DotEvent, DotNote};
 
 const NOW: ActorState = ActorState { actor: Actor::new(1, 2), unclean_starts: 3, role_changes: 4 };
 const NOTE: DotNote =
@@ -30,11 +30,4 @@ fn counter_not_above_a_valid_note_panics() {
     let other_incarnation = DotNote { actor: Actor::new(1, 1), ..NOTE };
     NOW.event(Some(&other_incarnation), 7); // fine
     NOW.event(Some(&NOTE), 7);
-}
-
-#[test]
-fn note_round_trips_and_rejects_wrong_length() {
-    assert_eq!(DotNote::decode(&NOTE.encode()), Ok(NOTE));
-    assert_eq!(DotNote::decode(&NOTE.encode()[..31]), Err(DecodeError::Truncated));
-    assert_eq!(DotNote::decode(&[0; 33]), Err(DecodeError::Trailing(1)));
 }

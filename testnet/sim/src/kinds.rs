@@ -191,10 +191,11 @@ impl TypedClient {
     /// Returns a random operation that is valid for the key's kind.
     fn random_operation(&mut self, key: &str, op: Op) -> Operation {
         let kind = key_kind(key);
-        if kind == Kind::Map && self.rng.happens(30) {
+        let has_maximum = key == "map/a";
+        if kind == Kind::Map && self.rng.happens(30) && !has_maximum {
             return Operation::Clear;
         }
-        let mut changes = ChangeGenerator { client: self, op, key, has_maximum: key == "map/a" };
+        let mut changes = ChangeGenerator { client: self, op, key, has_maximum };
         match key {
             "counter/up" => changes.increment(1),
             _ => changes.for_kind(kind),

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use atoll_antientropy::{
-    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DotEvent, DotNote, FieldChange,
+    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DotEvent, FieldChange,
     GcWatermark, HybridTimestamp, Increment, Kind as ValueKind, MapField, Operation, WriteStamp,
 };
 use atoll_ring::{
@@ -51,7 +51,6 @@ pub fn valid_inputs() -> Vec<(String, Bytes)> {
         small("update", update().encode()),
         small("reading", map().read(9_500).encode()),
         small("token", token(&context(3)).as_bytes().to_vec()),
-        small("note", note().encode().to_vec()),
         small("page", DumpReply::new(&[row(b"a state"), row(b"")], true).rows.to_vec()),
         small("report", RepairReport::new(&[partition(3), partition(1023)]).partitions.to_vec()),
         small("moves", moves(&[move_report(3), move_report(1023)])),
@@ -235,8 +234,6 @@ fn states() -> CorpusEntries {
         }),
         named("token-of-7000-intervals", token(&wide).as_bytes().to_vec()),
         named("token-around-no-context", [&[1][..], &[0; 12], &[0xff; 40], &[0; 16]].concat()),
-        named("note-cut", note().encode()[..31].to_vec()),
-        named("note-with-a-byte-behind", [&note().encode()[..], &[0]].concat()),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         all.push(named(&format!("context-of-huge-{index}"), [huge, &[1u8; 40][..]].concat()));
@@ -695,10 +692,6 @@ fn update() -> Operation {
 
 fn token(context: &CausalContext) -> ContextToken {
     ContextToken::seal(&ClusterSecret([0; 32]), &[0; 16], &[0; 16], b"key", context)
-}
-
-fn note() -> DotNote {
-    DotNote { actor: Actor::new(1, 2), last: 3, unclean_starts: 4, role_changes: 5 }
 }
 
 fn view(partitions: u32) -> View {

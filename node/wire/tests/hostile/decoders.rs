@@ -1,7 +1,7 @@
 //! The decoders under test, with their round-trip checks and memory limits.
 
 use atoll_antientropy::{
-    CausalContext, ClusterSecret, ContextToken, CrdtState, DotNote, Operation, ReadValue,
+    CausalContext, ClusterSecret, ContextToken, CrdtState, Operation, ReadValue,
 };
 use atoll_ring::{MEMBERS_MAX, View};
 use atoll_wire::{
@@ -229,18 +229,6 @@ const DECODERS: &[Decoder] = &[
                 }
                 Err(_) => false,
             }
-        },
-    },
-    Decoder {
-        name: "note",
-        read: |bytes| drop(DotNote::decode(bytes)),
-        memory_max: |_| 0,
-        round_trip: |bytes| match DotNote::decode(bytes) {
-            Ok(note) => {
-                assert_eq!(note.encode()[..], bytes[..]);
-                true
-            }
-            Err(_) => false,
         },
     },
     Decoder {

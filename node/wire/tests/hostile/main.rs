@@ -1,4 +1,4 @@
-//! Runs every decoder of untrusted input (frames, states, contexts, tokens, dot notes, views) on
+//! Runs every decoder of untrusted input (frames, states, contexts, tokens, views) on
 //! malicious and random bytes.
 //!
 //! A decoder must never panic. It either rejects the input or returns a value that survives a round
