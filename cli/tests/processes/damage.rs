@@ -51,6 +51,10 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
     assert!(testnet.log(2).contains("corrupt"), "{}", testnet.log(2));
     testnet.until_ok(&["repair", "status"]);
 
+    // The repair has flushed the WAL, so fill it again.
+    for number in 0..20 {
+        testnet.ok(&["put", &format!("later{number}"), "v", "-w", "all"]);
+    }
     let cut = json(&["testnet", "fault", "add", "truncate-wal", "n2", "2000"]);
     let wal = &cut["wals"][0];
     let bytes = |name: &str| wal[name].as_u64().expect("a number");

@@ -202,7 +202,20 @@ impl MerkleTrees {
                 state.to_build.insert((BuildPriority::Resize, partition));
             }
         }
-        Ok(MerkleTrees { state: Mutex::new(state), ..trees })
+        let missing: Vec<Partition> =
+            state.to_build.iter().map(|(_, partition)| *partition).collect();
+        let trees = MerkleTrees { state: Mutex::new(state), ..trees };
+        // A new node would otherwise scan every partition before it could count toward a quorum.
+        if !missing.is_empty()
+            && trees.disk.scan_queued(Keyspace::Digests, b"", None, 1)?.is_empty()
+            && trees.disk.guard().ranges(|_| true).is_empty()
+        {
+            for partition in missing {
+                let factors = stored_factors(view.owners(partition), me).expect("it is owned");
+                trees.install(partition, PartitionTrees::unbuilt(factors));
+            }
+        }
+        Ok(trees)
     }
 
     /// Builds trees and writes checkpoints as needed. Returns only if storage fails.

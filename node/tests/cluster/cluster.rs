@@ -868,3 +868,10 @@ pub fn replica_outcomes(receipt: &Receipt) -> Vec<(NodeId, Option<NodeId>, Repli
     };
     receipt.replicas.iter().map(to_tuple).collect()
 }
+
+/// Returns a value that takes its full size in the commit queue and on disk.
+pub fn incompressible_text(bytes: usize) -> String {
+    let mut noise = vec![0; bytes];
+    blake3::Hasher::new().finalize_xof().fill(&mut noise);
+    noise.into_iter().map(|byte| char::from(byte % 128)).collect()
+}

@@ -203,8 +203,11 @@ async fn measure_bytes_to_identify_differing_keys() {
         for ((d, trie), version) in TRIE.into_iter().filter(|(d, _)| *d * 20 <= keys).zip(1..) {
             let changed = (0..d).map(|index| index * (keys / d));
             let writes = changed.flat_map(|number| build_writes(number, version));
+            // The stored Merkle trees do not reflect rows that are written directly.
+            let trees = stores[1].synced(Keyspace::Trees).into_iter();
+            let trees = trees.map(|(row, _)| RowWrite { space: Keyspace::Trees, row, value: None });
             stores[1]
-                .apply(&writes.collect::<Vec<_>>())
+                .apply(&writes.chain(trees).collect::<Vec<_>>())
                 .expect("the in-memory store does not fail");
             let (network, counters) = (Network::new(), Arc::new(TrafficCounters::default()));
             let mut nodes = Vec::new();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Kind, Operation};
+use atoll_antientropy::Kind;
 use atoll_node::HintLimits;
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, WriteEffect, WriteRequest, bucket::Properties, limits::TTL_MS_MAX};

@@ -10,7 +10,9 @@ use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect, limits::VALUE_BYTES_MAX};
 use tokio::time::Instant;
 
-use crate::cluster::{DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, r, values, w};
+use crate::cluster::{
+    DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, incompressible_text, r, values, w,
+};
 
 /// With two of three owners known to be down, the write is rejected before anything is stored.
 #[tokio::test(start_paused = true)]
@@ -118,7 +120,7 @@ async fn full_commit_queue_rejects_writes_until_it_drains() {
         )
         .await
         .expect("the owners are up");
-    let large = "v".repeat(VALUE_BYTES_MAX);
+    let large = incompressible_text(VALUE_BYTES_MAX);
     let capacity = QUEUED_BYTES_MAX / VALUE_BYTES_MAX;
     let keys: Vec<String> = (0..10_000)
         .map(|number| format!("k{number}"))

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     bucket::{TestBucket, VisibleValue, WriteParams, add, put, remove, update},
-    cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, values, w},
+    cluster::{DEFAULT, RequestOptions, TestCluster, blind, incompressible_text, r, values, w},
 };
 
 const MIB: u64 = 1 << 20;
@@ -247,7 +247,7 @@ async fn write_burst_between_space_checks_does_not_fill_the_disk() {
         cluster.store(NodeId(node)).set_capacity(Some(space));
     }
     wait_for_space_check().await;
-    let (value, no_context) = ("v".repeat(MIB as usize), blind());
+    let (value, no_context) = (incompressible_text(MIB as usize), blind());
     let keys: Vec<String> = (0..150).map(|number| format!("k{number}")).collect();
     let options = RequestOptions { timeout_ms: 500, ..w(1) };
     let puts = keys.iter().enumerate().map(|(index, key)| {

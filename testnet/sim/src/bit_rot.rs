@@ -30,7 +30,7 @@ use crate::{
     recorder::Recorder,
     run::CONVERGENCE_TIMEOUT,
     session::FIRST_CLIENT_ID,
-    world::{SimWorld, boot},
+    world::{SimWorld, boot, padding_text},
 };
 
 /// The number of bits that one seed flips.
@@ -268,7 +268,8 @@ impl BitRotScenario {
     /// Changes a key on all replicas. Retries use the same operation ID, so it takes effect once.
     async fn change(&mut self, key: &str) -> Result<(), String> {
         let operation_id = self.world.get_mut().next_op();
-        let text = format!("{operation_id:0width$}", width = self.rng.choose(&[1, 1, 200, 1500]));
+        let padding = padding_text(operation_id, self.rng.choose(&[0, 0, 200, 1500]));
+        let text = format!("{operation_id}{padding}");
         let values = self.expected.get_mut(key).expect("a key of the scenario");
         let operation = if key.starts_with("counter/") {
             let count = values.first().map_or(0, |count| count.parse().expect("a number"));

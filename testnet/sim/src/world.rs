@@ -363,6 +363,14 @@ pub fn decode_value(bytes: &[u8]) -> ValueId {
 /// Returns the value that the put with this ID writes.
 pub fn encode_value(value: ValueId, padding: usize) -> Bytes {
     let mut bytes = value.to_string().into_bytes();
-    bytes.resize(bytes.len() + padding, b'.');
+    bytes.extend(padding_text(value, padding).bytes());
     bytes.into()
+}
+
+/// Returns letters that lengthen a value. Those of every third ID can be compressed, and the others
+/// keep the record long enough to stay in the WAL.
+pub fn padding_text(value: ValueId, bytes: usize) -> String {
+    let (mut rng, letters) =
+        (SeededRng::from_seed(value), if value.is_multiple_of(3) { 1 } else { 26 });
+    (0..bytes).map(|_| char::from(b'a' + rng.below(letters) as u8)).collect()
 }

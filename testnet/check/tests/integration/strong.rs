@@ -169,6 +169,20 @@ fn most_altered_results_are_detected() {
     let (mut tried, mut missed) = (0, 0);
     for seed in 0..50 {
         let events = history(seed);
+        // After a delete, revision 0 is a valid result, because the key may have been collected.
+        let is_delete = |op: Op| {
+            events.iter().any(|event| {
+                matches!(event, HistoryEvent::StrongBegin(begin)
+                    if begin.op == op && matches!(begin.operation, StrongOperation::Delete(_)))
+            })
+        };
+        let was_deleted_at = |deleted: u64| {
+            events.iter().any(|event| {
+                matches!(event, HistoryEvent::StrongEnd(StrongCompletion {
+                    op, reply: StrongResult::Done { revision, .. }, ..
+                }) if *revision == deleted && is_delete(*op))
+            })
+        };
         for index in 0..events.len() {
             let HistoryEvent::StrongEnd(StrongCompletion { op, at_us, reply }) = &events[index]
             else {
@@ -184,7 +198,9 @@ fn most_altered_results_are_detected() {
                 StrongResult::Done { revision, before, sum: Some(sum) } => {
                     StrongResult::Done { revision, before, sum: Some(sum + 1) }
                 }
-                StrongResult::Done { revision, before, sum: None } if before > 0 => {
+                StrongResult::Done { revision, before, sum: None }
+                    if before > 0 && !was_deleted_at(before) =>
+                {
                     StrongResult::Done { revision, before: 0, sum: None }
                 }
                 _ => continue,
@@ -197,7 +213,7 @@ fn most_altered_results_are_detected() {
         }
     }
     // A revision whose write had no response can explain some altered results.
-    assert!(tried > 1000 && missed * 10 < tried, "{missed} of {tried}");
+    assert!(tried > 900 && missed * 10 < tried, "{missed} of {tried}");
 }
 
 fn violations_of(lines: &[(Op, StrongOperation, u64, u64, StrongResult)]) -> Vec<Property> {

@@ -133,7 +133,13 @@ fn may_be_collected(entries: &[StrongEntry], revision: u64, observer: &StrongEnt
         entries.iter().filter(|entry| matches!(entry.operation, StrongOperation::Delete(_)));
     deletes.filter(|delete| delete.op != observer.op && delete.started < observer.ended).any(
         |delete| match delete.reply {
-            StrongResult::Done { revision: deleted, .. } => deleted >= revision,
+            StrongResult::Done { revision: deleted, .. } => {
+                let precedes_observer = match observer.reply {
+                    StrongResult::Done { revision: written, .. } => deleted < written,
+                    _ => true,
+                };
+                deleted >= revision && precedes_observer
+            }
             _ => delete.is_outcome_unknown(),
         },
     )
