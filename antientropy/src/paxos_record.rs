@@ -12,7 +12,7 @@ use crate::{
     codec::{ByteReader, DecodeError, write_bytes, write_varint},
 };
 
-/// The entries of a GC watermark that hold the floor of the strong keys. No node has the ID 0.
+/// The entries of a GC watermark that hold the horizon of the strong keys. No node has the ID 0.
 const BALLOT_ACTOR: Actor = Actor::new(0, 1);
 const STEP_ACTOR: Actor = Actor::new(0, 2);
 
@@ -44,7 +44,7 @@ impl PaxosPosition {
 
 impl GcWatermark {
     /// Returns the highest ballot and step of a strong key's tombstone that this watermark covers.
-    pub fn paxos_floor(&self) -> Option<PaxosPosition> {
+    pub fn paxos_horizon(&self) -> Option<PaxosPosition> {
         let counter = |actor: Actor| {
             let mut intervals = self.context().iter();
             intervals.find(|interval| interval.actor == actor).map(|interval| interval.hi - 1)
@@ -53,9 +53,10 @@ impl GcWatermark {
         Some(PaxosPosition { epoch: ballot >> 32, round: ballot as u32, step })
     }
 
-    /// Returns true if the floor of the strong keys is at or above the ballot of `position`.
+    /// Returns true if the horizon of the strong keys is at or above the ballot of `position`.
     pub fn covers_ballot(&self, position: PaxosPosition) -> bool {
-        self.paxos_floor().is_some_and(|floor| position.ballot_counter() <= floor.ballot_counter())
+        self.paxos_horizon()
+            .is_some_and(|horizon| position.ballot_counter() <= horizon.ballot_counter())
     }
 }
 

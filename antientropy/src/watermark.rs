@@ -66,9 +66,9 @@ impl WatermarkedState {
         }
         if let Some(record) = self.state.paxos_record() {
             // A covered tombstone stays until this replica has the watermark that replaces it.
-            let is_behind = |floor| !self.watermark.covers_ballot(floor);
+            let is_behind = |horizon| !self.watermark.covers_ballot(horizon);
             return state.paxos_record().is_none_or(|other| other.position().round == 0)
-                && watermark.paxos_floor().is_some_and(is_behind)
+                && watermark.paxos_horizon().is_some_and(is_behind)
                 && watermark.covers_ballot(record.position())
                 && !watermark.subsumes(&self.state);
         }
@@ -210,7 +210,8 @@ impl Kind {
     }
 }
 
-/// Contexts do not remove last-write-wins values and counters, so these are compared field by field.
+/// Contexts do not remove last-write-wins values and counters, so these are compared field by
+/// field.
 impl ValueStore {
     /// Returns true if the watermark covers an LWW value or a running total that `other` does not
     /// have at the same position.

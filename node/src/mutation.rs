@@ -203,10 +203,10 @@ pub enum Mutation {
     ExpireLocally,
     /// Members keep accepting changes below the watermarks that a GC round has proposed.
     CollectWithoutFence,
-    /// Owners of strong keys do not promise the ballot of the floor that a GC round has proposed.
+    /// Owners of strong keys do not promise the ballot of the horizon that a GC round has proposed.
     CollectWithoutPromise,
-    /// Proposers and acceptors ignore the floor that replaces collected strong keys.
-    IgnoreStrongFloor,
+    /// Proposers and acceptors ignore the horizon that replaces collected strong keys.
+    IgnoreStrongHorizon,
     /// The GC watermark also rejects a value held by an owner with the same watermark.
     WatermarkAgainstOwners,
     /// The GC watermark is not persisted and is lost on restart.
@@ -312,7 +312,7 @@ impl Mutation {
         Mutation::ExpireLocally,
         Mutation::CollectWithoutFence,
         Mutation::CollectWithoutPromise,
-        Mutation::IgnoreStrongFloor,
+        Mutation::IgnoreStrongHorizon,
         Mutation::WatermarkAgainstOwners,
         Mutation::ForgetWatermark,
     ];

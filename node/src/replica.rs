@@ -218,8 +218,8 @@ impl LocalReplica {
         self.corrupt.load(Ordering::Relaxed)
     }
 
-    /// Returns a number that increases whenever corruption is found. If it is equal before and after
-    /// a read without a lock, then nothing was quarantined in between.
+    /// Returns a number that increases whenever corruption is found. If it is equal before and
+    /// after a read without a lock, then nothing was quarantined in between.
     pub(crate) fn corruption_generation(&self) -> u64 {
         self.corrupt_count() + self.disk.guard().damage_count()
     }

@@ -135,8 +135,8 @@ pub trait Store: Send + Sync {
         Ok(self.get(space, row)?)
     }
 
-    /// Like [`Store::get`], but never waits for the disk. Returns `None` if the row is not cached or
-    /// cannot be read; `get` then reads it or reports the error.
+    /// Like [`Store::get`], but never waits for the disk. Returns `None` if the row is not cached
+    /// or cannot be read; `get` then reads it or reports the error.
     fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
         self.read(space, row).ok()
     }

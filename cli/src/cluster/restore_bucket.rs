@@ -26,7 +26,6 @@ use crate::{
     name::ByteName,
     output::OutputFormat,
     request::connect,
-    transfer::now_ms,
 };
 
 /// The options of `atoll cluster restore` that restore one bucket.
@@ -44,6 +43,11 @@ pub struct BucketRestoreArgs {
     /// Restore into a bucket that exists, replacing the keys that are in the backup
     #[arg(long, requires = "bucket")]
     overwrite: bool,
+
+    /// Restore although subdirectories of nodes are missing; writes and deletes that only those
+    /// nodes had are lost
+    #[arg(long, requires = "bucket")]
+    allow_missing_nodes: bool,
 }
 
 /// The number of corrupt keys and partitions that an error names.
@@ -77,6 +81,17 @@ pub(super) async fn run(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
+    let missing = set.nodes().filter(|node| !set.node_dir(*node).exists());
+    let missing: Vec<String> = missing.map(|node| node.to_string()).collect();
+    if !missing.is_empty() && !args.allow_missing_nodes {
+        let message = format!(
+            "cannot restore `{name}`: the backup lacks the subdirectories of {}, so acknowledged \
+             writes and deletes may be missing",
+            missing.join(", ")
+        );
+        return Err(refused(message)
+            .hint("copy them into the backup directory, or pass --allow-missing-nodes"));
+    }
     let bucket = BackupBucket::open(&set, name).map_err(open_error)?;
     let target = args.target.clone().unwrap_or_else(|| bucket.definition().name.as_str().into());
     let (input, output) = io::pipe().map_err(|error| refused(format!("no pipe: {error}")))?;
@@ -101,8 +116,8 @@ pub(super) async fn run(
         (Ok(Err(BucketExportError::Backup(error))), _) => {
             let message = format!("{error}\n  `{target}` is restored only in part");
             Err(CliError::new(Exit::Other, message).hint(
-                "use another copy of this backup, or move that node's subdirectory away to read \
-                 the other replicas; then repeat the command with --overwrite",
+                "use another copy of this backup, or move that node's subdirectory away and pass \
+                 --allow-missing-nodes; then repeat the command with --overwrite",
             ))
         }
         (_, Err(error)) => Err(error.hint("correct the cause, then repeat with --overwrite")),
@@ -141,7 +156,7 @@ async fn prepare_target(
              keys that are in the backup",
         )),
         Err(RequestError::Bucket(_)) => {
-            let (name, properties) = (target.to_owned(), source.properties.clone());
+            let (name, properties) = (target.to_owned(), source.properties);
             let n = Some(source.n.min(client.view().bucket_n()));
             let spec = BucketSpec { name, kind, n, properties };
             client.create_bucket(spec, &Options::default()).await.map_err(|error| {
@@ -168,12 +183,14 @@ fn export(
         taken_ms: set.manifest().taken_ms,
     };
     write_line(output, ExportLine::Header(header))?;
-    let (mut keys, mut losses, now_ms) = (0, BucketLosses::default(), now_ms());
+    // The import skips and counts the keys that have expired since the backup.
+    let (mut keys, mut losses) = (0, BucketLosses::default());
     for partition in set.view().partitions().all() {
         bucket.read_partition(partition, |entry| {
             let lost = match entry {
                 BackupEntry::Key(key, state) => {
-                    let Some(entry) = ExportEntry::from_state(key, &state, now_ms) else {
+                    let Some(entry) = ExportEntry::from_state(key, &state, set.manifest().taken_ms)
+                    else {
                         return Ok(());
                     };
                     keys += 1;
@@ -205,7 +222,9 @@ fn open_error(error: BackupBucketError) -> CliError {
             "copy the subdirectories of all nodes into the backup directory".into()
         }
         BackupBucketError::File(_) => {
-            "use another copy of this backup, or move that node's subdirectory away".into()
+            "use another copy of this backup, or move that node's subdirectory away and pass \
+             --allow-missing-nodes"
+                .into()
         }
     };
     refused(error.to_string()).hint(hint)

@@ -166,6 +166,8 @@ fn one_bucket_is_restored_into_the_running_cluster() {
     testnet.ok(&["bucket", "drop", "carts", "--yes"]);
     restore_and_compare(&["carts"], "carts");
     assert!(testnet.ok(&["get", "other"]).contains("new"));
+    std::fs::remove_dir_all(backup.join("n1")).expect("the backup has this node");
+    assert_refused(&restore(&["carts", "--overwrite"]), &["of n1", "--allow-missing-nodes"]);
 }
 
 #[test]

@@ -61,7 +61,8 @@ impl Client {
         let read = async || -> Result<Vec<ReadReply>, RequestError> {
             self.read_many(keys, options).await.into_iter().collect()
         };
-        // A key that was written and collected in between has revision 0 again, but a higher ballot.
+        // A key that was written and collected in between has revision 0 again, but a higher
+        // ballot.
         let revision = |read: &ReadReply| {
             let ConsensusResult { revision, ballot, .. } = *read.receipt.consensus.as_deref()?;
             Some((revision, (revision == 0).then_some(ballot)))

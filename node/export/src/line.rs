@@ -8,6 +8,9 @@ use crate::{
     scalars::{JsonBytes, JsonInteger},
 };
 
+/// The last millisecond of the year 9999.
+const EXPIRES_MS_MAX: u64 = 253_402_300_799_999;
+
 /// The name and version of the format.
 const SCHEMA: &str = "atoll.export/v1";
 
@@ -168,6 +171,10 @@ impl LineFields {
         let Some(JsonBytes(key)) = self.key else { return Err("missing field `key`".into()) };
         if self.checkpoint.is_some() || self.end.is_some() || self.keys.is_some() {
             return Err("an entry cannot have the fields `checkpoint`, `end` and `keys`".into());
+        }
+        let siblings = self.register.iter().flatten().map(|sibling| sibling.expires_ms);
+        if siblings.chain([self.expires_ms]).any(|end| end > Some(EXPIRES_MS_MAX)) {
+            return Err("`expires_ms` is after the year 9999; its unit is milliseconds".into());
         }
         if self.register.is_some() && self.expires_ms.is_some() {
             return Err("`expires_ms` belongs in each sibling of a register".into());

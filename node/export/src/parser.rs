@@ -101,6 +101,7 @@ mod tests {
             (r#"{"key":"k","map":[{"key":"f","lww":"v"#, "EOF while parsing a string at column"),
             (r#"{"key":"k","lww":"v"}"#, "of kind `lww`, but the export is `map`"),
             (r#"{"key":"k","map":[{"key":"f","lww":"v","expires":1}]}"#, "unknown field"),
+            (r#"{"key":"k","map":[],"expires_ms":253402300800000}"#, "after the year 9999"),
             (r#"{"key":"k","map":[{"key":"f","lww":"v","max":1}]}"#, "exactly one"),
             (r#"{"key":"k","map":[{"key":"f","max":1},{"key":"f","max":2}]}"#, "two fields"),
             (r#"{"key":"k","map":[{"key":"f","counter":1.5}]}"#, "expected an integer"),

@@ -10,7 +10,7 @@ pub trait Stamped: Clone {
     /// Returns the version of the record.
     fn stamp(&self) -> Stamp;
 
-    /// Returns true if the record holds nothing that a [floor](crate::CollectionFloor) cannot
+    /// Returns true if the record holds nothing that a [horizon](crate::CollectionHorizon) cannot
     /// replace: no value, fencing token, intent or unfinished commit.
     fn is_collectable(&self) -> bool {
         false

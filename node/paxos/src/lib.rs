@@ -24,7 +24,7 @@
 //! | [`Proposer`], [`Promises`] | the node that changes a key | `proposer.rs` |
 //! | [`PaxosRead`] | linearizable reads with write-back | `reading.rs` |
 //! | [`TransactionPhase`], [`Intent`] | multi-key transactions | `transaction.rs` |
-//! | [`CollectionFloor`], [`FloorVotes`] | removal of tombstones | `floor.rs` |
+//! | [`CollectionHorizon`], [`HorizonVotes`] | removal of tombstones | `horizon.rs` |
 //! | [`LockNumber`] | fencing tokens | `token.rs` |
 //! | [`Majority`], [`AcceptorRecovery`] | joint and recovery quorums | `majority.rs` |
 //!
@@ -70,7 +70,7 @@
 
 mod acceptor;
 mod ballot;
-mod floor;
+mod horizon;
 mod majority;
 mod proposer;
 mod reading;
@@ -81,7 +81,7 @@ mod transaction;
 
 pub use acceptor::{Acceptor, BallotRejected, Stamped};
 pub use ballot::{Ballot, Stamp};
-pub use floor::{CollectionFloor, FloorVotes};
+pub use horizon::{CollectionHorizon, HorizonVotes};
 pub use majority::{AcceptorRecovery, Majority, MajorityVerdict};
 pub use proposer::{DedupLimits, Promises, ProposalPlan, Proposer};
 pub use reading::{PaxosRead, ReadStep};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, CollectionFloor, LockNumber, Stamp,
+    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, CollectionHorizon, LockNumber, Stamp,
     ValueChange, ValueExpiry, transaction::Transactions,
 };
 
@@ -47,11 +47,11 @@ pub struct RecordHeader {
 }
 
 impl RegisterRecord {
-    /// Returns the state of a key that has no record under this floor. It has revision 0, continues
-    /// above the floor's step, and may have forgotten any operation up to that step.
+    /// Returns the state of a key that has no record under this horizon. It has revision 0,
+    /// continues above the horizon's step, and may have forgotten any operation up to that step.
     #[must_use]
-    pub fn collected(floor: CollectionFloor) -> RegisterRecord {
-        let CollectionFloor { ballot, step } = floor;
+    pub fn collected(horizon: CollectionHorizon) -> RegisterRecord {
+        let CollectionHorizon { ballot, step } = horizon;
         let stamp = Stamp { ballot, step };
         let mut record = RegisterRecord { stamp, max_evicted_step: step, ..Default::default() };
         record.transactions.max_evicted_step = step;

@@ -57,6 +57,7 @@ pub enum BackupBucketError {
 
 /// A result of reading a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "short-lived, and nearly always the large variant")]
 pub enum BackupEntry {
     /// A key and its state, which may be a tombstone.
     Key(Bytes, CrdtState),

@@ -194,10 +194,10 @@ impl<'a> BackupContents<'a> {
         for row in stored::scan(store, Keyspace::Meta, rows::WATERMARK) {
             let (row, value) = row?;
             if let Some((shard, watermark)) = rows::read_watermark(&row, &value)
-                && let Some(floor) = watermark.paxos_floor()
+                && let Some(horizon) = watermark.paxos_horizon()
             {
                 let step = self.collected_steps.entry(shard.partition).or_default();
-                *step = floor.step.max(*step);
+                *step = horizon.step.max(*step);
             }
         }
         let buckets = metadata.registry.entries().filter(|(_, entry)| {

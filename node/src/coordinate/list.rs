@@ -1,10 +1,11 @@
 //! Lists the keys of a bucket. A listing costs one seek per partition plus its own keys.
 //!
-//! Keys are ordered only within a partition, so a listing visits each partition in sequence. For each, it
-//! scans as many owners as a read would query ([`scan`] is the owner side) and merges their rows.
-//! If the owners disagree on a key, that key is resolved with a normal read. A page therefore
-//! contains every key that a read with the same r would have found when the partition was scanned.
-//! A listing is not a snapshot: it misses keys written to positions that it has already passed.
+//! Keys are ordered only within a partition, so a listing visits each partition in sequence. For
+//! each, it scans as many owners as a read would query ([`scan`] is the owner side) and merges
+//! their rows. If the owners disagree on a key, that key is resolved with a normal read. A page
+//! therefore contains every key that a read with the same r would have found when the partition was
+//! scanned. A listing is not a snapshot: it misses keys written to positions that it has already
+//! passed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

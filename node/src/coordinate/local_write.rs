@@ -100,8 +100,8 @@ impl PlannedWrite<'_> {
         }
     }
 
-    /// Returns true if the local copy of the counter session that the change resumes may be outdated:
-    /// it lacks the session, or other replicas may have collected it.
+    /// Returns true if the local copy of the counter session that the change resumes may be
+    /// outdated: it lacks the session, or other replicas may have collected it.
     pub(super) fn is_session_doubtful(&self) -> Result<bool, Failure> {
         let (operation, now_ms) = (&self.change.operation, self.coordinator.clock.wall_ms());
 
@@ -145,8 +145,8 @@ impl PlannedWrite<'_> {
         })
     }
 
-    /// Applies the write locally. `local` must have been read in the same step, so that no other task
-    /// can read the record between that read and this write.
+    /// Applies the write locally. `local` must have been read in the same step, so that no other
+    /// task can read the record between that read and this write.
     pub(super) fn apply_locally(
         &self,
         prior: PriorRead,

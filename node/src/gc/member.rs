@@ -22,7 +22,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica, storage_failure,
-        strong::floor,
+        strong::horizon,
         watermarks::{owns, shard_of, shards_of},
     },
     request::failed,
@@ -144,7 +144,7 @@ async fn fence(
     mut watermarks: ShardWatermarks,
     absent: &[NodeId],
 ) -> Result<GcReply, StoreError> {
-    floor::promise(&collector.replica, &watermarks);
+    horizon::promise(&collector.replica, &watermarks);
     // The fence comes first, so that no hint below it is stored after the search.
     if !mutation::is_on(Mutation::CollectWithoutFence) {
         collector.replica.watermarks.fence(&watermarks);

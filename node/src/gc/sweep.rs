@@ -24,7 +24,7 @@ use crate::{
         self, LocalReplica,
         buckets::bucket_of_row,
         lifetimes,
-        strong::floor,
+        strong::horizon,
         watermarks::{KeyWatermark, owns, shard_of, shard_of_bucket, shards_of},
     },
     storage::{Keyspace, RowScan, StoreError, lifetime_rows},
@@ -188,7 +188,7 @@ fn collect(
     let Some(shard) = shard else { return Ok(SweepOutcome::Postponed) }; // It will be handed off.
     let record =
         replica::read(replica, row)?.filter(|local| local.state.latest_stamp_ms() <= past_ms);
-    let Some(needed) = record.and_then(|local| floor::watermark_to_remove(&local)) else {
+    let Some(needed) = record.and_then(|local| horizon::watermark_to_remove(&local)) else {
         return Ok(SweepOutcome::Postponed);
     };
     let watermark = KeyWatermark::for_row(replica, row).current;

@@ -60,7 +60,7 @@ pub(super) fn join(
             .push((row, replica.decode_state(bucket, state).ok_or(JoinPageError::InvalidRows)?));
     }
     // A second state of a key would not see the first, which is not queued yet.
-    incoming.sort_by(|(a, _), (b, _)| a.cmp(b));
+    incoming.sort_by_key(|(row, _)| *row);
     if incoming.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         return Err(JoinPageError::InvalidRows);
     }

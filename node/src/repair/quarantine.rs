@@ -170,6 +170,7 @@ async fn compare_all(
 }
 
 /// Another owner's response for a quarantined key.
+#[expect(clippy::large_enum_variant, reason = "short-lived, and nearly always the large variant")]
 enum OwnerResponse {
     /// The owner's state, and whether it is unverified.
     State(WatermarkedState, bool),

@@ -3,10 +3,10 @@
 //!
 //! Records, digests and hints are read in small batches on the I/O pool, with pauses that spread a
 //! full scan over the scrub period. A corrupt or lost record is quarantined and refetched
-//! ([`super::quarantine`]); a corrupt hint is dropped. After a partition's digests, its Merkle trees
-//! are checked against them, which a start does not do. The scrub's share of time is bounded, so it
-//! takes longer if the period is too short for the disk. Small stores finish earlier, because a
-//! pause lasts at most one hour.
+//! ([`super::quarantine`]); a corrupt hint is dropped. After a partition's digests, its Merkle
+//! trees are checked against them, which a start does not do. The scrub's share of time is bounded,
+//! so it takes longer if the period is too short for the disk. Small stores finish earlier, because
+//! a pause lasts at most one hour.
 //!
 //! The position is saved once a minute, so that a node that restarts often also completes its
 //! scrub:
@@ -260,9 +260,9 @@ async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, St
     keys.iter().map(check).sum()
 }
 
-/// Reads a record, which quarantines it if it is corrupt or lost, and returns its size. Rewrites its
-/// digest if it does not match: a wrong digest makes anti-entropy report false differences or miss
-/// real ones.
+/// Reads a record, which quarantines it if it is corrupt or lost, and returns its size. Rewrites
+/// its digest if it does not match: a wrong digest makes anti-entropy report false differences or
+/// miss real ones.
 fn check_record(
     replica: &LocalReplica,
     partition: Partition,

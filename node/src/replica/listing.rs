@@ -30,7 +30,8 @@ use crate::{
 /// Maximum number of reads of one page. A read is repeated if corruption was found meanwhile.
 const SCAN_ATTEMPTS_MAX: usize = 4;
 
-/// Number of a bucket's keys in a partition up to which a listing by token reads and sorts them all.
+/// Number of a bucket's keys in a partition up to which a listing by token reads and sorts them
+/// all.
 const SORTED_ROWS_MAX: usize = 512;
 
 /// The description of a key that the coordinator must read from the replicas, because its head is
@@ -149,7 +150,8 @@ async fn read_heads(
     replica.disk.read_page(RowScan { rows_max, heads_only: true, ..scan }).await
 }
 
-/// Returns at least the records whose digest row keys lie after `after` and up to the page's `next`.
+/// Returns at least the records whose digest row keys lie after `after` and up to the page's
+/// `next`.
 ///
 /// The digests of all buckets are interleaved. They are scanned only for a bucket with many keys,
 /// so that a small bucket is listed cheaply beside a large one.

@@ -157,7 +157,8 @@ impl Quarantine {
 
     /// Quarantines a newly corrupt key, keeping `corrupt_bytes` for inspection. The result of
     /// `change` goes into the same batch. Writes queued later become durable no earlier than the
-    /// quarantine. `change` runs last, so background work that sees its effect also sees the quarantine.
+    /// quarantine. `change` runs last, so background work that sees its effect also sees the
+    /// quarantine.
     pub(crate) fn add(
         &self,
         row: &Bytes,

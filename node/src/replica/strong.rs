@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   owner.rs          accepting, promising and reporting records
-//!   floor.rs          the floor behind which tombstones are collected
+//!   horizon.rs          the horizon behind which tombstones are collected
 //!   moves.rs          the sources from which owners copy while a partition moves
 //!   min_revision.rs   raising the minimum revision, so that none is reused after data loss
 //!   steps.rs          the highest step and round that this node has seen
@@ -21,7 +21,7 @@ use crate::{
     storage::rows,
 };
 
-pub(crate) mod floor;
+pub(crate) mod horizon;
 pub(crate) mod min_revision;
 pub(crate) mod moves;
 pub(crate) mod owner;

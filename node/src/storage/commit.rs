@@ -283,7 +283,8 @@ impl CommitQueue {
     }
 
     /// Returns the applied rows whose key begins with `prefix`, after `after`. Queued writes are
-    /// not included. It blocks, so it is for startup and for metadata; see [`CommitQueue::read_page`].
+    /// not included. It blocks, so it is for startup and for metadata; see
+    /// [`CommitQueue::read_page`].
     ///
     /// # Errors
     /// The engine failed; the node stops.

@@ -18,8 +18,8 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_paxos::{
     Acceptor, Ballot, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest,
-    CollectionFloor, FloorVotes, Majority, MajorityVerdict, ProposalError, ProposalPlan, Proposer,
-    RegisterRecord,
+    CollectionHorizon, HorizonVotes, Majority, MajorityVerdict, ProposalError, ProposalPlan,
+    Proposer, RegisterRecord,
 };
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::BoxFuture;
@@ -38,7 +38,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, floor, min_revision, owner},
+        strong::{StrongState, horizon, min_revision, owner},
     },
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
     storage::{commit::CommitTicket, summary::RecordSummary},
@@ -389,8 +389,8 @@ impl<'a> ProposerRound<'a> {
         reports: &mut ReplicaReports,
     ) -> Result<StrongState, AttemptError> {
         let (strong, key_id) = (self.strong, self.key_id);
-        let (local, own_floor) =
-            (local.record().clone(), floor::for_row(&strong.replica, &key_id.row));
+        let (local, own_horizon) =
+            (local.record().clone(), horizon::for_row(&strong.replica, &key_id.row));
         let ticket = match owner::promise(&strong.replica, &key_id.row, ballot)? {
             Ok(ticket) => ticket,
             Err(promised) => {
@@ -417,18 +417,21 @@ impl<'a> ProposerRound<'a> {
             (
                 me,
                 if is_durable {
-                    OwnerVote::Promised(Some(local_record), own_floor)
+                    OwnerVote::Promised(Some(local_record), own_horizon)
                 } else {
                     OwnerVote::Refused(ReplicaOutcome::Refused)
                 },
             )
         }));
-        let (mut promises, mut records) = (votes.majority, FloorVotes::default());
-        records.add(&local, own_floor);
+        let (mut promises, mut records) = (votes.majority, HorizonVotes::default());
+        records.add(&local, own_horizon);
         while promises.verdict() == MajorityVerdict::Pending {
             match self.next_vote(&mut votes.responses, route, ctx, reports).await? {
-                (owner, OwnerVote::Promised(record, floor) | OwnerVote::Copied(record, floor)) => {
-                    records.add(record.as_ref().unwrap_or(&local), floor);
+                (
+                    owner,
+                    OwnerVote::Promised(record, horizon) | OwnerVote::Copied(record, horizon),
+                ) => {
+                    records.add(record.as_ref().unwrap_or(&local), horizon);
                     promises.agree(owner)
                 }
                 (owner, OwnerVote::Accepted | OwnerVote::Refused(_)) => promises.refuse(owner),
@@ -438,7 +441,7 @@ impl<'a> ProposerRound<'a> {
             MajorityVerdict::Failed => Err(self.majority_error(reports)),
             MajorityVerdict::Reached | MajorityVerdict::Pending => {
                 Ok(records.newest().cloned().unwrap_or_else(|| {
-                    StrongState::from_record(&RegisterRecord::collected(records.highest_floor()))
+                    StrongState::from_record(&RegisterRecord::collected(records.highest_horizon()))
                 }))
             }
         }
@@ -546,11 +549,11 @@ impl<'a> ProposerRound<'a> {
 
 /// An owner's response to a prepare, accept or read request.
 pub(super) enum OwnerVote {
-    /// The owner has promised and stores this record under this floor. `None` means the same record
-    /// as the proposer.
-    Promised(Option<StrongState>, CollectionFloor),
+    /// The owner has promised and stores this record under this horizon. `None` means the same
+    /// record as the proposer.
+    Promised(Option<StrongState>, CollectionHorizon),
     /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
-    Copied(Option<StrongState>, CollectionFloor),
+    Copied(Option<StrongState>, CollectionHorizon),
     Accepted,
     Refused(ReplicaOutcome),
 }
@@ -636,18 +639,18 @@ pub(super) fn request_vote(
                 strong.traces.merge_remote(ctx, fetched.trace);
                 let make_vote =
                     if fetched.copied { OwnerVote::Copied } else { OwnerVote::Promised };
-                let floor = floor::from_watermark(&fetched.watermark);
+                let horizon = horizon::from_watermark(&fetched.watermark);
                 match (fetched.promised, fetched.recovery_status) {
                     (Some(promised), _) => outbid(promised),
                     (None, RecoveryStatus::Verified) if fetched.digest_matches => {
-                        make_vote(None, floor)
+                        make_vote(None, horizon)
                     }
                     (None, RecoveryStatus::Verified) if !fetched.exists => {
-                        OwnerVote::Promised(Some(StrongState::empty()), floor)
+                        OwnerVote::Promised(Some(StrongState::empty()), horizon)
                     }
                     (None, RecoveryStatus::Verified) => {
                         match strong.replica.decode_state(bucket, &fetched.state) {
-                            Some(state) => make_vote(Some(StrongState(state)), floor),
+                            Some(state) => make_vote(Some(StrongState(state)), horizon),
                             None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
                         }
                     }

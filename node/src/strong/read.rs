@@ -8,7 +8,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use atoll_paxos::{
-    Acceptor, Ballot, FloorVotes, PaxosRead, ReadStep, RegisterRecord, Stamped as _,
+    Acceptor, Ballot, HorizonVotes, PaxosRead, ReadStep, RegisterRecord, Stamped as _,
 };
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
@@ -31,7 +31,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, floor, owner},
+        strong::{StrongState, horizon, owner},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
@@ -179,7 +179,7 @@ struct MajorityRead<'a> {
     ctx: RequestContext,
     reports: ReplicaReports,
     tally: PaxosRead<StrongState>,
-    floors: FloorVotes<StrongState>,
+    horizons: HorizonVotes<StrongState>,
     local: Option<StrongState>,
     responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
     /// Owners that have not been queried yet, best first.
@@ -213,7 +213,7 @@ impl<'a> MajorityRead<'a> {
             ctx,
             reports: ReplicaReports::new(&route, started_at),
             tally: PaxosRead::new(owners, StrongState::empty()),
-            floors: FloorVotes::default(),
+            horizons: HorizonVotes::default(),
             local: None,
             responses: FuturesUnordered::new(),
             remaining_owners: order.into(),
@@ -312,7 +312,7 @@ impl<'a> MajorityRead<'a> {
                 }
                 ReadStep::Return(record) => return Ok(Some(record)),
                 ReadStep::WriteBack(record)
-                    if !owner::is_absent(&record) && self.floors.newest().is_none() =>
+                    if !owner::is_absent(&record) && self.horizons.newest().is_none() =>
                 {
                     // Unless both states read the same, a round must decide between them.
                     self.saw_obsolete = record.revision() > 0 || !record.is_collectable();
@@ -329,9 +329,9 @@ impl<'a> MajorityRead<'a> {
 
     /// Returns the state of a key that has no record. The client's next write must start above it.
     fn collected_record(&self) -> StrongState {
-        let floor = self.floors.highest_floor();
-        self.strong.replica.paxos.observe_step(floor.step);
-        StrongState::from_record(&RegisterRecord::collected(floor))
+        let horizon = self.horizons.highest_horizon();
+        self.strong.replica.paxos.observe_step(horizon.step);
+        StrongState::from_record(&RegisterRecord::collected(horizon))
     }
 
     fn count_vote(&mut self, (owner, vote): (NodeId, OwnerVote)) -> ReadStep<StrongState> {
@@ -342,10 +342,10 @@ impl<'a> MajorityRead<'a> {
             OwnerVote::Refused(outcome) => *outcome,
         };
         self.reports.update(owner, outcome, self.strong.clock.now());
-        if let OwnerVote::Promised(record, floor) | OwnerVote::Copied(record, floor) = &vote
+        if let OwnerVote::Promised(record, horizon) | OwnerVote::Copied(record, horizon) = &vote
             && let Some(record) = record.as_ref().or(self.local.as_ref())
         {
-            self.floors.add(record, *floor);
+            self.horizons.add(record, *horizon);
         }
         match vote {
             OwnerVote::Promised(Some(record), _) => {
@@ -498,14 +498,14 @@ fn local_vote(
 ) -> impl Future<Output = (NodeId, OwnerVote)> + use<> {
     replica.traces.record(ctx, TraceEvent::LocalRead);
     let (me, synced) = (replica.cluster.id, replica.disk.synced());
-    let floor = floor::for_row(replica, row);
+    let horizon = horizon::for_row(replica, row);
     let is_damaged = local.is_none() && replica.quarantine.covers(row);
     async move {
         let vote = match (local, synced.done().await) {
             (Some(local), Ok(())) if local.is_copy() => {
-                OwnerVote::Copied(Some(local.record().clone()), floor)
+                OwnerVote::Copied(Some(local.record().clone()), horizon)
             }
-            (Some(local), Ok(())) => OwnerVote::Promised(Some(local.record().clone()), floor),
+            (Some(local), Ok(())) => OwnerVote::Promised(Some(local.record().clone()), horizon),
             (None, _) if is_damaged => OwnerVote::Refused(ReplicaOutcome::Corrupt),
             (Some(_) | None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
         };

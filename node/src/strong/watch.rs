@@ -136,8 +136,8 @@ async fn try_wait_for_newer(
 }
 
 /// Returns the current state, or rejects a revision that the key has not reached. The state that
-/// watchers share may merely be stale, so this takes a linearizable read, which returns at least any
-/// revision that a client has seen, unless the key was collected.
+/// watchers share may merely be stale, so this takes a linearizable read, which returns at least
+/// any revision that a client has seen, unless the key was collected.
 async fn verify_revision(
     strong: &Arc<StrongCoordinator>,
     get: &GetRequest,

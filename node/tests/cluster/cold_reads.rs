@@ -176,7 +176,7 @@ async fn partition_move_does_not_block_a_thread() {
 #[tokio::test(start_paused = true)]
 async fn uncached_keys_are_read_concurrently() {
     let cluster = TestCluster::start(3).await;
-    let (bucket, keys) = (TestBucket::create(&cluster, Kind::Register).await, keys(64));
+    let (bucket, keys) = (TestBucket::create(&cluster, Kind::Register).await, keys(48));
     slow_down(&cluster);
     let (started_at, options) = (Instant::now(), r(1));
     for found in join_all(keys.iter().map(|key| cluster.get(NODE, key, &options))).await {

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! ATOLL_EXCHANGE_KEYS=1000000 cargo test --release -p atoll-node-tests exchange_cost:: \
-//!     -- --nocapture --test-threads 1
+//!     -- --ignored --nocapture --test-threads 1
 //! ```
 //!
 //! Sizes are those of complete frames in both directions, excluding QUIC overhead.
@@ -168,6 +168,7 @@ async fn start(
 
 /// The comparison finds exactly the differing keys and costs no more than the trie.
 #[tokio::test(start_paused = true)]
+#[ignore = "a measurement that .ci/full runs"]
 async fn measure_bytes_to_identify_differing_keys() {
     let keys = keys();
     println!("{keys} keys on each of two nodes; bytes needed to identify d differing keys");
@@ -244,6 +245,7 @@ async fn measure_bytes_to_identify_differing_keys() {
 /// and half were overwritten on the other. Uses the real clock; the time is printed but not
 /// asserted.
 #[tokio::test]
+#[ignore = "a measurement that .ci/full runs"]
 async fn measure_time_to_converge() {
     let keys = keys();
     let view = view(1024);

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! ATOLL_MOVE_BYTES=1073741824 cargo test --release -p atoll-node-tests move_cost:: \
-//!     -- --nocapture --test-threads 1
+//!     -- --ignored --nocapture --test-threads 1
 //! ```
 //!
 //! Each node has its own thread, like a separate process, and uses the production allocator. The
@@ -228,6 +228,7 @@ fn issue_certificates(dir: &Path) {
 }
 
 #[test]
+#[ignore = "a measurement that .ci/full runs"]
 fn measure_time_to_move_all_partitions() {
     for value_bytes in [1 << 10, 4 << 10, 64 << 10] {
         let temporary = tempfile::tempdir().expect("a directory");

@@ -108,7 +108,8 @@ pub enum GcStep {
     /// Raise the watermarks of these shards as proposed.
     Raise,
     /// Return one shard for each partition of which the node holds no data on behalf of other
-    /// nodes, with a watermark that covers the dots that it has assigned there. Not part of a round.
+    /// nodes, with a watermark that covers the dots that it has assigned there. Not part of a
+    /// round.
     Report,
 }
 

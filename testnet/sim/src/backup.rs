@@ -37,6 +37,9 @@ use crate::{
     world::SimWorld,
 };
 
+/// The revision and value of each strong key in a backup.
+type BackedUpValues = BTreeMap<String, (u64, Option<i64>)>;
+
 /// The backup client of a run.
 pub struct BackupClient {
     address: NodeId,
@@ -132,7 +135,7 @@ impl BackupClient {
         world: &SimWorld,
         view: &View,
         snapshots: BTreeMap<NodeId, CopiedSnapshot>,
-    ) -> Result<BTreeMap<String, (u64, Option<i64>)>, Box<dyn std::error::Error>> {
+    ) -> Result<BackedUpValues, Box<dyn std::error::Error>> {
         let (mut contents, mut stores) = (BackupContents::new(view), BTreeMap::new());
         for (node, snapshot) in snapshots {
             let pieces = self.pieces.borrow()[&node].clone();

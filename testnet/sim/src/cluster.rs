@@ -677,6 +677,7 @@ impl PendingStart {
 }
 
 /// The decoded content of a stored row.
+#[expect(clippy::large_enum_variant, reason = "short-lived, and nearly always the large variant")]
 pub enum RowContent {
     /// A valid state.
     State(CrdtState),

@@ -131,7 +131,7 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::ExpireLocally => "expire-locally",
         Mutation::CollectWithoutFence => "collect-without-fence",
         Mutation::CollectWithoutPromise => "collect-without-promise",
-        Mutation::IgnoreStrongFloor => "ignore-strong-floor",
+        Mutation::IgnoreStrongHorizon => "ignore-strong-horizon",
         Mutation::WatermarkAgainstOwners => "watermark-against-owners",
         Mutation::ForgetWatermark => "forget-watermark",
     }
@@ -278,7 +278,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
         | Mutation::CollectWithoutPromise
-        | Mutation::IgnoreStrongFloor
+        | Mutation::IgnoreStrongHorizon
         | Mutation::WatermarkAgainstOwners
         | Mutation::ForgetWatermark
         | Mutation::ExpireLocally => SearchScope::ScenarioTest,

@@ -9,6 +9,7 @@ use atoll_antientropy::{Actor, CrdtState, Dot, GcWatermark};
 use atoll_check::{HistoryEvent, Op, RegisterReplica, ValueId, convert};
 use atoll_node::storage::{Keyspace, Store as _, rows};
 use atoll_ring::{NodeId, PartitionOwners};
+use atoll_transport::rng::SeededRng;
 use atoll_wire::DotParts;
 use bytes::Bytes;
 

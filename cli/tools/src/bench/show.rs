@@ -18,8 +18,8 @@ use crate::{
 /// Arguments of `bench show`.
 #[derive(Debug, Args)]
 pub struct BenchShowArgs {
-    /// A report from `atoll bench run --save`, or from a run or sweep with `-o json`; `-` for stdin.
-    /// Two reports (before and after) are compared, and more are listed by start time
+    /// A report from `atoll bench run --save`, or from a run or sweep with `-o json`; `-` for
+    /// stdin. Two reports (before and after) are compared, and more are listed by start time
     #[arg(value_name = "REPORT", required = true)]
     pub(super) reports: Vec<PathBuf>,
     /// Exit with code 9 if a metric of the second report regresses beyond a limit, e.g.

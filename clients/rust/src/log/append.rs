@@ -145,7 +145,8 @@ impl Log<'_> {
             // Spare the next writer the wait. If this fails, that writer seals the offset.
             let _ = self.seal(offset).await;
             // A condition fails if the offset was sealed, if the minimum revision has passed it, if
-            // a seal may have been collected, or if a concurrent attempt has recorded the operation.
+            // a seal may have been collected, or if a concurrent attempt has recorded the
+            // operation.
             if error.code() != Some(ErrorCode::ConditionNotMet) {
                 return Err(error);
             }

@@ -140,7 +140,9 @@ impl RunningTotals {
 
     /// Forgets totals that their counters no longer know.
     pub(super) fn restart(&mut self, added: &AddedIncrements) {
-        added.iter().for_each(|(counter, _)| drop(self.shares.remove(counter)));
+        for (counter, _) in added.iter() {
+            self.shares.remove(counter);
+        }
     }
 
     /// Removes unapplied increments from the totals, so that the next increment does not include

@@ -1,8 +1,8 @@
 //! Prepared increments: counter updates that can be resent freely without filling the counter.
 //!
 //! An increment is idempotent only as the running total of a session, and a counter keeps every
-//! session until it is deleted. Short-lived clients that each start a session would soon reach the limit.
-//! The gateway therefore lends them its own sessions, for one increment at a time.
+//! session until it is deleted. Short-lived clients that each start a session would soon reach the
+//! limit. The gateway therefore lends them its own sessions, for one increment at a time.
 //!
 //! ```text
 //!   POST …/prepare/home   {"increment": 5}                       changes nothing in the cluster
@@ -16,8 +16,8 @@
 //! sequence number. A session that is never returned, or that the gateway forgets, is never used
 //! again and costs at most one entry in the counter.
 //!
-//! A total with earlier increments is marked with `"resumes": true`, so that a counter that has been
-//! deleted and collected since rejects it instead of counting those increments again.
+//! A total with earlier increments is marked with `"resumes": true`, so that a counter that has
+//! been deleted and collected since rejects it instead of counting those increments again.
 
 use std::collections::BTreeMap;
 

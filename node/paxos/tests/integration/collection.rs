@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use atoll_paxos::{
-    Acceptor, Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, CollectionFloor, FloorVotes,
-    Proposer, RegisterRecord, Stamp, Stamped as _, ValueChange,
+    Acceptor, Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, CollectionHorizon,
+    HorizonVotes, Proposer, RegisterRecord, Stamp, Stamped as _, ValueChange,
 };
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
@@ -18,15 +18,15 @@ const ACTIONS: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CollectionBug {
-    /// Owners do not promise the floor's ballot before they compare.
+    /// Owners do not promise the horizon's ballot before they compare.
     NoFence,
-    /// Owners store the floor without copying each other's records.
+    /// Owners store the horizon without copying each other's records.
     NoComparison,
-    /// An owner removes a tombstone although it has promised a ballot above the floor.
+    /// An owner removes a tombstone although it has promised a ballot above the horizon.
     DropPromise,
-    /// A proposer continues from the newest record even if a floor supersedes it.
+    /// A proposer continues from the newest record even if a horizon supersedes it.
     TrustObsolete,
-    /// Repair copies a record even if the receiver's floor supersedes it.
+    /// Repair copies a record even if the receiver's horizon supersedes it.
     RepairObsolete,
     /// A key without a record starts again at step 0.
     RestartSteps,
@@ -39,7 +39,7 @@ struct ModelDisk {
     acceptor: Acceptor,
     /// The promise for all keys.
     fence: Ballot,
-    floor: CollectionFloor,
+    horizon: CollectionHorizon,
 }
 
 impl ModelDisk {
@@ -48,13 +48,13 @@ impl ModelDisk {
     }
 
     fn promised(&self) -> Ballot {
-        self.acceptor.promised().max(self.fence).max(self.floor.ballot)
+        self.acceptor.promised().max(self.fence).max(self.horizon.ballot)
     }
 
     /// Returns true if this owner knows that the other one's record is obsolete.
     fn supersedes(&self, other: &ModelDisk) -> bool {
         self.record().stamp == Stamp::default()
-            && self.floor.supersedes(other.record(), &other.floor)
+            && self.horizon.supersedes(other.record(), &other.horizon)
     }
 }
 
@@ -74,8 +74,9 @@ struct CollectionModel {
     copies: Vec<(usize, ModelDisk)>,
     requests: Vec<ChangeRequest>,
     accepts: Vec<ModelAccept>,
-    /// The proposed floor, and the number of finished steps: 3 fences, 6 comparisons and 3 raises.
-    round: Option<(CollectionFloor, usize)>,
+    /// The proposed horizon, and the number of finished steps: 3 fences, 6 comparisons and 3
+    /// raises.
+    round: Option<(CollectionHorizon, usize)>,
     /// The value of each revision that a client has seen.
     seen: BTreeMap<u64, Option<Bytes>>,
     /// The highest revision of a delete that was proposed.
@@ -118,7 +119,7 @@ impl CollectionModel {
                 16..=29 => model.advance_round(),
                 30..=34 => model.sweep(a),
                 35 => model.repair(a, b),
-                36 => model.adopt_floor(a, b),
+                36 => model.adopt_horizon(a, b),
                 37 => model.copies.push((a, model.disks[a].clone())),
                 38 => model.roll_back(),
                 _ if model.rng.random_bool(0.3) => model.round = None,
@@ -141,20 +142,23 @@ impl CollectionModel {
         self.starts += 1;
         let highest = self.disks[a].promised().max(self.disks[b].promised());
         let ballot = Ballot::above(highest, Epoch(1), NodeId(a as u32), self.starts);
-        let mut votes = FloorVotes::default();
+        let mut votes = HorizonVotes::default();
         for owner in [a, b] {
             let trusts = self.has(CollectionBug::TrustObsolete);
-            let ModelDisk { acceptor, floor, .. } = &mut self.disks[owner];
-            let floor =
-                if trusts { CollectionFloor { ballot: Ballot::NONE, ..*floor } } else { *floor };
-            votes.add(acceptor.prepare(ballot).expect("the ballot is the highest"), floor);
+            let ModelDisk { acceptor, horizon, .. } = &mut self.disks[owner];
+            let horizon = if trusts {
+                CollectionHorizon { ballot: Ballot::NONE, ..*horizon }
+            } else {
+                *horizon
+            };
+            votes.add(acceptor.prepare(ballot).expect("the ballot is the highest"), horizon);
         }
-        let floor = votes.highest_floor();
+        let horizon = votes.highest_horizon();
         let (base, max_step) = match votes.newest() {
             Some(newest) => (newest.clone(), 0),
             None if self.has(CollectionBug::RestartSteps) => (RegisterRecord::default(), 0),
-            None if self.has(CollectionBug::ForgetOperations) => (Default::default(), floor.step),
-            None => (RegisterRecord::collected(floor), 0),
+            None if self.has(CollectionBug::ForgetOperations) => (Default::default(), horizon.step),
+            None => (RegisterRecord::collected(horizon), 0),
         };
         if self.requests.is_empty() || self.rng.random_bool(0.8) {
             let id = self.requests.len() as u128;
@@ -238,7 +242,7 @@ impl CollectionModel {
             (self.disks[from].clone(), self.has(CollectionBug::RepairObsolete));
         let disk = &mut self.disks[to];
         let is_covered =
-            disk.record().is_collectable() && disk.record().stamp.step <= source.floor.step;
+            disk.record().is_collectable() && disk.record().stamp.step <= source.horizon.step;
         if source.supersedes(disk) && !is_covered {
             disk.acceptor = Acceptor::new(disk.acceptor.promised(), RegisterRecord::default());
         } else if !disk.supersedes(&source) || repairs_obsolete {
@@ -246,42 +250,42 @@ impl CollectionModel {
         }
     }
 
-    fn adopt_floor(&mut self, to: usize, from: usize) {
+    fn adopt_horizon(&mut self, to: usize, from: usize) {
         self.repair(to, from);
-        self.raise(to, self.disks[from].floor);
+        self.raise(to, self.disks[from].horizon);
     }
 
-    fn raise(&mut self, owner: usize, to: CollectionFloor) {
-        let floor = &mut self.disks[owner].floor;
-        (floor.ballot, floor.step) = (floor.ballot.max(to.ballot), floor.step.max(to.step));
+    fn raise(&mut self, owner: usize, to: CollectionHorizon) {
+        let horizon = &mut self.disks[owner].horizon;
+        (horizon.ballot, horizon.step) = (horizon.ballot.max(to.ballot), horizon.step.max(to.step));
     }
 
     fn advance_round(&mut self) {
-        let Some((floor, done)) = self.round else {
-            // Other keys share the floor, so it may be anywhere.
+        let Some((horizon, done)) = self.round else {
+            // Other keys share the horizon, so it may be anywhere.
             let round = self.disks[self.rng.random_range(0..3)].promised().round;
             let ballot = Ballot::after_round(Epoch(1), round + self.rng.random_range(0..3));
             let step = self.highest_step.saturating_sub(self.rng.random_range(0..2));
-            self.round = Some((CollectionFloor { ballot, step }, 0));
+            self.round = Some((CollectionHorizon { ballot, step }, 0));
             return;
         };
         let owner = done % 3;
         match done / 3 {
             0 if self.has(CollectionBug::NoFence) => {}
-            0 => self.disks[owner].fence = self.disks[owner].fence.max(floor.ballot),
+            0 => self.disks[owner].fence = self.disks[owner].fence.max(horizon.ballot),
             1 | 2 if self.has(CollectionBug::NoComparison) => {}
-            distance @ (1 | 2) => self.adopt_floor(owner, (owner + distance) % 3),
-            _ => self.raise(owner, floor),
+            distance @ (1 | 2) => self.adopt_horizon(owner, (owner + distance) % 3),
+            _ => self.raise(owner, horizon),
         }
-        self.round = (done < 11).then_some((floor, done + 1));
+        self.round = (done < 11).then_some((horizon, done + 1));
     }
 
     fn sweep(&mut self, owner: usize) {
         let drops_promise = self.has(CollectionBug::DropPromise);
-        let ModelDisk { acceptor, floor, .. } = &mut self.disks[owner];
+        let ModelDisk { acceptor, horizon, .. } = &mut self.disks[owner];
         let Stamp { ballot, step } = acceptor.record().stamp;
         let ballot = if drops_promise { ballot } else { acceptor.promised() };
-        if acceptor.record().is_collectable() && ballot <= floor.ballot && step <= floor.step {
+        if acceptor.record().is_collectable() && ballot <= horizon.ballot && step <= horizon.step {
             self.removals += u64::from(acceptor.record().revision > 0);
             *acceptor = Acceptor::default();
         }
@@ -296,10 +300,10 @@ impl CollectionModel {
             None => (self.rng.random_range(0..3), ModelDisk::default()),
         };
         let (first, second) = (&self.disks[(owner + 1) % 3], &self.disks[(owner + 2) % 3]);
-        let is_redundant = (first.record().stamp, first.floor)
-            == (second.record().stamp, second.floor)
+        let is_redundant = (first.record().stamp, first.horizon)
+            == (second.record().stamp, second.horizon)
             && self.disks[owner].record().stamp == first.record().stamp
-            && self.disks[owner].floor == first.floor
+            && self.disks[owner].horizon == first.horizon
             && !first.acceptor.is_copy()
             && !second.acceptor.is_copy();
         if is_redundant {

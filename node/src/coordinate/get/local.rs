@@ -1,8 +1,8 @@
 //! Reads a key's state from the coordinator's own replica.
 //!
-//! A cached record is read immediately, so that the other owners can be sent its digest. An uncached
-//! one is awaited like a remote response. The other owners then read their disks at the same time,
-//! and a slow local disk is hedged like a slow peer.
+//! A cached record is read immediately, so that the other owners can be sent its digest. An
+//! uncached one is awaited like a remote response. The other owners then read their disks at the
+//! same time, and a slow local disk is hedged like a slow peer.
 
 use atoll_antientropy::GcWatermark;
 use atoll_wire::{RecoveryStatus, TraceEvent};

@@ -49,9 +49,9 @@ pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
     copies
 }
 
-/// Deletes leftover strong keys which this node once owned and will own again in `next`. Returns the
-/// rows that it still owns in the current view; they must be deleted in the commit of `next`. The
-/// caller must prevent other view changes.
+/// Deletes leftover strong keys which this node once owned and will own again in `next`. Returns
+/// the rows that it still owns in the current view; they must be deleted in the commit of `next`.
+/// The caller must prevent other view changes.
 ///
 /// A joining owner must copy, and a move does not finish until it reports the copy. A node that
 /// missed both its departure and the start of its return therefore still sees itself as joining

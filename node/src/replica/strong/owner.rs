@@ -9,7 +9,7 @@ use atoll_ring::Partition;
 use atoll_wire::{AckLevel, ErrorCode, Failure, RecoveryStatus};
 use bytes::Bytes;
 
-use super::{StrongState, floor};
+use super::{StrongState, horizon};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -92,10 +92,10 @@ fn accept_or_copy(
     let (summary, mut acceptor) =
         build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
     let watermark = watermark_of(replica, row);
-    let (own_floor, sender_floor) =
-        (floor::from_watermark(&watermark.current), floor::from_watermark(&incoming.watermark));
+    let (own_horizon, sender_horizon) =
+        (horizon::from_watermark(&watermark.current), horizon::from_watermark(&incoming.watermark));
     if is_absent(acceptor.record()) {
-        if own_floor.supersedes(&record, &sender_floor) {
+        if own_horizon.supersedes(&record, &sender_horizon) {
             return Ok(AcceptOutcome::Outbid(acceptor.promised()));
         }
         watermark.check_not_awaited(&acceptor.record().0, &incoming)?;
@@ -103,7 +103,7 @@ fn accept_or_copy(
         let state = acceptor.record().0.clone();
         let local = WatermarkedState { state, watermark: watermark.current.clone() };
         if local.has_obsolete(&incoming.state, &incoming.watermark) {
-            // The promise stays until this owner has a floor that covers it.
+            // The promise stays until this owner has a horizon that covers it.
             let emptied = Acceptor::new(acceptor.promised(), StrongState::empty());
             return Ok(AcceptOutcome::Accepted(store(replica, row, summary, &emptied, ack)));
         }
@@ -168,7 +168,7 @@ pub(crate) fn store_moved_record(
     if is_absent(acceptor.record()) {
         // The stream carries no watermark, so the source may be behind one that this node adopts.
         let watermark = KeyWatermark::for_row(replica, row);
-        if floor::from_watermark(&watermark.current).supersedes(&record, &Default::default()) {
+        if horizon::from_watermark(&watermark.current).supersedes(&record, &Default::default()) {
             return Ok(Vec::new());
         }
         if watermark.check_not_awaited(&acceptor.record().0, &record.0.clone().into()).is_err() {
@@ -274,7 +274,7 @@ fn build_acceptor(
 ) -> (Option<RecordSummary>, Acceptor<StrongState>) {
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
     let min_ballot = replica.paxos.promised_for_all(replica.cluster.view().last_changed(partition));
-    let min_ballot = min_ballot.max(floor::for_row(replica, row).ballot);
+    let min_ballot = min_ballot.max(horizon::for_row(replica, row).ballot);
     let Some(PriorCopy { note, state, summary, .. }) = local else {
         return (None, Acceptor::new(min_ballot, StrongState::empty()));
     };

@@ -13,10 +13,10 @@
 //! it, two bits each, and its number is the difference of the fingerprints. It has a bucket ID if
 //! either class is a tombstone. A marker is written with each checkpoint and holds its checksum.
 //!
-//! **A checkpoint is valid only if the partition's newest marker in the readable part of the journal
-//! has its checksum.** A missing, corrupt or stale row therefore never yields a wrong tree, and a
-//! marker without a checksum revokes a checkpoint. Changes are sums, so a start can apply them
-//! while it reads the journal backwards in search of the markers.
+//! **A checkpoint is valid only if the partition's newest marker in the readable part of the
+//! journal has its checksum.** A missing, corrupt or stale row therefore never yields a wrong tree,
+//! and a marker without a checksum revokes a checkpoint. Changes are sums, so a start can apply
+//! them while it reads the journal backwards in search of the markers.
 //!
 //! The oldest checkpoints are renewed at the rate at which the journal grows, which keeps the
 //! journal about as large as the trees.

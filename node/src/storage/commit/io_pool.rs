@@ -1,8 +1,8 @@
 //! The I/O pool: threads that wait for the disk in place of the runtime's threads.
 //!
-//! Each [`IoClass`] has its own limit and its own first-in, first-out queue, so scans and background
-//! work cannot delay the reads of requests. A job that is cancelled while it is queued never reaches
-//! the disk. Threads are started on demand and exit when they are idle.
+//! Each [`IoClass`] has its own limit and its own first-in, first-out queue, so scans and
+//! background work cannot delay the reads of requests. A job that is cancelled while it is queued
+//! never reaches the disk. Threads are started on demand and exit when they are idle.
 //!
 //! If the commit writer is a task, jobs run on the runtime's thread, which keeps a simulation
 //! deterministic. [`ColdReads`] then makes rows miss the cache and jobs take virtual time.
@@ -35,8 +35,9 @@ pub(super) enum IoClass {
 }
 
 /// The concurrent jobs of each [`IoClass`]. An SSD needs a queue depth of at least 32 for its full
-/// throughput. Scans get few threads, because a scan of cached rows keeps a core busy.
-const JOBS_MAX: [usize; 3] = [64, 32, 4];
+/// throughput. Scans get few threads, because a scan of cached rows keeps a core busy. Each thread
+/// takes about half a megabyte of memory.
+const JOBS_MAX: [usize; 3] = [48, 16, 4];
 
 /// The number of rows in a simulated cache above which the expired ones are removed.
 const SIMULATED_ROWS_MAX: usize = 4096;

@@ -1,10 +1,10 @@
 //! Repeatable steps, which read rows without ever waiting for the disk under a lock.
 //!
 //! A repeatable step runs at once and reads only what is cached. At the first row that is not, the
-//! step is **abandoned**: this and all its later reads fail, and its result is discarded. The row is
-//! loaded on the [I/O pool](super::io_pool) with no lock held, and the step runs again from the
-//! start. No value is carried over, so the repeated step sees every write and every view change that
-//! happened meanwhile. With cached rows, a step runs once and each row is looked up once.
+//! step is **abandoned**: this and all its later reads fail, and its result is discarded. The row
+//! is loaded on the [I/O pool](super::io_pool) with no lock held, and the step runs again from the
+//! start. No value is carried over, so the repeated step sees every write and every view change
+//! that happened meanwhile. With cached rows, a step runs once and each row is looked up once.
 //!
 //! A step must have no effects before its last read. From its first change on ([`begin_changes`]),
 //! it can no longer be abandoned, and a read that misses the cache blocks. The same holds if a row
@@ -173,11 +173,11 @@ impl CommitQueue {
         }
     }
 
-    /// Like `run_step`, but steps for the same key complete in the order of their calls. Otherwise a
-    /// write could overtake an earlier one that is waiting for the disk.
+    /// Like `run_step`, but steps for the same key complete in the order of their calls. Otherwise
+    /// a write could overtake an earlier one that is waiting for the disk.
     ///
-    /// `has_waited` is shared by the steps of one request. Once it has had its turn, the request does
-    /// not queue again behind later ones.
+    /// `has_waited` is shared by the steps of one request. Once it has had its turn, the request
+    /// does not queue again behind later ones.
     pub(crate) async fn run_step_in_order<T>(
         &self,
         row: &Bytes,

@@ -55,7 +55,8 @@ pub(super) fn has_expired(read: &ReadReply, unix_ms: i64) -> bool {
     entry_from_read(read).and_then(|entry| entry.expires_ms).is_some_and(|end| end <= unix_ms)
 }
 
-/// Converts a value into an entry. `expires_ms` is the expiry time of a key that expires as a whole.
+/// Converts a value into an entry. `expires_ms` is the expiry time of a key that expires as a
+/// whole.
 pub(super) fn entry_from_value(
     read_value: &ReadValue,
     expires_ms: Option<u64>,

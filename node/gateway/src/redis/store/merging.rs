@@ -186,8 +186,8 @@ impl<'a> KeyWrite<'a> {
                 "a command can write at most 1 MiB to a key: split it into several commands",
             ));
         }
-        // A new expiry applies to the writes that its coordinator has, so it goes to the first owner
-        // like increments and insertions.
+        // A new expiry applies to the writes that its coordinator has, so it goes to the first
+        // owner like increments and insertions.
         let returning = !matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete);
         Ok(Some(KeyWrite { key, edit, operation, context, ttl, returning }))
     }

@@ -89,7 +89,7 @@ impl StrongFixture {
 
 #[test]
 fn collected_key_continues_above_its_revisions_and_watchers_see_the_delete() {
-    check(Mutation::IgnoreStrongFloor, async || {
+    check(Mutation::IgnoreStrongHorizon, async || {
         let mut fixture = start_with_gc().await;
         let written = fixture.apply(N[0], write(&put("ann"))).await.expect("up");
         let deleted = fixture.delete_and_collect().await;
@@ -108,7 +108,7 @@ fn collected_key_continues_above_its_revisions_and_watchers_see_the_delete() {
 /// The third owner is down, so the restored one is part of every majority.
 #[test]
 fn restored_disk_does_not_bring_a_collected_value_back() {
-    check(Mutation::IgnoreStrongFloor, async || {
+    check(Mutation::IgnoreStrongHorizon, async || {
         let mut fixture = start_with_gc().await;
         fixture.apply(N[0], write(&put("ann"))).await.expect("up");
         fixture.cluster.settle().await;
@@ -128,7 +128,7 @@ fn restored_disk_does_not_bring_a_collected_value_back() {
 
 #[test]
 fn late_messages_have_no_effect_after_collection() {
-    check(Mutation::IgnoreStrongFloor, async || {
+    check(Mutation::IgnoreStrongHorizon, async || {
         let fixture = start_with_gc().await;
         let (client, request) = (fixture.bucket.client(), Request::Write(write(&put("ann"))));
         let id = client.next_operation();
@@ -149,9 +149,9 @@ fn late_messages_have_no_effect_after_collection() {
     });
 }
 
-/// Only the GC leader stores the floor. The other two owners then write a new key without it.
+/// Only the GC leader stores the horizon. The other two owners then write a new key without it.
 #[test]
-fn write_during_a_round_has_a_ballot_above_the_floor() {
+fn write_during_a_round_has_a_ballot_above_the_horizon() {
     check(Mutation::CollectWithoutPromise, async || {
         let fixture = start_with_gc().await;
         let is_raise =

@@ -1,10 +1,10 @@
-//! The floor behind which tombstones of strong keys are collected.
+//! The horizon behind which tombstones of strong keys are collected.
 //!
-//! The rules are those of [`CollectionFloor`]. The floor is part of a shard's GC watermark, so the
-//! rounds of [`crate::gc`] establish it, and it is stored, moved and adopted like the rest.
+//! The rules are those of [`CollectionHorizon`]. The horizon is part of a shard's GC watermark, so
+//! the rounds of [`crate::gc`] establish it, and it is stored, moved and adopted like the rest.
 
 use atoll_antientropy::{GcWatermark, PaxosPosition};
-use atoll_paxos::{Ballot, CollectionFloor};
+use atoll_paxos::{Ballot, CollectionHorizon};
 use atoll_ring::Epoch;
 use atoll_wire::{AckLevel, ShardWatermarks};
 use bytes::Bytes;
@@ -18,25 +18,26 @@ use crate::{
     storage::record::{LocalNote, StoredRecord},
 };
 
-/// Returns the floor in a watermark.
-pub(crate) fn from_watermark(watermark: &GcWatermark) -> CollectionFloor {
-    let floor = watermark.paxos_floor().filter(|_| !mutation::is_on(Mutation::IgnoreStrongFloor));
-    floor.map_or_else(CollectionFloor::default, |PaxosPosition { epoch, round, step }| {
-        CollectionFloor { ballot: Ballot::after_round(Epoch(epoch), round), step }
+/// Returns the horizon in a watermark.
+pub(crate) fn from_watermark(watermark: &GcWatermark) -> CollectionHorizon {
+    let horizon =
+        watermark.paxos_horizon().filter(|_| !mutation::is_on(Mutation::IgnoreStrongHorizon));
+    horizon.map_or_else(CollectionHorizon::default, |PaxosPosition { epoch, round, step }| {
+        CollectionHorizon { ballot: Ballot::after_round(Epoch(epoch), round), step }
     })
 }
 
-/// Returns this owner's floor for a key. Call this in the step that reads the record.
-pub(crate) fn for_row(replica: &LocalReplica, row: &Bytes) -> CollectionFloor {
+/// Returns this owner's horizon for a key. Call this in the step that reads the record.
+pub(crate) fn for_row(replica: &LocalReplica, row: &Bytes) -> CollectionHorizon {
     from_watermark(&KeyWatermark::for_row(replica, row).current)
 }
 
-/// Promises the ballots of the floors that a GC round proposes for this node's shards. The promise
-/// holds for all keys of the node, and is durable after the next sync.
+/// Promises the ballots of the horizons that a GC round proposes for this node's shards. The
+/// promise holds for all keys of the node, and is durable after the next sync.
 pub(crate) fn promise(replica: &LocalReplica, proposed: &ShardWatermarks) {
     let view = replica.cluster.view();
     let owned = proposed.iter().filter(|(shard, _)| owns(&view, replica.cluster.id, **shard));
-    let round = owned.filter_map(|(_, watermark)| Some(watermark.paxos_floor()?.round)).max();
+    let round = owned.filter_map(|(_, watermark)| Some(watermark.paxos_horizon()?.round)).max();
     if let Some(round) = round.filter(|_| !mutation::is_on(Mutation::CollectWithoutPromise)) {
         replica.paxos.raise_min_round(&replica.disk, round.max(1));
         drop(replica.disk.write(Vec::new(), AckLevel::Durable));
