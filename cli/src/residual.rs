@@ -92,7 +92,8 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
     };
     let blocked = BlockedPartitions::merge(&statuses(client, &responding).await);
     let conclusion = blocked.iter().fold(conclusion, |text, blocked| {
-        let has_key = partition.is_some_and(|number| blocked.partitions.contains(&number));
+        let has_key = !rows.is_empty()
+            && partition.is_some_and(|number| blocked.partitions.contains(&number));
         let subject = if has_key { "garbage collection of this key" } else { "garbage collection" };
         format!("{text}\n{subject} is blocked in {blocked}")
     });

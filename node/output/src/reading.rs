@@ -74,12 +74,11 @@ fn name_document(name: &Bytes) -> Value {
     })
 }
 
-/// Formats a Unix timestamp in milliseconds (from the writer's clock) as RFC 3339.
+/// Formats a Unix timestamp in milliseconds (from the writer's clock) as RFC 3339. A time after the
+/// year 9999 is shown as the end of that year.
 pub fn format_timestamp(ms: u64) -> String {
-    match UNIX_EPOCH.checked_add(Duration::from_millis(ms)) {
-        Some(at) if ms < FAR_FUTURE_MS => humantime::format_rfc3339_millis(at).to_string(),
-        _ => "out of range".into(),
-    }
+    let at = UNIX_EPOCH + Duration::from_millis(ms.min(FAR_FUTURE_MS));
+    humantime::format_rfc3339_millis(at).to_string()
 }
 
 /// The end of the year 9999, the last year that RFC 3339 can represent.

@@ -326,6 +326,9 @@ impl<'a> RedisSession<'a> {
             connection: &self.connection,
             bucket,
             kind: definition.kind,
+            default_ttl: definition.properties.ttl_ms.map_or(atoll_client::Ttl::Forever, |ms| {
+                atoll_client::Ttl::For(Duration::from_millis(ms))
+            }),
             options,
             history,
             sequence: call.sequence,

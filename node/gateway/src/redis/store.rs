@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use atoll_client::{BucketId, Kind, Options, ReadReply};
+use atoll_client::{BucketId, Kind, Options, ReadReply, Ttl};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ pub(crate) struct DatabaseHandle<'a> {
     pub(crate) connection: &'a ConnectionHandle,
     pub(crate) bucket: BucketId,
     pub(crate) kind: Kind,
+    /// The time to live of a value that is set without one.
+    pub(crate) default_ttl: Ttl,
     pub(crate) options: Options,
     pub(crate) history: &'a Mutex<ConnectionHistory>,
     /// The command's sequence number within its connection.

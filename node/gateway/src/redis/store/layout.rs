@@ -175,10 +175,12 @@ pub(super) fn overflow(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Option
 }
 
 /// Returns the time to live to send with the operation for `edit`.
-pub(super) fn ttl(edit: &KeyEdit, kind: Kind) -> Ttl {
+pub(super) fn ttl(edit: &KeyEdit, kind: Kind, default_ttl: Ttl) -> Ttl {
     match edit {
         KeyEdit::Set(_, Some(end)) | KeyEdit::Expire(Some(end)) => Ttl::Until(end.unsigned_abs()),
-        KeyEdit::Set(_, None) | KeyEdit::Expire(None) if kind.expires_as_a_whole() => Ttl::Forever,
+        // SET replaces the previous expiry, which the bucket's default would only extend.
+        KeyEdit::Set(_, None) if kind.expires_as_a_whole() => default_ttl,
+        KeyEdit::Expire(None) if kind.expires_as_a_whole() => Ttl::Forever,
         _ => Ttl::BucketDefault,
     }
 }

@@ -51,7 +51,13 @@ impl DatabaseHandle<'_> {
         let reply = call.execute(&mut loaded.keys).await?;
         let mut writes = Vec::new();
         for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed.iter().copied()) {
-            writes.extend(KeyWrite::plan(key, slot, existed, &loaded.reads[key])?);
+            writes.extend(KeyWrite::plan(
+                key,
+                slot,
+                existed,
+                &loaded.reads[key],
+                self.default_ttl,
+            )?);
         }
         let [write] = &writes[..] else { return self.write_all(&writes).await.map(|()| reply) };
         let written = Box::pin(self.write(write)).await;
@@ -171,13 +177,14 @@ impl<'a> KeyWrite<'a> {
         slot: &'a KeySlot,
         existed: bool,
         read: &'a ReadReply,
+        default_ttl: Ttl,
     ) -> RedisResult<Option<Self>> {
         let Some(edit) = &slot.edit else { return Ok(None) };
         let context = read.context.as_ref();
         if matches!(edit, KeyEdit::Delete) && (context.is_none() || read.value.is_absent()) {
             return Ok(None);
         }
-        let ttl = layout::ttl(edit, read.value.kind());
+        let ttl = layout::ttl(edit, read.value.kind(), default_ttl);
         let operation = layout::operation(edit, &read.value, !existed || !slot.exists())?;
         if matches!(edit, KeyEdit::Insert(..) | KeyEdit::Remove(..))
             && operation.encode().len() > OPERATION_TAIL_BYTES_MAX

@@ -135,7 +135,7 @@ fn run(line: &str, read: &CrdtState, coordinator: &mut CrdtState, now_ms: u32) -
     if let KeySlot { entry, edit: Some(edit) } = keys.at(b"k") {
         let operation = operation(edit, &read_value, !existed || entry.is_none()).expect(line);
         let stamp = stamp(now_ms);
-        let rule = match ttl(edit, Kind::Map) {
+        let rule = match ttl(edit, Kind::Map, Ttl::Forever) {
             Ttl::Until(end_ms) => ExpiryRule::Set(Some(end_ms)),
             Ttl::Forever => ExpiryRule::Set(None),
             _ => ExpiryRule::Keep,
@@ -153,4 +153,12 @@ fn run(line: &str, read: &CrdtState, coordinator: &mut CrdtState, now_ms: u32) -
 fn stamp(now_ms: u32) -> WriteStamp {
     let (event, wall_ms) = (DotEvent::single(Actor::new(now_ms, 0), 1), now_ms.into());
     WriteStamp { event, at: HybridTimestamp::new(wall_ms, 0), wall_ms, operation: 0 }
+}
+
+/// Regression test: SET stored a value forever in a map bucket that has a TTL.
+#[test]
+fn set_without_an_expiry_uses_the_ttl_of_the_bucket() {
+    let default_ttl = Ttl::For(std::time::Duration::from_secs(3));
+    assert_eq!(ttl(&KeyEdit::Set("v".into(), None), Kind::Map, default_ttl), default_ttl);
+    assert_eq!(ttl(&KeyEdit::Expire(None), Kind::Map, default_ttl), Ttl::Forever);
 }

@@ -182,6 +182,7 @@ impl QueueTask {
                 connection: &first.connection,
                 bucket: self.name.bucket,
                 kind: Kind::Strong,
+                default_ttl: atoll_client::Ttl::Forever,
                 options: self.options.clone(),
                 history: &history,
                 sequence: 0,
