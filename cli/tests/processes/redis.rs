@@ -248,7 +248,7 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
         (&format!("WATCH{many}"), "-ERR ATOLL at most 100 keys can be watched…"),
         // the commands share a round, and only the one that is at fault fails
         ("SET k small", "+OK"),
-        (&format!("APPEND k {large}"), "-ERR ATOLL the value has…"),
+        (&format!("HSET hash field {large}"), "-ERR ATOLL the value has…"),
         ("GET k", "small"),
     ]);
     for (mut client, line, reason) in [

@@ -196,6 +196,8 @@ async fn unbuilt_trees_equal_neither_empty_nor_other_unbuilt_trees() {
     let is_equal = |first: &TreeFixture, second: &TreeFixture| {
         first.trees.sum(NodeId(2)) == second.trees.sum(NodeId(1))
     };
+    assert!(is_equal(&first, &second), "the trees of an empty store need no build");
+    [&first, &second].into_iter().for_each(|fixture| fixture.trees.discard(Partition(0)));
     assert!(!is_equal(&first, &second));
     first.settle().await;
     assert!(!is_equal(&first, &second));
