@@ -378,7 +378,7 @@ class ClientTest(unittest.TestCase):
         for _ in range(2):
             hits = shop.create_bucket("shop a", "counter", n=2, w="all", strict=True)
         self.assertRaises(atoll.BucketExistsError, shop.create_bucket, "shop a", "set")
-        self.assertRaises(atoll.InvalidRequestError, shop.alter_bucket, "shop a", ttl=60)
+        self.assertRaises(atoll.InvalidRequestError, shop.alter_bucket, "shop a", elements_max=5)
         self.assertRaises(atoll.InvalidRequestError, shop.alter_bucket, "shop a", n=3, w=1)
         self.assertTrue(shop.alter_bucket("shop a", w=None, timeout=10).changed)
         [info] = shop.buckets()

@@ -8,6 +8,7 @@
 //! deterministic. [`ColdReads`] then makes rows miss the cache and jobs take virtual time.
 
 use std::{
+    cell::Cell,
     collections::HashMap,
     sync::{
         Arc, OnceLock,
@@ -174,6 +175,16 @@ impl Drop for PoolJob {
     }
 }
 
+/// Lets the runtime's threads preempt this thread, so that a request for cached rows does not wait
+/// for a core behind dozens of pool threads. Only Linux has a nice value per thread.
+fn lower_thread_priority() {
+    const NICE: i32 = 10;
+    thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
+    if cfg!(target_os = "linux") && !IS_LOWERED.replace(true) {
+        let _ = rustix::process::nice(NICE); // The priority is only an optimization.
+    }
+}
+
 struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -206,6 +217,7 @@ impl CommitQueue {
             }
             tokio::task::spawn_blocking(move || {
                 let (job, _permit) = (job, permit);
+                lower_thread_priority();
                 work(&job.0)
             })
             .await
