@@ -90,15 +90,12 @@ async fn conflicting_and_abandoned_transactions_apply_exactly_once() {
         }
         let (sums, again) = tokio::join!(commit(number), commit(number));
         assert_eq!(sums, again);
-        sums
+        sums.expect("every key has a sum")
     };
     // With more than 30 futures, `join_all` polls only those that were woken.
-    let sums = join_all((0..33).map(abandon_and_retry)).await;
-    // A retry may report a commit whose sums are no longer available.
-    let mut sums: Vec<Vec<i64>> = sums.into_iter().flatten().collect();
+    let mut sums = join_all((0..33).map(abandon_and_retry)).await;
     sums.sort();
-    let is_serial = sums.iter().all(|sum| *sum == [sum[0]; 3]) && sums.is_sorted_by(|a, b| a < b);
-    assert!(is_serial && sums.len() > 16, "{sums:?}");
+    assert_eq!(sums, (1..=33).map(|sum| vec![sum; 3]).collect::<Vec<_>>());
     assert_eq!(commit(33).await, Some(vec![34; 3]));
 }
 
