@@ -35,6 +35,9 @@ pub(crate) const DEPTH_MAX: usize = 20;
 /// The size, in target sizes, above which a range is compacted fully and split.
 const RANGE_TARGETS_MAX: u64 = 4;
 
+/// A table is negligible beside one that is more than this many times as heavy.
+const NEGLIGIBLE_RATIO: u64 = 128;
+
 /// The parts of a job in key order: the index of a range, and the positions of its slices to merge.
 type CompactionJob = Vec<(usize, Range<usize>)>;
 
@@ -75,10 +78,15 @@ impl CompactionPlanner<'_> {
 
     /// Returns the largest weight among the newest tables if they are due for a merge: together
     /// they are almost four times as heavy. A row is thus rewritten once per fourfold growth.
+    ///
+    /// Negligible tables do not count, so that the flush of a few rows, for example after a small
+    /// bucket is dropped, does not start a large merge.
     fn due_tier(&self, range: &KeyRange) -> Option<u64> {
-        let (mut total, mut largest) = (0, 0);
-        let due = self.weights(range).find_map(|weight| {
-            (total, largest) = (total + weight, largest.max(weight));
+        let mut largest = 0;
+        let due = self.weights(range).enumerate().find_map(|(position, weight)| {
+            largest = weight.max(largest);
+            let newest = self.weights(range).take(position + 1);
+            let total: u64 = newest.filter(|weight| weight * NEGLIGIBLE_RATIO >= largest).sum();
             (4 * total >= 15 * largest).then_some(largest)
         });
         let is_deep = range.slices.len() >= DEPTH_TO_MERGE && self.weights(range).nth(3).is_some();

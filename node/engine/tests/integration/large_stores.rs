@@ -115,8 +115,7 @@ fn small_keys_cost_little_space_and_few_reads() {
     settle(&engine);
     let new = fs.files("table-").into_iter().filter(|file| !before.contains(file));
     let written: usize = new.map(|(_, bytes)| bytes.len()).sum();
-    // Dead bytes are sampled, so one of these tiny key ranges may appear to be worth merging.
-    assert!((written as u64) < fs.bytes() / 30, "the drop wrote {written} bytes");
+    assert!(written < 16 << 10, "the drop wrote {written} bytes");
 }
 
 #[test]
