@@ -104,7 +104,7 @@ async fn try_transact(
         let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;
         checked.map_err(|failure| Failure { effect, ..with_key(&anchor.key, failure) })?;
     }
-    let (prepared, failure) =
+    let (mut prepared, failure) =
         transaction.write_intents(strong, anchor, others, request.in_order).await;
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let release_keys = |keys: Vec<Bytes>| {
@@ -131,6 +131,12 @@ async fn try_transact(
         // This can happen even after a failure: an earlier attempt may have committed, and this
         // attempt only learns of it now.
         Ok(changed) => {
+            if failure.as_ref().is_some_and(is_aborted) {
+                // A step yielded before its key could report the result that it has recorded.
+                // Repeating the steps changes nothing, like any other retry after the commit.
+                let (recorded, _) = transaction.write_intents(strong, anchor, others, true).await;
+                prepared = prepared.into_iter().zip(recorded).map(|(a, b)| a.or(b)).collect();
+            }
             let changed = std::iter::once(Some(changed)).chain(prepared);
             Ok(parts
                 .iter()

@@ -267,6 +267,38 @@ async fn transactions_in_key_order_are_never_aborted() {
     }
 }
 
+/// Regression test: the retry gave up waiting for a contended key, then learned from the anchor
+/// that the transaction had committed, and reported the commit without that key's result.
+#[tokio::test(start_paused = true)]
+async fn retry_of_committed_transaction_returns_all_results_under_contention() {
+    let cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let increments = |keys: [&str; 3]| keys.map(|key| part(key, ChangeCondition::None, by(1)));
+    let operation_id = bucket.0.client().next_operation();
+    let commit = async || {
+        let parts = increments(["a", "c", "d"]);
+        let results = bucket.transact_as(operation_id, Bytes::new(), N[0], &parts).await;
+        results.expect("all nodes are up").iter().map(|result| result.sum).collect::<Vec<_>>()
+    };
+    assert_eq!(commit().await, [Some(1); 3]);
+
+    for (from, to) in N.into_iter().flat_map(|from| N.map(|to| (from, to))) {
+        cluster.network.set_delay(from, to, Duration::from_millis(5));
+    }
+    let contend = async |_| {
+        let request = TransactRequest::new(Bytes::new(), false, &increments(["b", "c", "d"]));
+        let request = Request::Transact(TransactRequest { in_order: true, ..request });
+        bucket.0.client().call(N[0], request, 20_000).await.expect("it only has to wait");
+    };
+    let retry = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        commit().await
+    };
+    let (_, sums) = tokio::join!(join_all((0..8).map(contend)), retry);
+    assert_eq!(sums, [Some(1); 3]);
+    assert_eq!(bucket.number(N[0], "c").await, 9);
+}
+
 /// The key remembers the highest token even after a delete.
 #[tokio::test(start_paused = true)]
 async fn older_fencing_token_is_rejected() {
