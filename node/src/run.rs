@@ -170,8 +170,9 @@ async fn serve(
 ) -> Result<(), NodeRunError> {
     crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
-    let identity = Identity::load(&config.ca, &config.certificate, &config.key)
-        .map_err(ConfigError::Identity)?;
+    let identity =
+        Identity::load_for_node(&config.ca, &config.certificate, &config.key, config.node)
+            .map_err(ConfigError::Identity)?;
     if !identity.is_for_node(config.node) {
         let path = config.certificate.clone();
         return Err(ConfigError::OtherNode { path, node: config.node }.into());
@@ -269,7 +270,10 @@ async fn serve(
         let (quic, node) = (quic.clone(), node.clone());
         async move { quic.serve(node).await }
     });
-    let renewing = tokio::spawn(renewal.run());
+    let renewing = tokio::spawn({
+        let peers = peers.clone();
+        renewal.run_with(move || peers.replace_links())
+    });
     let startup = async {
         if let Err(error) = node.start_serving().await {
             return error;

@@ -92,7 +92,11 @@ impl Client {
         profile: &Profile,
         node_identity: Option<NodeId>,
     ) -> Result<Self, ConnectError> {
-        let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
+        let Profile { ca, certificate, key, .. } = profile;
+        let identity = match node_identity {
+            Some(node) => Identity::load_for_node(ca, certificate, key, node)?,
+            None => Identity::load(ca, certificate, key)?,
+        };
         let target = *profile.seeds.first().ok_or(ConnectError::NoSeeds)?;
         let quic = Quic::bind_outbound(target, &identity)?;
         let mut dials = JoinSet::new();

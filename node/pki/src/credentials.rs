@@ -35,6 +35,12 @@ pub const NODE: &str = "node.toml";
 pub const NODE_CERTIFICATE: &str = "node.pem";
 /// A node's key.
 pub const NODE_KEY: &str = "node.key";
+/// The subdirectory of a cluster directory with the credentials that all hosts share.
+pub const SHARED_NODE_DIR: &str = "node";
+/// The certificate of the node issuer.
+pub const ISSUER_CERTIFICATE: &str = "issuer.pem";
+/// The key of the node issuer.
+pub const ISSUER_KEY: &str = "issuer.key";
 /// A user's profile.
 pub const PROFILE: &str = "profile.toml";
 /// A user's certificate.
@@ -62,6 +68,21 @@ pub fn write_secret(dir: &Path, secret: &str) -> Result<(), FileError> {
 pub fn write_view(dir: &Path, view: &View) -> Result<(), FileError> {
     let text = serde_json::to_string(view).expect("a view is always serializable");
     files::write(&dir.join(VIEW), &text, PUBLIC)
+}
+
+/// Writes the CA bundle and a new [node issuer](atoll_transport::NodeIssuer) into an existing
+/// directory.
+///
+/// # Errors
+/// See [`WriteCredentialsError`].
+pub fn write_node_issuer(
+    dir: &Path,
+    authority: &Authority,
+    validity: Duration,
+) -> Result<(), WriteCredentialsError> {
+    authority.write_certificate(&dir.join(CA))?;
+    authority.issue_node_issuer(validity, &dir.join(ISSUER_CERTIFICATE), &dir.join(ISSUER_KEY))?;
+    Ok(())
 }
 
 /// The contents of a node's configuration file.

@@ -52,7 +52,7 @@ impl Permissions {
     pub(crate) fn note_connected(&self, holder: &CertificateHolder) {
         let mut connected = self.connected.lock();
         if connected.len() < CACHE_ENTRIES_MAX {
-            connected.insert(CertificateSelector::BySerial(holder.serial));
+            connected.extend(holder.serials().map(CertificateSelector::BySerial));
             connected.extend(
                 holder
                     .names()
@@ -238,7 +238,7 @@ fn check_revocation(
     let certificates = &revocation.certificates;
     let is_own = match certificates {
         CertificateSelector::ByName(user) => holder.names().any(|name| name == user.as_str()),
-        CertificateSelector::BySerial(serial) => *serial == holder.serial,
+        CertificateSelector::BySerial(serial) => holder.serials().any(|own| own == *serial),
     };
     if is_own {
         return Err(format!(

@@ -12,32 +12,39 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::Role;
+use atoll_wire::{Role, Roles};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData,
+    SerialNumber, SubjectPublicKeyInfo,
 };
-use rustls::{
-    pki_types::{CertificateDer, pem::PemObject as _},
-    server::ParsedCertificate,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
 
 use crate::{
     IdentityError,
     holder::{CertificateHolder, SUBJECT, new_serial},
-    identity::{check_private, node_name, read, read_certificate, role_name, signed_by},
+    identity::{check_private, node_name, read, read_certificates, read_key, role_name},
     issued::{IssuedCertificate, REGISTER},
     removal_record,
+    signing_key::{self, SigningKey},
+    trust::{Side, Trust},
     validity::Validity,
 };
 
+/// The name of a node issuer in the register. It is not a valid user name, because an issuer can be
+/// revoked only by its serial number.
+pub const NODE_ISSUER: &str = "node issuer";
+
 /// Signs certificates.
 pub struct Authority {
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Issuer<'static, SigningKey>,
     certificate: CertificateDer<'static>,
-    /// The certificate in its original PEM form.
+    /// The bundle that contains `certificate`. During a rotation, it also has a second CA.
+    trust: Trust,
+    /// The bundle and the key in their original PEM form.
     pem: String,
+    key_pem: String,
     /// The path of the register (the log of issued certificates), next to the key. Unset until the
     /// key has a path.
     register: OnceLock<PathBuf>,
@@ -89,51 +96,51 @@ impl Authority {
     /// [`AuthorityError::Generate`] if the system's random source fails.
     pub fn create(cluster: &str) -> Result<Self, AuthorityError> {
         let mut params = CertificateParams::new(Vec::<String>::new())?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1)); // For node issuers.
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         // By default, rcgen uses one fixed name and a validity of two thousand years.
         params.distinguished_name = distinguished_name(&format!("atoll authority of {cluster}"));
         set_validity(&mut params, Duration::from_secs(10 * 365 * 86_400));
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;
+        let der = certificate.der().clone();
+        let issuer = signing_key::issuer(&der, &PrivateKeyDer::Pkcs8(key.serialize_der().into()));
         Ok(Authority {
+            issuer: issuer.ok().flatten().expect("the key belongs to the certificate"),
+            trust: Trust::new(vec![der.clone()]).expect("the certificate is well-formed"),
+            certificate: der,
             pem: certificate.pem(),
-            certificate: certificate.der().clone(),
-            issuer: Issuer::new(params, key),
+            key_pem: key.serialize_pem(),
             register: OnceLock::new(),
         })
     }
 
-    /// Loads an authority from its certificate and key. The key must be readable only by its owner.
+    /// Loads an authority from its key and a bundle that contains its certificate. The key must not
+    /// be world-readable.
     ///
     /// # Errors
     /// [`AuthorityError::File`] if the files are missing, too permissive, corrupt or mismatched.
-    pub fn open(certificate: &Path, key: &Path) -> Result<Self, AuthorityError> {
+    pub fn open(bundle: &Path, key: &Path) -> Result<Self, AuthorityError> {
         check_private(key)?;
-        let unusable = |path: &Path, expected: &'static str, reason: String| {
-            IdentityError::Unusable { path: path.into(), expected, reason }
-        };
-        let pair = String::from_utf8_lossy(&read(key)?).into_owned();
-        let pair = KeyPair::from_pem(&pair)
-            .map_err(|error| unusable(key, "private key", error.to_string()))?;
-        let pem = String::from_utf8_lossy(&read(certificate)?).into_owned();
-        let der = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|error| unusable(certificate, "certificate", error.to_string()))?;
-        let certified_key = ParsedCertificate::try_from(&der)
-            .map_err(|error| unusable(certificate, "certificate", error.to_string()))?
-            .subject_public_key_info()
-            .to_vec();
-        if certified_key != pair.subject_public_key_info() {
-            let (certificate, key) = (certificate.into(), key.into());
-            return Err(IdentityError::OtherKey { certificate, key }.into());
-        }
-        let issuer = Issuer::from_ca_cert_der(&der, pair)
-            .map_err(|error| unusable(certificate, "authority", error.to_string()))?;
+        let (secret, trust) = (read_key(key)?, Trust::load(bundle)?);
+        let found = trust.certificates().find_map(|certificate| {
+            let issuer = signing_key::issuer(certificate, &secret).transpose()?;
+            Some(issuer.map(|issuer| (issuer, certificate.clone())))
+        });
+        let (issuer, certificate) = found
+            .ok_or_else(|| IdentityError::OtherKey { certificate: bundle.into(), key: key.into() })?
+            .map_err(|reason| IdentityError::Unusable {
+                path: key.into(),
+                expected: "key of an authority",
+                reason,
+            })?;
+        let text = |path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let (pem, key_pem) = (text(bundle)?, text(key)?);
         let register = key.with_file_name(REGISTER).into();
-        Ok(Authority { issuer, certificate: der, pem, register })
+        Ok(Authority { issuer, certificate, trust, pem, key_pem, register })
     }
 
-    /// Writes the authority's certificate as a world-readable file.
+    /// Writes the bundle that contains the authority's certificate as a world-readable file.
     ///
     /// # Errors
     /// [`AuthorityError::Write`].
@@ -148,7 +155,7 @@ impl Authority {
     /// [`AuthorityError::Write`].
     pub fn write_key(&self, path: &Path) -> Result<(), AuthorityError> {
         let _ = self.register.set(path.with_file_name(REGISTER));
-        write(path, &self.issuer.key().serialize_pem(), 0o600)
+        write(path, &self.key_pem, 0o600)
     }
 
     /// Issues a certificate that identifies a node and is valid for inbound and outbound
@@ -166,6 +173,31 @@ impl Authority {
         let names = vec![role_name(Role::Node), node_name(node)];
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(names, &node.to_string(), usages, validity_period, certificate, key)
+    }
+
+    /// Issues the certificate and key of a [`NodeIssuer`](crate::NodeIssuer), and returns its
+    /// expiry time.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn issue_node_issuer(
+        &self,
+        validity_period: Duration,
+        certificate: &Path,
+        key: &Path,
+    ) -> Result<SystemTime, AuthorityError> {
+        let mut params = CertificateParams::new(Vec::<String>::new())?;
+        params.distinguished_name = distinguished_name(&format!("{SUBJECT}{NODE_ISSUER}"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.name_constraints = Some(NameConstraints {
+            permitted_subtrees: vec![GeneralSubtree::DnsName(role_name(Role::Node))],
+            excluded_subtrees: Vec::new(),
+        });
+        let pair = KeyPair::generate()?;
+        let (signed, expires) = self.sign(params, &pair, validity_period)?;
+        write(key, &pair.serialize_pem(), 0o600)?;
+        write(certificate, &signed, 0o644)?;
+        Ok(expires)
     }
 
     /// Issues a client certificate with the given roles and the name `user`.
@@ -209,14 +241,15 @@ impl Authority {
     /// old one may be compromised.
     ///
     /// # Errors
-    /// See [`AuthorityError`]. The certificate must have been issued by this authority.
+    /// See [`AuthorityError`]. The certificate must have been issued by a CA in the bundle.
     pub fn renew(
         &self,
         certificate: &Path,
         new_key: Option<&Path>,
         validity_period: Duration,
     ) -> Result<SystemTime, AuthorityError> {
-        let previous = read_certificate(certificate)?;
+        let chain = read_certificates(certificate)?;
+        let previous = &chain[0];
         let unusable = |reason: String| {
             AuthorityError::File(IdentityError::Unusable {
                 path: certificate.into(),
@@ -225,12 +258,11 @@ impl Authority {
             })
         };
         let (_, parsed) =
-            X509Certificate::from_der(&previous).map_err(|error| unusable(error.to_string()))?;
-        let validity = Validity::from_certificate(&previous)
-            .ok_or_else(|| unusable("no valid validity period".into()))?;
-        signed_by(&previous, &self.certificate, validity)
-            .map_err(|reason| AuthorityError::Foreign { path: certificate.into(), reason })?;
-        let holder = CertificateHolder::from_certificate(&previous)
+            X509Certificate::from_der(previous).map_err(|error| unusable(error.to_string()))?;
+        self.trust.verify_ignoring_time(&chain, Side::Dialing).map_err(|error| {
+            AuthorityError::Foreign { path: certificate.into(), reason: error.to_string() }
+        })?;
+        let holder = CertificateHolder::from_certificate(previous)
             .ok_or_else(|| unusable("no valid user name".into()))?;
         let mut names = names_in(&parsed);
         // A revoked key may have been stolen, so only a new key ends a revocation.
@@ -296,7 +328,11 @@ impl Authority {
         public: &impl PublicKeyData,
         validity_period: Duration,
     ) -> Result<(String, SystemTime), AuthorityError> {
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let is_issuer = matches!(params.is_ca, IsCa::Ca(_));
+        params.key_usages = match is_issuer {
+            true => vec![KeyUsagePurpose::KeyCertSign],
+            false => vec![KeyUsagePurpose::DigitalSignature],
+        };
         let serial = new_serial().map_err(|_| rcgen::Error::RingUnspecified)?;
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         set_validity(&mut params, validity_period);
@@ -313,6 +349,10 @@ impl Authority {
             (self.register.get(), CertificateHolder::from_certificate(signed.der()))
         {
             let CertificateHolder { name, roles, serial, issued_after, .. } = holder;
+            let (name, roles) = match is_issuer {
+                true => (NODE_ISSUER.into(), Roles::new(&[Role::Node])),
+                false => (name, roles),
+            };
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             let signed_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
             let issued =
@@ -342,14 +382,14 @@ fn usages_in(certificate: &X509Certificate<'_>) -> Vec<ExtendedKeyUsagePurpose> 
     candidates.into_iter().filter(|(is_set, _)| *is_set).map(|(_, usage)| usage).collect()
 }
 
-fn distinguished_name(name: &str) -> DistinguishedName {
+pub(crate) fn distinguished_name(name: &str) -> DistinguishedName {
     let mut full = DistinguishedName::new();
     full.push(DnType::CommonName, name);
     full
 }
 
 /// Sets the validity period, backdated by an hour to tolerate clock skew.
-fn set_validity(params: &mut CertificateParams, validity_period: Duration) {
+pub(crate) fn set_validity(params: &mut CertificateParams, validity_period: Duration) {
     let now = time::OffsetDateTime::now_utc();
     params.not_before = now - time::Duration::hours(1);
     params.not_after = now + validity_period;

@@ -5,17 +5,23 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use atoll_ring::NodeId;
 use atoll_wire::{AccessControl, Principal, RevocationId, Role, Roles, Serial};
 use rustls::{crypto::GetRandomFailed, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
 use crate::{
     authority::names_in,
-    identity::{role_name, roles_of},
+    identity::{node_name, role_name, roles_of},
+    trust::PeerChain,
 };
 
 /// The prefix of the common name in each certificate.
 pub(crate) const SUBJECT: &str = "atoll ";
+
+/// The name of a holder that is neither a user nor a particular node, such as a host that has not
+/// joined yet. It is not a valid user name.
+pub const CANDIDATE: &str = "node candidate";
 
 /// Length of the serial numbers that Atoll issues.
 const SERIAL_BYTES: usize = 16;
@@ -29,6 +35,9 @@ pub struct CertificateHolder {
     pub roles: Roles,
     /// The certificate's serial number.
     pub serial: Serial,
+    /// The serial numbers of the intermediate CAs above it. Revoking one of them also revokes the
+    /// certificate.
+    pub issuers: Vec<Serial>,
     /// Other names by which the certificate can be revoked: its common names as normalized by
     /// [`Principal::from_common_name`], and the nodes that it is valid for.
     pub aliases: Vec<String>,
@@ -47,6 +56,7 @@ impl CertificateHolder {
             name: name.into(),
             roles,
             serial: Serial(0),
+            issuers: Vec::new(),
             aliases,
             issued_after,
             id,
@@ -62,6 +72,12 @@ impl CertificateHolder {
             [user, CertificateHolder::named("node", Roles::new(&[Role::Node]))]
         });
         if is_node { node.clone() } else { user.clone() }
+    }
+
+    /// Reads the identity of a peer. See [`CertificateHolder::from_certificate`].
+    pub(crate) fn from_chain(chain: &PeerChain) -> Option<CertificateHolder> {
+        let holder = CertificateHolder::from_certificate(chain.leaf())?;
+        Some(CertificateHolder { issuers: chain.verified.issuers.clone(), ..holder })
     }
 
     /// Reads the identity in a certificate. Returns `None` if the certificate is malformed or could
@@ -84,17 +100,26 @@ impl CertificateHolder {
                 Some(_) | None => {}
             }
         }
-        let name = names.first().filter(|name| !name.starts_with('@'))?.clone();
+        let (first_name, roles) = (names.first()?, roles_of(certificate)?);
+        // Name constraints do not cover the common name, so a node issuer could put a user's name
+        // there. It counts only together with a user role, which a node issuer cannot sign.
+        let name = match () {
+            () if first_name.starts_with('@') => return None,
+            () if roles.contains(Role::Client) || roles.contains(Role::Operator) => {
+                first_name.clone()
+            }
+            () => nodes_in(&parsed).first().map_or(CANDIDATE.into(), NodeId::to_string),
+        };
         let revocable =
             names.iter().map(|name| Principal::from_common_name(name).map(String::from));
         let mut aliases: Vec<String> = revocable.collect::<Option<_>>()?;
         aliases.retain(|alias| *alias != name);
-        let serial = parsed.raw_serial().iter();
         Some(CertificateHolder {
             id: name_hash(&name),
             name,
-            roles: roles_of(certificate)?,
-            serial: Serial(serial.fold(0, |number, byte| number << 8 | u128::from(*byte))),
+            roles,
+            serial: serial_from(parsed.raw_serial()),
+            issuers: Vec::new(),
             aliases,
             issued_after,
         })
@@ -105,10 +130,31 @@ impl CertificateHolder {
         iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Returns true if the certificate is revoked.
-    pub fn is_revoked(&self, access: &AccessControl) -> bool {
-        self.names().any(|name| access.is_revoked(name, self.serial, &self.issued_after))
+    /// Returns the serial numbers by which the certificate can be revoked.
+    pub fn serials(&self) -> impl Iterator<Item = Serial> {
+        iter::once(self.serial).chain(self.issuers.iter().copied())
     }
+
+    /// Returns true if the certificate or one of its intermediate CAs is revoked.
+    pub fn is_revoked(&self, access: &AccessControl) -> bool {
+        self.names().any(|name| {
+            self.serials().any(|serial| access.is_revoked(name, serial, &self.issued_after))
+        })
+    }
+}
+
+/// Returns the nodes that a certificate names.
+pub(crate) fn nodes_in(certificate: &X509Certificate<'_>) -> Vec<NodeId> {
+    let node_of = |name: String| {
+        let node: NodeId = name.to_ascii_lowercase().split('.').next()?.parse().ok()?;
+        name.eq_ignore_ascii_case(&node_name(node)).then_some(node)
+    };
+    names_in(certificate).into_iter().filter_map(node_of).collect()
+}
+
+/// Converts a big-endian serial number of any length.
+pub(crate) fn serial_from(bytes: &[u8]) -> Serial {
+    Serial(bytes.iter().fold(0, |number, byte| number << 8 | u128::from(*byte)))
 }
 
 /// Draws a random serial number that is positive and has no leading zero byte.

@@ -10,11 +10,11 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::SystemTime,
 };
 
 use parking_lot::{Mutex, RwLock};
 use rustls::{
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -23,8 +23,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     IdentityError,
-    identity::{check_private, is_valid_for_name, read},
+    identity::{check_private, is_valid_for_name, read_certificates, read_key},
     renewal::RELOAD_INTERVAL,
+    validity::Validity,
 };
 
 /// Accepts TLS connections and reloads its certificate when the files change. Clones share the
@@ -46,8 +47,7 @@ struct CertificateResolver {
 }
 
 impl Https {
-    /// Loads a PEM certificate chain, leaf first, and its key. The key must be readable only by its
-    /// owner.
+    /// Loads a PEM certificate chain, leaf first, and its key, which must not be world-readable.
     ///
     /// # Errors
     /// See [`IdentityError`].
@@ -87,6 +87,12 @@ impl Https {
     /// Returns true if the certificate is valid for this host name or address.
     pub fn is_valid_for(&self, host: &str) -> bool {
         is_valid_for_name(&self.resolver.pair().cert[0], host)
+    }
+
+    /// Returns the earliest expiry time in the current certificate chain.
+    pub fn expires(&self) -> SystemTime {
+        let validity = Validity::from_chain(&self.resolver.pair().cert);
+        validity.map_or(SystemTime::UNIX_EPOCH, |validity| validity.until)
     }
 
     /// Reloads the files every [`RELOAD_INTERVAL`] until the runtime shuts down.
@@ -134,27 +140,17 @@ impl ResolvesServerCert for CertificateResolver {
 /// Loads a certificate chain and its key.
 fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityError> {
     check_private(key)?;
-    let unusable = |path: &Path, expected, reason: String| {
-        let path = path.into();
-        IdentityError::Unusable { path, expected, reason }
-    };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
-    let chain = chain.map_err(|error| unusable(certificate, "certificate", error.to_string()))?;
-    if chain.is_empty() {
-        return Err(unusable(
-            certificate,
-            "certificate",
-            "no CERTIFICATE section in the PEM file".into(),
-        ));
-    }
-    let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
-        .map_err(|error| unusable(key, "private key", error.to_string()))?;
+    let (chain, secret) = (read_certificates(certificate)?, read_key(key)?);
     let provider = rustls::crypto::ring::default_provider();
     CertifiedKey::from_der(chain, secret, &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             IdentityError::OtherKey { certificate: certificate.into(), key: key.into() }
         }
-        other => unusable(certificate, "certificate with this key", other.to_string()),
+        other => IdentityError::Unusable {
+            path: certificate.into(),
+            expected: "certificate with this key",
+            reason: other.to_string(),
+        },
     })
 }
 
@@ -193,13 +189,13 @@ mod tests {
             "{mismatch}"
         );
         fs::rename(&other, &certificate).expect("the same directory");
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).expect("writable");
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("writable");
         let exposed = https.resolver.reload().expect_err("the key is readable by others");
         assert!(
-            matches!(exposed, IdentityError::Exposed { mode: 0o640, .. })
+            matches!(exposed, IdentityError::Exposed { mode: 0o644, .. })
                 && is_valid_for("a.example")
         );
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("writable");
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).expect("writable");
         https.resolver.reload().expect("both files are valid");
         assert!(is_valid_for("127.0.0.1") && !is_valid_for("a.example"));
 

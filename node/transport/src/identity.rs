@@ -1,46 +1,76 @@
-//! The local identity: a certificate issued by the cluster's authority, and its key.
+//! The local identity: a certificate chain, its key, and the trusted authorities.
 //!
 //! A certificate encodes its roles as DNS names: `node.atoll`, `client.atoll` and `operator.atoll`,
-//! plus for example `n3.node.atoll` for a node. webpki already verifies names, so this module does
-//! not parse X.509.
+//! plus for example `n3.node.atoll` for a node.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
-    sync::Arc,
-    time::SystemTime,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, SystemTime},
 };
 
 use atoll_ring::NodeId;
 use atoll_wire::{Role, Roles};
 use rustls::{
-    CertificateError,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::{ParsedCertificate, WebPkiClientVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    server::ParsedCertificate,
     sign::CertifiedKey,
 };
+use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
 use crate::{
+    NodeIssuer,
+    holder::nodes_in,
+    node_issuer::SELF_ISSUED_VALIDITY,
     small_file::{self, SETTINGS_BYTES_MAX},
+    trust::{Side, Trust, VerifiedChain},
     validity::Validity,
 };
 
-/// A certificate, its key, and the authority it is checked against.
+/// A certificate chain, its key, and the authorities that peers are checked against.
+#[derive(Clone)]
 pub struct Identity {
-    pub(crate) authority: CertificateDer<'static>,
-    pub(crate) certificate: CertificateDer<'static>,
-    pub(crate) key: PrivateKeyDer<'static>,
+    pub(crate) contents: IdentityContents,
+    pub(crate) origin: Origin,
+    /// The source of the QUIC reset key, which is the same after a restart.
+    pub(crate) reset_secret: [u8; 32],
+    /// The path to a trusted authority, or the reason why there is none.
+    pub(crate) verified: Result<VerifiedChain, String>,
     roles: Roles,
     validity: Validity,
-    files: IdentityFiles,
+}
+
+/// The source of an identity's certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It was read from a file.
+    File,
+    /// A [`NodeIssuer`] has signed it for this node, or for a candidate.
+    Issuer(Option<NodeId>),
+}
+
+/// The parsed files of an identity or of a node issuer.
+#[derive(Clone)]
+pub(crate) struct IdentityContents {
+    pub(crate) files: IdentityFiles,
+    /// A hash of all that was read from the files.
+    pub(crate) fingerprint: blake3::Hash,
+    pub(crate) trust: Arc<Trust>,
+    /// The certificate, followed by any intermediate CAs.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) key: Arc<PrivateKeyDer<'static>>,
 }
 
 /// The file paths of an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityFiles {
-    /// The authority's certificate.
+    /// The certificates of the trusted authorities.
     pub authority: PathBuf,
-    /// Our certificate.
+    /// Our certificate chain.
     pub certificate: PathBuf,
     /// Our key.
     pub key: PathBuf,
@@ -69,7 +99,10 @@ pub enum IdentityError {
         reason: String,
     },
     /// A secret file is accessible to other users.
-    #[error("{path} is readable by others (mode {mode:03o}); run: chmod 600 {path}")]
+    #[error(
+        "{path} is readable by others (mode {mode:03o}); run: chmod 600 {path} (or 640 for a \
+         group). If the platform cannot set modes, set {ALLOW_WORLD_READABLE}=true"
+    )]
     Exposed {
         /// The file.
         path: PathBuf,
@@ -102,10 +135,16 @@ pub enum IdentityError {
         /// The key.
         key: PathBuf,
     },
-    /// The certificate has expired.
+    /// The certificate, or an intermediate CA in its chain, has expired.
     #[error("{path} has expired; renew it: atoll cluster renew")]
     Expired {
         /// The certificate.
+        path: PathBuf,
+    },
+    /// The certificate of the trusted authority has expired.
+    #[error("the CA in {path} has expired; replace it: atoll cluster renew --rotate-ca")]
+    AuthorityExpired {
+        /// The CA bundle.
         path: PathBuf,
     },
     /// The certificate is not valid yet.
@@ -116,94 +155,164 @@ pub enum IdentityError {
     },
 }
 
+impl IdentityFiles {
+    pub(crate) fn new(authority: &Path, certificate: &Path, key: &Path) -> Self {
+        let (authority, certificate, key) = (authority.into(), certificate.into(), key.into());
+        IdentityFiles { authority, certificate, key }
+    }
+}
+
+impl IdentityContents {
+    pub(crate) fn read(files: IdentityFiles) -> Result<Self, IdentityError> {
+        check_private(&files.key)?;
+        let chain = read_certificates(&files.certificate)?;
+        let (trust, key) = (Trust::load(&files.authority)?, read_key(&files.key)?);
+        let mut hasher = blake3::Hasher::new();
+        let parts = chain.iter().map(AsRef::as_ref).chain([key.secret_der()]);
+        for part in parts.chain(trust.certificates().map(AsRef::as_ref)) {
+            hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+        }
+        let (fingerprint, trust, key) = (hasher.finalize(), trust.into(), key.into());
+        Ok(IdentityContents { files, fingerprint, trust, chain, key })
+    }
+
+    /// Returns true if the first certificate is that of a CA.
+    pub(crate) fn is_issuer(&self) -> bool {
+        X509Certificate::from_der(&self.chain[0]).is_ok_and(|(_, parsed)| parsed.is_ca())
+    }
+
+    /// Returns the identity in the files or, if they hold an issuer, one that it signs for `node`.
+    pub(crate) fn into_node_identity(
+        self,
+        node: Option<NodeId>,
+    ) -> Result<Identity, IdentityError> {
+        match self.is_issuer() {
+            true => NodeIssuer::from_contents(self)?.issue_for(node),
+            false => self.into_identity(),
+        }
+    }
+
+    pub(crate) fn into_identity(self) -> Result<Identity, IdentityError> {
+        let key = self.key.clone();
+        Identity::new(self, Origin::File, key.secret_der())
+    }
+}
+
 impl Identity {
-    /// Loads an identity from PEM files. The key must be readable by its owner only.
+    /// Loads an identity from PEM files: a bundle of trusted CAs, a certificate followed by its
+    /// intermediate CAs, and a key in PKCS#1, SEC1 or PKCS#8 format. See [`check_private`] for the
+    /// permissions of the key.
     ///
     /// # Errors
     /// See [`IdentityError`].
     pub fn load(authority: &Path, certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
-        check_private(key)?;
-        let certificate_der = read_certificate(certificate)?;
+        IdentityContents::read(IdentityFiles::new(authority, certificate, key))?.into_identity()
+    }
+
+    /// Like [`Identity::load`], but the files may also hold a [`NodeIssuer`], which then signs the
+    /// identity of `node`.
+    ///
+    /// # Errors
+    /// See [`IdentityError`].
+    pub fn load_for_node(
+        authority: &Path,
+        certificate: &Path,
+        key: &Path,
+        node: NodeId,
+    ) -> Result<Self, IdentityError> {
+        let files = IdentityFiles::new(authority, certificate, key);
+        IdentityContents::read(files)?.into_node_identity(Some(node))
+    }
+
+    pub(crate) fn new(
+        contents: IdentityContents,
+        origin: Origin,
+        reset_secret: &[u8],
+    ) -> Result<Self, IdentityError> {
         let no_certificate = || IdentityError::Unusable {
-            path: certificate.into(),
+            path: contents.files.certificate.clone(),
             expected: "certificate",
             reason: "not X.509".into(),
         };
-        let roles = roles_of(&certificate_der).ok_or_else(no_certificate)?;
-        let validity = Validity::from_certificate(&certificate_der).ok_or_else(no_certificate)?;
-        Ok(Identity {
-            files: IdentityFiles {
-                authority: authority.into(),
-                certificate: certificate.into(),
-                key: key.into(),
-            },
-            authority: read_certificate(authority)?,
-            key: PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|reason| {
-                IdentityError::Unusable {
-                    path: key.into(),
-                    expected: "private key",
-                    reason: reason.to_string(),
-                }
-            })?,
-            certificate: certificate_der,
-            roles,
-            validity,
-        })
+        let roles = roles_of(&contents.chain[0]).ok_or_else(no_certificate)?;
+        let verified = contents.trust.verify_ignoring_time(&contents.chain, Side::Dialing);
+        let validity = match &verified {
+            Ok(verified) => verified.validity,
+            Err(_) => Validity::from_chain(&contents.chain).ok_or_else(no_certificate)?,
+        };
+        let verified = verified.map_err(|error| error.to_string());
+        let reset_secret = blake3::derive_key("atoll 2026 quic reset secret", reset_secret);
+        Ok(Identity { contents, origin, reset_secret, verified, roles, validity })
     }
 
-    /// Returns the paths from which the identity was loaded.
+    /// Returns the paths from which the identity, or its issuer, was loaded.
     pub fn files(&self) -> &IdentityFiles {
-        &self.files
+        &self.contents.files
     }
 
-    /// Returns a hash of the certificate and key.
-    pub(crate) fn fingerprint(&self) -> blake3::Hash {
-        let mut hasher = blake3::Hasher::new();
-        for part in [self.certificate.as_ref(), self.key.secret_der()] {
-            hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
-        }
-        hasher.finalize()
-    }
-
-    /// Returns the last second in which the certificate is valid.
+    /// Returns the last second in which the certificate and all CAs above it are valid.
     pub fn expires(&self) -> SystemTime {
         self.validity.until
     }
 
-    /// Checks that peers would accept the identity at `now`: it is signed by its authority, is
-    /// within its validity period, and has a matching key. [`Identity::load`] omits this check, so
-    /// that a node can start with an expired certificate and have it renewed while running.
+    /// Returns true if the certificate is self-issued and should be replaced at `now`.
+    pub(crate) fn is_due_for_renewal(&self, now: SystemTime) -> bool {
+        let is_fresh =
+            |own: Validity| own.from <= now && now + SELF_ISSUED_VALIDITY / 2 < own.until;
+        self.origin != Origin::File
+            && !Validity::from_certificate(&self.contents.chain[0]).is_some_and(is_fresh)
+    }
+
+    /// Checks that peers would accept the identity at `now`: it is signed by a trusted authority,
+    /// is within its validity period, and has a matching key. [`Identity::load`] omits this check,
+    /// so that a node can start with an expired certificate and have it renewed while running.
     ///
     /// # Errors
     /// See [`IdentityError`].
     pub fn check(&self, now: SystemTime) -> Result<(), IdentityError> {
-        let IdentityFiles { authority, certificate, key } = &self.files;
-        let signed = signed_by(&self.certificate, &self.authority, self.validity);
-        let opens_connections = signed.map_err(|reason| IdentityError::OtherAuthority {
-            certificate: certificate.clone(),
-            authority: authority.clone(),
-            reason,
-        })?;
-        if !opens_connections {
-            let path = certificate.clone();
-            return Err(IdentityError::Role { path, role: "opening connections".into() });
+        let IdentityContents { files, trust, chain, key, .. } = &self.contents;
+        let IdentityFiles { authority, certificate, .. } = files.clone();
+        let lacks =
+            |role: &str| IdentityError::Role { path: certificate.clone(), role: role.into() };
+        let can_listen = || trust.verify_ignoring_time(chain, Side::Listening).is_ok();
+        let verified = match &self.verified {
+            Ok(verified) => verified,
+            Err(_) if can_listen() => {
+                return Err(lacks("opening connections (extended key usage clientAuth)"));
+            }
+            Err(reason) => {
+                let reason = reason.clone();
+                return Err(IdentityError::OtherAuthority { certificate, authority, reason });
+            }
+        };
+        if self.node().is_some() && !self.roles.contains(Role::Node) {
+            return Err(lacks("the node role (DNS name node.atoll)"));
         }
-        let pair = CertifiedKey::from_der(
-            vec![self.certificate.clone()],
-            self.key.clone_key(),
-            &rustls::crypto::ring::default_provider(),
-        );
-        if pair.is_err() {
-            let (certificate, key) = (certificate.clone(), key.clone());
-            return Err(IdentityError::OtherKey { certificate, key });
+        if self.node().is_some() && !can_listen() {
+            return Err(lacks("accepting connections (extended key usage serverAuth)"));
         }
-        if now < self.validity.from {
-            return Err(IdentityError::TooEarly { path: certificate.clone() });
+        let provider = rustls::crypto::ring::default_provider();
+        match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider) {
+            Ok(_) => {}
+            Err(rustls::Error::InconsistentKeys(_)) => {
+                return Err(IdentityError::OtherKey { certificate, key: files.key.clone() });
+            }
+            Err(error) => {
+                let (path, reason) = (files.key.clone(), format!("{error}; {SUPPORTED_KEYS}"));
+                return Err(IdentityError::Unusable { path, expected: "private key", reason });
+            }
         }
-        if now >= self.validity.until + std::time::Duration::from_secs(1) {
-            return Err(IdentityError::Expired { path: certificate.clone() });
+        let has_passed = |last_second| now >= last_second + Duration::from_secs(1);
+        match () {
+            () if now < self.validity.from => Err(IdentityError::TooEarly { path: certificate }),
+            () if has_passed(verified.ca_expires) => {
+                Err(IdentityError::AuthorityExpired { path: authority })
+            }
+            () if has_passed(self.validity.until) => {
+                Err(IdentityError::Expired { path: certificate })
+            }
+            () => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns the roles in the certificate.
@@ -213,11 +322,31 @@ impl Identity {
 
     /// Returns true if the certificate belongs to this node.
     pub fn is_for_node(&self, node: NodeId) -> bool {
-        is_for_node(&self.certificate, node)
+        is_for_node(&self.contents.chain[0], node)
+    }
+
+    /// Returns the node ID in the certificate, or `None` unless there is exactly one.
+    pub fn node(&self) -> Option<NodeId> {
+        let (_, parsed) = X509Certificate::from_der(&self.contents.chain[0]).ok()?;
+        let nodes = nodes_in(&parsed);
+        nodes.first().copied().filter(|first| nodes.iter().all(|node| node == first))
     }
 }
 
-/// Checks that a secret file is accessible only to its owner.
+const SUPPORTED_KEYS: &str = "use RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519";
+
+/// The environment variable that, if `true`, makes [`check_private`] accept world-readable files.
+pub const ALLOW_WORLD_READABLE: &str = "ATOLL_ALLOW_WORLD_READABLE_SECRETS";
+
+static IS_WORLD_READABLE_ALLOWED: AtomicBool = AtomicBool::new(false);
+
+/// Has the same effect on this process as the variable [`ALLOW_WORLD_READABLE`].
+pub fn allow_world_readable_secrets() {
+    IS_WORLD_READABLE_ALLOWED.store(true, Ordering::Relaxed);
+}
+
+/// Checks that a secret file is accessible only to its owner and its group. Container platforms
+/// give a process access to a mounted secret through the group.
 ///
 /// # Errors
 /// [`IdentityError::Exposed`], or [`IdentityError::Read`] if the file does not exist.
@@ -228,7 +357,11 @@ pub fn check_private(path: &Path) -> Result<(), IdentityError> {
         .permissions()
         .mode()
         & 0o777;
-    if mode & 0o077 != 0 {
+    let is_allowed = || {
+        IS_WORLD_READABLE_ALLOWED.load(Ordering::Relaxed)
+            || env::var(ALLOW_WORLD_READABLE).is_ok_and(|value| value == "true" || value == "1")
+    };
+    if mode & 0o007 != 0 && !is_allowed() {
         return Err(IdentityError::Exposed { path: path.into(), mode });
     }
     Ok(())
@@ -239,36 +372,27 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
         .map_err(|source| IdentityError::Read { path: path.into(), source })
 }
 
-pub(crate) fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, IdentityError> {
-    CertificateDer::from_pem_slice(&read(path)?).map_err(|reason| IdentityError::Unusable {
-        path: path.into(),
-        expected: "certificate",
-        reason: reason.to_string(),
-    })
+/// Reads all certificates in a PEM file. There is at least one.
+pub(crate) fn read_certificates(
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let reason = match all {
+        Ok(all) if !all.is_empty() => return Ok(all),
+        Ok(_) => "no CERTIFICATE section in the PEM file".into(),
+        Err(error) => error.to_string(),
+    };
+    Err(IdentityError::Unusable { path: path.into(), expected: "certificate", reason })
 }
 
-/// Verifies that the authority signed the certificate, ignoring expiry. Returns `Ok(false)` if it
-/// is not valid for client authentication, and the verifier's message if the signature check fails.
-pub(crate) fn signed_by(
-    certificate: &CertificateDer<'_>,
-    authority: &CertificateDer<'static>,
-    validity: Validity,
-) -> Result<bool, String> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(authority.clone()).map_err(|error| error.to_string())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|error| error.to_string())?;
-    let since_1970 = validity.until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let verification_time = UnixTime::since_unix_epoch(since_1970);
-    match verifier.verify_client_cert(certificate, &[], verification_time) {
-        Ok(_) => Ok(true),
-        Err(rustls::Error::InvalidCertificate(
-            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        )) => Ok(false),
-        Err(error) => Err(error.to_string()),
-    }
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, IdentityError> {
+    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|error| IdentityError::Unusable {
+        path: path.into(),
+        expected: "private key",
+        reason: format!(
+            "{error}; expected an unencrypted PKCS#1, SEC1 or PKCS#8 key in PEM format"
+        ),
+    })
 }
 
 /// Returns the roles in a certificate, or `None` if it is malformed.

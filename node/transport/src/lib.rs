@@ -9,7 +9,7 @@
 //! - [`admission`]: limits on connections and memory
 //! - [`peers`]: persistent connections with reconnection
 //! - [`tls`]: all QUIC and TLS settings, with their rationale
-//! - [`identity`], [`holder`], [`authority`]: certificates
+//! - [`identity`], [`holder`], [`authority`], [`node_issuer`]: certificates
 //! - [`renewal`]: certificate reloading in a running node or client
 //! - [`https`]: TLS over TCP for the gateways
 //! - [`link_faults`]: network fault injection
@@ -39,13 +39,16 @@ pub mod issued;
 pub mod link;
 pub mod link_faults;
 pub mod memory;
+pub mod node_issuer;
 pub mod peers;
 pub mod removal_record;
 pub mod renewal;
 pub mod rng;
 pub mod serve;
+mod signing_key;
 pub mod small_file;
 pub mod tls;
+mod trust;
 mod validity;
 
 pub use authority::{Authority, AuthorityError};
@@ -55,6 +58,7 @@ pub use identity::{Identity, IdentityError, IdentityFiles};
 pub use issued::IssuedCertificate;
 pub use link::{CloseReason, Link};
 pub use link_faults::LinkFaults;
+pub use node_issuer::NodeIssuer;
 pub use peers::Peers;
 pub use renewal::{CertificateState, Renewal};
 pub use tls::{DialError, ExpectedPeer, Quic};

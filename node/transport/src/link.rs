@@ -20,15 +20,15 @@ use atoll_wire::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::JoinHandle,
 };
 
 use crate::{
     CallError, CertificateHolder, DialError,
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
-    serve::certificate_of,
     tls::hello_error,
+    trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
 
@@ -53,6 +53,9 @@ pub(crate) const EXPIRED: u32 = 4;
 /// The close code for a revoked certificate.
 pub(crate) const REVOKED: u32 = 7;
 
+/// The close code for a certificate whose CA is not trusted.
+pub(crate) const UNTRUSTED: u32 = 20;
+
 /// The reason why a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
@@ -74,6 +77,9 @@ pub enum CloseReason {
     /// The certificate was revoked.
     #[error("the certificate was revoked; request a new one from the cluster's operator")]
     Revoked,
+    /// The peer has removed the CA of the local certificate from its bundle.
+    #[error("the peer no longer trusts the CA of this certificate; request a new one")]
+    Untrusted,
     /// Any other reason.
     #[error("{0}")]
     Other(String),
@@ -94,6 +100,11 @@ impl From<quinn::ConnectionError> for CloseReason {
             {
                 CloseReason::Revoked
             }
+            quinn::ConnectionError::ApplicationClosed(close)
+                if close.error_code == UNTRUSTED.into() =>
+            {
+                CloseReason::Untrusted
+            }
             quinn::ConnectionError::ApplicationClosed(_)
             | quinn::ConnectionError::ConnectionClosed(_) => CloseReason::ByPeer,
             quinn::ConnectionError::LocallyClosed => CloseReason::Local,
@@ -112,13 +123,13 @@ impl Link {
         role: Role,
         me: Option<NodeId>,
         expires: SystemTime,
+        trust: watch::Receiver<Arc<Trust>>,
     ) -> Result<Self, DialError> {
-        let peer_certificate = certificate_of(&connection);
-        let holder = peer_certificate.as_ref().and_then(CertificateHolder::from_certificate);
-        let peer_validity =
-            peer_certificate.and_then(|certificate| Validity::from_certificate(&certificate));
-        let expires =
-            peer_validity.map_or(expires, |peer_validity| peer_validity.until.min(expires));
+        let chain = PeerChain::verify(&connection, Side::Listening, trust).map_err(|error| {
+            DialError::Handshake(format!("the node's certificate is not trusted: {error}"))
+        })?;
+        let holder = CertificateHolder::from_chain(&chain);
+        let expires = expires.min(chain.verified.validity.until);
         let pending = Arc::new(PendingRequests::default());
         let large_replies = tokio::spawn(read_large_replies(connection.clone(), pending.clone()));
         // From here on, the guard closes the connection and aborts its tasks on failure or
@@ -175,7 +186,7 @@ impl Link {
         let hello_reply = hello_reply.expect("there is at least one channel");
         // Start this only now, so that the peer rejects an already expired certificate with its own
         // reason.
-        let expiry_task = close_on_expiry(guard.connection.clone(), expires);
+        let expiry_task = close_when_invalid(guard.connection.clone(), expires, chain);
         guard.tasks.push(tokio::spawn(expiry_task));
         Ok(Link {
             guard,
@@ -273,11 +284,17 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// Closes the connection when a certificate expires, because a new handshake would no longer accept
-/// it.
-async fn close_on_expiry(connection: quinn::Connection, expires: SystemTime) {
-    Validity::wait_for_expiry(expires).await;
-    close(&connection, EXPIRED, b"certificate expired");
+/// Closes the connection when a certificate expires or the peer's CA is removed, because a new
+/// handshake would no longer accept it.
+async fn close_when_invalid(connection: quinn::Connection, expires: SystemTime, peer: PeerChain) {
+    tokio::select! { biased;
+        () = Validity::wait_for_expiry(expires) => {
+            close(&connection, EXPIRED, b"certificate expired");
+        }
+        () = peer.wait_for_distrust() => {
+            close(&connection, UNTRUSTED, b"the CA is no longer trusted");
+        }
+    }
 }
 
 /// Closes a connection if it is open. Calling quinn's `close` on a closed connection would

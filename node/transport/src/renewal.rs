@@ -1,10 +1,14 @@
 //! Certificate reloading in a running node or client.
 //!
-//! [`Renewal`] rereads the certificate and key every [`RELOAD_INTERVAL`]. If they have
-//! changed and peers would accept them, the endpoint uses them from the next handshake. This needs
-//! no signal and drops no connections. Files are compared by content, because a copy may preserve
-//! the modification time. An unusable pair is ignored, reported in the log and the node status, and
-//! checked again later.
+//! [`Renewal`] rereads the CA bundle, the certificate chain and the key every [`RELOAD_INTERVAL`].
+//! If they have changed and peers would accept them, the endpoint uses them from the next
+//! handshake. This needs no signal. Files are compared by content, because a copy may preserve the
+//! modification time, and their paths are resolved each time, because Kubernetes swaps a symbolic
+//! link. An unusable set of files, such as a certificate whose key has not arrived yet, is ignored,
+//! reported in the log and the node status, and checked again later.
+//!
+//! If the files hold a [`NodeIssuer`](crate::NodeIssuer), a new certificate is signed whenever they
+//! change, and halfway through the validity of the current one.
 
 use std::{
     fmt,
@@ -18,7 +22,10 @@ use std::{
 use atoll_ring::NodeId;
 use parking_lot::Mutex;
 
-use crate::{Identity, IdentityError, IdentityFiles, Quic};
+use crate::{
+    Identity, IdentityError, Quic,
+    identity::{IdentityContents, Origin},
+};
 
 /// The interval at which the files are reread.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,8 +38,7 @@ pub struct Renewal {
     quic: Quic,
     /// `None` for a client.
     node: Option<NodeId>,
-    files: IdentityFiles,
-    active_fingerprint: blake3::Hash,
+    active: Identity,
     last_warning_days: Option<u64>,
     state: Arc<CertificateState>,
 }
@@ -42,14 +48,20 @@ pub struct Renewal {
 #[derive(Debug, Default)]
 pub struct CertificateState {
     expires_ms: AtomicU64,
+    ca_expires_ms: AtomicU64,
     problem: Mutex<String>,
 }
 
 impl CertificateState {
-    /// Returns the expiry time of the active certificate in milliseconds since 1970; 0 if there is
-    /// none.
+    /// Returns the earliest expiry time in the active certificate chain, in milliseconds since
+    /// 1970; 0 if there is none.
     pub fn expires_ms(&self) -> u64 {
         self.expires_ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns the expiry time of the CA at the end of that chain, in the same form.
+    pub fn ca_expires_ms(&self) -> u64 {
+        self.ca_expires_ms.load(Ordering::Relaxed)
     }
 
     /// Returns the problem with the certificate on disk, whether it is the active one or a
@@ -58,10 +70,14 @@ impl CertificateState {
         self.problem.lock().clone()
     }
 
-    fn set_expiry(&self, expires: SystemTime) {
-        let since_1970 = expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
-        self.expires_ms.store(ms, Ordering::Relaxed);
+    fn set_active(&self, identity: &Identity) {
+        let to_ms = |time: SystemTime| {
+            let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+        };
+        let ca_expires_ms = identity.verified.as_ref().map_or(0, |chain| to_ms(chain.ca_expires));
+        self.expires_ms.store(to_ms(identity.expires()), Ordering::Relaxed);
+        self.ca_expires_ms.store(ca_expires_ms, Ordering::Relaxed);
         self.set_problem(String::new());
     }
 
@@ -75,7 +91,7 @@ impl CertificateState {
 pub enum ReloadOutcome {
     /// The files contain the active certificate, or were already rejected for the same reason.
     Unchanged,
-    /// A new certificate with this expiry time is now active.
+    /// New files, or a new self-issued certificate, are now active until this time.
     Renewed(SystemTime),
     /// The files were rejected for a new reason. The previous certificate stays active.
     Rejected(ReloadError),
@@ -114,16 +130,14 @@ impl Renewal {
     }
 
     fn for_holder(quic: Quic, identity: &Identity, node: Option<NodeId>) -> Self {
-        let files = identity.files().clone();
         let state = Arc::new(CertificateState::default());
-        state.set_expiry(identity.expires());
+        state.set_active(identity);
         if let Err(error) = identity.check(SystemTime::now()) {
             let holder = if node.is_some() { "node" } else { "client" };
             tracing::error!(%error, "this {holder}'s certificate is invalid; peers will reject it");
             state.set_problem(error.to_string());
         }
-        let active_fingerprint = identity.fingerprint();
-        Renewal { quic, node, files, active_fingerprint, last_warning_days: None, state }
+        Renewal { quic, node, active: identity.clone(), last_warning_days: None, state }
     }
 
     /// Returns a shared handle to the certificate status.
@@ -136,7 +150,7 @@ impl Renewal {
         self.run_with(|| {}).await;
     }
 
-    /// Like [`Renewal::run`], and calls `on_renewed` whenever a new certificate becomes active.
+    /// Like [`Renewal::run`], and calls `on_renewed` whenever new files become active.
     pub async fn run_with(mut self, on_renewed: impl Fn()) {
         loop {
             self.warn_if_expiring();
@@ -155,14 +169,18 @@ impl Renewal {
 
     /// Reloads the files once.
     pub fn reload(&mut self) -> ReloadOutcome {
-        match self.try_reload() {
+        self.reload_at(SystemTime::now())
+    }
+
+    /// Like [`Renewal::reload`], and renews a self-issued certificate that is due at `time`.
+    pub fn reload_at(&mut self, time: SystemTime) -> ReloadOutcome {
+        match self.try_reload(time) {
             Ok(None) => {
                 self.state.set_problem(String::new());
                 ReloadOutcome::Unchanged
             }
             Ok(Some(expires)) => {
-                tracing::info!(expires_in_days = days_left(expires), "certificate renewed");
-                self.state.set_expiry(expires);
+                self.state.set_active(&self.active);
                 self.last_warning_days = None;
                 ReloadOutcome::Renewed(expires)
             }
@@ -176,20 +194,35 @@ impl Renewal {
     }
 
     /// Activates the identity in the files if it is valid. Returns `None` if it is already active.
-    fn try_reload(&mut self) -> Result<Option<SystemTime>, ReloadError> {
-        let IdentityFiles { authority, certificate, key } = &self.files;
-        let identity =
-            Identity::load(authority, certificate, key).map_err(ReloadError::Identity)?;
-        if identity.fingerprint() == self.active_fingerprint {
-            identity.check(SystemTime::now()).map_err(ReloadError::Identity)?;
+    fn try_reload(&mut self, time: SystemTime) -> Result<Option<SystemTime>, ReloadError> {
+        let contents =
+            IdentityContents::read(self.active.files().clone()).map_err(ReloadError::Identity)?;
+        if contents.fingerprint == self.active.contents.fingerprint
+            && !self.active.is_due_for_renewal(time)
+        {
+            self.active.check(SystemTime::now()).map_err(ReloadError::Identity)?;
             return Ok(None);
         }
+        let identity = match (self.active.origin, self.node) {
+            (Origin::Issuer(node), _) | (Origin::File, node @ Some(_)) => {
+                contents.into_node_identity(node)
+            }
+            (Origin::File, None) => contents.into_identity(),
+        };
+        let identity = identity.map_err(ReloadError::Identity)?;
         if let Some(node) = self.node.filter(|node| !identity.is_for_node(*node)) {
             return Err(ReloadError::OtherNode(node));
         }
         self.quic.renew(&identity).map_err(ReloadError::Identity)?;
-        self.active_fingerprint = identity.fingerprint();
-        Ok(Some(identity.expires()))
+        let (old, new) = (&self.active.contents, &identity.contents);
+        if !new.trust.certificates().eq(old.trust.certificates()) {
+            tracing::info!(count = new.trust.certificates().count(), "trusted CAs changed");
+        }
+        if new.chain != old.chain {
+            tracing::info!(expires_in_days = days_left(identity.expires()), "certificate renewed");
+        }
+        self.active = identity;
+        Ok(Some(self.active.expires()))
     }
 
     /// Logs a warning once a day when the certificate is close to expiry.
@@ -200,6 +233,10 @@ impl Renewal {
         if remaining < EXPIRY_WARNING_PERIOD && self.last_warning_days != Some(days) {
             self.last_warning_days = Some(days);
             let command = match self.node {
+                _ if self.state.ca_expires_ms() == self.state.expires_ms() => {
+                    "atoll cluster renew DIR --rotate-ca add".into()
+                }
+                _ if self.active.origin != Origin::File => "atoll cluster renew DIR node".into(),
                 Some(node) => format!("atoll cluster renew DIR {node}"),
                 None => "atoll cluster client-cert".into(),
             };

@@ -1,9 +1,9 @@
 //! Inbound connections, from the first packet to the replies.
 //!
 //! After mutual TLS, a connection needs a permit ([`admission`](crate::admission)) and must send a
-//! hello promptly. It is closed when its certificate expires. Each channel starts with a hello.
-//! Each request names a role, which must be in the certificate and allowed to send that kind of
-//! request.
+//! hello promptly. It is closed when its certificate expires or is no longer trusted. Each
+//! channel starts with a hello. Each request names a role, which must be in the certificate and
+//! allowed to send that kind of request.
 //!
 //! In-flight requests are limited by count per channel and by bytes per certificate. At the limit,
 //! the server stops reading, and QUIC flow control blocks the sender. Other channels continue, so a
@@ -36,8 +36,9 @@ use crate::{
     },
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     identity,
-    link::{EXPIRED, REVOKED, send_on_new_stream},
+    link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream},
     tls::DIAL_TIMEOUT,
+    trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
 
@@ -57,8 +58,13 @@ pub const HELLO_TIMEOUT: Duration = DIAL_TIMEOUT;
 pub const RECEIVE_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept(endpoint: quinn::Endpoint, handler: Arc<dyn Handler>) {
+pub(crate) async fn accept(
+    endpoint: quinn::Endpoint,
+    handler: Arc<dyn Handler>,
+    trust: watch::Receiver<Arc<Trust>>,
+) {
     let listener = Arc::new(Listener {
+        trust,
         handler,
         limiter: ConnectionLimiter::new(),
         handshakes: Mutex::default(),
@@ -83,6 +89,7 @@ const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + 2 * HANDSHAKES_MAX;
 
 /// Accepts QUIC connections, completes the TLS handshake and enforces connection limits.
 struct Listener {
+    trust: watch::Receiver<Arc<Trust>>,
     handler: Arc<dyn Handler>,
     limiter: Arc<ConnectionLimiter>,
     handshakes: Mutex<Handshakes>,
@@ -106,14 +113,14 @@ impl Listener {
     }
 
     async fn admit(&self, connection: quinn::Connection) {
-        let Some(certificate) = certificate_of(&connection) else {
-            connection.close(2u32.into(), b"no certificate");
-            return;
+        let chain = match PeerChain::verify(&connection, Side::Dialing, self.trust.clone()) {
+            Ok(chain) => chain,
+            Err(error) => {
+                let reason = format!("the certificate is not trusted: {error}");
+                return connection.close(UNTRUSTED.into(), reason.as_bytes());
+            }
         };
-        let (Some(validity), Some(holder)) = (
-            Validity::from_certificate(&certificate),
-            CertificateHolder::from_certificate(&certificate),
-        ) else {
+        let Some(holder) = CertificateHolder::from_chain(&chain) else {
             connection.close(2u32.into(), b"the certificate does not name a valid user or node");
             return;
         };
@@ -137,14 +144,14 @@ impl Listener {
         let inbound = Arc::new(InboundConnection {
             connection,
             handler: self.handler.clone(),
-            certificate,
+            certificate: chain.leaf().clone(),
             holder: Arc::new(holder),
             connection_permit,
             node: OnceLock::new(),
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
         });
-        inbound.run(validity, access).await;
+        inbound.run(chain, access).await;
     }
 }
 
@@ -169,13 +176,19 @@ struct ReplyGuard {
 
 impl InboundConnection {
     /// Serves the connection until it closes or its certificate expires.
-    async fn run(self: Arc<Self>, validity: Validity, access: watch::Receiver<Arc<AccessControl>>) {
+    async fn run(self: Arc<Self>, chain: PeerChain, access: watch::Receiver<Arc<AccessControl>>) {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.clone().serve_large_requests());
         let expiring = self.connection.clone();
         tasks.spawn(async move {
-            Validity::wait_for_expiry(validity.until).await;
-            expiring.close(EXPIRED.into(), b"certificate expired");
+            tokio::select! { biased;
+                () = Validity::wait_for_expiry(chain.verified.validity.until) => {
+                    expiring.close(EXPIRED.into(), b"certificate expired");
+                }
+                () = chain.wait_for_distrust() => {
+                    expiring.close(UNTRUSTED.into(), b"the CA is no longer trusted");
+                }
+            }
         });
         tasks.spawn(self.clone().close_when_revoked(access));
         let inbound = self.clone();
@@ -487,9 +500,4 @@ const RETRY_AFTER_MS: u32 = 100;
 
 fn refuse(code: ErrorCode, detail: String) -> HandlerReply {
     HandlerReply::Ready(Reply::Failed(Box::new(Failure::refused(code, detail))))
-}
-
-pub(crate) fn certificate_of(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.first().cloned()
 }

@@ -10,7 +10,7 @@
 //! | initial round trip | 20 ms | a lost first packet costs a second |
 //! | datagrams | off | enabled but unused |
 //!
-//! The certificate can be replaced at run time with [`Quic::renew`].
+//! The certificate and the trusted CAs can be replaced at run time with [`Quic::renew`].
 
 use std::{
     net::SocketAddr,
@@ -23,7 +23,8 @@ use atoll_wire::{ALPN, Role};
 use parking_lot::RwLock;
 use quinn::Runtime as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
+use tokio::sync::watch;
 
 use crate::{
     Handler, Identity, IdentityError, Link, LinkFaults,
@@ -32,6 +33,7 @@ use crate::{
     identity::{node_name, role_name},
     link::REVOKED,
     serve,
+    trust::Trust,
 };
 
 /// A QUIC endpoint with an identity. It dials peers and, given a handler, accepts connections.
@@ -41,7 +43,7 @@ pub struct Quic {
     listens: bool,
     /// Set only if fault injection is enabled.
     faults: Option<Arc<LinkFaults>>,
-    authority: CertificateDer<'static>,
+    trust: watch::Sender<Arc<Trust>>,
     client_identity: Arc<RwLock<ClientIdentity>>,
 }
 
@@ -167,37 +169,29 @@ impl Quic {
             endpoint,
             listens,
             faults,
-            authority: identity.authority.clone(),
+            trust: watch::Sender::new(identity.contents.trust.clone()),
             client_identity: Arc::new(RwLock::new(client_identity)),
         })
     }
 
     /// Uses a new identity for all later inbound and outbound handshakes, in all clones. Existing
-    /// connections continue until their certificate expires.
+    /// connections continue until a certificate expires, or until a few seconds after the peer's CA
+    /// was removed from the bundle.
     ///
     /// The reset key and connection ID key remain those of the first identity, because peers hold
     /// reset tokens derived from them.
     ///
     /// # Errors
-    /// Fails without changing anything if peers would reject the identity or if the endpoint
-    /// listens and the identity has a different authority.
+    /// Fails without changing anything if peers that trust the same CAs would reject the identity.
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let files = identity.files();
-        if self.listens && identity.authority != self.authority {
-            let reason = "it differs from the authority that this process started with; changing \
-                          the authority requires a restart";
-            return Err(IdentityError::Unusable {
-                path: files.authority.clone(),
-                expected: "authority",
-                reason: reason.into(),
-            });
-        }
         identity.check(SystemTime::now())?;
         let (server, config) = configs(identity).map_err(|error| IdentityError::Unusable {
             path: files.certificate.clone(),
             expected: "certificate",
             reason: error.to_string(),
         })?;
+        self.trust.send_replace(identity.contents.trust.clone());
         if self.listens {
             self.endpoint.set_server_config(Some(server));
         }
@@ -244,7 +238,7 @@ impl Quic {
 
     /// Accepts connections until [`Quic::close`], giving each request to the handler.
     pub async fn serve(&self, handler: Arc<dyn Handler>) {
-        serve::accept(self.endpoint.clone(), handler).await;
+        serve::accept(self.endpoint.clone(), handler, self.trust.subscribe()).await;
     }
 
     /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller
@@ -280,7 +274,7 @@ impl Quic {
             connecting.handshake_data().await.map_err(handshake_error)?;
             timeout_error = DialError::Busy;
             let connection = connecting.await.map_err(handshake_error)?;
-            Link::open(connection, role, me, expires).await
+            Link::open(connection, role, me, expires, self.trust.subscribe()).await
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
         result.unwrap_or(Err(timeout_error))
@@ -370,7 +364,7 @@ impl quinn::crypto::HmacKey for ResetKey {
 /// its predecessor. It must recognize their connection IDs, or it would drop the packets, and it
 /// must reproduce the reset tokens that the peers hold.
 fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
-    let secret = identity.key.secret_der();
+    let secret = &identity.reset_secret;
     let reset = ResetKey(blake3::derive_key("atoll 2026 quic reset key", secret));
     let ids = blake3::derive_key("atoll 2026 quic connection id key", secret);
     let ids = u64::from_le_bytes(ids[..8].try_into().expect("eight bytes"));
@@ -385,17 +379,16 @@ fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
 fn configs(
     identity: &Identity,
 ) -> Result<(quinn::ServerConfig, quinn::ClientConfig), Box<dyn std::error::Error + Send + Sync>> {
-    let key = || -> PrivateKeyDer<'static> { identity.key.clone_key() };
-    let chain = || vec![identity.certificate.clone()];
+    let key = || -> PrivateKeyDer<'static> { identity.contents.key.clone_key() };
+    let chain = || identity.contents.chain.clone();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(identity.authority.clone())?;
-    let roots = Arc::new(roots);
+    let roots = Arc::new(identity.contents.trust.root_store());
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
         roots.clone(),
         provider.clone(),
     )
+    .clear_root_hint_subjects() // A peer has one certificate, and a bundle may be large.
     .build()?;
     let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?

@@ -30,6 +30,13 @@ impl Validity {
         })
     }
 
+    /// Returns the period in which all of these certificates are valid.
+    pub(crate) fn from_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let all: Vec<_> = chain.iter().map(Validity::from_certificate).collect::<Option<_>>()?;
+        let from = all.iter().map(|validity| validity.from).max()?;
+        Some(Validity { from, until: all.iter().map(|validity| validity.until).min()? })
+    }
+
     /// Waits until `until` has passed on the wall clock, which is what peers check. The clock is
     /// reread periodically, because it may be adjusted or the machine suspended.
     pub(crate) async fn wait_for_expiry(until: SystemTime) {

@@ -254,7 +254,7 @@ fn unusable_directories_return_specific_errors() {
     let renew = || cluster.renew(&all, validity, false).unwrap_err().to_string();
 
     let key = prod.join(CA_KEY);
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(renew().contains("chmod 600"), "{}", renew());
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
 

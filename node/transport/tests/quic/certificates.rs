@@ -232,10 +232,15 @@ async fn identity_errors_name_the_unusable_file() {
     let mixed = load("n1.pem", "user.key").unwrap();
     assert!(Quic::bind(loopback(), &mixed).is_err());
 
-    // A key that is readable by others.
-    let group_readable = std::fs::Permissions::from_mode(0o640);
-    std::fs::set_permissions(pki.path("n1.key"), group_readable).unwrap();
-    assert!(matches!(load_error("n1.pem", "n1.key"), IdentityError::Exposed { mode: 0o640, .. }));
+    // A key may be readable by its group, but not by others.
+    for (mode, is_exposed) in [(0o440, false), (0o640, false), (0o444, true), (0o602, true)] {
+        let permissions = std::fs::Permissions::from_mode(mode);
+        std::fs::set_permissions(pki.path("n1.key"), permissions).unwrap();
+        match load("n1.pem", "n1.key") {
+            Err(IdentityError::Exposed { mode: found, .. }) => assert!(is_exposed && found == mode),
+            other => assert!(other.is_ok() && !is_exposed, "{mode:o}"),
+        }
+    }
 }
 
 async fn dial(server: &TestServer, identity: &Identity) -> Result<Link, DialError> {

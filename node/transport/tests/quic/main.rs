@@ -6,6 +6,7 @@
 
 mod calls;
 mod certificates;
+mod chains;
 mod floods;
 mod forged;
 mod garbage;

@@ -172,16 +172,6 @@ async fn a_node_is_renewed_after_its_certificate_has_expired() {
     assert!(dial().await.is_ok());
 }
 
-/// The other nodes would still trust only the old authority.
-#[tokio::test]
-async fn changing_authority_requires_restart() {
-    let (pki, others) = (TestPki::new(), TestPki::new());
-    let server = serve(&pki, 1);
-    let error = server.quic.renew(&others.node(1)).unwrap_err();
-    assert!(error.to_string().contains("restart"), "{error}");
-    assert_responsive(&link(&pki, &server).await).await;
-}
-
 /// The connection closes with the reason `Expired` despite keep-alives, regardless of which side's
 /// certificate expires.
 #[tokio::test]

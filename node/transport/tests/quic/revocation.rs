@@ -27,7 +27,7 @@ fn revoking(certificates: &str) -> Arc<AccessControl> {
 }
 
 /// Revokes certificates on the server.
-fn revoke(server: &TestServer, certificates: &str) {
+pub fn revoke(server: &TestServer, certificates: &str) {
     server.stub.access.send_replace(revoking(certificates));
 }
 

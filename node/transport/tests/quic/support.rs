@@ -40,7 +40,7 @@ pub const DAY: Duration = Duration::from_secs(86_400);
 /// An authority and its issued certificates in a temporary directory.
 pub struct TestPki {
     dir: TempDir,
-    authority: Authority,
+    pub authority: Authority,
 }
 
 impl TestPki {
