@@ -200,6 +200,10 @@ pub fn main() -> ExitCode {
     // The tools parse their own arguments, including requests for help.
     match program::requested_command().as_deref() {
         Some("testnet" | "bench" | "tune") => program::exec_tools().report(),
+        Some("node" | "serve") => {
+            atolld::logging::select_early_format();
+            program::main(run)
+        }
         _ => program::main(run),
     }
 }

@@ -180,7 +180,7 @@ async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> 
     let (http, url) = listen("http", http, tls.is_some()).await?.unzip();
     let (redis, redis_url) = listen("redis", args.redis, tls.is_some()).await?.unzip();
     let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
-    atolld::init_logging();
+    atolld::logging::init_from_environment().map_err(CliError::refused)?;
     let file = token_file(args.tokens, cluster)?;
     let has_tokens = !file.load().map_err(token_file_error)?.is_empty();
     let tokens = TokenStore::open(file.clone()).map_err(token_file_error)?;

@@ -85,9 +85,13 @@ pub fn out(text: fmt::Arguments<'_>) {
     });
 }
 
-/// Writes text to stderr, with colors if it is a terminal.
+/// Writes text to stderr, with colors if it is a terminal. In a server that logs JSON, the text
+/// becomes one log record.
 pub fn err(text: fmt::Arguments<'_>) {
     let text = text.to_string();
+    if atolld::logging::is_json() {
+        return atolld::logging::write_text(&anstream::adapter::strip_str(&text).to_string());
+    }
     ERR.attempt(|| {
         anstream::stderr().lock().write_all(escaped(&text, StylePolicy::Pass).as_bytes())
     });

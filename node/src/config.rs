@@ -1,6 +1,7 @@
-//! The node configuration file (TOML). Unknown settings are rejected so that typos are detected.
+//! The settings of a node. Each is a key in the configuration file (TOML), an environment variable
+//! and a flag. Unknown settings are rejected so that typos are detected.
 //!
-//! `docs/reference/settings.md` is generated from the comments on `NodeConfigFile`.
+//! The help and `docs/reference/settings.md` are generated from the comments on `NodeConfigFile`.
 
 use std::{
     net::SocketAddr,
@@ -18,6 +19,14 @@ use atoll_transport::{
 };
 use atoll_wire::limits::TIMEOUT_MS_MAX;
 use serde::{Deserialize, Serialize};
+
+mod environment;
+mod settings;
+#[cfg(test)]
+mod source_tests;
+
+pub use settings::{Setting, Sources};
+use settings::{missing, settings};
 
 /// Default duration of a full scrub. A disk develops about one bad sector per year. Two weeks makes
 /// it unlikely that two replicas are corrupt at once, and costs less than 0.1 MB/s on a 100 GB
@@ -96,6 +105,28 @@ impl std::fmt::Display for UnverifiedStart {
     }
 }
 
+/// The format of the log on standard error.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Lines of text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl std::str::FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "text" => Ok(LogFormat::Text),
+            "json" => Ok(LogFormat::Json),
+            _ => Err("expected `text` or `json`".into()),
+        }
+    }
+}
+
 /// The settings of one node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -133,6 +164,10 @@ pub struct NodeConfig {
     pub threads: Option<NonZeroUsize>,
     /// The behavior after a start if a replica is unreachable.
     pub unverified_start: UnverifiedStart,
+    /// The log filter. `None` means the default.
+    pub log: Option<String>,
+    /// The format of the log.
+    pub log_format: LogFormat,
     /// Delays that tests shorten. The configuration file cannot set them.
     pub timers: Timers,
 }
@@ -153,47 +188,56 @@ impl Default for Timers {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+settings! {
 struct NodeConfigFile {
-    /// The version of the file format, which is 1.
-    #[serde(rename = "format")]
-    _format: u32,
     /// The node ID, such as `n1`. An ID is never reused, not even for a replacement node.
-    node: String,
+    node: Option<NodeId>,
     /// The UDP address to listen on. It must match the node's address in the cluster view.
-    listen: SocketAddr,
+    listen: Option<SocketAddr>,
     /// The data directory.
-    data: PathBuf,
+    data: Option<PathBuf>,
     /// The JSON file with the initial cluster view. It is read only at the first start.
-    view: PathBuf,
+    view: Option<PathBuf>,
+    /// The directory that contains the files of `secret`, `ca`, `certificate` and `key` under their
+    /// default names. It may be read-only.
+    credentials: Option<PathBuf>,
     /// The file with the cluster secret (64 hex digits), which authenticates context tokens. Only
     /// its owner may have read access.
-    secret: PathBuf,
+    /// Default: cluster.secret in `credentials`.
+    secret: Option<PathBuf>,
     /// The cluster's CA certificate, in PEM format.
-    ca: PathBuf,
+    /// Default: ca.pem in `credentials`.
+    ca: Option<PathBuf>,
     /// The node's certificate, in PEM format.
-    certificate: PathBuf,
+    /// Default: node.pem in `credentials`.
+    certificate: Option<PathBuf>,
     /// The node's private key, in PEM format. Only its owner may have read access.
-    key: PathBuf,
+    /// Default: node.key in `credentials`.
+    key: Option<PathBuf>,
     /// The maximum size in bytes of the hints stored for one unreachable owner. Beyond it, the node
-    /// rejects further hints for that owner.
+    /// rejects further hints for that owner. Default: `268435456`.
     hint_bytes_per_owner_max: Option<u64>,
     /// The number of hours for which an owner may be down before its hints are sent to the key's
-    /// other owners instead.
+    /// other owners instead. Default: `24`.
     hint_hours_max: Option<u32>,
-    /// The duration in days of one full background scan for corruption.
+    /// The duration in days of one full background scan for corruption. Default: `14`.
     scrub_days: Option<u32>,
     /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
-    /// forwards `lww` writes to other owners.
+    /// forwards `lww` writes to other owners. Default: `500`.
     clock_bound_ms: Option<u64>,
-    /// The number of request threads, 1 to 1024. It overrides `--default-threads` and
-    /// `ATOLL_THREADS`.
+    /// The number of request threads, 1 to 1024. Default: one per core.
     threads: Option<usize>,
     /// The behavior after a start if another replica is unreachable. `serve` trusts the local disk.
     /// `wait` keeps the node out of strong and strict quorums until the replica returns.
-    /// `--unverified-start` and `ATOLL_UNVERIFIED_START` override this setting.
+    /// Default: `serve`.
     unverified_start: Option<UnverifiedStart>,
+    /// The log level: `off`, `error`, `warn`, `info`, `debug` or `trace`. Further comma-separated
+    /// items of the form `MODULE=LEVEL` apply to single modules. Default: info.
+    log: Option<String>,
+    /// The format of standard error. With `json`, every line is one JSON object with at least the
+    /// fields `timestamp`, `level` and `message`. Default: `text`.
+    log_format: Option<LogFormat>,
+}
 }
 
 /// Maximum number of request threads. A larger value is assumed to be a typo.
@@ -232,6 +276,9 @@ pub enum ConfigError {
         /// The problem and its location in the file.
         reason: String,
     },
+    /// A setting or variable is unknown, missing or invalid. The message names it.
+    #[error("{0}")]
+    Setting(String),
     /// A secret file is readable by other users, or a certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -254,34 +301,36 @@ pub enum ConfigError {
 }
 
 impl NodeConfig {
-    /// Reads the configuration file. Relative paths in it are resolved against its directory.
+    /// Reads a configuration file and applies the environment variables. Relative paths in the file
+    /// are resolved against its directory.
     ///
     /// # Errors
     /// See [`ConfigError`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = small_file::read_text(path, SETTINGS_BYTES_MAX)
-            .map_err(|source| ConfigError::Read { path: path.into(), source })?;
-        Self::parse(&text, path.parent().unwrap_or(Path::new(""))).map_err(|reason| {
-            ConfigError::Malformed {
-                path: path.into(),
-                reason: small_file::truncate_message(reason),
-            }
-        })
+        Self::from_sources(Sources::default().file(path).environment(std::env::vars_os()))
     }
 
+    /// Parses and validates the supplied settings, and applies the defaults.
+    ///
+    /// # Errors
+    /// See [`ConfigError`].
+    pub fn from_sources(mut sources: Sources) -> Result<Self, ConfigError> {
+        sources.check()?;
+        Self::from_settings(NodeConfigFile::parse(&sources)?).map_err(ConfigError::Setting)
+    }
+
+    #[cfg(test)]
     fn parse(text: &str, dir: &Path) -> Result<Self, String> {
-        let table: toml::Table = text.parse().map_err(|e: toml::de::Error| e.to_string())?;
-        match table.get("format").and_then(toml::Value::as_integer) {
-            Some(FORMAT) => {}
-            Some(other) => {
-                return Err(format!(
-                    "unsupported format {other}; this version reads format {FORMAT}"
-                ));
-            }
-            None => return Err(format!("the file must begin with `format = {FORMAT}`")),
-        }
-        let file: NodeConfigFile = toml::from_str(text).map_err(|e| e.to_string())?;
-        let node = file.node.parse().map_err(|e| format!("node = {:?}: {e}", file.node))?;
+        let sources = Sources::default().toml(text, &dir.join("node.toml"));
+        Self::from_sources(sources).map_err(|error| error.to_string())
+    }
+
+    fn from_settings(file: NodeConfigFile) -> Result<Self, String> {
+        let node = file.node.ok_or_else(|| missing("node"))?;
+        let credential = |path: Option<PathBuf>, setting: &str, name: &str| {
+            let default = file.credentials.as_ref().map(|dir| dir.join(name));
+            path.or(default).ok_or_else(|| format!("{}, or set `credentials`", missing(setting)))
+        };
         let mut hint_limits = HintLimits::default();
         if let Some(bytes) = file.hint_bytes_per_owner_max {
             hint_limits.bytes_per_owner_max = bytes;
@@ -303,18 +352,20 @@ impl NodeConfig {
         };
         Ok(NodeConfig {
             node,
-            listen: file.listen,
-            data: dir.join(file.data),
-            view: dir.join(file.view),
-            secret: dir.join(file.secret),
-            ca: dir.join(file.ca),
-            certificate: dir.join(file.certificate),
-            key: dir.join(file.key),
+            listen: file.listen.ok_or_else(|| missing("listen"))?,
+            data: file.data.ok_or_else(|| missing("data"))?,
+            view: file.view.ok_or_else(|| missing("view"))?,
+            secret: credential(file.secret, "secret", "cluster.secret")?,
+            ca: credential(file.ca, "ca", "ca.pem")?,
+            certificate: credential(file.certificate, "certificate", "node.pem")?,
+            key: credential(file.key, "key", "node.key")?,
             hint_limits,
             scrub_period,
             clock_bound,
             threads: file.threads.map(threads).transpose()?,
             unverified_start: file.unverified_start.unwrap_or_default(),
+            log: file.log,
+            log_format: file.log_format.unwrap_or_default(),
             timers: Timers::default(),
         })
     }

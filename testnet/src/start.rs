@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_node::config::SETTINGS;
 use atoll_node::storage::directory::{DataDirectory, DirectoryError};
 use atoll_ring::NodeId;
 use rustix::process::Signal;
@@ -195,6 +196,10 @@ pub async fn start(
 /// testnet divide the cores evenly.
 const THREADS: &str = "ATOLL_THREADS";
 
+/// The settings that the nodes take from the environment. Other variables, such as `ATOLL_DATA`,
+/// are meant for a different node on this host.
+const INHERITED: [&str; 3] = ["log", "threads", "unverified_start"];
+
 impl Launcher {
     /// Returns a launcher that uses the executables installed next to the running one.
     ///
@@ -234,6 +239,9 @@ impl Launcher {
         }
         if testnet.spec().allow_faults && !self.allows_faults() {
             command.arg(ALLOW_FAULTS);
+        }
+        for setting in SETTINGS.iter().filter(|setting| !INHERITED.contains(&setting.name)) {
+            command.env_remove(setting.variable()).env_remove(setting.variable() + "_FILE");
         }
         if std::env::var_os(THREADS).is_none() {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, env, fs, path::Path};
 use atoll_cli::{failure::failure, receipt::RequestClass};
 use atoll_client::RequestError;
 use atoll_gateway::http::{GATEWAY_PROBLEMS, metric_descriptions, status_for_code};
-use atoll_node::NodeConfig;
+use atoll_node::config::SETTINGS;
 use atoll_wire::{ErrorCode, Failure};
 use clap::{Arg, Command};
 
@@ -36,53 +36,48 @@ fn commands_page_is_current() {
 
 #[test]
 fn settings_page_is_current() {
-    let dir = tempfile::tempdir().unwrap();
-    let required = "format = 1\nnode = 'n1'\nlisten = '127.0.0.1:7401'\ndata = ''\nview = ''\n\
-                    secret = ''\nca = ''\ncertificate = ''\nkey = ''";
-    fs::write(dir.path().join("node.toml"), required).unwrap();
-    let config = NodeConfig::load(&dir.path().join("node.toml")).unwrap();
-    let default = |setting: &str| match setting {
-        "hint_bytes_per_owner_max" => config.hint_limits.bytes_per_owner_max.to_string(),
-        "hint_hours_max" => (config.hint_limits.downtime_max.as_secs() / 3600).to_string(),
-        "scrub_days" => (config.scrub_period.as_secs() / 86_400).to_string(),
-        "clock_bound_ms" => config.clock_bound.as_millis().to_string(),
-        "threads" => config.threads.map_or("one per core".into(), |count| count.to_string()),
-        "unverified_start" => format!("`{}`", config.unverified_start),
-        _ => panic!("add the default of `{setting}` here"),
-    };
-    let settings = |file: &str, declaration: &str| {
-        let rows = documented_items(file, declaration).into_iter().filter_map(|(field, doc)| {
-            let (name, rust_type) = field.trim_start_matches("pub ").split_once(": ")?;
-            let (rust_type, default) = match rust_type.strip_prefix("Option<") {
-                Some("ProfileFile>") => return None, // not stored in the file
-                Some(inner) => (inner.trim_end_matches('>'), default(name)),
-                None => (rust_type, "required".into()),
-            };
-            let toml_type = match rust_type {
-                "u32" | "u64" | "usize" => "integer",
-                "String" | "ClusterId" | "UnverifiedStart" => "string",
-                "PathBuf" => "path",
-                "SocketAddr" => "`IP:PORT`",
-                "Vec<SocketAddr>" => "array of `IP:PORT`",
-                _ => panic!("add the TOML type of `{rust_type}` here"),
-            };
-            Some([format!("`{}`", name.trim_start_matches('_')), toml_type.into(), default, doc])
-        });
-        table(["Setting", "Type", "Default", "Meaning"], rows)
-    };
+    let node = SETTINGS.iter().map(|setting| {
+        let (meaning, default) = setting.description();
+        let list = if setting.is_list { "list of " } else { "" };
+        let (name, value) = (format!("`{}`", setting.name), setting.value_name);
+        [name, format!("{list}`{value}`"), default.unwrap_or("none").into(), meaning.into()]
+    });
+    let fields = documented_items("clients/rust/src/profile.rs", "pub struct Profile {");
+    let profile = fields.into_iter().filter_map(|(field, doc)| {
+        let (name, rust_type) = field.trim_start_matches("pub ").split_once(": ")?;
+        let toml_type = match rust_type {
+            "Option<ProfileFile>" => return None, // not stored in the file
+            "ClusterId" => "string",
+            "PathBuf" => "path",
+            "Vec<SocketAddr>" | "Vec<Address>" => "array of `HOST:PORT`",
+            _ => panic!("add the TOML type of `{rust_type}` here"),
+        };
+        Some([format!("`{name}`"), toml_type.into(), doc])
+    });
     let page = format!(
         "# Settings\n\n\
-         Both files are TOML. Unknown settings are rejected, and relative paths are resolved\n\
-         against the directory of the file.\n\n\
          ## Node configuration\n\n\
-         `atoll cluster init` and `atoll testnet up` write a `node.toml` for each node. A node\n\
-         reads the file when it starts. [`atoll node run`](commands.md#atoll-node-run) lists\n\
-         the options and environment variables of the server.\n\n{}\n\
+         A node reads its settings when it starts. Each has three forms, of which a flag\n\
+         overrides a variable, and a variable overrides the file:\n\n\
+         | Source | Example | Lists |\n\
+         |---|---|---|\n\
+         | Flag of [`atolld run`](commands.md#atoll-node-run) | `--scrub-days 7` | Commas, or a \
+         repeated flag |\n\
+         | Environment variable | `ATOLL_SCRUB_DAYS=7` | Commas or spaces |\n\
+         | TOML file named by `--config` or `ATOLL_CONFIG` | `scrub_days = 7` | An array |\n\n\
+         The file is optional and begins with `format = 1`. Relative paths in it are resolved\n\
+         against its directory. An empty variable counts as unset.\n\n\
+         Secrets are always files. A variable with the suffix `_FILE`, such as\n\
+         `ATOLL_SECRET_FILE`, gives the path of such a file. For a setting that is not a path, it\n\
+         names a file that contains the value.\n\n\
+         An unknown key, flag or `ATOLL_*` variable is an error. A node ignores the variables of\n\
+         `atoll` and those that Kubernetes defines for a Service, such as `ATOLL_SERVICE_HOST`.\n\
+         `atoll serve` also reads `ATOLL_LOG` and `ATOLL_LOG_FORMAT`.\n\n{}\n\
          ## Client profile\n\n\
-         `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`. `ATOLL_SEEDS=IP:PORT,...`\n\
-         supplies additional seeds for one command.\n\n{}",
-        settings("node/src/config.rs", "struct NodeConfigFile {"),
-        settings("clients/rust/src/profile.rs", "pub struct Profile {"),
+         `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`, in which all settings are\n\
+         required. `ATOLL_SEEDS=HOST:PORT,...` supplies additional seeds for one command.\n\n{}",
+        table(["Setting", "Value", "Default", "Meaning"], node),
+        table(["Setting", "Type", "Meaning"], profile),
     );
     check("settings.md", &page);
 }

@@ -176,6 +176,12 @@ impl ClusterDir {
         Ok(ClusterDir { dir: dir.to_owned(), view })
     }
 
+    /// Returns the cluster ID.
+    #[must_use]
+    pub fn id(&self) -> ClusterId {
+        self.view.cluster()
+    }
+
     /// Returns the initial view.
     #[must_use]
     pub fn view(&self) -> &View {

@@ -3,20 +3,20 @@
 //! `atoll node run` parses the same arguments and then executes `atolld`. This package must not
 //! depend on the test tools; `.ci/run` checks that.
 
-use std::{ffi::OsString, io::Write as _, num::NonZeroUsize, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use atoll_node::{NodeConfig, NodeRunError};
 use clap::Subcommand;
 use futures_util::FutureExt as _;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::{
-    filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
-};
 
 mod faults;
+pub mod logging;
+mod settings;
 mod timers;
 
 pub use faults::{FaultArgs, FaultsNotAllowed};
+pub use settings::SettingArgs;
 pub use timers::TimerArgs;
 
 /// Run a node.
@@ -24,7 +24,8 @@ pub use timers::TimerArgs;
 pub enum NodeCommand {
     /// Run a node in the foreground until it is stopped
     ///
-    /// Logs are written to standard error. Set the level with ATOLL_LOG (error, warn, info, debug).
+    /// Each setting is a flag, an environment variable and a key in the configuration file. The
+    /// items of a list are separated by commas. Logs are written to standard error.
     /// SIGTERM and Ctrl-C trigger a graceful shutdown. Acknowledged writes are on disk however the
     /// node stops.
     #[command(after_help = "\
@@ -33,25 +34,14 @@ Example:
 
 `atoll testnet up` generates configuration files that show every setting.")]
     Run {
-        /// The node's configuration file
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        /// The settings
+        #[command(flatten)]
+        settings: SettingArgs,
 
         /// Start the node for the first time: accept an empty data directory without treating it as
         /// data loss
         #[arg(long)]
         first_start: bool,
-
-        /// Number of request threads, unless the configuration sets `threads` [default: one per
-        /// core]
-        #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = parse_threads)]
-        default_threads: Option<NonZeroUsize>,
-
-        /// Behavior if a replica is unreachable after startup: `serve` trusts this node's disk,
-        /// `wait` excludes the node from strong and strict quorums [default: the configured value,
-        /// or serve]
-        #[arg(long, env = "ATOLL_UNVERIFIED_START", value_name = "serve|wait")]
-        unverified_start: Option<atoll_node::UnverifiedStart>,
 
         /// Fault injection
         #[command(flatten)]
@@ -66,20 +56,10 @@ Example:
 impl NodeCommand {
     /// Returns the arguments with which `atolld` runs this command.
     pub fn to_arguments(&self) -> Vec<OsString> {
-        let NodeCommand::Run {
-            config,
-            first_start,
-            default_threads,
-            unverified_start,
-            faults,
-            timers,
-        } = self;
-        let mut config_option = OsString::from("--config=");
-        config_option.push(config);
-        let mut arguments = vec!["run".into(), config_option];
+        let NodeCommand::Run { settings, first_start, faults, timers } = self;
+        let mut arguments = vec!["run".into()];
+        arguments.extend(settings.to_arguments());
         arguments.extend(first_start.then(|| "--first-start".into()));
-        arguments.extend(default_threads.map(|count| format!("--default-threads={count}").into()));
-        arguments.extend(unverified_start.map(|mode| format!("--unverified-start={mode}").into()));
         arguments.extend(
             faults.to_arguments().into_iter().chain(timers.to_arguments()).map(OsString::from),
         );
@@ -95,22 +75,27 @@ const EXIT_REMOVED: u8 = 12;
 
 /// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.
 pub fn run(command: NodeCommand) -> ExitCode {
-    let NodeCommand::Run { config, first_start, default_threads, unverified_start, faults, timers } =
-        command;
+    let NodeCommand::Run { settings, first_start, faults, timers } = command;
+    let sources = settings.sources();
+    // The format also applies to errors in the other settings.
+    if let Some(Ok(format)) = sources.text("log_format").map(str::parse) {
+        logging::select_format(format);
+    }
     let faults = match faults.faults() {
         Ok(faults) => faults,
         Err(error) => return report(EXIT_REFUSED, &error),
     };
     // Every file that the node creates is private to its user.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    init_logging();
     abort_on_panic();
-    let mut config = match NodeConfig::load(&config) {
+    let mut config = match NodeConfig::from_sources(sources) {
         Ok(config) => config,
         Err(error) => return report(EXIT_REFUSED, &error),
     };
-    config.threads = config.threads.or(default_threads);
-    config.unverified_start = unverified_start.unwrap_or(config.unverified_start);
+    logging::select_format(config.log_format);
+    if let Err(error) = logging::init(config.log.as_deref()) {
+        return report(EXIT_REFUSED, &error);
+    }
     config.timers = timers.timers();
     let ready = |node, address| tracing::info!(%node, %address, "ready");
     match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {
@@ -146,6 +131,10 @@ fn exit_code(error: &NodeRunError) -> u8 {
 
 /// Prints an error. Control characters are escaped, because the text may quote a file.
 fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
+    if logging::is_json() {
+        logging::write_json(tracing::Level::ERROR, &error.to_string());
+        return ExitCode::from(code);
+    }
     let mut text = String::new();
     for character in error.to_string().chars() {
         match character.is_control() && !matches!(character, '\n' | '\t') {
@@ -158,22 +147,12 @@ fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn parse_threads(text: &str) -> Result<NonZeroUsize, String> {
-    atoll_node::config::threads(text.parse().map_err(|_| "expected an integer")?)
-}
-
-/// Sends log records to standard error, filtered by `ATOLL_LOG`.
-pub fn init_logging() {
-    let levels = std::env::var("ATOLL_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
-    let levels = levels
-        .unwrap_or_else(|| DEFAULT_LOG_FILTER.parse().expect("the default log filter is valid"));
-    let format_layer = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_target(false)
-        .with_ansi(false)
-        // These would go to stderr, where a full disk would terminate the node.
-        .log_internal_errors(false);
-    tracing_subscriber::registry().with(levels).with(format_layer).init();
+/// Prints a usage error or the requested help, and returns the exit code.
+pub fn report_usage(error: &clap::Error) -> ExitCode {
+    match error.use_stderr() && logging::is_json() {
+        true => report(EXIT_REFUSED, error),
+        false => error.exit(),
+    }
 }
 
 async fn stop_signal() {
@@ -187,11 +166,6 @@ async fn stop_signal() {
         _ = interrupt.recv() => {}
     }
 }
-
-/// The log filter used if `ATOLL_LOG` is not set. openraft logs every vote, and logs every failed
-/// message to an unreachable voter twice per second. The node logs the relevant outcome once
-/// itself.
-const DEFAULT_LOG_FILTER: &str = "info,openraft=error,openraft::replication=off";
 
 #[cfg(test)]
 mod tests {
@@ -212,10 +186,5 @@ mod tests {
         child.arg("panic_in_any_thread").env(IS_CHILD, "1").current_dir(dir);
         let signal = child.output().unwrap().status.signal();
         assert_eq!(signal, Some(rustix::process::Signal::ABORT.as_raw()));
-    }
-
-    #[test]
-    fn default_log_filter_is_valid() {
-        DEFAULT_LOG_FILTER.parse::<Targets>().expect("a valid filter");
     }
 }

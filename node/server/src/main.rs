@@ -20,5 +20,9 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    atolld::run(Arguments::parse().command)
+    atolld::logging::select_early_format();
+    match Arguments::try_parse() {
+        Ok(arguments) => atolld::run(arguments.command),
+        Err(error) => atolld::report_usage(&error),
+    }
 }

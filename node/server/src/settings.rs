@@ -1,0 +1,80 @@
+//! The flags of the node's settings, generated from [`SETTINGS`].
+
+use std::{ffi::OsString, path::PathBuf};
+
+use atoll_node::config::{SETTINGS, Setting, Sources};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+
+const CONFIG: &str = "config";
+
+/// The configuration file and the settings on the command line.
+#[derive(Debug)]
+pub struct SettingArgs {
+    config: Option<PathBuf>,
+    flags: Vec<(&'static Setting, String)>,
+}
+
+impl SettingArgs {
+    /// Reads the configuration file and the environment, and applies the flags on top of them.
+    pub fn sources(&self) -> Sources {
+        let file = self.config.as_deref().map(|path| Sources::default().file(path));
+        let sources = file.unwrap_or_default().environment(std::env::vars_os());
+        self.flags.iter().fold(sources, |sources, (setting, text)| sources.flag(setting, text))
+    }
+
+    pub(crate) fn to_arguments(&self) -> impl Iterator<Item = OsString> {
+        let config = self.config.iter().map(|path| {
+            let mut option = OsString::from("--config=");
+            option.push(path);
+            option
+        });
+        let flags = self.flags.iter().map(|(setting, text)| format!("--{}={text}", setting.flag()));
+        config.chain(flags.map(OsString::from))
+    }
+}
+
+fn flag(setting: &'static Setting) -> Arg {
+    let (meaning, default) = setting.description();
+    let default = default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
+    let arg = Arg::new(setting.name)
+        .long(setting.flag())
+        .value_name(setting.value_name)
+        .help(format!("{}{default} [env: {}]", meaning.trim_end_matches('.'), setting.variable()))
+        .help_heading("Settings");
+    match (setting.is_list, setting.is_switch()) {
+        (true, _) => arg.action(ArgAction::Append),
+        (_, true) => arg.num_args(0..=1).default_missing_value("true"),
+        _ => arg,
+    }
+}
+
+impl Args for SettingArgs {
+    fn augment_args(command: Command) -> Command {
+        let config = Arg::new(CONFIG)
+            .long(CONFIG)
+            .env("ATOLL_CONFIG")
+            .value_name("FILE")
+            .value_parser(value_parser!(PathBuf))
+            .help("Configuration file (TOML). Variables override it, and flags override both");
+        command.arg(config).args(SETTINGS.iter().map(flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SettingArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let flags = SETTINGS.iter().filter_map(|setting| {
+            let values: Vec<String> = matches.get_many::<String>(setting.name)?.cloned().collect();
+            Some((setting, values.join(",")))
+        });
+        Ok(SettingArgs { config: matches.get_one(CONFIG).cloned(), flags: flags.collect() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
