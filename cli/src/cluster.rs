@@ -8,7 +8,6 @@
 //! disks.
 
 use std::{
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -19,7 +18,7 @@ use atoll_pki::{
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,
 };
-use atoll_ring::{Member, MemberState, Partitions, TopologyChange};
+use atoll_ring::{Address, Member, MemberState, Partitions, TopologyChange};
 use atoll_transport::{IssuedCertificate, renewal::RELOAD_INTERVAL};
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
@@ -326,7 +325,7 @@ impl UserRole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeArg {
     id: Option<NodeId>,
-    address: SocketAddr,
+    address: Address,
     zone: String,
     weight: u32,
 }
@@ -343,12 +342,7 @@ impl std::str::FromStr for NodeArg {
                 (Some(name.parse().map_err(|e: atoll_ring::IdError| e.to_string())?), address)
             }
         };
-        let address = address.parse().map_err(|_| {
-            format!(
-                "invalid address {address:?}: expected IP:PORT, e.g. 10.0.0.1:7400 or \
-                 [fd00::1]:7400; host names are not resolved"
-            )
-        })?;
+        let address = address.parse::<Address>().map_err(|error| error.to_string())?;
         let mut node = NodeArg { id, address, zone: "z1".into(), weight: 1 };
         for part in parts {
             match part.split_once('=') {
@@ -518,7 +512,7 @@ for this cluster. It is needed only to issue and renew certificates. They expire
 `atoll status` warns 30 days in advance. To renew them:
        atoll cluster renew {dir} --all",
         folder = cluster.node_dir(first.id).display(),
-        ip = first.address.ip(),
+        ip = first.address.host(),
         node = first.id,
         operator = profile(OPERATOR),
         client = profile(CLIENT),
@@ -634,6 +628,7 @@ fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
             id: node.id.unwrap_or(NodeId(position)),
             incarnation: 0,
             address: node.address,
+            client_address: None,
             zone: node.zone,
             weight: node.weight,
             state: MemberState::Active,

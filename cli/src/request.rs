@@ -187,7 +187,7 @@ pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
     let seeds = seeds.split([',', ' ']).filter(|seed| !seed.is_empty()).map(|seed| {
         seed.parse().map_err(|_| {
             let message = format!(
-                "invalid address {seed:?} in ATOLL_SEEDS: expected IP:PORT, e.g. 10.0.0.1:7400"
+                "invalid address {seed:?} in ATOLL_SEEDS: expected HOST:PORT, e.g. 10.0.0.1:7400"
             );
             CliError::refused(message)
         })

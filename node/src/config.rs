@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_antientropy::ClusterSecret;
-use atoll_ring::NodeId;
+use atoll_ring::{Address, NodeId};
 use atoll_transport::{
     IdentityError,
     identity::check_private,
@@ -20,6 +20,7 @@ use atoll_transport::{
 use atoll_wire::limits::TIMEOUT_MS_MAX;
 use serde::{Deserialize, Serialize};
 
+mod addresses;
 mod environment;
 mod settings;
 #[cfg(test)]
@@ -132,8 +133,17 @@ impl std::str::FromStr for LogFormat {
 pub struct NodeConfig {
     /// This node's ID in the view.
     pub node: NodeId,
-    /// The UDP address to listen on.
-    pub listen: SocketAddr,
+    /// The UDP addresses to listen on; at least one.
+    pub listen: Vec<SocketAddr>,
+    /// The address at which the other nodes reach this node.
+    pub advertise: Address,
+    /// True if `advertise` is only the host name, because the setting is absent and the node
+    /// listens on a wildcard address. The node then looks for a better address when it starts.
+    pub is_advertise_guessed: bool,
+    /// The address at which clients reach this node, if it is not `advertise`.
+    pub advertise_clients: Option<Address>,
+    /// Addresses at which other nodes of the cluster may be found.
+    pub join: Vec<Address>,
     /// The data directory.
     pub data: PathBuf,
     /// The JSON file with the initial cluster view.
@@ -192,8 +202,17 @@ settings! {
 struct NodeConfigFile {
     /// The node ID, such as `n1`. An ID is never reused, not even for a replacement node.
     node: Option<NodeId>,
-    /// The UDP address to listen on. It must match the node's address in the cluster view.
-    listen: Option<SocketAddr>,
+    /// The UDP addresses to listen on. `0.0.0.0:7400` stands for all IPv4 interfaces, and
+    /// `[::]:7400` for all interfaces, including IPv4. Default: `[::]:7400`.
+    listen: Option<Vec<SocketAddr>>,
+    /// The address at which the other nodes reach this node. The node announces it to the cluster.
+    /// Default: the first `listen` address or, for a wildcard, a name or address of this host.
+    advertise: Option<Address>,
+    /// The address at which clients reach this node, for a second network or a NAT.
+    /// Default: `advertise`.
+    advertise_clients: Option<Address>,
+    /// Addresses of other nodes. A member uses them to find nodes whose addresses have changed.
+    join: Option<Vec<Address>>,
     /// The data directory.
     data: Option<PathBuf>,
     /// The JSON file with the initial cluster view. It is read only at the first start.
@@ -350,9 +369,19 @@ impl NodeConfig {
             Some(ms) => Duration::from_millis(ms),
             None => CLOCK_BOUND,
         };
+        let listen = addresses::listen(file.listen)?;
+        let is_advertise_guessed = file.advertise.is_none() && listen[0].ip().is_unspecified();
+        let advertise = addresses::advertise(listen[0], file.advertise)?;
+        let join = file.join.unwrap_or_default();
+        addresses::check_dialable("advertise_clients", file.advertise_clients.as_slice())?;
+        addresses::check_dialable("join", &join)?;
         Ok(NodeConfig {
             node,
-            listen: file.listen.ok_or_else(|| missing("listen"))?,
+            listen,
+            advertise,
+            is_advertise_guessed,
+            advertise_clients: file.advertise_clients,
+            join,
             data: file.data.ok_or_else(|| missing("data"))?,
             view: file.view.ok_or_else(|| missing("view"))?,
             secret: credential(file.secret, "secret", "cluster.secret")?,
@@ -420,6 +449,11 @@ mod tests {
             ("format = 1", "", "format = 1"),
             ("\"n2\"", "\"two\"", "two"),
             ("127.0.0.1:7402", "localhost", "listen"),
+            ("127.0.0.1:7402", "127.0.0.1:0", "port"),
+            ("127.0.0.1:7402", "127.0.0.1:7402,127.0.0.1:7402", "twice"),
+            ("format = 1", "format = 1\nadvertise = \"0.0.0.0:1\"", "advertise"),
+            ("format = 1", "format = 1\nadvertise_clients = \"db\"", "advertise_clients"),
+            ("format = 1", "format = 1\njoin = [\"db:0\"]", "join"),
             ("format = 1", "format = 1\nhint_hours_max = 0", "hint_hours_max"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),

@@ -215,14 +215,15 @@ async fn serve(
     };
 
     let bound = match &injectors {
-        None => Quic::bind(config.listen, &identity),
+        None => Quic::bind(config.listen[0], &identity),
         Some(injectors) => {
-            Quic::bind_with_faults(config.listen, &identity, injectors.links.clone())
+            Quic::bind_with_faults(config.listen[0], &identity, injectors.links.clone())
         }
     };
     let quic = bound.map_err(|source| cannot_listen(&config, &directory, source))?;
     let peers = Peers::new(quic.clone(), Role::Node, Some(config.node));
-    let members: Vec<_> = view.members().iter().map(|member| (member.id, member.address)).collect();
+    let members: Vec<_> =
+        view.members().iter().map(|member| (member.id, member.address.clone())).collect();
     peers.set(&members);
     let disk = Arc::new(disk);
     let renewal = Renewal::new(quic.clone(), &identity, config.node);
@@ -282,7 +283,7 @@ async fn serve(
         let synchronizing = node.clone();
         let synchronized = async move { synchronizing.synchronized().await };
         let _ = tokio::spawn(Scope::Background.wrap(synchronized)).await;
-        ready(config.node, config.listen);
+        ready(config.node, config.listen[0]);
         std::future::pending().await
     };
 
@@ -329,7 +330,7 @@ fn cannot_listen(
     directory: &DataDirectory,
     source: io::Error,
 ) -> NodeRunError {
-    let address = config.listen;
+    let address = config.listen[0];
     match directory.copied_from() {
         Some(original) if source.kind() == io::ErrorKind::AddrInUse => NodeRunError::Copied {
             node: config.node,
@@ -399,10 +400,10 @@ async fn check_view(
     identity: &Identity,
 ) -> Result<(View, View), ConfigError> {
     let mismatch = |reason: String| ConfigError::View { path: path.into(), reason };
-    let (node, listen) = (config.node, config.listen);
+    let (node, listen) = (config.node, &config.advertise);
     let member =
         view.member(node).ok_or_else(|| mismatch(format!("the view has no member {node}")))?;
-    let old = member.address;
+    let old = &member.address;
     if old == listen {
         return Ok((view.clone(), view));
     }
@@ -437,12 +438,12 @@ fn view_with_edited_addresses(
     view: &View,
     config: &NodeConfig,
 ) -> Result<Option<View>, ConfigError> {
-    let (node, listen) = (config.node, config.listen);
+    let (node, listen) = (config.node, &config.advertise);
     if view.members().len() == 1 {
-        return Ok(Some(view.with_addresses(|_| Some(listen))));
+        return Ok(Some(view.with_addresses(|_| Some(listen.clone()))));
     }
     let written = read_view(&config.view)?;
-    let moved = view.with_addresses(|id| written.member(id).map(|member| member.address));
+    let moved = view.with_addresses(|id| written.member(id).map(|member| member.address.clone()));
     Ok(Some(moved)
-        .filter(|moved| moved.member(node).is_some_and(|member| member.address == listen)))
+        .filter(|moved| moved.member(node).is_some_and(|member| member.address == *listen)))
 }

@@ -15,12 +15,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::document::REMOVED_MAX;
 use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
+use crate::{Address, document::REMOVED_MAX};
 use crate::{
     Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove, Preference, Rejected,
     RemovedMember, View, copies, targets,
@@ -58,7 +57,7 @@ pub enum MembershipCommand {
         /// The ID reserved by the invitation.
         node: NodeId,
         /// The address at which peers reach the node.
-        address: SocketAddr,
+        address: Address,
         /// The zone of the node.
         zone: String,
         /// The node's share of the data relative to the other nodes.
@@ -116,7 +115,17 @@ pub enum MembershipCommand {
         /// The member.
         node: NodeId,
         /// The new address.
-        address: SocketAddr,
+        address: Address,
+    },
+    /// Records the addresses that a running member reports for itself. Another member may still be
+    /// listed at the same address: after two nodes have swapped addresses, one announces first.
+    Announce {
+        /// The member.
+        node: NodeId,
+        /// The address at which peers reach it.
+        address: Address,
+        /// The address at which clients reach it, if that is a different one.
+        client_address: Option<Address>,
     },
 }
 
@@ -228,6 +237,10 @@ impl fmt::Display for MembershipCommand {
             MembershipCommand::Readdress { node, address } => {
                 write!(f, "address of {node} changed to {address}")
             }
+            MembershipCommand::Announce { node, address, client_address } => {
+                write!(f, "{node} announced address {address}")?;
+                client_address.iter().try_for_each(|address| write!(f, ", for clients {address}"))
+            }
         }
     }
 }
@@ -268,7 +281,7 @@ impl View {
             }
             MembershipCommand::Register { invitation, node, address, zone, weight } => {
                 self.consume_invitation(*invitation, *node, *at_ms)?;
-                self.register(*node, *address, zone, *weight)?;
+                self.register(*node, address, zone, *weight)?;
             }
             MembershipCommand::Change { base: planned_for, change, moves } => {
                 if *planned_for != base {
@@ -286,7 +299,13 @@ impl View {
             }
             MembershipCommand::Voters { voters } => self.set_voters(voters)?,
             MembershipCommand::Recovered { by } => self.set_voters(&[*by])?,
-            MembershipCommand::Readdress { node, address } => self.readdress(*node, *address)?,
+            MembershipCommand::Readdress { node, address } => {
+                self.check_address(address, *node)?;
+                self.set_addresses(*node, address, None)?;
+            }
+            MembershipCommand::Announce { node, address, client_address } => {
+                self.set_addresses(*node, address, client_address.as_ref())?;
+            }
         }
         Ok(())
     }
@@ -368,7 +387,7 @@ impl View {
     fn register(
         &mut self,
         id: NodeId,
-        address: SocketAddr,
+        address: &Address,
         zone: &str,
         weight: u32,
     ) -> Result<(), Rejected> {
@@ -382,35 +401,37 @@ impl View {
             return Err(Rejected::TooManyMembers);
         }
         check_zone(zone)?;
-        let address = self.check_address(address, id)?;
+        self.check_address(address, id)?;
+        let (address, client_address) = (address.clone(), None);
         let (zone, state) = (zone.to_owned(), MemberState::Joining);
-        let member = Member { id, incarnation: 0, address, zone, weight, state };
+        let member = Member { id, incarnation: 0, address, client_address, zone, weight, state };
         let index = self.members.partition_point(|member| member.id < id);
         self.members.insert(index, member);
         Ok(())
     }
 
-    /// Changes the address of a member. Dead members are rejected because no node contacts them.
-    fn readdress(&mut self, node: NodeId, address: SocketAddr) -> Result<(), Rejected> {
-        let address = self.check_address(address, node)?;
+    /// Changes the addresses of a member. Dead members are rejected because no node contacts them.
+    fn set_addresses(
+        &mut self,
+        node: NodeId,
+        address: &Address,
+        client_address: Option<&Address>,
+    ) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
         if member.state == MemberState::Dead {
             let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
-        member.address = address;
+        (member.address, member.client_address) = (address.clone(), client_address.cloned());
         Ok(())
     }
 
-    /// Normalizes an address and checks that no other member uses it.
-    fn check_address(&self, address: SocketAddr, node: NodeId) -> Result<SocketAddr, Rejected> {
-        // Serializing an entry drops the IPv6 scope ID. Drop it here too, or the proposer would
-        // compute a different view than its peers.
-        let address = SocketAddr::new(address.ip(), address.port());
-        let has_address = |member: &&Member| member.address == address && member.id != node;
+    /// Checks that no other member uses an address.
+    fn check_address(&self, address: &Address, node: NodeId) -> Result<(), Rejected> {
+        let has_address = |member: &&Member| member.address == *address && member.id != node;
         match self.members.iter().find(has_address) {
-            Some(other) => Err(Rejected::AddressTaken { address, node: other.id }),
-            None => Ok(address),
+            Some(other) => Err(Rejected::AddressTaken { address: address.clone(), node: other.id }),
+            None => Ok(()),
         }
     }
 

@@ -3,7 +3,7 @@
 //! A key hashes to a [`Token`], the top bits of the token select a [`Partition`], and the [`View`]
 //! of the current [`Epoch`] lists the nodes that own the partition.
 //!
-//! - [`token`](Token) and [`member`](Member) define the basic types.
+//! - [`token`](Token), [`member`](Member) and [`address`](Address) define the basic types.
 //! - `view` is the state that the cluster agrees on. `document` and `encoding` serialize it.
 //! - `placement` computes the owner table, using the hash ring in `preference`.
 //! - `quorum` validates consistency levels, `tally` counts responses, and `tolerance` derives the
@@ -15,6 +15,7 @@
 //! All functions are deterministic and use no clock or random numbers. Every node can therefore
 //! apply a membership change independently and obtain the same owner table.
 
+mod address;
 mod bounded;
 mod change;
 mod document;
@@ -33,6 +34,7 @@ mod update;
 mod view;
 mod voters;
 
+pub use address::{Address, AddressError};
 pub use bounded::list as bounded_list;
 pub use change::{
     INVITATIONS_MAX, MembershipCommand, MembershipEntry, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,

@@ -1,11 +1,12 @@
 //! Cluster members, node and cluster IDs, and epochs.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::str::FromStr;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::Address;
 
 /// A node as recorded in the view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -15,8 +16,9 @@ pub struct Member {
     /// The incarnation number. Together with the ID it forms the actor of the node's dots.
     pub incarnation: u32,
     /// The address at which peers reach the node.
-    #[serde(with = "address_text")]
-    pub address: SocketAddr,
+    pub address: Address,
+    /// The address at which clients reach the node, if it differs from `address`.
+    pub client_address: Option<Address>,
     /// The failure domain, such as a rack, data center or region. The owners of a partition are
     /// spread over zones. To disable this, give all nodes the same zone.
     pub zone: String,
@@ -26,24 +28,11 @@ pub struct Member {
     pub state: MemberState,
 }
 
-/// Serializes an address as text in every format. Serde's binary form omits the IPv6 scope ID.
-mod address_text {
-    use std::net::SocketAddr;
-
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(
-        address: &SocketAddr,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(address)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<SocketAddr, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+impl Member {
+    /// Returns the address at which clients reach the node.
+    #[must_use]
+    pub fn address_for_clients(&self) -> &Address {
+        self.client_address.as_ref().unwrap_or(&self.address)
     }
 }
 

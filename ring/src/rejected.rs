@@ -1,12 +1,10 @@
 //! Errors of the membership state machine.
 
-use std::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 
 use crate::change::{INVITATIONS_MAX, ZONE_BYTES_MAX};
-use crate::document::REMOVED_MAX;
 use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
+use crate::{Address, document::REMOVED_MAX};
 use crate::{Epoch, MemberState, NodeId, Partition};
 
 /// The reason why a membership command was rejected. The view is unchanged.
@@ -86,7 +84,7 @@ pub enum Rejected {
     #[error("address {address} is already used by {node}: choose another address")]
     AddressTaken {
         /// The address.
-        address: SocketAddr,
+        address: Address,
         /// The member that uses it.
         node: NodeId,
     },

@@ -97,7 +97,8 @@ impl MembershipEntry {
             | MembershipCommand::Incarnation { .. }
             | MembershipCommand::Voters { .. }
             | MembershipCommand::Recovered { .. }
-            | MembershipCommand::Readdress { .. } => 1,
+            | MembershipCommand::Readdress { .. }
+            | MembershipCommand::Announce { .. } => 1,
         }
     }
 }

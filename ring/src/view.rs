@@ -6,15 +6,14 @@
 //! [`View`] is always validated.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::bounded;
 use crate::document::ViewError;
 use crate::placement::{self, Placement, PlacementWarning};
 use crate::voters;
+use crate::{Address, bounded};
 use crate::{
     ClusterId, Epoch, Member, MemberState, NodeId, Partition, Partitions, Preference, Token,
 };
@@ -96,10 +95,12 @@ impl View {
     /// Returns a copy with new addresses for the members for which `address` returns one. Used to
     /// restore a cluster on other machines.
     #[must_use]
-    pub fn with_addresses(&self, address: impl Fn(NodeId) -> Option<SocketAddr>) -> View {
+    pub fn with_addresses(&self, address: impl Fn(NodeId) -> Option<Address>) -> View {
         let mut moved = self.clone();
         for member in &mut moved.members {
-            member.address = address(member.id).unwrap_or(member.address);
+            if let Some(new) = address(member.id).filter(|new| *new != member.address) {
+                (member.address, member.client_address) = (new, None);
+            }
         }
         moved
     }

@@ -75,7 +75,7 @@ pub(crate) fn issue(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
         issue_node(testnet, node, &authority)?;
     }
     let roles = [Role::Client, Role::Operator];
-    let seeds = nodes.iter().map(|node| node.address).collect();
+    let seeds = nodes.iter().map(|node| node.address.into()).collect();
     Ok(credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)?)
 }
 
@@ -105,7 +105,7 @@ fn issue_node(
     files::create_private_dir(node.dir())?;
     let credentials = NodeCredentials {
         node: node.id,
-        listen: node.address,
+        address: &node.address.into(),
         shared_dir: "../",
         view_dir: if testnet.membership_changes().was_added(node.id) { "" } else { "../" },
         written_by: "`atoll testnet up`, which overwrites it",
@@ -115,7 +115,7 @@ fn issue_node(
 
 /// Rewrites the profile with the current nodes as seeds.
 pub(crate) fn write_seeds(testnet: &Testnet) -> Result<(), FileError> {
-    let seeds = testnet.nodes().iter().map(|node| node.address).collect();
+    let seeds = testnet.nodes().iter().map(|node| node.address.into()).collect();
     credentials::write_profile(testnet.dir(), testnet.spec().cluster, seeds)
 }
 
@@ -176,7 +176,10 @@ key = \"node.key\"
         }
         assert_eq!(mode(&testnet, "n1"), 0o700);
         let profile = Profile::load(&testnet.profile()).unwrap();
-        assert_eq!(profile.seeds, testnet.nodes().iter().map(|n| n.address).collect::<Vec<_>>());
+        assert_eq!(
+            profile.seeds,
+            testnet.nodes().iter().map(|n| n.address.into()).collect::<Vec<_>>()
+        );
         let user = atoll_transport::Identity::load(&profile.ca, &profile.certificate, &profile.key)
             .unwrap();
         assert!(user.roles().contains(Role::Client) && user.roles().contains(Role::Operator));

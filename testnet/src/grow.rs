@@ -7,15 +7,10 @@
 //! The ring can also change through `atoll cluster leave`, which is unaware of testnets.
 //! `sync_removed_nodes` detects such changes.
 
-use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use atoll_client::{Client, ProposeError, View};
-use atoll_ring::{MemberState, MembershipCommand, NodeId};
+use atoll_ring::{Address, MemberState, MembershipCommand, NodeId};
 use tokio::time::Instant;
 
 use crate::{
@@ -134,7 +129,7 @@ fn is_registered(view: &View, added: &AddedNode, zone: Option<&str>) -> bool {
     })
 }
 
-fn address(added: &AddedNode) -> SocketAddr {
+fn address(added: &AddedNode) -> Address {
     (Ipv4Addr::LOCALHOST, added.port).into()
 }
 

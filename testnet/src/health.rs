@@ -173,6 +173,7 @@ mod tests {
             id,
             incarnation: 0,
             address: "127.0.0.1:1".parse().unwrap(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -14,13 +14,9 @@
 //! zone = "z1"
 //! ```
 
-use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, SocketAddr},
-    path::Path,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, path::Path};
 
-use atoll_ring::{Member, MemberState, NodeId};
+use atoll_ring::{Address, Member, MemberState, NodeId};
 use atoll_transport::small_file;
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +98,8 @@ impl MembershipChanges {
         let added = self.added.iter().map(|added| Member {
             id: added.node,
             incarnation: 0,
-            address: SocketAddr::from((Ipv4Addr::LOCALHOST, added.port)),
+            address: Address::from((Ipv4Addr::LOCALHOST, added.port)),
+            client_address: None,
             zone: added.zone.clone(),
             weight: 1,
             state: MemberState::Active,

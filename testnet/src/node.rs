@@ -37,10 +37,14 @@ pub struct TestnetNode {
 
 impl TestnetNode {
     /// Returns the node for `member` in the given testnet directory. Its files need not exist.
+    ///
+    /// # Panics
+    /// The address of the member is a name.
     #[must_use]
     pub fn new(testnet: &Path, member: Member) -> TestnetNode {
         let dir = testnet.join(member.id.to_string());
-        TestnetNode { id: member.id, address: member.address, zone: member.zone, dir }
+        let address = member.address.socket_addr().expect("testnets use loopback addresses");
+        TestnetNode { id: member.id, address, zone: member.zone, dir }
     }
 
     /// Returns the node's directory.

@@ -32,9 +32,6 @@ pub enum ProbeError {
     /// The socket cannot be opened.
     #[error("cannot open a socket: {0}")]
     Socket(#[from] std::io::Error),
-    /// The profile has no seeds, which happens only if it was edited manually.
-    #[error("the testnet has no nodes")]
-    NoNodes,
 }
 
 impl NodeProbe {
@@ -45,8 +42,7 @@ impl NodeProbe {
     pub fn open(testnet: &Testnet) -> Result<NodeProbe, ProbeError> {
         let profile = Profile::load(&testnet.profile())?;
         let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
-        let target = *profile.seeds.first().ok_or(ProbeError::NoNodes)?;
-        let quic = Quic::bind_outbound(target, &identity)?;
+        let quic = Quic::bind_outbound(&identity)?;
         Ok(NodeProbe { quic, cluster: profile.cluster })
     }
 

@@ -3,10 +3,10 @@
 //! The nodes keep their IDs but get new ports, because the original ports may be in use or on other
 //! machines. The remaining settings are derived from the view.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use atoll_pki::credentials as pki_credentials;
-use atoll_ring::{Member, NodeId, View};
+use atoll_ring::{Address, Member, NodeId, View};
 
 use crate::{
     claim::claim,
@@ -52,10 +52,10 @@ pub async fn recreate(
     changes.save(&dir)?;
     let mut testnet = Testnet::new(dir.clone(), spec);
     testnet.reload()?;
-    let addresses: Vec<(NodeId, SocketAddr)> =
-        testnet.nodes().iter().map(|node| (node.id, node.address)).collect();
+    let addresses: Vec<(NodeId, Address)> =
+        testnet.nodes().iter().map(|node| (node.id, node.address.into())).collect();
     let view = view.with_addresses(|id| {
-        addresses.iter().find(|(node, _)| *node == id).map(|(_, address)| *address)
+        addresses.iter().find(|(node, _)| *node == id).map(|(_, address)| address.clone())
     });
     pki_credentials::write_view(&dir, &view)?;
     for node in testnet.nodes() {
@@ -107,6 +107,7 @@ mod tests {
             id: NodeId(*id),
             incarnation: 2,
             address: ([10, 0, 0, 1], u16::try_from(*id).unwrap()).into(),
+            client_address: None,
             zone: (*zone).into(),
             weight: 1,
             state: MemberState::Active,

@@ -5,14 +5,14 @@
 //! them, because they determine the placement of data.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
 use atoll_node::UnverifiedStart;
 use atoll_ring::{
-    ClusterId, Member, MemberState, NodeId, Partitions, PartitionsError, PlacementWarning, View,
-    ViewError,
+    Address, ClusterId, Member, MemberState, NodeId, Partitions, PartitionsError, PlacementWarning,
+    View, ViewError,
 };
 use atoll_transport::small_file;
 use serde::{Deserialize, Serialize};
@@ -334,7 +334,8 @@ impl TestnetSpec {
                 Member {
                     id: NodeId(index + 1),
                     incarnation: 0,
-                    address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+                    address: Address::from((Ipv4Addr::LOCALHOST, port)),
+                    client_address: None,
                     zone: format!("z{}", index % self.zones + 1),
                     weight: 1,
                     state: MemberState::Active,

@@ -279,6 +279,7 @@ mod tests {
             id: NodeId(id),
             incarnation: 0,
             address: ([127, 0, 0, 1], 1).into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

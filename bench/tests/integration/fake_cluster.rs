@@ -79,7 +79,8 @@ impl FakeCluster {
         let members = (1..).zip(&nodes).map(|(id, quic)| Member {
             id: NodeId(id),
             incarnation: 0,
-            address: quic.address().unwrap(),
+            address: quic.address().unwrap().into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -120,7 +121,7 @@ impl FakeCluster {
         }
         let profile = Profile {
             cluster: CLUSTER,
-            seeds: nodes.iter().map(|quic| quic.address().unwrap()).collect(),
+            seeds: nodes.iter().map(|quic| quic.address().unwrap().into()).collect(),
             ca: at("ca.pem"),
             certificate: at("user.pem"),
             key: at("user.key"),

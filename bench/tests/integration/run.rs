@@ -440,7 +440,7 @@ fn unreachable_cluster_error_lists_the_addresses() {
     with_nodes(FakeFault::None, async |nodes| {
         let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut profile = nodes.profile.clone();
-        profile.seeds = vec![closed.local_addr().unwrap()];
+        profile.seeds = vec![closed.local_addr().unwrap().into()];
         let failed = run(&tiny(), &profile, pending()).await.unwrap_err();
         assert!(failed.to_string().contains(&profile.seeds[0].to_string()), "{failed}");
         assert!(matches!(failed, BenchError::Connect(ConnectError::Unreachable { .. })));

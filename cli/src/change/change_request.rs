@@ -1,9 +1,7 @@
 //! The arguments of the `atoll cluster` commands that change the ring.
 
-use std::net::SocketAddr;
-
 use atoll_client::NodeId;
-use atoll_ring::{Rejected, TopologyChange};
+use atoll_ring::{Address, Rejected, TopologyChange};
 use clap::Args;
 
 use super::{CommitOptions, rejected};
@@ -59,7 +57,7 @@ pub struct NodeAlterArgs {
 
     /// Address at which the other nodes reach this node; the node must be stopped
     #[arg(long, value_name = "IP:PORT", group = "property", conflicts_with_all = ["dry_run", "wait"])]
-    pub address: Option<SocketAddr>,
+    pub address: Option<Address>,
 
     /// The options of the change.
     #[command(flatten)]

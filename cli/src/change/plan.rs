@@ -207,7 +207,6 @@ fn approximate_duration(time: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
 
     use atoll_ring::{
         ClusterId, Epoch, Member, MembershipCommand, MembershipEntry, Partitions, TopologyChange,
@@ -219,7 +218,8 @@ mod tests {
         Member {
             id: NodeId(id),
             incarnation: 0,
-            address: SocketAddr::from(([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
+            address: atoll_ring::Address::from(([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -7,13 +7,13 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
 use atoll_pki::{ClusterDir, ValidityDays};
+use atoll_ring::Address;
 use clap::{Args, ValueHint};
 
 use super::removals;
@@ -44,8 +44,8 @@ pub struct CredentialsArgs {
     backup: PathBuf,
 
     /// New address of a node; repeat for each node
-    #[arg(long = "node", value_name = "NODE=IP:PORT", value_parser = parse_node_address, required = true)]
-    nodes: Vec<(NodeId, SocketAddr)>,
+    #[arg(long = "node", value_name = "NODE=HOST:PORT", value_parser = parse_node_address, required = true)]
+    nodes: Vec<(NodeId, Address)>,
 
     /// Cluster directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -74,14 +74,14 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
         );
     }
     let view = set.view();
-    let addresses: BTreeMap<NodeId, SocketAddr> = args.nodes.into_iter().collect();
+    let addresses: BTreeMap<NodeId, Address> = args.nodes.into_iter().collect();
     if let Some(unknown) = addresses.keys().find(|node| view.member(**node).is_none()) {
         let members: Vec<_> = view.members().iter().map(|member| member.id.to_string()).collect();
         let message =
             format!("{unknown} is not in the backup; its members are {}", members.join(", "));
         return Err(refused(message));
     }
-    let view = view.with_addresses(|node| addresses.get(&node).copied());
+    let view = view.with_addresses(|node| addresses.get(&node).cloned());
     // The new certificates must list all revocations, and the new hosts must apply them.
     let mut removed = removals::load_near(&cluster.authority_key(), cluster_id);
     removed.join(&restore_access::in_backup(&set));
@@ -119,15 +119,10 @@ fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
     output::table(format, &document, &headings, rows, footer);
 }
 
-fn parse_node_address(text: &str) -> Result<(NodeId, SocketAddr), String> {
+fn parse_node_address(text: &str) -> Result<(NodeId, Address), String> {
     let (node, address) =
-        text.split_once('=').ok_or("expected NODE=IP:PORT, e.g. n1=10.1.0.1:7400")?;
+        text.split_once('=').ok_or("expected NODE=HOST:PORT, e.g. n1=10.1.0.1:7400")?;
     let node = node.parse().map_err(|error: atoll_ring::IdError| error.to_string())?;
-    let address = address.parse().map_err(|_| {
-        format!(
-            "invalid address {address:?}: expected IP:PORT, e.g. 10.1.0.1:7400; host names are not \
-             resolved"
-        )
-    })?;
+    let address = address.parse::<Address>().map_err(|error| error.to_string())?;
     Ok((node, address))
 }

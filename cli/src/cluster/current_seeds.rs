@@ -4,14 +4,13 @@
 use std::{
     collections::BTreeSet,
     fs,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use atoll_client::{Client, ConnectCause, ConnectError, Profile};
 use atoll_pki::{ClusterDir, credentials};
-use atoll_ring::MemberState;
+use atoll_ring::{Address, MemberState};
 
 use super::access::fetch_access;
 use crate::{
@@ -84,7 +83,7 @@ async fn write_seeds(
     let known_seeds = known_seeds.into_iter().collect();
     let profile =
         request::with_env_seeds(Profile { seeds: known_seeds, file: None, ..new_profile })?;
-    let (test_result, seeds): (CertificateTestResult, BTreeSet<SocketAddr>) =
+    let (test_result, seeds): (CertificateTestResult, BTreeSet<Address>) =
         match Client::connect(&profile).await {
             Ok(client) => {
                 let client = Arc::new(client);
@@ -92,7 +91,10 @@ async fn write_seeds(
                 client.close().await;
                 let active =
                     view.members().iter().filter(|member| member.state != MemberState::Dead);
-                (CertificateTestResult::Accepted, active.map(|member| member.address).collect())
+                (
+                    CertificateTestResult::Accepted,
+                    active.map(|member| member.address_for_clients().clone()).collect(),
+                )
             }
             Err(ConnectError::Unreachable { cause: ConnectCause::Revoked, .. }) => {
                 return Ok(CertificateTestResult::Rejected);

@@ -7,7 +7,6 @@
 
 use std::{
     io::IsTerminal as _,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
@@ -15,7 +14,7 @@ use std::{
 
 use atoll_client::{Client, ConnectCause, ConnectError, NodeId, ProposeError, View};
 use atoll_pki::{JoinFile, JoinFileError};
-use atoll_ring::{MemberState, MembershipCommand, Rejected, TopologyChange};
+use atoll_ring::{Address, MemberState, MembershipCommand, Rejected, TopologyChange};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};
 
@@ -50,8 +49,8 @@ pub struct JoinArgs {
     target: String,
 
     /// Address at which the other nodes reach the new node (join file only)
-    #[arg(long, value_name = "IP:PORT", conflicts_with = "dry_run")]
-    listen: Option<SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "dry_run")]
+    listen: Option<Address>,
 
     /// Failure domain of the node (join file only) [default: z1]
     #[arg(long, value_name = "ZONE")]
@@ -87,7 +86,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(12);
 pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let path = Path::new(&args.target);
     let node = args.target.parse::<NodeId>().ok().filter(|_| !path.exists());
-    match (node, args.listen, &args.dir) {
+    match (node, &args.listen, &args.dir) {
         (Some(_), Some(_), _) | (Some(_), _, Some(_)) => {
             let message = format!("join file {} does not exist", args.target);
             Err(CliError::refused(message)
@@ -105,7 +104,7 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) ->
         (None, _, _) => Err(CliError::refused(
             "--listen and --dir are required with a join file; nothing was changed",
         )
-        .hint(format!("atoll cluster join {} --listen IP:PORT --dir DIR", args.target))),
+        .hint(format!("atoll cluster join {} --listen HOST:PORT --dir DIR", args.target))),
     }
 }
 
@@ -122,7 +121,7 @@ fn explain_unregistered(node: NodeId, error: CliError) -> CliError {
 
 async fn from_file(
     file: &JoinFile,
-    listen: SocketAddr,
+    listen: &Address,
     dir: &Path,
     args: &JoinArgs,
     format: OutputFormat,
@@ -131,7 +130,8 @@ async fn from_file(
     check_weight_and_address(node, listen, weight)?;
     let zone = parse_zone(args.zone.as_deref().unwrap_or("z1"))?;
     let invitation = file.invitation;
-    let register = MembershipCommand::Register { invitation, node, address: listen, zone, weight };
+    let register =
+        MembershipCommand::Register { invitation, node, address: listen.clone(), zone, weight };
     let node_dir = file.unpack(dir)?;
     let registration = async {
         let profile = with_env_seeds(file.profile(dir))?;
@@ -195,7 +195,7 @@ async fn from_file(
 }
 
 /// Validates the weight and address before anything is written.
-fn check_weight_and_address(node: NodeId, address: SocketAddr, weight: u32) -> CliResult<()> {
+fn check_weight_and_address(node: NodeId, address: &Address, weight: u32) -> CliResult<()> {
     if weight == 0 {
         let reason = Rejected::WeightZero { node };
         return Err(CliError {
@@ -203,7 +203,7 @@ fn check_weight_and_address(node: NodeId, address: SocketAddr, weight: u32) -> C
             ..rejected(&reason)
         });
     }
-    if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
+    if !address.is_dialable() {
         let message = format!("{node} cannot be reached at {address}; nothing was changed");
         return Err(CliError::refused(message)
             .hint("set --listen to the address at which the other hosts reach this node"));
@@ -216,7 +216,7 @@ async fn register_node(
     client: &Arc<Client>,
     register: &MembershipCommand,
     node: NodeId,
-    listen: SocketAddr,
+    listen: &Address,
 ) -> CliResult<Arc<View>> {
     match client.propose(register, PROPOSE_TIMEOUT).await {
         Ok(epoch) => wait_for_view(client, epoch).await,
@@ -224,7 +224,7 @@ async fn register_node(
             let deadline = Instant::now() + UNKNOWN_OUTCOME_TIMEOUT;
             loop {
                 let view = client.refresh(NODE_TIMEOUT).await;
-                if view.member(node).is_some_and(|member| member.address == listen) {
+                if view.member(node).is_some_and(|member| member.address == *listen) {
                     return Ok(view);
                 }
                 if Instant::now() >= deadline {

@@ -4,10 +4,8 @@
 //! it. This order ensures that no other process can answer for the node, and that a copy of its
 //! directory cannot replace the running original.
 
-use std::net::SocketAddr;
-
 use atoll_client::NodeId;
-use atoll_ring::MembershipCommand;
+use atoll_ring::{Address, MembershipCommand};
 
 use crate::{
     change::{self, confirm, is_reachable, propose, statuses, wait_for_view},
@@ -18,12 +16,12 @@ use crate::{
 /// Records the new address of a stopped node. `yes` skips the confirmation.
 pub async fn run(
     node: NodeId,
-    address: SocketAddr,
+    address: Address,
     yes: bool,
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
+    if !address.is_dialable() {
         return Err(CliError::unchanged(format!("{node} cannot be reached at {address}"))
             .hint("use the address at which the other hosts reach this node"));
     }
@@ -44,7 +42,8 @@ pub async fn run(
             view.member(node).map_or("unknown".into(), |member| member.address.to_string());
         confirm(&format!("Change the address of {node} from {current} to {address}?"))?;
     }
-    let epoch = propose(&client, &MembershipCommand::Readdress { node, address }).await?;
+    let epoch =
+        propose(&client, &MembershipCommand::Readdress { node, address: address.clone() }).await?;
     wait_for_view(&client, epoch).await?;
     client.close().await;
     let document = object! {

@@ -185,7 +185,12 @@ async fn check_peers(
     let plan = RestorePlan::new(set, config, scope).map_err(|error| restore_error(node, &error))?;
     let profile = Profile {
         cluster: set.manifest().cluster,
-        seeds: plan.view().members().iter().map(|member| member.address).collect(),
+        seeds: plan
+            .view()
+            .members()
+            .iter()
+            .map(|member| member.address_for_clients().clone())
+            .collect(),
         ca: config.ca.clone(),
         certificate: config.certificate.clone(),
         key: config.key.clone(),

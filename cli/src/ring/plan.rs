@@ -160,6 +160,7 @@ mod tests {
             id: NodeId(id.into()),
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + id).into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -1,9 +1,9 @@
 //! Connection setup: fetches the view from the first seed that responds, then connects to all
 //! members.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId, View, ViewUpdate};
+use atoll_ring::{Address, Epoch, Member, NodeId, View, ViewUpdate};
 use atoll_transport::{
     DialError, ExpectedPeer, Identity, Link, Peers, Quic, Renewal, tls::IDLE_TIMEOUT,
 };
@@ -97,8 +97,10 @@ impl Client {
             Some(node) => Identity::load_for_node(ca, certificate, key, node)?,
             None => Identity::load(ca, certificate, key)?,
         };
-        let target = *profile.seeds.first().ok_or(ConnectError::NoSeeds)?;
-        let quic = Quic::bind_outbound(target, &identity)?;
+        if profile.seeds.is_empty() {
+            return Err(ConnectError::NoSeeds);
+        }
+        let quic = Quic::bind_outbound(&identity)?;
         let mut dials = JoinSet::new();
         // Stagger the dials. A healthy seed responds before the next one is dialed, which saves the
         // nodes most handshakes from short-lived programs.
@@ -106,7 +108,7 @@ impl Client {
         for (position, seed) in
             (0..).zip(profile.seeds.iter().cycle().skip(first)).take(profile.seeds.len())
         {
-            let discovery = discover(quic.clone(), profile.clone(), *seed, node_identity);
+            let discovery = discover(quic.clone(), profile.clone(), seed.clone(), node_identity);
             dials.spawn(async move {
                 tokio::time::sleep(SEED_DIAL_INTERVAL * position).await;
                 discovery.await
@@ -208,9 +210,11 @@ impl Client {
     }
 
     fn update_peers(&self, view: &View) {
-        let members: Vec<(NodeId, SocketAddr)> =
-            view.members().iter().map(|member| (member.id, member.address)).collect();
-        self.peers.set(&members);
+        let address = |member: &Member| match self.node_identity {
+            Some(_) => (member.id, member.address.clone()),
+            None => (member.id, member.address_for_clients().clone()),
+        };
+        self.peers.set(&view.members().iter().map(address).collect::<Vec<_>>());
     }
 }
 
@@ -236,12 +240,12 @@ async fn renew_certificate(quic: Quic, identity: Identity, peers: Arc<Peers>) {
 async fn discover(
     quic: Quic,
     profile: Profile,
-    seed: SocketAddr,
+    seed: Address,
     node_identity: Option<NodeId>,
-) -> (SocketAddr, Result<(View, Registry), (ConnectCause, String)>) {
+) -> (Address, Result<(View, Registry), (ConnectCause, String)>) {
     let until = Instant::now() + BUSY_SEED_TIMEOUT;
     loop {
-        let result = try_discover(&quic, &profile, seed, node_identity).await;
+        let result = try_discover(&quic, &profile, &seed, node_identity).await;
         if !matches!(result, Err((ConnectCause::Busy, _))) || Instant::now() >= until {
             return (seed, result);
         }
@@ -253,7 +257,7 @@ async fn discover(
 async fn try_discover(
     quic: &Quic,
     profile: &Profile,
-    seed: SocketAddr,
+    seed: &Address,
     node_identity: Option<NodeId>,
 ) -> Result<(View, Registry), (ConnectCause, String)> {
     let link = quic
@@ -275,7 +279,7 @@ async fn try_discover(
 /// Classifies a failed dial.
 fn connect_cause(error: &DialError) -> ConnectCause {
     match error {
-        DialError::NoResponse => ConnectCause::NoResponse,
+        DialError::NoResponse | DialError::Unresolved(_) => ConnectCause::NoResponse,
         DialError::Busy => ConnectCause::Busy,
         DialError::Version => ConnectCause::Version,
         DialError::Clock => ConnectCause::Clock,

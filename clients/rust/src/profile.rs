@@ -8,12 +8,9 @@
 //! key = "user.key"
 //! ```
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use atoll_ring::ClusterId;
+use atoll_ring::{Address, ClusterId};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +21,7 @@ pub struct Profile {
     /// The cluster ID. The client refuses to connect to any other cluster.
     pub cluster: ClusterId,
     /// The addresses of one or more nodes.
-    pub seeds: Vec<SocketAddr>,
+    pub seeds: Vec<Address>,
     /// The cluster's CA certificate, in PEM format.
     pub ca: PathBuf,
     /// The client's certificate, in PEM format.
@@ -41,7 +38,7 @@ pub struct Profile {
 #[derive(Clone, Debug)]
 pub struct ProfileFile {
     pub(crate) path: PathBuf,
-    pub(crate) seeds: Vec<SocketAddr>,
+    pub(crate) seeds: Vec<Address>,
 }
 
 /// An error while loading a profile.

@@ -309,6 +309,9 @@ fn outcome_from_view(view: &View, command: &MembershipCommand) -> CommandOutcome
         | MembershipCommand::Readdress { node, address } => {
             view.member(*node).is_some_and(|member| member.address == *address)
         }
+        MembershipCommand::Announce { node, address, client_address } => view
+            .member(*node)
+            .is_some_and(|is| is.address == *address && is.client_address == *client_address),
         MembershipCommand::Incarnation { node, incarnation } => {
             view.member(*node).is_some_and(|member| member.incarnation >= *incarnation)
         }
@@ -466,6 +469,7 @@ mod tests {
             id: NodeId(id.into()),
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + id).into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -14,13 +14,12 @@ use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write as _},
-    net::SocketAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use atoll_ring::{ClusterId, MemberState, View};
+use atoll_ring::{Address, ClusterId, MemberState, View};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -36,7 +35,7 @@ pub(crate) struct SeedUpdater {
 /// The last known seeds in the file, and the view that they should match.
 struct SeedFile {
     path: PathBuf,
-    seeds: Vec<SocketAddr>,
+    seeds: Vec<Address>,
     view: Option<Arc<View>>,
 }
 
@@ -44,7 +43,7 @@ struct SeedFile {
 #[derive(Deserialize)]
 struct ProfileSeeds {
     cluster: ClusterId,
-    seeds: toml::Spanned<Vec<SocketAddr>>,
+    seeds: toml::Spanned<Vec<Address>>,
 }
 
 /// The maximum number of seeds that are retained although they are not members.
@@ -84,13 +83,14 @@ impl SeedUpdater {
 }
 
 /// Returns the updated seeds, or `None` if no update is needed.
-fn updated_seeds(seeds: &[SocketAddr], view: &View) -> Option<Vec<SocketAddr>> {
+fn updated_seeds(seeds: &[Address], view: &View) -> Option<Vec<Address>> {
     let live_members = view.members().iter().filter(|member| member.state != MemberState::Dead);
-    let mut updated: Vec<SocketAddr> = live_members.map(|member| member.address).collect();
-    let members: BTreeSet<SocketAddr> = updated.iter().copied().collect();
-    let listed: BTreeSet<SocketAddr> = seeds.iter().copied().collect();
-    let others = seeds.iter().copied().filter(|seed| !members.contains(seed));
-    let others: Vec<SocketAddr> = others.collect();
+    let mut updated: Vec<Address> =
+        live_members.map(|member| member.address_for_clients().clone()).collect();
+    let members: BTreeSet<Address> = updated.iter().cloned().collect();
+    let listed: BTreeSet<Address> = seeds.iter().cloned().collect();
+    let others = seeds.iter().cloned().filter(|seed| !members.contains(seed));
+    let others: Vec<Address> = others.collect();
     let too_many = others.len().saturating_sub(MAX_NON_MEMBER_SEEDS);
     if members.is_subset(&listed) && too_many == 0 {
         return None;
@@ -101,7 +101,7 @@ fn updated_seeds(seeds: &[SocketAddr], view: &View) -> Option<Vec<SocketAddr>> {
 
 /// Updates the seeds in a profile to match a view and returns them. Fails if the file now refers to
 /// another cluster.
-fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<SocketAddr>> {
+fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<Address>> {
     let path = fs::canonicalize(path)?; // Preserve a symbolic link to the profile.
     let metadata = fs::metadata(&path)?;
     if metadata.permissions().readonly() {
@@ -155,7 +155,7 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-    fn at(port: u16) -> SocketAddr {
+    fn at(port: u16) -> Address {
         ([127, 0, 0, 1], port).into()
     }
 
@@ -164,6 +164,7 @@ mod tests {
             id: NodeId((*port).into()),
             incarnation: 0,
             address: at(*port),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -194,7 +195,7 @@ mod tests {
             [(&[1, 2][..], &[1, 2][..]), (&[2], &[1, 2]), (&[2, 3], &[2, 3, 1])]
         {
             seeds.update(view(ports)).await;
-            let expected: Vec<SocketAddr> = expected.iter().copied().map(at).collect();
+            let expected: Vec<Address> = expected.iter().cloned().map(at).collect();
             assert_eq!(Profile::load(&path).unwrap().seeds, expected, "{ports:?}");
         }
         let text = fs::read_to_string(&path).unwrap();

@@ -37,7 +37,8 @@ fn view() -> View {
     let member = |id| Member {
         id: NodeId(id),
         incarnation: 0,
-        address,
+        address: address.into(),
+        client_address: None,
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,

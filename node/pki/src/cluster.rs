@@ -21,13 +21,12 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 use atoll_client::Profile;
-use atoll_ring::{ClusterId, Member, NodeId, Partitions, PlacementWarning, View};
+use atoll_ring::{Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, View};
 use atoll_transport::{Authority, IssuedCertificate, issued::REGISTER};
 use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
@@ -199,9 +198,9 @@ impl ClusterDir {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn seeds(&self) -> Result<BTreeSet<SocketAddr>, ClusterError> {
-        let mut seeds: BTreeSet<SocketAddr> =
-            self.view.members().iter().map(|member| member.address).collect();
+    pub fn seeds(&self) -> Result<BTreeSet<Address>, ClusterError> {
+        let mut seeds: BTreeSet<Address> =
+            self.view.members().iter().map(|member| member.address_for_clients().clone()).collect();
         let users = subdirectories(&self.dir.join(USERS))?;
         let users = users.iter().map(|name| self.user_dir(name));
         for dir in users.chain([self.dir.clone()]) {
@@ -370,7 +369,7 @@ impl ClusterDir {
             credentials::write_view(&dir, view)?;
             let credentials = NodeCredentials {
                 node: member.id,
-                listen: member.address,
+                address: &member.address,
                 shared_dir: "",
                 view_dir: "",
                 written_by: "`atoll cluster init`",
@@ -398,7 +397,8 @@ impl ClusterDir {
         validity: ValidityDays,
     ) -> Result<(), ClusterError> {
         authority.write_certificate(&dir.join(CA))?;
-        let seeds = self.view.members().iter().map(|member| member.address).collect();
+        let seeds =
+            self.view.members().iter().map(|member| member.address_for_clients().clone()).collect();
         let (validity, cluster) = (validity.duration(), self.view.cluster());
         Ok(credentials::write_user(dir, authority, name, roles, validity, cluster, seeds)?)
     }
@@ -416,8 +416,8 @@ impl ClusterDir {
 
 fn check_members(spec: &ClusterSpec) -> Result<(), ClusterError> {
     for (index, member) in spec.members.iter().enumerate() {
-        let (node, address) = (member.id, member.address);
-        if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
+        let (node, address) = (member.id, member.address.clone());
+        if !address.is_dialable() {
             return Err(ClusterError::UnreachableAddress { node, address });
         }
         for other in &spec.members[..index] {

@@ -1,9 +1,9 @@
 //! Writes the individual credential files of a cluster, a node and a user.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use atoll_client::Profile;
-use atoll_ring::{ClusterId, NodeId, View};
+use atoll_ring::{Address, ClusterId, NodeId, View};
 use atoll_transport::{Authority, AuthorityError};
 use atoll_wire::Role;
 use data_encoding::HEXLOWER;
@@ -90,8 +90,8 @@ pub fn write_node_issuer(
 pub struct NodeCredentials<'a> {
     /// The node ID.
     pub node: NodeId,
-    /// The listen address, which is its address in the view.
-    pub listen: SocketAddr,
+    /// Its address in the view. With a name, the node listens on all interfaces.
+    pub address: &'a Address,
     /// The directory of the authority certificate and the secret, relative to the node's directory.
     /// It is empty or ends with `/`.
     pub shared_dir: &'a str,
@@ -118,13 +118,17 @@ impl NodeCredentials<'_> {
     }
 
     pub(crate) fn settings(&self) -> String {
-        let NodeCredentials { node, listen, shared_dir, view_dir, written_by } = self;
+        let NodeCredentials { node, address, shared_dir, view_dir, written_by } = self;
+        let addresses = match address.name() {
+            None => format!("listen = \"{address}\""),
+            Some(_) => format!("listen = \"[::]:{}\"\nadvertise = \"{address}\"", address.port()),
+        };
         format!(
             "\
 # Written by {written_by}. Paths are relative to this file.
 format = 1
 node = \"{node}\"
-listen = \"{listen}\"
+{addresses}
 data = \"data\"
 view = \"{view_dir}{VIEW}\"
 secret = \"{shared_dir}{CLUSTER_SECRET}\"
@@ -148,7 +152,7 @@ pub fn write_user(
     roles: &[Role],
     validity: Duration,
     cluster: ClusterId,
-    seeds: Vec<SocketAddr>,
+    seeds: Vec<Address>,
 ) -> Result<(), WriteCredentialsError> {
     let (certificate, key) = (dir.join(USER_CERTIFICATE), dir.join(USER_KEY));
     authority.issue_user_named(name, roles, validity, &certificate, &key)?;
@@ -159,11 +163,7 @@ pub fn write_user(
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write_profile(
-    dir: &Path,
-    cluster: ClusterId,
-    seeds: Vec<SocketAddr>,
-) -> Result<(), FileError> {
+pub fn write_profile(dir: &Path, cluster: ClusterId, seeds: Vec<Address>) -> Result<(), FileError> {
     let profile = Profile {
         cluster,
         seeds,

@@ -1,8 +1,8 @@
 //! Errors from operations on a cluster directory, with hints for resolving them.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
-use atoll_ring::{NodeId, ViewError};
+use atoll_ring::{Address, NodeId, ViewError};
 use atoll_transport::AuthorityError;
 
 use crate::{FileError, ValidityDays, WriteCredentialsError};
@@ -54,7 +54,7 @@ pub enum ClusterError {
         /// The second node.
         second: NodeId,
         /// Their address.
-        address: SocketAddr,
+        address: Address,
     },
     /// The address is not reachable from other hosts.
     #[error("{node} cannot be reached at {address}; specify the address that the other hosts use")]
@@ -62,7 +62,7 @@ pub enum ClusterError {
         /// The node.
         node: NodeId,
         /// The given address.
-        address: SocketAddr,
+        address: Address,
     },
     /// There are fewer nodes than replicas.
     #[error("{replicas} replicas need at least as many nodes, but the cluster has {nodes}")]

@@ -20,13 +20,12 @@
 //! registered.
 
 use std::{
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use atoll_client::Profile;
-use atoll_ring::{ClusterId, IdError, NodeId, View};
+use atoll_ring::{Address, ClusterId, IdError, NodeId, View};
 use atoll_transport::{
     identity::check_private,
     small_file::{self, SETTINGS_BYTES_MAX},
@@ -53,7 +52,7 @@ pub struct JoinFile {
     /// The expiry time of the invitation in milliseconds since 1970.
     pub expires_ms: u64,
     /// Members to register with.
-    pub seeds: Vec<SocketAddr>,
+    pub seeds: Vec<Address>,
     cluster_secret: String,
     ca: String,
     certificate: String,
@@ -69,7 +68,7 @@ struct JoinFileToml {
     node: String,
     invitation: String,
     expires_ms: u64,
-    seeds: Vec<SocketAddr>,
+    seeds: Vec<Address>,
     cluster_secret: String,
     ca: String,
     certificate: String,
@@ -189,7 +188,7 @@ impl ClusterDir {
             node: node.to_string(),
             invitation: HEXLOWER.encode(&invitation),
             expires_ms,
-            seeds: view.members().iter().map(|member| member.address).collect(),
+            seeds: view.members().iter().map(|member| member.address.clone()).collect(),
             cluster_secret: text(&self.file(CLUSTER_SECRET))?.trim().to_owned(),
             ca: text(&self.file(CA))?,
             certificate: text(&certificate)?,
@@ -308,11 +307,11 @@ impl NewNode {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn finish(&self, view: &View, listen: SocketAddr) -> Result<PathBuf, FileError> {
+    pub fn finish(&self, view: &View, address: &Address) -> Result<PathBuf, FileError> {
         credentials::write_view(&self.dir, view)?;
         let settings = credentials::NodeCredentials {
             node: self.node,
-            listen,
+            address,
             shared_dir: "",
             view_dir: "",
             written_by: "`atoll cluster join`",

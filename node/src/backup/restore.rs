@@ -18,12 +18,11 @@
 use std::{
     fs::{self, File},
     io::{self, Write as _},
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use atoll_ring::{ClusterId, Epoch, NodeId, View};
+use atoll_ring::{Address, ClusterId, Epoch, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use atoll_wire::{AccessControl, AckLevel};
 use bytes::Bytes;
@@ -103,9 +102,9 @@ pub enum RestoreError {
         /// The node.
         node: NodeId,
         /// The listen address in its configuration.
-        listen: SocketAddr,
+        listen: Address,
         /// Its address in the ring.
-        ring_address: Option<SocketAddr>,
+        ring_address: Option<Address>,
     },
     /// The data directory is not empty.
     #[error("{} already contains data; nothing was written", data.display())]
@@ -177,7 +176,7 @@ impl<'a> RestorePlan<'a> {
         scope: RestoreScope,
     ) -> Result<RestorePlan<'a>, RestoreError> {
         DataDirectory::check_format(&config.data)?;
-        let (node, listen) = (config.node, config.listen);
+        let (node, listen) = (config.node, config.advertise.clone());
         let path = config.view.clone();
         let configured =
             read_view(&path).map_err(|reason| RestoreError::View { path: path.clone(), reason })?;
@@ -194,14 +193,14 @@ impl<'a> RestorePlan<'a> {
         // If the address changed after the node's configuration was written, the backup has the
         // right one.
         let view = match configured.epoch() >= set.view().epoch() {
-            true => set
-                .view()
-                .with_addresses(|member| configured.member(member).map(|member| member.address)),
+            true => set.view().with_addresses(|member| {
+                configured.member(member).map(|member| member.address.clone())
+            }),
             false => set.view().clone(),
         };
-        let ring_address = view.member(node).map(|member| member.address);
+        let ring_address = view.member(node).map(|member| member.address.clone());
         // A node that is restored alone gets the current view from the others when it starts.
-        if ring_address != Some(listen)
+        if ring_address.as_ref() != Some(&listen)
             && (scope == RestoreScope::Cluster || ring_address.is_none())
         {
             return Err(RestoreError::Address { node, listen, ring_address });

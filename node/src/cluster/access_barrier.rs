@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::{Address, Epoch, NodeId};
 use atoll_transport::{BoxFuture, CallError, Transport};
 use atoll_wire::{
     AccessControl, BucketChange, Channel, Envelope, ErrorCode, Failure, RegistryChange, Reply,
@@ -214,7 +214,7 @@ impl Transport for AccessBarrier {
         self.0.transport.add_provisional_peer(node, address);
     }
 
-    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+    fn set_members(&self, members: &[(NodeId, Address)]) {
         self.0.transport.set_members(members);
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::NodeId;
+use atoll_ring::{Address, NodeId};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 
 use super::{ConfigError, FORMAT, LogFormat, SETTINGS, UnverifiedStart, environment};
@@ -109,6 +109,7 @@ from_str_values! {
     u64 => "N",
     usize => "N",
     String => "TEXT",
+    Address => "HOST:PORT",
     LogFormat => "text|json",
     NodeId => "NODE",
     SocketAddr => "IP:PORT",

@@ -42,13 +42,10 @@ pub(crate) async fn check_address(
     identity: &Identity,
 ) -> AddressCheck {
     let me = config.node;
-    let Some(old) = view.member(me).map(|member| member.address) else {
-        return AddressCheck::NotRegistered;
-    };
-    let Ok(quic) = Quic::bind_outbound(old, identity) else { return AddressCheck::NotRegistered };
+    let Ok(quic) = Quic::bind_outbound(identity) else { return AddressCheck::NotRegistered };
     let mut queries = JoinSet::new();
     for member in view.members() {
-        let (quic, id, address) = (quic.clone(), member.id, member.address);
+        let (quic, id, address) = (quic.clone(), member.id, member.address.clone());
         queries.spawn(async move {
             let dial = quic.dial(address, ExpectedPeer::Node(id), Role::Node, Some(me));
             let request_future = async { view_at(&dial.await.ok()?).await };
@@ -64,7 +61,7 @@ pub(crate) async fn check_address(
     let responding_voters = responses.iter().filter(|(id, _)| view.voters().contains(id)).count();
     let newest = responses.into_iter().map(|(_, view)| view).max_by_key(View::epoch);
     match newest {
-        Some(view) if view.member(me).is_some_and(|member| member.address == config.listen) => {
+        Some(view) if view.member(me).is_some_and(|member| member.address == config.advertise) => {
             AddressCheck::Moved(Box::new(view))
         }
         _ if is_copy || 2 * responding_voters > view.voters().len() => AddressCheck::NotRegistered,

@@ -162,7 +162,7 @@ impl Node {
         }
         min_revision::follow_view(&self.replica, &before, &next);
         let members: Vec<_> =
-            next.members().iter().map(|member| (member.id, member.address)).collect();
+            next.members().iter().map(|member| (member.id, member.address.clone())).collect();
         self.cluster.transport.set_members(&members);
         self.coordinator.peer_latencies.follow(|node| next.member(node).is_some());
         let others: Vec<NodeId> =

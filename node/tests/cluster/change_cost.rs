@@ -25,7 +25,9 @@ use atoll_node::{
     DiskHistory, FixedMembers, HintLimits, Node, NodeParts, SimulatedClock,
     storage::{commit::CommitQueue, memory::MemoryStore},
 };
-use atoll_ring::{ClusterId, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest, View};
+use atoll_ring::{
+    Address, ClusterId, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest, View,
+};
 use atoll_transport::{BoxFuture, CallError, Transport, memory::Network};
 use atoll_wire::{
     BucketChange, BucketId, Channel, Envelope, RegistryChange, Reply, Request, Role, WriteRequest,
@@ -47,7 +49,7 @@ struct MeasuringTransport {
 }
 
 impl Transport for MeasuringTransport {
-    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+    fn set_members(&self, members: &[(NodeId, Address)]) {
         self.inner.set_members(members);
     }
 
@@ -89,7 +91,8 @@ impl MeasuredCluster {
         let member = |id| Member {
             id: NodeId(id),
             incarnation: 0,
-            address,
+            address: address.into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -181,7 +181,8 @@ impl TestCluster {
             .map(|id| Member {
                 id: NodeId(id),
                 incarnation: 0,
-                address,
+                address: address.into(),
+                client_address: None,
                 zone: "z1".into(),
                 weight: 1,
                 state: MemberState::Active,

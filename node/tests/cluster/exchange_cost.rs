@@ -53,7 +53,8 @@ fn view(partitions: u32) -> Arc<View> {
     let member = |id| Member {
         id: NodeId(id),
         incarnation: 0,
-        address,
+        address: address.into(),
+        client_address: None,
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,
@@ -85,7 +86,7 @@ struct TrafficCounters {
 }
 
 impl Transport for CountingTransport {
-    fn set_members(&self, members: &[(NodeId, std::net::SocketAddr)]) {
+    fn set_members(&self, members: &[(NodeId, atoll_ring::Address)]) {
         self.inner.set_members(members);
     }
 

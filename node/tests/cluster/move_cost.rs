@@ -45,10 +45,11 @@ fn bytes() -> u64 {
 
 /// Returns a view with two nodes and one replica.
 fn first_view(addresses: [SocketAddr; 2]) -> View {
-    let member = |(id, address)| Member {
+    let member = |(id, address): (u32, SocketAddr)| Member {
         id: NodeId(id),
         incarnation: 0,
-        address,
+        address: address.into(),
+        client_address: None,
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,
@@ -142,11 +143,11 @@ impl NodeSetup {
         let identity =
             Identity::load(&self.dir.join("ca.pem"), &certificate, &key).expect("issued");
         let id = NodeId(self.id);
-        let address = self.view.member(id).expect("a member").address;
+        let address = self.view.member(id).expect("a member").address.socket_addr().expect("an IP");
         let quic = Quic::bind(address, &identity).expect("a free port");
         let peers = Peers::new(quic.clone(), Role::Node, Some(id));
         let members: Vec<_> =
-            self.view.members().iter().map(|member| (member.id, member.address)).collect();
+            self.view.members().iter().map(|member| (member.id, member.address.clone())).collect();
         peers.set(&members);
         let node = Node::start(NodeParts {
             gc_period: None,

@@ -8,6 +8,7 @@
 //! - [`serve`]: inbound connections
 //! - [`admission`]: limits on connections and memory
 //! - [`peers`]: persistent connections with reconnection
+//! - [`resolver`]: DNS names
 //! - [`tls`]: all QUIC and TLS settings, with their rationale
 //! - [`identity`], [`holder`], [`authority`], [`node_issuer`]: certificates
 //! - [`renewal`]: certificate reloading in a running node or client
@@ -24,7 +25,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use atoll_ring::{ClusterId, Epoch, NodeId};
+use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{AccessControl, Channel, Envelope, FrameError, Reply, Request};
 use tokio::sync::watch;
 
@@ -41,8 +42,10 @@ pub mod link_faults;
 pub mod memory;
 pub mod node_issuer;
 pub mod peers;
+mod race;
 pub mod removal_record;
 pub mod renewal;
+pub mod resolver;
 pub mod rng;
 pub mod serve;
 mod signing_key;
@@ -61,6 +64,7 @@ pub use link_faults::LinkFaults;
 pub use node_issuer::NodeIssuer;
 pub use peers::Peers;
 pub use renewal::{CertificateState, Renewal};
+pub use resolver::{ResolveError, resolve};
 pub use tls::{DialError, ExpectedPeer, Quic};
 
 /// A boxed future, needed because `async fn` in a trait is not object safe.
@@ -89,7 +93,7 @@ pub trait Transport: Send + Sync {
     fn add_provisional_peer(&self, node: NodeId, address: SocketAddr);
 
     /// Sets the cluster members, including this node, and their addresses.
-    fn set_members(&self, members: &[(NodeId, SocketAddr)]);
+    fn set_members(&self, members: &[(NodeId, Address)]);
 }
 
 /// The request handler of a node.

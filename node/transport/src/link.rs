@@ -13,7 +13,7 @@ use std::{
     time::SystemTime,
 };
 
-use atoll_ring::{ClusterId, Epoch, NodeId};
+use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{
     AccessControl, BucketId, Channel, Envelope, Frame, Hello, PROTOCOL, Reply, Request, Role,
     frame::{EncodedFrame, encode_request},
@@ -45,6 +45,7 @@ pub struct Link {
     expires: SystemTime,
     /// The identity in the peer's certificate.
     holder: Option<CertificateHolder>,
+    address: Address,
 }
 
 /// The close code for an expired certificate.
@@ -150,8 +151,13 @@ impl Link {
                 guard.connection.clone(),
                 pending.clone(),
             )));
-            let hello =
-                Hello { channel, node: me.map(|node| node.0), cluster: None, protocol: PROTOCOL };
+            let hello = Hello {
+                channel,
+                node: me.map(|node| node.0),
+                cluster: None,
+                protocol: PROTOCOL,
+                address: None,
+            };
             let envelope = Envelope {
                 epoch: Epoch(0),
                 remaining_ms: 0,
@@ -189,6 +195,7 @@ impl Link {
         let expiry_task = close_when_invalid(guard.connection.clone(), expires, chain);
         guard.tasks.push(tokio::spawn(expiry_task));
         Ok(Link {
+            address: guard.connection.remote_address().into(),
             guard,
             channels: channels.try_into().expect("one queue per channel"),
             pending,
@@ -199,6 +206,17 @@ impl Link {
             expires,
             holder,
         })
+    }
+
+    /// Records the address or name through which the peer was found.
+    pub(crate) fn dialed_as(mut self, address: Address) -> Self {
+        self.address = address;
+        self
+    }
+
+    /// Returns the address or name through which the peer was found.
+    pub fn address(&self) -> &Address {
+        &self.address
     }
 
     /// Returns the earlier expiry time of the two certificates. The connection closes at that time.

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::{Address, Epoch, NodeId};
 use atoll_wire::{
     Channel, Envelope, Frame, Reply, Request, Role,
     frame::{EncodedFrame, encode_reply, encode_request},
@@ -377,7 +377,7 @@ struct MemoryTransport {
 }
 
 impl Transport for MemoryTransport {
-    fn set_members(&self, _: &[(NodeId, SocketAddr)]) {} // All nodes are on this network.
+    fn set_members(&self, _: &[(NodeId, Address)]) {} // All nodes are on this network.
 
     fn call(
         &self,

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::{Address, Epoch, NodeId};
 use atoll_wire::{AccessControl, Channel, Envelope, Reply, Request, Role};
 use parking_lot::Mutex;
 use tokio::{
@@ -44,7 +44,7 @@ pub struct Peers {
 }
 
 struct PeerSlot {
-    address: SocketAddr,
+    address: Address,
     /// True if the peer is not in the member list; see [`Transport::add_provisional_peer`].
     is_provisional: bool,
     link: Result<Arc<Link>, LinkDown>,
@@ -116,11 +116,11 @@ impl Peers {
     }
 
     /// Maintains connections to exactly these peers.
-    pub fn set(self: &Arc<Self>, peers: &[(NodeId, SocketAddr)]) {
+    pub fn set(self: &Arc<Self>, peers: &[(NodeId, Address)]) {
         self.quic.set_members(peers);
         let mut slots = self.slots.lock();
         slots.retain(|node, slot| {
-            let keep = peers.contains(&(*node, slot.address));
+            let keep = peers.contains(&(*node, slot.address.clone()));
             if !keep {
                 slot.task.abort();
             }
@@ -128,14 +128,14 @@ impl Peers {
             keep
         });
         self.changed.notify_waiters(); // A caller may be waiting for a node that was removed.
-        for (node, address) in peers.iter().copied().filter(|(node, _)| Some(*node) != self.me) {
+        for (node, address) in peers.iter().cloned().filter(|(node, _)| Some(*node) != self.me) {
             slots.entry(node).or_insert_with(|| self.slot(node, address, false));
         }
     }
 
-    fn slot(self: &Arc<Self>, node: NodeId, address: SocketAddr, is_provisional: bool) -> PeerSlot {
+    fn slot(self: &Arc<Self>, node: NodeId, address: Address, is_provisional: bool) -> PeerSlot {
         let dial_now = Arc::new(Notify::new());
-        let task = maintain_link(Arc::downgrade(self), node, address, dial_now.clone());
+        let task = maintain_link(Arc::downgrade(self), node, address.clone(), dial_now.clone());
         let link = Err(LinkDown::Connecting);
         PeerSlot { address, is_provisional, link, dial_now, task: tokio::spawn(task) }
     }
@@ -236,11 +236,11 @@ impl Transport for Peers {
         let mut slots = self.slots.lock();
         let provisional = slots.values().filter(|slot| slot.is_provisional).count();
         if provisional < PROVISIONAL_PEERS_MAX && Some(node) != self.me {
-            slots.entry(node).or_insert_with(|| peers.slot(node, address, true));
+            slots.entry(node).or_insert_with(|| peers.slot(node, address.into(), true));
         }
     }
 
-    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+    fn set_members(&self, members: &[(NodeId, Address)]) {
         if let Some(peers) = self.weak_self.upgrade() {
             peers.set(members);
         }
@@ -248,19 +248,14 @@ impl Transport for Peers {
 }
 
 /// Maintains the link to a peer until the task is aborted or `Peers` is dropped.
-async fn maintain_link(
-    peers: Weak<Peers>,
-    node: NodeId,
-    address: SocketAddr,
-    dial_now: Arc<Notify>,
-) {
+async fn maintain_link(peers: Weak<Peers>, node: NodeId, address: Address, dial_now: Arc<Notify>) {
     let (mut backoff, mut has_failed) = (BACKOFF_MIN, false);
     loop {
         let Some(strong) = peers.upgrade() else { return };
         let (quic, role, me) = (strong.quic.clone(), strong.role, strong.me);
         let mut outdated = strong.outdated.subscribe();
         drop(strong);
-        let dial = || quic.dial(address, ExpectedPeer::Node(node), role, me);
+        let dial = || quic.dial(&address, ExpectedPeer::Node(node), role, me);
         let reason = match dial_with_redial(dial, &dial_now).await {
             // The peer is busy with many handshakes. Retry without failing callers that wait for
             // the first link.

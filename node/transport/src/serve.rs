@@ -420,6 +420,7 @@ impl InboundConnection {
             cluster: local_cluster.0,
             role,
             protocol: PROTOCOL,
+            addresses: Vec::new(),
         }))
     }
 

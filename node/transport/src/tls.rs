@@ -13,13 +13,14 @@
 //! The certificate and the trusted CAs can be replaced at run time with [`Quic::renew`].
 
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use atoll_ring::NodeId;
+use atoll_ring::{Address, NodeId};
 use atoll_wire::{ALPN, Role};
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use quinn::Runtime as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -27,12 +28,12 @@ use rustls::pki_types::PrivateKeyDer;
 use tokio::sync::watch;
 
 use crate::{
-    Handler, Identity, IdentityError, Link, LinkFaults,
+    Handler, Identity, IdentityError, Link, LinkFaults, ResolveError,
     admission::PeerClass,
     faulty_socket::FaultySocket,
     identity::{node_name, role_name},
     link::REVOKED,
-    serve,
+    race, serve,
     trust::Trust,
 };
 
@@ -68,6 +69,9 @@ pub enum DialError {
     /// The address is invalid or unusable.
     #[error("cannot dial: {0}")]
     Address(String),
+    /// The name cannot be resolved.
+    #[error(transparent)]
+    Unresolved(ResolveError),
     /// The peer did not respond.
     #[error("no response")]
     NoResponse,
@@ -141,6 +145,9 @@ impl Quic {
             socket2::Type::DGRAM,
             Some(socket2::Protocol::UDP),
         )?;
+        if address.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.bind(&address.into())?;
@@ -200,25 +207,21 @@ impl Quic {
         Ok(())
     }
 
-    /// Binds an outbound-only endpoint, on the loopback interface if the target is there and
-    /// otherwise on all interfaces.
+    /// Binds an outbound-only endpoint for IPv4 and, if the system supports it, IPv6.
     ///
     /// # Errors
     /// As [`Quic::bind`].
-    pub fn bind_outbound(target: SocketAddr, identity: &Identity) -> Result<Self, std::io::Error> {
-        let ip: std::net::IpAddr = match (target.ip().is_loopback(), target.is_ipv4()) {
-            (true, true) => std::net::Ipv4Addr::LOCALHOST.into(),
-            (true, false) => std::net::Ipv6Addr::LOCALHOST.into(),
-            (false, true) => std::net::Ipv4Addr::UNSPECIFIED.into(),
-            (false, false) => std::net::Ipv6Addr::UNSPECIFIED.into(),
-        };
-        Self::open(SocketAddr::new(ip, 0), identity, false, None)
+    pub fn bind_outbound(identity: &Identity) -> Result<Self, std::io::Error> {
+        Self::open((Ipv6Addr::UNSPECIFIED, 0).into(), identity, false, None)
+            .or_else(|_| Self::open((Ipv4Addr::UNSPECIFIED, 0).into(), identity, false, None))
     }
 
     /// Passes the member addresses to the link faults.
-    pub(crate) fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+    pub(crate) fn set_members(&self, members: &[(NodeId, Address)]) {
         if let Some(faults) = &self.faults {
-            faults.set_members(members);
+            let literal =
+                |(node, address): &(NodeId, Address)| Some((*node, address.socket_addr()?));
+            faults.set_members(&members.iter().filter_map(literal).collect::<Vec<_>>());
         }
     }
 
@@ -242,7 +245,7 @@ impl Quic {
     }
 
     /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller
-    /// is a node.
+    /// is a node. A name is resolved on every call, and all of its addresses are tried.
     ///
     /// The link is returned only after the peer has accepted the hello. Before that, a connection
     /// with a rejected certificate appears open, because TLS 1.3 completes on the client before the
@@ -251,6 +254,29 @@ impl Quic {
     /// # Errors
     /// See [`DialError`].
     pub async fn dial(
+        &self,
+        address: impl Into<Address>,
+        expected: ExpectedPeer,
+        role: Role,
+        me: Option<NodeId>,
+    ) -> Result<Link, DialError> {
+        self.dial_boxed(address.into(), expected, role, me).await
+    }
+
+    /// Not generic, so that the dial is compiled once, in this crate.
+    fn dial_boxed(
+        &self,
+        address: Address,
+        expected: ExpectedPeer,
+        role: Role,
+        me: Option<NodeId>,
+    ) -> BoxFuture<'_, Result<Link, DialError>> {
+        Box::pin(async move {
+            race::resolve_and_dial(&address, |to| self.dial_socket(to, expected, role, me)).await
+        })
+    }
+
+    async fn dial_socket(
         &self,
         address: SocketAddr,
         expected: ExpectedPeer,

@@ -17,6 +17,9 @@ pub const SIBLINGS_MAX: usize = 64;
 /// It bounds the memory that malicious input can allocate; see [`HEADER_MEMORY_BYTES_MAX`].
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
 
+/// The maximum number of node addresses in the reply to a hello.
+pub const HELLO_ADDRESSES_MAX: usize = 64;
+
 /// Maximum memory needed to decode any header, whatever its content.
 ///
 /// The worst expansion is the peer list of a status reply, where 5 bytes on the wire take 56 in

@@ -5,10 +5,11 @@
 
 use atoll_antientropy::GcWatermark;
 use atoll_paxos::Ballot;
-use atoll_ring::Epoch;
+use atoll_ring::{Address, Epoch, NodeId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::HELLO_ADDRESSES_MAX;
 use crate::{
     BackupPage, BatchReply, BucketId, CoverageReply, DumpReply, ExplainReply, Failure,
     FaultsReport, GcReply, HopLatencyReport, ListReply, ManyReply, MovesReport, NodeStart,
@@ -99,6 +100,10 @@ pub struct HelloReply {
     pub role: Role,
     /// The node's protocol version, as in [`crate::Hello`].
     pub protocol: u16,
+    /// For a caller that sent its address: the address of the responding node, and of the nodes
+    /// that have reported another address to it than the one in its view.
+    #[serde(deserialize_with = "atoll_ring::bounded_list::<_, _, HELLO_ADDRESSES_MAX>")]
+    pub addresses: Vec<(NodeId, Address)>,
 }
 
 /// The reply to a heartbeat.

@@ -6,7 +6,7 @@
 use atoll_antientropy::GcWatermark;
 use atoll_antientropy::Operation;
 use atoll_paxos::{Ballot, ChangeCondition};
-use atoll_ring::{Epoch, QuorumRequest};
+use atoll_ring::{Address, Epoch, QuorumRequest};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,9 @@ pub struct Hello {
     pub cluster: Option<[u8; 16]>,
     /// The caller's [`PROTOCOL`](crate::PROTOCOL) version.
     pub protocol: u16,
+    /// The address that the calling node advertises, which may be newer than the one in the view.
+    /// `None` if the caller accepts no connections.
+    pub address: Option<Address>,
 }
 
 /// A heartbeat.

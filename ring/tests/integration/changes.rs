@@ -28,7 +28,7 @@ fn member(id: u32) -> Member {
     crate::placement::ideal::member(id, id as usize % 2, 1)
 }
 
-fn address(id: u32) -> std::net::SocketAddr {
+fn address(id: u32) -> atoll_ring::Address {
     ([10, 0, (id >> 8) as u8, id as u8], 7400).into()
 }
 

@@ -14,6 +14,7 @@ fn member(id: u32, zone: &str) -> Member {
         id: NodeId(id),
         incarnation: 1,
         address: ([10, 0, (id >> 8) as u8, id as u8], 4000).into(),
+        client_address: None,
         zone: zone.to_owned(),
         weight: 1,
         state: MemberState::Active,

@@ -15,6 +15,7 @@ fn cluster(nodes: u32) -> View {
         id: NodeId(id),
         incarnation: 4,
         address: ([10, 0, (id >> 8) as u8, id as u8], 7400).into(),
+        client_address: None,
         zone: "a".to_owned(),
         weight: 1,
         state: MemberState::Active,
@@ -393,6 +394,25 @@ fn readdress_changes_only_the_address() {
     apply(&leaving, readdress(4, 9)).unwrap();
     let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(4) }).unwrap();
     assert_rejected(apply(&dead, readdress(4, 9)), "only rejoin as a new node");
+}
+
+/// Two members that have swapped addresses announce them one after the other.
+#[test]
+fn member_may_announce_the_former_address_of_another() {
+    let view = cluster(4);
+    let address_of = |node: u32| view.member(NodeId(node)).unwrap().address.clone();
+    let announce = |node: u32, other: u32| MembershipCommand::Announce {
+        node: NodeId(node),
+        address: address_of(other),
+        client_address: Some(format!("db{node}.example.com:1").parse().unwrap()),
+    };
+    let swapped = apply(&apply(&view, announce(1, 2)).unwrap(), announce(2, 1)).unwrap();
+    let first = swapped.member(NodeId(1)).unwrap();
+    assert_eq!(first.address, address_of(2));
+    assert_eq!(first.address_for_clients().to_string(), "db1.example.com:1");
+    assert_eq!(View::decode(&swapped.encode()).as_ref(), Ok(&swapped));
+    let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(4) }).unwrap();
+    assert_rejected(apply(&dead, announce(4, 1)), "only rejoin as a new node");
 }
 
 #[test]

@@ -11,6 +11,7 @@ fn members() -> Vec<Member> {
         id: NodeId(id),
         incarnation: 1,
         address: ([10, 0, 0, id as u8], 4000).into(),
+        client_address: None,
         zone: format!("z{}", id % 3),
         weight: 1,
         state: MemberState::Active,

@@ -10,6 +10,7 @@ fn view(zones: &[&str]) -> View {
         id: NodeId(u32::try_from(index).unwrap() + 1),
         incarnation: 0,
         address: format!("127.0.0.1:{}", 7000 + index).parse().unwrap(),
+        client_address: None,
         zone: (*zone).to_owned(),
         weight: 1,
         state: MemberState::Active,

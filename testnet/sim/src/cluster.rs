@@ -8,7 +8,7 @@
 //! for the ring. Each node's view may lag behind it, so checks use the log's
 //! [head](SimCluster::head).
 
-use std::{cell::RefCell, collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, ClusterSecret, ContextToken, CrdtState, Kind};
 use atoll_node::{
@@ -26,8 +26,8 @@ use atoll_node::{
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
 use atoll_ring::{
-    ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partition,
-    Partitions, RebalancePlan, Token, TopologyChange, View,
+    Address, ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId,
+    Partition, Partitions, RebalancePlan, Token, TopologyChange, View,
 };
 use atoll_transport::{
     Caller, CertificateHolder, Handler as _, HandlerReply,
@@ -131,6 +131,7 @@ impl SimCluster {
             id: NodeId(id),
             incarnation: 0,
             address: node_address(NodeId(id)),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -559,9 +560,9 @@ fn partitions() -> Partitions {
 }
 
 /// Returns a unique network address for a node.
-pub fn node_address(id: NodeId) -> SocketAddr {
+pub fn node_address(id: NodeId) -> Address {
     let port = u16::try_from(id.0).expect("node ID fits in a port number");
-    SocketAddr::from(([127, 0, 0, 1], port))
+    Address::from(([127, 0, 0, 1], port))
 }
 
 /// Returns true if the node is starting, recovering or repairing quarantined data.

@@ -21,6 +21,7 @@ impl TestCluster {
             id: NodeId(id),
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap()).into(),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

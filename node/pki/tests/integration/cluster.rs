@@ -22,6 +22,7 @@ fn member(id: u32, address: &str) -> Member {
         id: NodeId(id),
         incarnation: 0,
         address: address.parse().unwrap(),
+        client_address: None,
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,
@@ -191,8 +192,8 @@ fn users_can_be_added_after_creation() {
     identity(&elsewhere, "user");
     assert_eq!(cluster.names().unwrap(), ["n1", "n2", "alice", CLIENT, OPERATOR]);
     // Seeds from existing profiles are available for new ones.
-    let moved = "10.0.0.9:7400".parse().unwrap();
-    credentials::write_profile(&alice, cluster.view().cluster(), vec![moved]).unwrap();
+    let moved: atoll_ring::Address = "10.0.0.9:7400".parse().unwrap();
+    credentials::write_profile(&alice, cluster.view().cluster(), vec![moved.clone()]).unwrap();
     fs::write(cluster.user_dir(CLIENT).join(credentials::PROFILE), "damaged").unwrap();
     assert!(cluster.seeds().unwrap().contains(&moved) && cluster.seeds().unwrap().len() == 3);
     for name in ["", "n3", "7", "a b", "../up", ".hidden", "-o", &"x".repeat(65)] {

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    net::SocketAddr,
     os::unix::fs::PermissionsExt as _,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -13,7 +12,7 @@ use atoll_pki::{
     files::{self, PUBLIC, SECRET},
 };
 use atoll_ring::{
-    Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partitions,
+    Address, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partitions,
 };
 use atoll_transport::Identity;
 
@@ -22,7 +21,8 @@ fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
     let members = (1..=3).map(|id| Member {
         id: NodeId(id),
         incarnation: 0,
-        address: SocketAddr::from(([10, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
+        address: Address::from(([10, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
+        client_address: None,
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,
@@ -65,7 +65,7 @@ fn join_file_transfers_credentials_to_new_host() {
         fs::read(host.join(CLUSTER_SECRET)).unwrap(),
         fs::read(cluster.node_dir(NodeId(1)).join(CLUSTER_SECRET)).unwrap()
     );
-    let config = new.finish(cluster.view(), "10.0.0.4:7400".parse().unwrap()).unwrap();
+    let config = new.finish(cluster.view(), &"10.0.0.4:7400".parse().unwrap()).unwrap();
     assert!(fs::read_to_string(config).unwrap().contains("listen = \"10.0.0.4:7400\""));
     assert!(matches!(join_file.unpack(&host), Err(ClusterError::NotEmpty { .. })));
     new.remove();

@@ -127,6 +127,7 @@ mod tests {
             incarnation: 0,
             address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
                 .into(),
+            client_address: None,
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,

@@ -22,6 +22,7 @@ fn view(nodes: &[u16]) -> View {
         id: NodeId((*id).into()),
         incarnation: 0,
         address: ([127, 0, 0, 1], *id).into(),
+        client_address: None,
         zone: "z".into(),
         weight: 1,
         state: MemberState::Active,

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -16,8 +15,8 @@ use atoll_node::{
     storage::{commit::CommitQueue, mark::DurableMark, memory::MemoryStore},
 };
 use atoll_ring::{
-    ClusterId, Epoch, Member, MemberState, MembershipCommand, NodeId, Partitions, QuorumRequest,
-    View,
+    Address, ClusterId, Epoch, Member, MemberState, MembershipCommand, NodeId, Partitions,
+    QuorumRequest, View,
 };
 use atoll_transport::memory::Network;
 use atoll_wire::{
@@ -65,12 +64,13 @@ impl RaftGroup {
     /// Like `start`, with the given duration for disk syncs.
     pub async fn start_with_sync_time(nodes: u32, sync_time: Duration) -> RaftGroup {
         let address = |id: u32| {
-            SocketAddr::from(([127, 0, 0, 1], u16::try_from(id).expect("the number is small")))
+            Address::from(([127, 0, 0, 1], u16::try_from(id).expect("the number is small")))
         };
         let members = (1..=nodes).map(|id| Member {
             id: NodeId(id),
             incarnation: 0,
             address: address(id),
+            client_address: None,
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

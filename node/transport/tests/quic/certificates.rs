@@ -175,6 +175,7 @@ async fn another_cluster_in_the_hello_is_refused() {
             node: None,
             cluster,
             protocol: PROTOCOL,
+            address: None,
         });
         match send(&link, Channel::Control, &hello).await.unwrap() {
             Reply::Welcome(_) => assert!(is_accepted),
@@ -192,7 +193,7 @@ async fn another_cluster_in_the_hello_is_refused() {
 async fn outbound_only_endpoint_connects() {
     let pki = TestPki::new();
     let server = serve(&pki, 1);
-    let quic = Quic::bind_outbound(server.address, &pki.user(&[Role::Client])).unwrap();
+    let quic = Quic::bind_outbound(&pki.user(&[Role::Client])).unwrap();
     let link = with_timeout(quic.dial(server.address, ExpectedPeer::AnyNode, Role::Client, None))
         .await
         .unwrap();

@@ -170,6 +170,7 @@ async fn valid_certificate_with_wrong_identity_is_not_permitted() {
             node,
             cluster: None,
             protocol: PROTOCOL,
+            address: None,
         });
         for request in
             [hello, sample_request(MessageKind::Get), sample_request(MessageKind::Replicate)]
@@ -210,6 +211,7 @@ fn hello() -> Vec<u8> {
         node: None,
         cluster: None,
         protocol: PROTOCOL,
+        address: None,
     });
     encode_request(1, &envelope(Role::Client), &hello).unwrap().concat()
 }

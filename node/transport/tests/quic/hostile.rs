@@ -24,10 +24,20 @@ async fn requests_before_hello_are_rejected() {
     let (pki, server, healthy_link) = setup().await;
     let connection = connect(&pki, &server).await;
     let mut channel = raw::RawChannel::open(&connection).await;
-    let wrong_node =
-        Hello { channel: Channel::Request, node: Some(1), cluster: None, protocol: PROTOCOL };
-    let wrong_cluster =
-        Hello { channel: Channel::Request, node: None, cluster: Some([8; 16]), protocol: PROTOCOL };
+    let wrong_node = Hello {
+        channel: Channel::Request,
+        node: Some(1),
+        cluster: None,
+        protocol: PROTOCOL,
+        address: None,
+    };
+    let wrong_cluster = Hello {
+        channel: Channel::Request,
+        node: None,
+        cluster: Some([8; 16]),
+        protocol: PROTOCOL,
+        address: None,
+    };
     for kind in MessageKind::ALL.into_iter().filter(|kind| *kind != MessageKind::Hello) {
         assert_eq!(
             expect_rejection(&mut channel, &sample_request(kind)).await,
@@ -104,6 +114,7 @@ async fn hello_with_unknown_channel_is_malformed() {
         node: None,
         cluster: None,
         protocol: PROTOCOL,
+        address: None,
     });
     let [mut frame, _] = encoded(&hello).map(|part| part.to_vec());
     let offset = frame.len() - 4; // Channel, no node, no cluster, protocol version.

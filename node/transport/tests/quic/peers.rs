@@ -24,11 +24,11 @@ async fn peers_are_connected_or_report_a_reason() {
     let foreign = serve_as(&TestPki::new().node(3), 3);
     let peers = peers(&pki);
     let all = [
-        (NodeId(1), one.address),
-        (NodeId(2), two.address),
-        (NodeId(3), foreign.address), // Right name, wrong authority.
-        (NodeId(4), two.address),     // Right authority, wrong name.
-        (ME, one.address),
+        (NodeId(1), one.address.into()),
+        (NodeId(2), two.address.into()),
+        (NodeId(3), foreign.address.into()), // Right name, wrong authority.
+        (NodeId(4), two.address.into()),     // Right authority, wrong name.
+        (ME, one.address.into()),
     ];
     peers.set(&all);
     let nodes = all.map(|(node, _)| node);
@@ -51,7 +51,7 @@ async fn first_up_returns_as_soon_as_one_peer_is_up() {
     let one = serve(&pki, 1);
     let (_socket, silent) = unresponsive_socket();
     let peers = peers(&pki);
-    peers.set(&[(NodeId(1), one.address), (NodeId(2), silent)]);
+    peers.set(&[(NodeId(1), one.address.into()), (NodeId(2), silent.into())]);
     assert_eq!(down_reason(&peers, NodeId(2)).await, "not connected yet");
     assert_eq!(with_timeout(peers.first_up(&[NodeId(2), NodeId(1)])).await, [NodeId(1)]);
     assert_eq!(with_timeout(peers.first_up(&[])).await, []);
@@ -63,7 +63,7 @@ async fn first_up_gives_up_when_each_has_failed() {
     let other = serve(&pki, 7);
     let peers = peers(&pki);
     let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-    peers.set(&nodes.map(|node| (node, other.address)));
+    peers.set(&nodes.map(|node| (node, other.address.into())));
     assert_eq!(with_timeout(peers.first_up(&nodes)).await, []);
     for node in nodes {
         assert_ne!(down_reason(&peers, node).await, "not connected yet");
@@ -76,7 +76,7 @@ async fn slow_first_up_gives_up_on_a_silent_port() {
     let pki = TestPki::new();
     let (_socket, silent) = unresponsive_socket();
     let peers = peers(&pki);
-    peers.set(&[(NodeId(1), silent)]);
+    peers.set(&[(NodeId(1), silent.into())]);
     assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, []);
     assert_eq!(down_reason(&peers, NodeId(1)).await, "no response");
 }
@@ -87,7 +87,7 @@ async fn restarted_peer_is_reconnected_automatically() {
     let mut process = KillableNode::start(pki.node(1), own_address(4));
     let address = process.address;
     let peers = peers(&pki);
-    peers.set(&[(NodeId(1), address)]);
+    peers.set(&[(NodeId(1), address.into())]);
     for _ in 0..3 {
         wait_until("it is connected", || peers.up(&[NodeId(1)]) == [NodeId(1)]).await;
         assert!(responds(&peers, NodeId(1)).await);
@@ -111,7 +111,7 @@ async fn a_peer_that_stops_is_down() {
     let pki = TestPki::new();
     let one = serve(&pki, 1);
     let peers = peers(&pki);
-    peers.set(&[(NodeId(1), one.address)]);
+    peers.set(&[(NodeId(1), one.address.into())]);
     assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, [NodeId(1)]);
     let link = peers.link(NodeId(1)).unwrap();
     one.quic.close(Duration::from_secs(1)).await;
@@ -126,17 +126,17 @@ async fn changing_peer_set_affects_only_changed_peers() {
     let (one, two, moved) = (serve(&pki, 1), serve(&pki, 2), serve(&pki, 2));
     let peers = peers(&pki);
     let nodes = [NodeId(1), NodeId(2)];
-    peers.set(&[(NodeId(1), one.address), (NodeId(2), two.address)]);
+    peers.set(&[(NodeId(1), one.address.into()), (NodeId(2), two.address.into())]);
     wait_until("both are up", || peers.up(&nodes) == nodes).await;
     let links = nodes.map(|node| peers.link(node).unwrap());
 
-    peers.set(&[(NodeId(1), one.address), (NodeId(2), moved.address)]);
+    peers.set(&[(NodeId(1), one.address.into()), (NodeId(2), moved.address.into())]);
     wait_until("both are up", || peers.up(&nodes) == nodes).await;
     assert!(Arc::ptr_eq(&links[0], &peers.link(NodeId(1)).unwrap()));
     assert!(responds(&peers, NodeId(2)).await);
     assert_eq!((two.stub.requests().len(), moved.stub.requests().len()), (0, 1));
 
-    peers.set(&[(NodeId(2), moved.address)]);
+    peers.set(&[(NodeId(2), moved.address.into())]);
     assert_eq!(down_reason(&peers, NodeId(1)).await, "not a member");
     assert!(responds(&peers, NodeId(2)).await);
 }
@@ -166,7 +166,7 @@ async fn provisional_peers_can_be_called_up_to_a_limit() {
     assert_eq!(caller.address, Some(local_address), "a node sends from its listening address");
 
     let link = peers.link(NodeId(1)).unwrap();
-    peers.set(&[(NodeId(1), servers[0].address)]);
+    peers.set(&[(NodeId(1), servers[0].address.into())]);
     assert!(Arc::ptr_eq(&link, &peers.link(NodeId(1)).unwrap()));
     assert_eq!(down_reason(&peers, NodeId(2)).await, "not a member");
     peers.add_provisional_peer(NodeId(5), servers[4].address);
@@ -180,7 +180,7 @@ async fn first_up_returns_when_peer_is_removed_or_peers_are_closed() {
     let ends: [fn(&Arc<Peers>); 2] = [|peers| peers.set(&[]), |peers| peers.close()];
     for end in ends {
         let peers = peers(&pki);
-        peers.set(&[(NodeId(1), silent)]);
+        peers.set(&[(NodeId(1), silent.into())]);
         let (connected, ()) =
             tokio::join!(with_timeout(peers.first_up(&[NodeId(1)])), async { end(&peers) });
         assert_eq!(connected, []);
@@ -196,7 +196,7 @@ async fn closing_or_dropping_peers_closes_links() {
     let ends: [fn(Arc<Peers>); 2] = [|peers| peers.close(), drop];
     for end in ends {
         let peers = peers(&pki);
-        peers.set(&[(NodeId(1), one.address)]);
+        peers.set(&[(NodeId(1), one.address.into())]);
         assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, [NodeId(1)]);
         let link = peers.link(NodeId(1)).unwrap();
         end(peers);

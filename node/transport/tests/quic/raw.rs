@@ -98,7 +98,13 @@ impl RawChannel {
     /// Replies to a hello as node 1 with the given protocol version.
     pub async fn accept_hello_with_protocol(&mut self, protocol: u16) {
         let hello = self.read().await;
-        let reply = HelloReply { node: 1, cluster: CLUSTER.0, role: Role::Node, protocol };
+        let reply = HelloReply {
+            node: 1,
+            cluster: CLUSTER.0,
+            role: Role::Node,
+            protocol,
+            addresses: Vec::new(),
+        };
         self.reply(MessageKind::Hello, hello.id, &Reply::Welcome(reply)).await;
     }
 
@@ -132,7 +138,7 @@ impl RawChannel {
         channel: atoll_wire::Channel,
     ) -> RawChannel {
         let mut opened = RawChannel::open(connection).await;
-        let hello = Hello { channel, node: None, cluster: None, protocol: PROTOCOL };
+        let hello = Hello { channel, node: None, cluster: None, protocol: PROTOCOL, address: None };
         let frame = encode_request(1, &envelope(role), &Request::Hello(hello)).unwrap();
         opened.send.write_all(&frame.concat()).await.unwrap();
         assert!(matches!(opened.read().await.reply(), Ok((_, Reply::Welcome(_)))));

@@ -229,7 +229,7 @@ async fn slow_a_link_is_replaced_before_its_certificate_expires() {
     let mut renewal = new_renewal(&pki, &server);
     let quic = Quic::bind(loopback(), &pki.node(2)).unwrap();
     let peers = Peers::new(quic, Role::Node, Some(NodeId(2)));
-    peers.set(&[(NodeId(1), server.address)]);
+    peers.set(&[(NodeId(1), server.address.into())]);
     assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, [NodeId(1)]);
     let old = peers.link(NodeId(1)).unwrap();
     let shared_link = old.clone();

@@ -196,7 +196,7 @@ async fn revoked_node_is_not_dialed_until_renewed() {
     let peers = Peers::new(quic, Role::Node, Some(NodeId(9)));
     let access = watch::channel(Arc::<AccessControl>::default()).0;
     peers.enforce_revocations(access.subscribe());
-    peers.set(&[(NodeId(1), server.address)]);
+    peers.set(&[(NodeId(1), server.address.into())]);
     assert_eq!(with_timeout(peers.first_up(&[NodeId(1)])).await, [NodeId(1)]);
     let issued = IssuedCertificate::all(&pki.path(REGISTER))
         .unwrap()

@@ -437,6 +437,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             node: None,
             cluster: None,
             protocol: PROTOCOL,
+            address: None,
         }),
         MessageKind::Ping => ping(),
         MessageKind::View => Request::View(ViewQuery { known_epoch: 0 }),

@@ -699,6 +699,7 @@ fn view(partitions: u32) -> View {
         id: NodeId(id),
         incarnation: 1,
         address: ([10, 0, 0, 1], 4000).into(),
+        client_address: None,
         zone: format!("z{id}"),
         weight: 1,
         state: MemberState::Active,
@@ -715,10 +716,11 @@ pub fn max_view_bytes() -> usize {
         let per_partition = |value: Value| -> Value {
             (0..partitions).map(|partition| (partition.to_string(), value.clone())).collect()
         };
-        let address = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535";
+        let address = format!("{}a:65535", "a.".repeat(126));
         let members = (0..MEMBERS_MAX).map(|index| {
             json!({
                 "id": id(index), "incarnation": u32::MAX, "address": address,
+                "client_address": address,
                 "zone": "z".repeat(ZONE_BYTES_MAX), "weight": u32::MAX, "state": "active",
             })
         });

@@ -641,7 +641,8 @@ fn request() -> impl Strategy<Value = Request> {
                 channel,
                 node,
                 cluster,
-                protocol
+                protocol,
+                address: node.map(|node| (node.to_be_bytes(), protocol).into()),
             })
         ),
         (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {
@@ -1111,7 +1112,8 @@ fn failure() -> impl Strategy<Value = Failure> {
 fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
     let welcome = (any::<u32>(), any::<[u8; 16]>(), select(&Role::ALL[..]), any::<u16>()).prop_map(
         |(node, cluster, role, protocol)| {
-            Reply::Welcome(HelloReply { node, cluster, role, protocol })
+            let addresses = vec![(atoll_ring::NodeId(node), (cluster, protocol).into())];
+            Reply::Welcome(HelloReply { node, cluster, role, protocol, addresses })
         },
     );
     let pong = (any::<(u32, u64, u64)>(), any::<(u64, u32)>(), roots()).prop_map(

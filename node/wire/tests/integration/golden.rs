@@ -226,6 +226,7 @@ fn requests() -> Vec<Request> {
             node: Some(7),
             cluster: Some([0xc1; 16]),
             protocol: 300,
+            address: Some("db7.example.com:7400".parse().unwrap()),
         }),
         Request::Ping(Ping {
             node: 7,
@@ -396,6 +397,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 cluster: [0xc1; 16],
                 role: Role::Client,
                 protocol: 300,
+                addresses: vec![(atoll_ring::NodeId(3), "[fd00::3]:7400".parse().unwrap())],
             }),
         ),
         (

@@ -45,6 +45,7 @@ impl ViewHistory {
             id: NodeId(id),
             incarnation: 1,
             address: ([10, 0, 0, id as u8], 7400).into(),
+            client_address: None,
             zone: "a".to_owned(),
             weight: 1,
             state: MemberState::Active,

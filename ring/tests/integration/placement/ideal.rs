@@ -13,6 +13,7 @@ pub fn member(id: u32, zone: usize, weight: u32) -> Member {
         id: NodeId(id),
         incarnation: 1,
         address: ([127, 0, 0, 1], 4000).into(),
+        client_address: None,
         zone: format!("z{zone}"),
         weight,
         state: MemberState::Active,

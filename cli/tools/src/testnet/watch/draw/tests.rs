@@ -21,6 +21,7 @@ fn healthy_snapshot(nodes: u32, uptime_ms: u64) -> TestnetSnapshot {
         id: NodeId(node),
         incarnation: 0,
         address: format!("127.0.0.1:{}", 7400 + node).parse().unwrap(),
+        client_address: None,
         zone: format!("z{}", (node - 1) % 3 + 1),
         weight: 1,
         state: MemberState::Active,
