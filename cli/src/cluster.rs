@@ -167,13 +167,11 @@ Examples:
 Examples:
   atoll cluster alter n2 --weight 3          three times the share of a node of weight 1
   atoll cluster alter n2 --zone rack-b
-  atoll cluster alter n2 --address 10.0.0.9:7400
+  atoll cluster alter n2 --address db2.example.com:7400
 
-To change an address, stop the node, run this command, set `listen` in its node.toml, and start it. No data
-moves, and clients learn the new address automatically. A majority of the voters must be reachable.
-
-If all addresses change at once, edit node.toml and view.json on each host instead (only node.toml for a
-single node), and set ATOLL_SEEDS=IP:PORT for clients. The addresses of a testnet cannot be changed.")]
+A node announces a new address by itself when it starts. --address records the address of a stopped node in
+advance, which is needed only if the node knows no current address of any other member. No data moves. A
+majority of the voters must be reachable. The addresses of a testnet cannot be changed.")]
     Alter(NodeAlterArgs),
     /// Rebalance partitions, or change the number of replicas
     #[command(after_help = "\
@@ -207,7 +205,7 @@ Example:
   atoll cluster init prod --node 10.0.0.1:7400,zone=a --node 10.0.0.2:7400,zone=b \\
       --node n7=10.0.0.3:7400,zone=c
 
-Give each node the UDP address at which the other nodes reach it. Host names are not resolved.
+Give each node the DNS name or IP address, and the UDP port, at which the other nodes reach it.
 Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later.
 Nodes can be added and removed (see `atoll cluster invite`, `join`, `leave` and `alter`).")]
 pub struct InitArgs {
@@ -216,7 +214,7 @@ pub struct InitArgs {
     dir: PathBuf,
 
     /// Initial node; repeat for each node
-    #[arg(long = "node", value_name = "[NAME=]IP:PORT[,zone=ZONE][,weight=N]", required = true)]
+    #[arg(long = "node", value_name = "[NAME=]HOST:PORT[,zone=ZONE][,weight=N]", required = true)]
     nodes: Vec<NodeArg>,
 
     /// Number of replicas of each key
@@ -663,9 +661,9 @@ mod tests {
         let node = parse("n7=[fd00::1]:7400,weight=3,zone=east").unwrap();
         assert_eq!((node.id, &*node.zone, node.weight), (Some(NodeId(7)), "east", 3));
         for (text, expected) in [
-            ("10.0.0.1", "IP:PORT"),
-            ("host1:7400", "host names are not resolved"),
-            ("", "IP:PORT"),
+            ("10.0.0.1", "HOST:PORT"),
+            ("host 1:7400", "host 1:7400"),
+            ("", "HOST:PORT"),
             ("seven=10.0.0.1:7400", "seven"),
             ("10.0.0.1:7400,rack=7", "rack=7"),
             ("10.0.0.1:7400,zone=", "zone="),

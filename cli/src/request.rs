@@ -252,7 +252,7 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliErr
 
 /// The hint for a profile whose addresses may all be outdated.
 pub const SEEDS_HINT: &str =
-    "if the node addresses have changed, pass a current one once: ATOLL_SEEDS=IP:PORT atoll …";
+    "if the node addresses have changed, pass a current one once: ATOLL_SEEDS=HOST:PORT atoll …";
 
 #[cfg(test)]
 mod tests {

@@ -161,7 +161,7 @@ impl AuditLog {
             node: self.node.to_string(),
             who: &holder.name,
             serial,
-            from,
+            from: from.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
             what: action,
             outcome,
             more: suppressed,

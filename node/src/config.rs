@@ -309,7 +309,7 @@ pub enum ConfigError {
         /// The node that is configured.
         node: NodeId,
     },
-    /// The view does not contain this node, or lists it with another address.
+    /// The view is invalid or does not contain this node.
     #[error("{path}: {reason}")]
     View {
         /// The view's file, or the data directory that holds it.
@@ -450,6 +450,7 @@ mod tests {
             ("\"n2\"", "\"two\"", "two"),
             ("127.0.0.1:7402", "localhost", "listen"),
             ("127.0.0.1:7402", "127.0.0.1:0", "port"),
+            ("127.0.0.1:7402", "127.0.0.1:7402,0.0.0.0:7402", "already includes"),
             ("127.0.0.1:7402", "127.0.0.1:7402,127.0.0.1:7402", "twice"),
             ("format = 1", "format = 1\nadvertise = \"0.0.0.0:1\"", "advertise"),
             ("format = 1", "format = 1\nadvertise_clients = \"db\"", "advertise_clients"),

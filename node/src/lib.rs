@@ -26,7 +26,7 @@
 //!   membership, strong     the Raft log and startup checks; the Paxos proposer
 //!   replica                the local data, its indexes, and the Paxos acceptor
 //!   cluster, testing       the view, peer state and transport; fault injection
-//!   request, storage, tasks
+//!   listen, request, storage, tasks
 //!   audit, clock, config, mutation, fast_paths, threads
 //! ```
 //!
@@ -42,6 +42,7 @@ pub mod config;
 mod coordinate;
 pub mod fast_paths;
 mod gc;
+mod listen;
 pub mod membership;
 pub mod mutation;
 pub mod node;

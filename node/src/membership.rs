@@ -27,9 +27,9 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod duplicate;
 pub(crate) mod identity;
 pub mod raft;
-pub(crate) mod readdress;
 pub mod seeded;
 pub(crate) mod startup;
 
@@ -160,7 +160,7 @@ pub(crate) async fn propose(
     };
     if !caller.holder.roles.contains(Role::Operator) && !is_about_caller(&caller, &command) {
         let detail =
-            "only an operator can change the ring; a node may only register, join or renew itself";
+            "only an operator can change the ring; a node may only register, join or update itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     }
     match membership.log.propose(command).await {
@@ -227,6 +227,7 @@ fn is_about_caller(caller: &Caller, command: &MembershipCommand) -> bool {
     let subject = match command {
         MembershipCommand::Register { node, .. }
         | MembershipCommand::Incarnation { node, .. }
+        | MembershipCommand::Announce { node, .. }
         | MembershipCommand::Change { change: TopologyChange::Join { node }, .. } => *node,
         _ => return false,
     };

@@ -55,6 +55,7 @@ use crate::{
 };
 
 mod access;
+mod addresses;
 mod heartbeat;
 mod requests;
 mod status;

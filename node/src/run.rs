@@ -3,8 +3,8 @@
 //! The startup order matters:
 //! 1. Settings, secrets and certificates are checked before anything is modified.
 //! 2. The data directory is locked and its ownership verified before the engine opens it.
-//! 3. The socket is bound before anything is written, so a copy of a running node exits without
-//!    changes.
+//! 3. The node looks for another process with its ID and binds its sockets before anything is
+//!    written, so a copy of a running node exits without changes.
 //! 4. Any data loss is recorded in the store before the directory is marked as intact.
 //! 5. Peers can reach the node before it announces its start, and clients are served afterwards.
 
@@ -19,7 +19,7 @@ use std::{
 
 use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::{
-    Handler as _, Identity, LinkFaults, Peers, Quic, Renewal,
+    Handler as _, Identity, LinkFaults, Peers, Renewal,
     small_file::{self, VIEW_BYTES_MAX},
 };
 use atoll_wire::Role;
@@ -29,11 +29,8 @@ use crate::{
     audit::AuditLog,
     clock::{Clock, SystemClock},
     config::{ConfigError, NodeConfig},
-    membership::{
-        MembershipLog as _,
-        raft::RaftLog,
-        readdress::{self, AddressCheck},
-    },
+    listen::{self, BindError},
+    membership::{MembershipLog as _, raft::RaftLog},
     node::{Node, NodeParts},
     replica::lifecycle::DiskHistory,
     storage::{
@@ -50,6 +47,7 @@ use crate::{
     threads::{self, Scope},
 };
 
+mod addresses;
 pub(crate) mod recovery;
 mod removals;
 
@@ -65,14 +63,12 @@ pub enum NodeRunError {
     /// The async runtime cannot be created.
     #[error("cannot start the node's threads: {0}")]
     Threads(io::Error),
-    /// The listen address cannot be bound.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// The address.
-        address: std::net::SocketAddr,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    /// A listen address cannot be bound, even after retrying.
+    #[error(transparent)]
+    Listen(#[from] BindError),
+    /// Another process runs under this node's ID.
+    #[error("{0}")]
+    Duplicate(String),
     /// The data directory is a copy and the address is in use, probably by the original node.
     #[error(
         "{copy} is a copy of {original}, and {address} is already in use, probably by {node} \
@@ -166,7 +162,7 @@ async fn serve(
     first_start: bool,
     faults: Option<Arc<StoreFaults>>,
     ready: fn(NodeId, SocketAddr),
-    stop: LocalBoxFuture<'static, ()>,
+    mut stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
     crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
@@ -178,10 +174,9 @@ async fn serve(
         return Err(ConfigError::OtherNode { path, node: config.node }.into());
     }
     let first_view = read_view(&config.view)?;
-    let first_view = match DataDirectory::is_in_use(&config.data) {
-        true => first_view, // Only its cluster ID is needed.
-        false => check_view(first_view, &config, &config.view, &identity).await?.1,
-    };
+    if !DataDirectory::is_in_use(&config.data) {
+        check_view(&first_view, &config, &config.view, &identity, None).await?;
+    }
 
     let directory =
         DataDirectory::open_to_serve(&config.data, first_view.cluster(), config.node, first_start)?;
@@ -209,19 +204,25 @@ async fn serve(
         Some(view) => {
             check_removed(&view, config.node)?;
             // A newer view from the peers is adopted later, in order.
-            check_view(view, &config, &config.data, &identity).await?.0
+            check_view(&view, &config, &config.data, &identity, directory.copied_from()).await?;
+            view
         }
         None => first_view,
     };
 
-    let bound = match &injectors {
-        None => Quic::bind(config.listen[0], &identity),
-        Some(injectors) => {
-            Quic::bind_with_faults(config.listen[0], &identity, injectors.links.clone())
-        }
+    let binding = async {
+        let links = injectors.as_ref().map(|injectors| injectors.links.clone());
+        let bound = listen::bind(&config, &identity, links).await;
+        let quic = bound.map_err(|error| cannot_listen(&config, &directory, error))?;
+        Ok::<_, NodeRunError>((quic, listen::advertised(&config, Some(&view)).await))
     };
-    let quic = bound.map_err(|source| cannot_listen(&config, &directory, source))?;
+    let (quic, advertised) = tokio::select! { biased;
+        bound = binding => bound?,
+        () = &mut stop => return Ok(()),
+    };
+    let unverified_start = addresses::unverified_start(&view, &config, &advertised, &disk)?;
     let peers = Peers::new(quic.clone(), Role::Node, Some(config.node));
+    addresses::advertise(&quic, &peers, advertised.clone());
     let members: Vec<_> =
         view.members().iter().map(|member| (member.id, member.address.clone())).collect();
     peers.set(&members);
@@ -245,7 +246,7 @@ async fn serve(
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
         recovery_delay: config.timers.recovery_delay,
-        unverified_start: config.unverified_start,
+        unverified_start,
         gc_period: Some(config.timers.gc_period),
         clock_bound: config.clock_bound,
         certificate: renewal.state(),
@@ -275,6 +276,8 @@ async fn serve(
         let peers = peers.clone();
         renewal.run_with(move || peers.replace_links())
     });
+    let maintenance = addresses::maintain(node.clone(), quic.clone(), config.clone(), advertised);
+    let addressing = tokio::spawn(Scope::Background.wrap(maintenance));
     let startup = async {
         if let Err(error) = node.start_serving().await {
             return error;
@@ -296,6 +299,7 @@ async fn serve(
             None
         }
     };
+    addressing.abort();
     tracing::info!("stopping");
     if failure.is_some() {
         tokio::time::sleep(FAILURE_DRAIN_TIME).await;
@@ -325,20 +329,15 @@ async fn serve(
 
 /// Returns the error for a failed bind. For a copied directory, it names the probable user of the
 /// address.
-fn cannot_listen(
-    config: &NodeConfig,
-    directory: &DataDirectory,
-    source: io::Error,
-) -> NodeRunError {
-    let address = config.listen[0];
+fn cannot_listen(config: &NodeConfig, directory: &DataDirectory, error: BindError) -> NodeRunError {
     match directory.copied_from() {
-        Some(original) if source.kind() == io::ErrorKind::AddrInUse => NodeRunError::Copied {
+        Some(original) if error.source.kind() == io::ErrorKind::AddrInUse => NodeRunError::Copied {
             node: config.node,
             copy: config.data.clone(),
             original: original.into(),
-            address,
+            address: error.address,
         },
-        _ => NodeRunError::Listen { address, source },
+        _ => error.into(),
     }
 }
 
@@ -391,59 +390,18 @@ fn check_removed(view: &View, node: NodeId) -> Result<(), NodeRunError> {
     }
 }
 
-/// Checks that this node is a member at its listen address. Returns the view to start with and the
-/// view that confirms the address, which may be a newer one from a peer.
+/// Checks that this node is a member, and that no other process runs under its ID. `original` is
+/// the directory from which the data directory was copied, if it is a copy.
 async fn check_view(
-    view: View,
+    view: &View,
     config: &NodeConfig,
     path: &Path,
     identity: &Identity,
-) -> Result<(View, View), ConfigError> {
-    let mismatch = |reason: String| ConfigError::View { path: path.into(), reason };
-    let (node, listen) = (config.node, &config.advertise);
-    let member =
-        view.member(node).ok_or_else(|| mismatch(format!("the view has no member {node}")))?;
-    let old = &member.address;
-    if old == listen {
-        return Ok((view.clone(), view));
+    original: Option<&Path>,
+) -> Result<(), NodeRunError> {
+    if view.member(config.node).is_none() {
+        let reason = format!("the view has no member {}", config.node);
+        return Err(ConfigError::View { path: path.into(), reason }.into());
     }
-    let mut advice = String::new();
-    match readdress::check_address(&view, config, identity).await {
-        AddressCheck::Moved(newer) => return Ok((view, *newer)),
-        AddressCheck::NoQuorum => {
-            if let Some(moved) = view_with_edited_addresses(&view, config)? {
-                tracing::warn!(%old, %listen, "continuing at a new address: too few other nodes \
-                     are reachable to register it");
-                return Ok((moved.clone(), moved));
-            }
-            advice = format!(
-                ". If all nodes were moved at once, write the new addresses into {} on each node",
-                config.view.display()
-            );
-        }
-        AddressCheck::NotRegistered => {}
-    }
-    Err(mismatch(format!(
-        "the view has {node} at {old}, but the configuration listens on {listen}. Other nodes \
-         connect to the address in the view: correct `listen` or, if the node was moved, run: \
-         atoll cluster alter {node} --address {listen}. If this is a copy of a node that still \
-         runs there, note that an additional node needs its own ID, certificate and empty \
-         directory{advice}"
-    )))
-}
-
-/// Returns the view with the addresses from the view file, if that lists this node at its listen
-/// address. A single-node cluster needs no edited file.
-fn view_with_edited_addresses(
-    view: &View,
-    config: &NodeConfig,
-) -> Result<Option<View>, ConfigError> {
-    let (node, listen) = (config.node, &config.advertise);
-    if view.members().len() == 1 {
-        return Ok(Some(view.with_addresses(|_| Some(listen.clone()))));
-    }
-    let written = read_view(&config.view)?;
-    let moved = view.with_addresses(|id| written.member(id).map(|member| member.address.clone()));
-    Ok(Some(moved)
-        .filter(|moved| moved.member(node).is_some_and(|member| member.address == *listen)))
+    addresses::refuse_duplicate(view, config, identity, original).await
 }

@@ -56,7 +56,7 @@ pub struct NodeAlterArgs {
     zone: Option<String>,
 
     /// Address at which the other nodes reach this node; the node must be stopped
-    #[arg(long, value_name = "IP:PORT", group = "property", conflicts_with_all = ["dry_run", "wait"])]
+    #[arg(long, value_name = "HOST:PORT", group = "property", conflicts_with_all = ["dry_run", "wait"])]
     pub address: Option<Address>,
 
     /// The options of the change.

@@ -108,7 +108,7 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     let out = out.display();
     let summary = format!(
         "\x1b[1mwrote {out}\x1b[0m for {node}, valid for one use until {until}. Copy it securely \
-         to the new host and run:\n  atoll cluster join {name} --listen IP:PORT --dir \
+         to the new host and run:\n  atoll cluster join {name} --listen HOST:PORT --dir \
          /etc/atoll/{node}"
     );
     output::print_result(format, &document, format!("{node}\t{out}\t{until}"), summary);

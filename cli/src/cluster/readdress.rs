@@ -1,8 +1,7 @@
 //! `atoll cluster alter --address`: changes the address of a node.
 //!
-//! The node is stopped first, then the new address is committed, and then the node is started with
-//! it. This order ensures that no other process can answer for the node, and that a copy of its
-//! directory cannot replace the running original.
+//! A node announces its own address, so this command is needed only to tell the other members where
+//! a stopped node will appear. A running node would announce its current address again.
 
 use atoll_client::NodeId;
 use atoll_ring::{Address, MembershipCommand};
@@ -31,7 +30,7 @@ pub async fn run(
         return Err(CliError::unchanged(format!(
             "{node} is the only node, so its address is changed in its configuration"
         ))
-        .hint(format!("stop it, set listen = \"{address}\" in its node.toml, and start it")));
+        .hint(format!("stop it, set advertise = \"{address}\" in its node.toml, and start it")));
     }
     if is_reachable(node, &statuses(&client, &view).await) {
         return Err(CliError::unchanged(format!("{node} is still running at its current address"))
@@ -54,7 +53,7 @@ pub async fn run(
     };
     let summary = format!(
         "\x1b[1mchanged the address of {node} to {address}\x1b[0m at epoch {epoch}. Set it in its \
-         node.toml, then start the node:\n  listen = \"{address}\""
+         node.toml, adjust `listen`, and start the node:\n  advertise = \"{address}\""
     );
     output::print_result(format, &document, epoch, summary);
     Ok(())

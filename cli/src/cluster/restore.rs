@@ -389,7 +389,7 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
             "start {node} with an empty data directory; it will be repaired from the other nodes"
         )),
         RestoreError::Address { .. } => failed.hint(
-            "correct `listen`; to move the cluster to new addresses, see `atoll cluster \
+            "correct `advertise`; to move the cluster to new addresses, see `atoll cluster \
              credentials --help`",
         ),
         RestoreError::DataExists { .. } => {

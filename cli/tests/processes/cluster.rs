@@ -156,7 +156,7 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     let get_args = ["get", "k", "--raw", "--cluster", &client];
     let unreachable = site.run(&get_args);
     assert_eq!(unreachable.code, 4, "{unreachable:?}");
-    for fragment in [&*first, "ATOLL_SEEDS=IP:PORT"] {
+    for fragment in [&*first, "ATOLL_SEEDS=HOST:PORT"] {
         assert!(unreachable.stderr.contains(fragment), "{unreachable:?}");
     }
     let with_seed =
@@ -172,10 +172,9 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     assert_eq!(site.ok(&["get", "k", "--raw", "--via", "n2", "--cluster", &operator]), "kept");
 }
 
-/// The node starts at the new address only after the change is committed, because a copy of its
-/// directory would otherwise look the same.
+/// An operator can record the address of a stopped node, and a node announces its own.
 #[test]
-fn node_starts_at_a_new_address_only_after_it_is_committed() {
+fn node_starts_at_a_new_address_with_or_without_an_operator() {
     let site = Site::new(26_750, 3);
     let new_address = format!("127.0.0.1:{}", Site::new(26_850, 1).ports[0]);
     site.init("prod");
@@ -191,20 +190,19 @@ fn node_starts_at_a_new_address_only_after_it_is_committed() {
     drop(hosts.remove(1)); // killed
     let settings = site.path("host2/node.toml");
     edit(&settings, &format!("127.0.0.1:{}", site.ports[1]), &new_address);
-    let config = settings.display().to_string();
-    let too_early = site.run(&["node", "run", "--config", &config]);
-    assert_eq!(too_early.code, 2, "{too_early:?}");
-    let next = format!("atoll cluster alter n2 --address {new_address}");
-    assert!(too_early.stderr.contains(&next), "{too_early:?}");
-
     until("n2 is detected as down", || site.run(&readdress).code == 0);
     let again = site.run_node_again("host2");
     until("n2 is up again", || site.run(&["status", "--cluster", &operator]).code == 0);
     let via_n2 = ["get", "k", "--raw", "-r", "all", "--via", "n2", "--cluster", &operator];
     assert_eq!(site.ok(&via_n2), "kept");
     drop(again);
-    // its stored view has the new address by now, or it fetches it again
+    let name = format!("localhost:{}", site.ports[1]);
+    let moved = format!("127.0.0.1:{}\"\nadvertise = \"{name}", site.ports[1]);
+    edit(&settings, &new_address, &moved);
     let _again = site.run_node_again("host2");
+    until("n2 is announced", || {
+        site.run(&["status", "--cluster", &operator]).stdout.contains(&name)
+    });
     until("n2 is up again", || site.run(&["status", "--cluster", &operator]).code == 0);
 }
 
@@ -221,7 +219,7 @@ fn invalid_cluster_commands_exit_2_without_changes() {
         (&init, "not empty"),
         (&["cluster", "init", &missing_dir], "--node"),
         (&["cluster", "init", &missing_dir, "--node", n1], "3 replicas"),
-        (&["cluster", "init", &missing_dir, "--node", "127.0.0.1"], "IP:PORT"),
+        (&["cluster", "init", &missing_dir, "--node", "127.0.0.1"], "HOST:PORT"),
         (&["cluster", "init", &missing_dir, "--node", n1, "--node", n1, "--replicas", "2"], n1),
         (
             &["cluster", "init", &missing_dir, "--node", n1, "--node", &format!("n1={n2}")],

@@ -160,8 +160,7 @@ fn single_node_with_data_loss_refuses_to_start() {
     assert_start_fails(&testnet, 1, 10, &["is empty", "--first-start"]);
 }
 
-/// The copy cannot bind the address, and the error names the original directory. With another
-/// address, the error names the registered one.
+/// The error names the original directory and the registered address, at any listen address.
 #[test]
 fn copy_of_a_running_node_refuses_to_start() {
     let testnet = ProcessTestnet::up(3, 24_600);

@@ -84,7 +84,7 @@ struct JoinFileVersion {
 const FORMAT: u32 = 1;
 
 const HEADING: &str = "\
-# Single-use join file for a new node: atoll cluster join FILE --listen IP:PORT --dir DIR
+# Single-use join file for a new node: atoll cluster join FILE --listen HOST:PORT --dir DIR
 # It contains the node's private key. Delete it after the node has joined.
 ";
 

@@ -116,10 +116,17 @@ fn abort_on_panic() {
 
 fn exit_code(error: &NodeRunError) -> u8 {
     match error {
+        // A service manager should keep restarting a node whose network is not up yet.
+        NodeRunError::Listen(error)
+            if error.source.kind() == std::io::ErrorKind::AddrNotAvailable =>
+        {
+            EXIT_OTHER
+        }
         NodeRunError::Config(_)
         | NodeRunError::Directory(_)
         | NodeRunError::Faults { .. }
-        | NodeRunError::Listen { .. }
+        | NodeRunError::Listen(_)
+        | NodeRunError::Duplicate(_)
         | NodeRunError::Copied { .. } => EXIT_REFUSED,
         NodeRunError::Threads(_) => EXIT_OTHER,
         NodeRunError::Removed { .. } => EXIT_REMOVED,

@@ -101,7 +101,7 @@ pub enum RestoreError {
     Address {
         /// The node.
         node: NodeId,
-        /// The listen address in its configuration.
+        /// The advertised address in its configuration.
         listen: Address,
         /// Its address in the ring.
         ring_address: Option<Address>,
@@ -200,9 +200,8 @@ impl<'a> RestorePlan<'a> {
         };
         let ring_address = view.member(node).map(|member| member.address.clone());
         // A node that is restored alone gets the current view from the others when it starts.
-        if ring_address.as_ref() != Some(&listen)
-            && (scope == RestoreScope::Cluster || ring_address.is_none())
-        {
+        let is_elsewhere = ring_address.as_ref() != Some(&listen) && !config.is_advertise_guessed;
+        if ring_address.is_none() || (is_elsewhere && scope == RestoreScope::Cluster) {
             return Err(RestoreError::Address { node, listen, ring_address });
         }
         Ok(RestorePlan {

@@ -23,6 +23,13 @@ pub(super) fn listen(setting: Option<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>
         if addresses[..index].contains(address) {
             return Err(format!("listen contains {address} twice"));
         }
+        let includes = |other: &&SocketAddr| {
+            other.ip().is_unspecified()
+                && (other.is_ipv4(), other.port()) == (address.is_ipv4(), address.port())
+        };
+        if let Some(wildcard) = addresses.iter().find(includes).filter(|other| *other != address) {
+            return Err(format!("listen contains {address}, which {wildcard} already includes"));
+        }
     }
     Ok(addresses)
 }

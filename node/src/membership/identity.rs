@@ -62,7 +62,7 @@ pub(crate) async fn renew(membership: &Arc<Membership>) -> Result<(), String> {
 }
 
 /// Sends a proposal about this node to the leader.
-async fn propose(
+pub(crate) async fn propose(
     membership: &Arc<Membership>,
     command: MembershipCommand,
 ) -> Result<Epoch, String> {

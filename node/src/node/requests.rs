@@ -22,7 +22,7 @@ use crate::{
     coordinate::{explain::explain, get::get, list::list, many::many, write::write},
     fast_paths,
     gc::{member, residual},
-    membership::{self, startup},
+    membership::{self, duplicate, startup},
     rebalance,
     repair::{self, dump},
     replica::{self, buckets, fence, permissions, strong::min_revision},
@@ -274,6 +274,10 @@ impl Node {
             Request::Ping(ping) => HandlerReply::Ready(self.pong(&caller, &envelope, ping)),
             Request::Recall(args) if self.is_from_member(&caller, args.node) => {
                 let (replica, peer) = (self.replica.clone(), NodeId(args.node));
+                if args.start == atoll_wire::NodeStart::default() {
+                    let ping = move || heartbeat::ping(&self, peer);
+                    return duplicate::handle_query(replica.cluster.clone(), peer, ping);
+                }
                 self.repair.note_restart(peer);
                 startup::handle_announcement(replica, args, move || heartbeat::ping(&self, peer))
             }

@@ -13,7 +13,7 @@ use std::{
 /// descriptions in `node/src/lib.rs` and `ARCHITECTURE.md` consistent with this list.
 const LAYERS: &[&[&str]] = &[
     &["audit", "clock", "config", "mutation", "fast_paths", "threads"],
-    &["request", "storage", "tasks"],
+    &["listen", "request", "storage", "tasks"],
     &["cluster", "testing"],
     &["replica"],
     &["membership", "strong"],

@@ -162,8 +162,14 @@ async fn member_cannot_propose_on_behalf_of_others() {
     let leader = group.leader().await;
     let member = group.up().into_iter().find(|id| *id != leader).expect("three are up");
     let bogus_address = "127.0.0.1:9".parse().expect("an address");
+    let announce = |node| MembershipCommand::Announce {
+        node,
+        address: "elsewhere:9".parse().expect("an address"),
+        client_address: None,
+    };
     for command in [
         MembershipCommand::Readdress { node: leader, address: bogus_address },
+        announce(leader),
         invite(1),
         MembershipCommand::Cancel,
     ] {
@@ -172,6 +178,8 @@ async fn member_cannot_propose_on_behalf_of_others() {
         assert_eq!(refusal.effect, WriteEffect::NotApplied);
     }
     assert_eq!(group.propose(member, &invite(2)).await, Ok(Epoch(2)));
+    let reply = group.propose_as_node(member, leader, &announce(member)).await;
+    assert!(matches!(reply, Reply::Proposed(_)), "a member may announce itself: {reply:?}");
 }
 
 /// Encodes a Raft vote request. All incarnations are 0, so voter IDs equal node IDs.

@@ -29,9 +29,11 @@ use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{AccessControl, Channel, Envelope, FrameError, Reply, Request};
 use tokio::sync::watch;
 
+mod address_book;
 pub mod admission;
 pub mod authority;
 mod channel;
+mod endpoints;
 mod faulty_socket;
 pub mod holder;
 pub mod https;
@@ -55,6 +57,7 @@ mod trust;
 mod validity;
 
 pub use authority::{Authority, AuthorityError};
+pub use endpoints::{BindError, source_address};
 pub use holder::CertificateHolder;
 pub use https::Https;
 pub use identity::{Identity, IdentityError, IdentityFiles};
@@ -156,7 +159,7 @@ pub struct Caller {
     pub holder: Arc<CertificateHolder>,
     /// Its node ID, if its hello named one and the certificate confirmed it.
     pub node: Option<NodeId>,
-    /// Its source address. A node sends from its listening address.
+    /// Its source address, which behind a NAT is not the address that it advertises.
     pub address: Option<SocketAddr>,
 }
 

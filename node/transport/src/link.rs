@@ -26,6 +26,7 @@ use tokio::{
 
 use crate::{
     CallError, CertificateHolder, DialError,
+    address_book::AddressBook,
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     tls::hello_error,
     trust::{PeerChain, Side, Trust},
@@ -125,6 +126,7 @@ impl Link {
         me: Option<NodeId>,
         expires: SystemTime,
         trust: watch::Receiver<Arc<Trust>>,
+        book: &AddressBook,
     ) -> Result<Self, DialError> {
         let chain = PeerChain::verify(&connection, Side::Listening, trust).map_err(|error| {
             DialError::Handshake(format!("the node's certificate is not trusted: {error}"))
@@ -156,7 +158,7 @@ impl Link {
                 node: me.map(|node| node.0),
                 cluster: None,
                 protocol: PROTOCOL,
-                address: None,
+                address: me.filter(|_| channel == Channel::Control).and_then(|_| book.advertised()),
             };
             let envelope = Envelope {
                 epoch: Epoch(0),
@@ -172,7 +174,12 @@ impl Link {
             let reply = pending.register(id).map_err(|e| DialError::Refused(e.to_string()))?;
             let _ = queue.try_send((frame, ()));
             match reply.receive().await {
-                Ok((_, Reply::Welcome(welcome))) => hello_reply = Some(welcome),
+                Ok((_, Reply::Welcome(welcome))) => {
+                    let node = Some(NodeId(welcome.node))
+                        .filter(|node| crate::identity::is_for_node(chain.leaf(), *node));
+                    book.on_reply(node, guard.connection.remote_address(), &welcome.addresses);
+                    hello_reply = Some(welcome);
+                }
                 Ok((_, Reply::Failed(failure))) => {
                     return Err(DialError::Refused(failure.to_string()));
                 }

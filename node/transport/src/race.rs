@@ -2,11 +2,13 @@
 //!
 //! The next attempt starts when the previous one fails or after [`ATTEMPT_DELAY`], and the first
 //! link that opens is used. An address that drops all packets therefore costs only that delay.
+//! A node also tries the addresses that it has learned from other connections.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, pin::pin, time::Duration};
 
 use atoll_ring::Address;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 
 use crate::{
     DialError, Link,
@@ -16,13 +18,65 @@ use crate::{
 /// The head start of each address over the next (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// The head start of the address in the view over the hints. A node that still runs there must win
+/// against a copy of it.
+const HINT_DELAY: Duration = Duration::from_secs(1);
+
+/// Opens a link to `address` or, if that fails or is slow, to one of the `hints`. No socket address
+/// is attempted twice.
+pub(crate) async fn dial<A: Future<Output = Result<Link, DialError>>>(
+    address: &Address,
+    hints: impl Fn() -> Vec<Address>,
+    attempt: impl Fn(SocketAddr) -> A,
+) -> Result<Link, DialError> {
+    let attempted = Mutex::new(BTreeSet::new());
+    let attempt_once = |to: SocketAddr| {
+        let (attempted, attempt) = (&attempted, &attempt);
+        async move {
+            let is_new = attempted.lock().insert(to);
+            if is_new { Box::pin(attempt(to)).await } else { Err(DialError::NoResponse) }
+        }
+    };
+    let mut first = pin!(resolve_and_dial(address, &attempt_once));
+    let early_error = match tokio::time::timeout(HINT_DELAY, &mut first).await {
+        Ok(Ok(link)) => return Ok(link),
+        Ok(Err(DialError::Busy)) => return Err(DialError::Busy),
+        Ok(Err(error)) => Some(error),
+        Err(_) => None,
+    };
+    let hints = hints();
+    let mut others = Vec::new();
+    for hint in &hints {
+        others.push(resolve_and_dial(hint, &attempt_once));
+    }
+    let mut others = pin!(staggered(others, ATTEMPT_DELAY));
+    let mut first = pin!(async {
+        match early_error {
+            Some(error) => Err(error),
+            None => first.await,
+        }
+    });
+    // The error describes the address in the view, which is the one that an operator sees.
+    tokio::select! { biased;
+        result = &mut first => match result {
+            Ok(link) => Ok(link),
+            Err(error) => others.await.or(Err(error)),
+        },
+        result = &mut others => match result {
+            Ok(link) => Ok(link),
+            Err(_) => first.await,
+        },
+    }
+}
+
 /// Resolves an address and returns the first link that `attempt` opens to one of the results.
-pub(crate) async fn resolve_and_dial<A: Future<Output = Result<Link, DialError>>>(
+async fn resolve_and_dial<A: Future<Output = Result<Link, DialError>>>(
     address: &Address,
     attempt: impl Fn(SocketAddr) -> A,
 ) -> Result<Link, DialError> {
     let Resolution { addresses, error } = resolver::SYSTEM.resolve(address).await;
-    match (staggered(addresses.into_iter().map(attempt), ATTEMPT_DELAY).await, error) {
+    let attempts = addresses.into_iter().map(attempt).collect();
+    match (staggered(attempts, ATTEMPT_DELAY).await, error) {
         (Ok(link), _) => Ok(link.dialed_as(address.clone())),
         (Err(DialError::NoResponse), Some(error)) => Err(DialError::Unresolved(error)),
         (Err(error), _) => Err(error),
@@ -31,11 +85,11 @@ pub(crate) async fn resolve_and_dial<A: Future<Output = Result<Link, DialError>>
 
 /// Starts the attempts in order, `delay` apart, and returns the first success or the most
 /// informative error.
-pub(crate) async fn staggered<T, A: Future<Output = Result<T, DialError>>>(
-    attempts: impl Iterator<Item = A>,
+async fn staggered<T, A: Future<Output = Result<T, DialError>>>(
+    attempts: Vec<A>,
     delay: Duration,
 ) -> Result<T, DialError> {
-    let mut waiting = attempts.collect::<Vec<_>>().into_iter();
+    let mut waiting = attempts.into_iter();
     let mut running = FuturesUnordered::new();
     let mut failure: Option<DialError> = None;
     loop {
@@ -75,7 +129,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             result
         });
-        let result = staggered(attempts, ATTEMPT_DELAY).await;
+        let result = staggered(attempts.collect(), ATTEMPT_DELAY).await;
         (result.map_err(|error| error.to_string()), started.elapsed().as_millis())
     }
 

@@ -30,11 +30,13 @@ use tokio::{
 
 use crate::{
     Caller, CertificateHolder, Handler, HandlerReply,
+    address_book::AddressBook,
     admission::{
         CONNECTIONS_MAX, ConnectionLimiter, ConnectionPermit, HANDSHAKES_MAX, Handshakes,
         ReplyPermit, RequestPermit,
     },
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
+    endpoints::Endpoints,
     identity,
     link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream},
     tls::DIAL_TIMEOUT,
@@ -59,11 +61,13 @@ pub const RECEIVE_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u6
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept(
-    endpoint: quinn::Endpoint,
+    endpoint: Endpoints,
     handler: Arc<dyn Handler>,
     trust: watch::Receiver<Arc<Trust>>,
+    book: Arc<AddressBook>,
 ) {
     let listener = Arc::new(Listener {
+        book,
         trust,
         handler,
         limiter: ConnectionLimiter::new(),
@@ -89,6 +93,7 @@ const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + 2 * HANDSHAKES_MAX;
 
 /// Accepts QUIC connections, completes the TLS handshake and enforces connection limits.
 struct Listener {
+    book: Arc<AddressBook>,
     trust: watch::Receiver<Arc<Trust>>,
     handler: Arc<dyn Handler>,
     limiter: Arc<ConnectionLimiter>,
@@ -142,6 +147,7 @@ impl Listener {
         connection.set_receive_window(connection_permit.class().receive_window_bytes().into());
         connection.set_send_window(connection_permit.class().send_window_bytes());
         let inbound = Arc::new(InboundConnection {
+            book: self.book.clone(),
             connection,
             handler: self.handler.clone(),
             certificate: chain.leaf().clone(),
@@ -157,6 +163,7 @@ impl Listener {
 
 /// An admitted inbound connection.
 struct InboundConnection {
+    book: Arc<AddressBook>,
     connection: quinn::Connection,
     handler: Arc<dyn Handler>,
     certificate: CertificateDer<'static>,
@@ -415,12 +422,18 @@ impl InboundConnection {
             }
             let _ = self.node.set(node); // The other channels report the same node.
         }
+        let addresses = match hello.node.map(NodeId).zip(hello.address.as_ref()) {
+            Some(peer) if role == atoll_wire::Role::Node => {
+                self.book.on_hello(self.handler.node(), peer, self.connection.remote_address())
+            }
+            Some(_) | None => Vec::new(),
+        };
         HandlerReply::Ready(Reply::Welcome(HelloReply {
             node: self.handler.node().0,
             cluster: local_cluster.0,
             role,
             protocol: PROTOCOL,
-            addresses: Vec::new(),
+            addresses,
         }))
     }
 

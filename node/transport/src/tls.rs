@@ -13,7 +13,7 @@
 //! The certificate and the trusted CAs can be replaced at run time with [`Quic::renew`].
 
 use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -22,15 +22,15 @@ use atoll_ring::{Address, NodeId};
 use atoll_wire::{ALPN, Role};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use quinn::Runtime as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::sync::watch;
 
 use crate::{
     Handler, Identity, IdentityError, Link, LinkFaults, ResolveError,
+    address_book::AddressBook,
     admission::PeerClass,
-    faulty_socket::FaultySocket,
+    endpoints::{BindError, Endpoints},
     identity::{node_name, role_name},
     link::REVOKED,
     race, serve,
@@ -40,10 +40,9 @@ use crate::{
 /// A QUIC endpoint with an identity. It dials peers and, given a handler, accepts connections.
 #[derive(Clone)]
 pub struct Quic {
-    endpoint: quinn::Endpoint,
+    endpoint: Endpoints,
     listens: bool,
-    /// Set only if fault injection is enabled.
-    faults: Option<Arc<LinkFaults>>,
+    book: Arc<AddressBook>,
     trust: watch::Sender<Arc<Trust>>,
     client_identity: Arc<RwLock<ClientIdentity>>,
 }
@@ -102,8 +101,6 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a dial, including the hello exchange.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-
 /// The maximum UDP payload. Each connection discovers its path MTU. Loopback and jumbo-frame
 /// networks reach this size, which costs less per byte than the usual 1,452. At 6,400, the receive
 /// buffers take 8 MiB more under load.
@@ -119,7 +116,7 @@ impl Quic {
     /// # Errors
     /// Fails if the address is in use or the identity is inconsistent.
     pub fn bind(address: SocketAddr, identity: &Identity) -> Result<Self, std::io::Error> {
-        Self::open(address, identity, true, None)
+        Self::bind_all(&[address], identity, None).map_err(|error| error.source)
     }
 
     /// Binds a listening endpoint with link fault injection.
@@ -131,51 +128,43 @@ impl Quic {
         identity: &Identity,
         faults: Arc<LinkFaults>,
     ) -> Result<Self, std::io::Error> {
-        Self::open(address, identity, true, Some(faults))
+        Self::bind_all(&[address], identity, Some(faults)).map_err(|error| error.source)
+    }
+
+    /// Listens on several addresses. `[::]` includes IPv4, unless an IPv4 address with the same
+    /// port is listed.
+    ///
+    /// # Errors
+    /// As [`Quic::bind`], for the first address that fails.
+    ///
+    /// # Panics
+    /// `addresses` is empty.
+    pub fn bind_all(
+        addresses: &[SocketAddr],
+        identity: &Identity,
+        faults: Option<Arc<LinkFaults>>,
+    ) -> Result<Self, BindError> {
+        Self::open(addresses, identity, true, faults)
     }
 
     fn open(
-        address: SocketAddr,
+        addresses: &[SocketAddr],
         identity: &Identity,
         listens: bool,
         faults: Option<Arc<LinkFaults>>,
-    ) -> Result<Self, std::io::Error> {
-        let socket = socket2::Socket::new(
-            socket2::Domain::for_address(address),
-            socket2::Type::DGRAM,
-            Some(socket2::Protocol::UDP),
-        )?;
-        if address.is_ipv6() {
-            socket.set_only_v6(false)?;
-        }
-        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
-        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
-        socket.bind(&address.into())?;
-        // The kernel silently caps the size and reports twice the granted amount.
-        if socket.recv_buffer_size()? < SOCKET_BUFFER_BYTES {
-            tracing::warn!(
-                bytes = socket.recv_buffer_size()?,
-                "the socket buffer is small and may drop packets in bursts; raise \
-                 net.core.rmem_max to 4 MiB"
-            );
-        }
-        let (server, config) = configs(identity).map_err(std::io::Error::other)?;
-        let runtime = Arc::new(quinn::TokioRuntime);
-        let mut socket = runtime.wrap_udp_socket(socket.into())?;
-        if let Some(faults) = &faults {
-            socket = Arc::new(FaultySocket::new(socket, faults.clone()));
-        }
-        let endpoint = quinn::Endpoint::new_with_abstract_socket(
-            endpoint_config(identity),
-            listens.then_some(server),
-            socket,
-            runtime,
-        )?;
+    ) -> Result<Self, BindError> {
+        let (server, config) = configs(identity).map_err(|error| BindError {
+            address: addresses[0],
+            source: std::io::Error::other(error),
+        })?;
+        let server = listens.then_some(&server);
+        let endpoint =
+            Endpoints::bind(addresses, &endpoint_config(identity), server, faults.as_ref())?;
         let client_identity = ClientIdentity { config, expires: identity.expires() };
         Ok(Quic {
             endpoint,
             listens,
-            faults,
+            book: AddressBook::new(faults),
             trust: watch::Sender::new(identity.contents.trust.clone()),
             client_identity: Arc::new(RwLock::new(client_identity)),
         })
@@ -212,20 +201,30 @@ impl Quic {
     /// # Errors
     /// As [`Quic::bind`].
     pub fn bind_outbound(identity: &Identity) -> Result<Self, std::io::Error> {
-        Self::open((Ipv6Addr::UNSPECIFIED, 0).into(), identity, false, None)
-            .or_else(|_| Self::open((Ipv4Addr::UNSPECIFIED, 0).into(), identity, false, None))
+        let open = |ip: IpAddr| Self::open(&[(ip, 0).into()], identity, false, None);
+        let opened =
+            open(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| open(Ipv4Addr::UNSPECIFIED.into()));
+        opened.map_err(|error| error.source)
     }
 
-    /// Passes the member addresses to the link faults.
+    /// Sets the address that this node reports in its hellos, and starts to record the addresses
+    /// that other nodes report. A dial of a node then falls back to those.
+    pub fn advertise(&self, address: Address) {
+        self.book.advertise(address);
+    }
+
+    /// Sets the function that is called when a node turns out to have a new address. Only the first
+    /// call has an effect.
+    pub fn on_peer_moved(&self, callback: impl Fn(NodeId) + Send + Sync + 'static) {
+        self.book.on_moved(Box::new(callback));
+    }
+
+    /// Sets the addresses of the members in the view.
     pub(crate) fn set_members(&self, members: &[(NodeId, Address)]) {
-        if let Some(faults) = &self.faults {
-            let literal =
-                |(node, address): &(NodeId, Address)| Some((*node, address.socket_addr()?));
-            faults.set_members(&members.iter().filter_map(literal).collect::<Vec<_>>());
-        }
+        self.book.set_members(members);
     }
 
-    /// Returns the local address.
+    /// Returns the first local address.
     ///
     /// # Errors
     /// Fails if the socket is closed.
@@ -241,7 +240,8 @@ impl Quic {
 
     /// Accepts connections until [`Quic::close`], giving each request to the handler.
     pub async fn serve(&self, handler: Arc<dyn Handler>) {
-        serve::accept(self.endpoint.clone(), handler, self.trust.subscribe()).await;
+        serve::accept(self.endpoint.clone(), handler, self.trust.subscribe(), self.book.clone())
+            .await;
     }
 
     /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller
@@ -272,7 +272,11 @@ impl Quic {
         me: Option<NodeId>,
     ) -> BoxFuture<'_, Result<Link, DialError>> {
         Box::pin(async move {
-            race::resolve_and_dial(&address, |to| self.dial_socket(to, expected, role, me)).await
+            let hints = || match expected {
+                ExpectedPeer::Node(node) => self.book.hints(node, &address),
+                ExpectedPeer::AnyNode => Vec::new(),
+            };
+            race::dial(&address, hints, |to| self.dial_socket(to, expected, role, me)).await
         })
     }
 
@@ -295,12 +299,13 @@ impl Quic {
         let dial = async {
             let mut connecting = self
                 .endpoint
+                .toward(address)?
                 .connect_with(config, address, &name)
                 .map_err(|e| DialError::Address(e.to_string()))?;
             connecting.handshake_data().await.map_err(handshake_error)?;
             timeout_error = DialError::Busy;
             let connection = connecting.await.map_err(handshake_error)?;
-            Link::open(connection, role, me, expires, self.trust.subscribe()).await
+            Link::open(connection, role, me, expires, self.trust.subscribe(), &self.book).await
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
         result.unwrap_or(Err(timeout_error))

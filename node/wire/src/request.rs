@@ -353,7 +353,8 @@ pub struct DumpRequest {
 pub struct RecallRequest {
     /// The sender.
     pub node: u32,
-    /// The sender's current start.
+    /// The sender's current start. With the default value, the receiver changes nothing and only
+    /// reports whether it reaches another process with the sender's ID.
     pub start: NodeStart,
 }
 

@@ -4,6 +4,7 @@
 //! No test asserts an upper bound on time. Tests wait for the condition itself, and a watchdog
 //! fails them if it never holds.
 
+mod addresses;
 mod calls;
 mod certificates;
 mod chains;
