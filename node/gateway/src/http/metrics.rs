@@ -431,24 +431,4 @@ mod tests {
         samples.add(&[("version", "a\"b\\c\nd")], 1);
         assert_eq!(samples.lines, "atoll_x{node=\"n1\",version=\"a\\\"b\\\\c\\nd\"} 1\n");
     }
-
-    /// The alerts and the dashboard in `docs/operate/monitoring` are edited by hand.
-    #[test]
-    fn monitoring_files_name_only_existing_metrics() {
-        for file in ["alerts.yml", "alerts_test.yml", "grafana.json"] {
-            let path =
-                format!("{}/../../docs/operate/monitoring/{file}", env!("CARGO_MANIFEST_DIR"));
-            let text = std::fs::read_to_string(path).expect("the file exists");
-            let names: Vec<&str> = text
-                .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
-                .filter(|token| token.starts_with("atoll_") || token.starts_with("process_"))
-                .map(|token| token.strip_suffix("_bucket").unwrap_or(token))
-                .collect();
-            assert!(!names.is_empty(), "{file} names no metric");
-            for name in names {
-                let exists = metric_descriptions().any(|(metric, ..)| metric == name);
-                assert!(exists, "{file} names the unknown metric `{name}`");
-            }
-        }
-    }
 }

@@ -1,0 +1,71 @@
+#!/bin/bash
+# A real Prometheus scrapes three nodes with the example configuration. Every metric and every label
+# value that the alerts and the dashboard select must exist, every panel must return data, no alert
+# may be pending in a healthy cluster, and the alerts must notice each way of losing metrics.
+source "$(dirname "$0")/lib.sh"
+command -v prometheus >/dev/null && command -v jq >/dev/null || skip "needs prometheus and jq"
+files=$REPOSITORY/node/deploy/monitoring
+
+host monitor 10.0.0.9
+echo "127.0.0.1 localhost" >hosts
+for i in 1 2 3; do
+    host "h$i" "10.0.0.$i"
+    echo "10.0.0.$i atoll-$i" >>hosts
+done
+atoll cluster init prod --node 10.0.0.1:7400 --node 10.0.0.2:7400 --node 10.0.0.3:7400 \
+    >init.log 2>&1 || fail "cluster init"
+for i in 1 2 3; do
+    node "h$i" "prod/n$i" --first-start --http 127.0.0.1:7480 --redis 127.0.0.1:6379
+    nodes[i]=$last
+done
+within 60 on monitor atoll --cluster prod/users/operator/profile.toml status || fail "no cluster"
+
+cp "$files/alerts.yml" .
+sed 's/15s/1s/' "$files/prometheus.yml" >prometheus.yml
+spawn monitor prometheus.log prometheus --config.file prometheus.yml --storage.tsdb.path tsdb \
+    --web.listen-address 127.0.0.1:9090
+prometheus=$last
+
+api() { on monitor curl -fsS "http://127.0.0.1:9090/api/v1/$1" "${@:2}"; }
+has_data() { api query --data-urlencode "query=$1" | jq -e '.data.result | length > 0'; }
+# Succeeds if exactly the given alerts are pending or firing.
+alerts_are() {
+    local active
+    active=$(api alerts | jq -r '[.data.alerts[].labels.alertname] | unique | join(" ")')
+    echo "$active"
+    [ "$active" = "$*" ]
+}
+
+within 60 has_data 'count(count_over_time(atoll_compared_age_seconds[1m]) > 2) == 3' ||
+    fail "the nodes are not scraped"
+api label/__name__/values | jq -r '.data[]' | sort >scraped
+grep -ohE '\b(atoll|process)_[a-z_]+' "$files"/{alerts.yml,alerts_test.yml,grafana.json} |
+    sort -u >used
+missing=$(comm -23 used scraped)
+[ -z "$missing" ] || fail "no node exports" $missing
+while read -r selector; do
+    has_data "$selector" >/dev/null || fail "nothing matches $selector"
+done < <(grep -oE 'atoll_[a-z_]+\{[^}]*\}' alerts.yml)
+for outcome in $(grep -oP 'outcome=~"\K[^"]*' alerts.yml | tr '|' ' '); do
+    has_data "atoll_requests_total{outcome=\"$outcome\"}" >/dev/null || fail "no outcome $outcome"
+done
+while read -r query; do
+    has_data "$query" >/dev/null || fail "a panel has no data: $query"
+done < <(jq -r '.panels[].targets[]?.expr' "$files/grafana.json" |
+    sed 's/\$__rate_interval/1m/g; s/\$job\|\$instance/.*/g')
+within 30 alerts_are || fail "alerts in a healthy cluster: $(cat out)"
+
+# The port of n2 responds, but a relabeling rule drops its metrics. n3 is no longer a target.
+sed -i 's/, "atoll-3:7400"//; /static_configs:$/{/#/!i\
+    metric_relabel_configs: [{source_labels: [instance], regex: "atoll-2.*", action: drop}]
+}' prometheus.yml
+kill -HUP "$prometheus"
+within 60 alerts_are AtollNodeVanished AtollTargetWithoutMetrics || fail "lost targets: $(cat out)"
+
+kill -KILL "${nodes[1]}"
+within 60 alerts_are AtollMetricsAbsent AtollTargetDown AtollTargetWithoutMetrics ||
+    fail "no metrics at all: $(cat out)"
+api rules | jq -e 'all(.data.groups[].rules[];
+    .health == "ok" and .annotations.summary and .annotations.remedy)' >/dev/null ||
+    fail "a rule cannot be evaluated, or lacks a summary or a remedy"
+pass "the alerts and the dashboard match the metrics of a running cluster"
