@@ -166,6 +166,7 @@ impl Cluster {
             Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
             // These are read-only and can be sent by any peer at any rate.
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
+            Request::History(_) => Scope::Shared,
             Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
             _ => Scope::Background,
         }

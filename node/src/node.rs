@@ -57,6 +57,7 @@ use crate::{
 mod access;
 mod addresses;
 mod heartbeat;
+mod history;
 mod requests;
 mod status;
 mod views;
@@ -116,6 +117,7 @@ pub struct Node {
     tasks: Arc<Tasks>,
     traces: Arc<Traces>,
     request_stats: Arc<RequestStats>,
+    history: parking_lot::Mutex<history::History>,
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: Arc<FairShares>,
@@ -243,6 +245,7 @@ impl Node {
             activity,
             load_shedder,
             fair_shares: Arc::default(),
+            history: Default::default(),
             adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,
             witnesses: OnceLock::new(),

@@ -48,6 +48,7 @@ use crate::{
 };
 
 mod addresses;
+mod history_file;
 pub(crate) mod recovery;
 mod removals;
 
@@ -257,6 +258,7 @@ async fn serve(
     let applied = removals::apply_and_follow(&node, &config).await;
     applied.map_err(|error| storage_failed(store.clone(), error))?;
     peers.enforce_revocations(node.access());
+    let _history = history_file::HistoryFile::open(&node, directory.history());
     match AuditLog::open(directory.audit(), config.node) {
         Ok(log) => node.set_audit_log(log),
         Err(error) => tracing::warn!(%error, "cannot open the audit log; continuing without it"),

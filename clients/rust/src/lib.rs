@@ -23,6 +23,7 @@ mod bulk;
 mod connect;
 mod contention;
 mod error;
+mod history;
 mod idempotency;
 mod in_flight;
 mod keys;

@@ -387,6 +387,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Entries(_)
         | Request::Moves(_)
         | Request::HopLatencies(_)
+        | Request::History(_)
         | Request::BucketChange(_)
         | Request::Buckets(_)
         | Request::Copy(_)

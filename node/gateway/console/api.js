@@ -1,18 +1,20 @@
 // Client for the gateway's HTTP API, and the status feed that all pages share.
 
+import { toBase64, utf8 } from "./bytes.js";
+
 /** Sends a request and returns the JSON response. Throws the problem document on failure. */
 export async function fetchJson(url, { method = "GET", body, headers } = {}) {
-  let response;
+  let response, text;
   try {
     response = await fetch(url, {
       method,
       body,
       headers: { accept: "application/json", ...headers },
     });
+    text = await response.text();
   } catch {
-    throw { title: "gateway unreachable", detail: "Check that `atoll serve` is running." };
+    throw { title: "gateway unreachable", detail: "Check that the gateway is running." };
   }
-  const text = await response.text();
   const json = text.startsWith("{") ? JSON.parse(text) : {};
   // Status 300 is a successful read that returned siblings.
   if (response.ok || response.status === 300) return json;
@@ -22,13 +24,22 @@ export async function fetchJson(url, { method = "GET", body, headers } = {}) {
 /** Joins URL path segments and escapes each of them. */
 export const joinPath = (...segments) => segments.map(encodeURIComponent).join("/");
 
+/** Appends a key, given as text or bytes. Browsers and proxies alter paths such as `..`. */
+function withKey(path, key, options) {
+  const isText = typeof key === "string";
+  if (isText && /^\w[\w:.-]*$/.test(key)) return path + joinPath(key) + queryString(options);
+  const base64 = toBase64(isText ? utf8(key) : key);
+  const key64 = base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return path + queryString({ key64, ...options });
+}
+
 /** Returns the URL of a key with the given request options. */
 export const keyUrl = (bucket, key, options) =>
-  `/v1/buckets/${joinPath(bucket, "keys", key)}${queryString(options)}`;
+  withKey(`/v1/buckets/${joinPath(bucket)}/keys/`, key, options);
 
 /** Fetches the routing and the guarantees of a request for a key. */
 export const explain = (bucket, key, options) =>
-  fetchJson(`/v1/explain/${joinPath(bucket, key)}${queryString(options)}`);
+  fetchJson(withKey(`/v1/explain/${joinPath(bucket)}/`, key, options));
 
 /** Formats options as `?r=1&strict`. Options that are null or false are omitted. */
 export function queryString(options = {}) {

@@ -1,7 +1,7 @@
-// The Cluster page: health, data availability, node statistics, links and background activity.
+// The Cluster page: health, data availability, history, nodes, links and background activity.
 
 import { statusFeed } from "./api.js";
-import { html, scrollRegion, setAttributes, setChildren, setText, svg } from "./dom.js";
+import { html, scrollRegion, setAttributes, setChildren, setText } from "./dom.js";
 import {
   formatAge,
   formatBytes,
@@ -11,6 +11,7 @@ import {
   formatList,
   formatNumber,
 } from "./format.js";
+import { historyPanels } from "./history.js";
 
 const COLUMNS = [
   "Node",
@@ -24,24 +25,6 @@ const COLUMNS = [
   "Uptime",
 ];
 const SLOW_LINK_MS = 20;
-const HISTORY_SAMPLES = 60;
-
-/** The recent request rates of each node. They are recorded while other pages are open, too. */
-const rateHistory = new Map();
-
-statusFeed.subscribe(({ status: { nodes }, isDisconnected }) => {
-  if (isDisconnected) return;
-  for (const { node, status } of nodes) {
-    const previous = rateHistory.get(node) ?? { rates: [] };
-    const { rates } = previous;
-    const total = status && status.reads + status.writes;
-    const time = performance.now();
-    if (status && previous.total <= total && time > previous.time) {
-      rates.push(((total - previous.total) * 1000) / (time - previous.time));
-    }
-    rateHistory.set(node, { rates: rates.slice(-HISTORY_SAMPLES), total, time });
-  }
-});
 
 /** Returns the label and the severity of the cluster's overall state. */
 export function overallHealth({ status, isDisconnected }) {
@@ -54,7 +37,7 @@ export function overallHealth({ status, isDisconnected }) {
   return { label: "Availability reduced", severity: "error" };
 }
 
-export function clusterPage(root) {
+export function clusterPage(root, [range, scope]) {
   const title = html("h1");
   const availability = html("p", { class: "availability" });
   const problems = html("div", { class: "problems" });
@@ -65,9 +48,14 @@ export function clusterPage(root) {
     "tr",
     COLUMNS.map((name) => html("th", { scope: "col" }, name)),
   );
+  const history = historyPanels(range, scope);
   const details = html(
     "div",
+    history.charts,
+    html("h2", "Nodes"),
+    html("p", { class: "muted" }, "Requests and latencies since the start of each node."),
     scrollRegion("Nodes", html("table", { class: "node-table" }, html("thead", header), nodeRows)),
+    history.events,
     html(
       "section",
       { class: "two-columns" },
@@ -86,7 +74,7 @@ export function clusterPage(root) {
   );
   root.append(html("section", { role: "status" }, title, availability, problems), details);
 
-  return statusFeed.subscribe((event) => {
+  const unsubscribe = statusFeed.subscribe((event) => {
     const { status, moves, isDisconnected } = event;
     const { label, severity } = overallHealth(event);
     setText(title, label);
@@ -103,6 +91,10 @@ export function clusterPage(root) {
     links.replaceChildren(...linkMatrix(status.nodes));
     setChildren(activity, backgroundActivity(status.nodes, moves));
   });
+  return () => {
+    unsubscribe();
+    history.stop();
+  };
 }
 
 /** Returns one paragraph per problem. Nodes that have the same problem share a paragraph. */
@@ -138,10 +130,8 @@ function nodeRow({ node, zone, condition, reason, status }) {
   if (!status) {
     return html("tr", name, html("td", { colspan: COLUMNS.length - 1, class: "muted" }, reason));
   }
-  const rates = rateHistory.get(node)?.rates ?? [];
-  const rate = rates.length ? `${formatNumber(Math.round(rates.at(-1)))}/s` : "";
   const cells = [
-    [sparkline(rates), html("span", { class: "rate" }, rate)],
+    formatNumber(status.reads + status.writes),
     status.read_ms ? formatLatency(status.read_ms) : "–",
     status.write_ms ? formatLatency(status.write_ms) : "–",
     formatNumber(status.keys),
@@ -154,21 +144,6 @@ function nodeRow({ node, zone, condition, reason, status }) {
     "tr",
     name,
     cells.map((content) => html("td", content)),
-  );
-}
-
-/** Draws a node's request rates. All nodes use the same vertical scale. */
-function sparkline(rates) {
-  const [width, height] = [64, 21];
-  const max = Math.max(1, ...[...rateHistory.values()].flatMap((history) => history.rates));
-  const points = rates.map((rate, index) => {
-    const x = ((HISTORY_SAMPLES - rates.length + index) * width) / (HISTORY_SAMPLES - 1);
-    return `${x} ${height - 1 - (rate / max) * (height - 3)}`;
-  });
-  return svg(
-    "svg",
-    { class: "sparkline", viewBox: `0 0 ${width} ${height}`, width, height, "aria-hidden": "true" },
-    points.length > 1 && svg("path", { d: `M${points.join("L")}` }),
   );
 }
 

@@ -20,6 +20,14 @@ const main = document.getElementById("page");
 let currentPage = {};
 let defaultPage = "explore";
 
+function decode(segment) {
+  try {
+    return decodeURIComponent(segment);
+  } catch {
+    return segment; // A link that was typed by hand may contain a bare percent sign.
+  }
+}
+
 /** Opens the page that the URL fragment names. */
 async function route() {
   const [requested, ...parameters] = location.hash.slice(1).split("/");
@@ -32,7 +40,7 @@ async function route() {
   for (const link of document.querySelectorAll("nav a")) {
     setAttributes(link, { "aria-current": link.hash === `#${name}` ? "page" : null });
   }
-  page.cleanup = await PAGES[name](main, parameters.map(decodeURIComponent));
+  page.cleanup = await PAGES[name](main, parameters.map(decode));
   // The user may have navigated away while the page was loading.
   if (page !== currentPage) page.cleanup?.();
 }
@@ -79,7 +87,9 @@ async function start() {
   const ring = await fetchJson("/v1/ring").catch((problem) => problem);
   if (ring.status === 401) return renderLogin();
   // A cluster on loopback addresses is probably a testnet, for which Explore is the better start.
-  const isTestnet = ring.members?.every(({ address }) => /^(127\.|\[::1\])/.test(address));
+  const isTestnet = ring.members?.every(({ address }) =>
+    /^(127\.|\[::1\]|localhost:)/.test(address),
+  );
   if (!isTestnet) defaultPage = "cluster";
   addEventListener("hashchange", route);
   statusFeed.subscribe(renderHealth);

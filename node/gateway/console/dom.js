@@ -9,7 +9,12 @@ export const svg = (tag, ...content) =>
 
 function populate(element, children) {
   if (children[0]?.constructor === Object) setAttributes(element, children.shift());
-  element.append(...children.flat().filter((child) => child != null && child !== false));
+  return fill(element, ...children);
+}
+
+/** Replaces the children. Arrays are flattened, and null and false are skipped. */
+export function fill(element, ...children) {
+  element.replaceChildren(...children.flat().filter((child) => child != null && child !== false));
   return element;
 }
 
@@ -44,3 +49,17 @@ export function setChildren(element, children) {
 /** Wraps a wide element in a region that scrolls horizontally. */
 export const scrollRegion = (label, content) =>
   html("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": label }, content);
+
+export const button = (label, click, attributes) =>
+  html("button", { type: "button", class: "action", click, ...attributes }, label);
+
+export const labeled = (label, control) => html("label", html("span", label), control);
+
+export const textInput = (attributes) =>
+  html("input", { autocomplete: "off", spellcheck: "false", ...attributes });
+
+/** Returns a form that calls `submit` instead of loading another page. */
+export function form(className, submit, ...content) {
+  const element = html("form", { class: className }, ...content);
+  return setAttributes(element, { submit: (event) => (event.preventDefault(), submit()) });
+}

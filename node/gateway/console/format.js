@@ -35,3 +35,7 @@ export function formatDuration(seconds) {
 }
 
 export const formatAge = (seconds) => (seconds < 2 ? "just now" : `${formatDuration(seconds)} ago`);
+
+/** Describes a problem document in one line. */
+export const formatProblem = ({ title, detail, message }) =>
+  [capitalize(title ?? "error"), detail ?? message].filter(Boolean).join(": ");

@@ -33,7 +33,7 @@ export function vectorClockTable({ vector_clock: clock, values }) {
   if (!clock?.length) return null;
   const versions = values?.map(({ dot, text, base64 }, index) => ({
     name: siblingNumber(index),
-    label: text ?? base64,
+    label: (text ?? base64).slice(0, 80),
     ...dotActor(dot),
   }));
   const row = ({ node, incarnation, ranges }) => {

@@ -266,6 +266,9 @@ impl Node {
             Request::HopLatencies(_) => {
                 HandlerReply::Ready(Reply::HopLatencies(self.coordinator.peer_latencies.report()))
             }
+            Request::History(query) => {
+                HandlerReply::Ready(Reply::History(self.history_report(&query)))
+            }
             // Cluster control.
             Request::Hello(_) => refused(
                 ErrorCode::Malformed,
@@ -402,6 +405,7 @@ fn is_allowed_while_starting(request: &Request) -> bool {
             | Request::View(_)
             | Request::Status(_)
             | Request::HopLatencies(_)
+            | Request::History(_)
             | Request::Recall(_)
             | Request::Raft(_)
             | Request::Faults(_)

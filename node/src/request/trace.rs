@@ -170,6 +170,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Listed(_)
         | Reply::Explained(_)
         | Reply::HopLatencies(_)
+        | Reply::History(_)
         | Reply::RepairStatus(_)
         | Reply::RepairRun(_)
         | Reply::Dumped(_)

@@ -366,6 +366,11 @@ impl DataDirectory {
         self.path.join("audit.jsonl")
     }
 
+    /// Returns the path of the statistics and events that the web console shows.
+    pub fn history(&self) -> PathBuf {
+        self.path.join("history")
+    }
+
     /// Opens the durable mark.
     ///
     /// # Errors
@@ -391,7 +396,7 @@ const RESTORING_MARKER: &str = "restoring";
 
 /// The files allowed in a directory without an identity, besides those created by [`set_aside`].
 /// Any other file is foreign.
-const KNOWN_FILES: [&str; 11] = [
+const KNOWN_FILES: [&str; 13] = [
     "lock",
     "identity.copy",
     "identity.new",
@@ -401,6 +406,8 @@ const KNOWN_FILES: [&str; 11] = [
     RESTORING_MARKER,
     "faults.toml",
     "faults.toml.new",
+    "history",
+    "history.new",
     "audit.jsonl",
     "audit.1.jsonl",
 ];

@@ -37,6 +37,7 @@ mod full_disk;
 mod gc;
 mod hedge;
 mod hints;
+mod history;
 mod key_expiry;
 mod kinds;
 mod large;

@@ -360,6 +360,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::List(_)
             | Request::Explain(_)
             | Request::HopLatencies(_)
+            | Request::History(_)
             | Request::RepairStatus(_)
             | Request::RepairRun(_)
             | Request::Dump(_)

@@ -476,6 +476,7 @@ impl InboundConnection {
             | MessageKind::List
             | MessageKind::Explain
             | MessageKind::HopLatencies
+            | MessageKind::History
             | MessageKind::Scan => WriteEffect::NotApplied,
             MessageKind::Write
             | MessageKind::StrongWrite

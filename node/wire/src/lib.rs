@@ -30,6 +30,7 @@ pub mod faults;
 pub mod frame;
 pub mod gc;
 pub mod histogram;
+pub mod history;
 pub mod hop_latencies;
 pub mod keys;
 pub mod limits;

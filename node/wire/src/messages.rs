@@ -14,6 +14,7 @@ use crate::{
     RepairQuery, RepairRun, ReplicateRequest, Reply, ResidualQuery, Role, ScanRequest, StatusQuery,
     StrongWrite, TransactRequest, ViewQuery, WriteRequest,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
+    history::HistoryQuery,
     limits::{
         COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX,
         OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
@@ -224,6 +225,8 @@ messages! {
     Explain = 21, USERS: ExplainRequest => Explained;
     /// Requests the response latencies of the node's peers.
     HopLatencies = 22, USERS: HopLatencyQuery => HopLatencies;
+    /// Requests the node's recent statistics and events.
+    History = 28, USERS: HistoryQuery => History;
     /// Writes a strong key with a fencing token or, between nodes, performs a transaction step.
     StrongWrite = 23, ALL_ROLES: StrongWrite { write.operation <= OPERATION_TAIL_BYTES_MAX } => Written;
     /// Writes several strong keys atomically.

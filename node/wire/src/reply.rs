@@ -43,6 +43,8 @@ pub enum Reply {
     Explained(Box<ExplainReply>),
     /// Reply to a hop latency query.
     HopLatencies(HopLatencyReport),
+    /// Reply to a history query.
+    History(crate::history::HistoryReport),
     /// Reply to a replicate request.
     Replicated(ReplicateReply),
     /// Reply to a fetch.

@@ -4,14 +4,19 @@
 //! are served without authentication. Access to cluster data requires a single-use login link from
 //! `atoll console`, which sets an `HttpOnly` session cookie.
 //!
-//! [`live`] streams the cluster status to all viewers. [`cut`] isolates a node if fault injection
-//! is enabled. [`freshness`] measures how soon a read sees a write.
+//! [`live`] streams the cluster status to all viewers, and [`history`] provides the charts and
+//! events. [`cut`] isolates a node if fault injection is enabled. [`freshness`] measures how soon a
+//! read sees a write.
 
 pub(crate) mod cut;
 pub(crate) mod freshness;
+pub(crate) mod history;
 pub(crate) mod live;
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use crate::{
     quota::connections::ConnectionHandle,
@@ -44,12 +49,13 @@ macro_rules! assets {
 
 const FILES: &[Asset] = assets! {
     "text/html; charset=utf-8": "index.html";
-    "text/css; charset=utf-8": "style.css";
+    "text/css; charset=utf-8": "cluster.css" "explore.css" "key.css" "style.css";
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
-        "animation.js" "api.js" "cluster.js" "commands.js" "console.js" "dom.js" "explore.js"
-        "format.js" "freshness.js" "key.js" "narration.js" "player.js" "quorum.js" "replicas.js"
-        "ring.js" "ring-state.js" "theme.js" "timeline.js" "vector-clock.js";
+        "animation.js" "api.js" "bytes.js" "chart.js" "cluster.js" "commands.js" "console.js"
+        "dom.js" "editors.js" "explore.js" "format.js" "freshness.js" "history.js" "key.js"
+        "key-list.js" "narration.js" "player.js" "quorum.js" "replicas.js" "ring.js"
+        "ring-state.js" "theme.js" "timeline.js" "vector-clock.js";
 };
 
 /// Forbids loading external resources and embedding the console in other pages.
@@ -64,6 +70,8 @@ pub(crate) fn routes() -> Router<Arc<HttpGateway>> {
         .route("/ui/", file(&FILES[0]))
         .route("/ui/enter", get(login))
         .route("/ui/events", get(events))
+        .route("/ui/history/{seconds}/{scope}", get(charts))
+        .route("/ui/access/{bucket}", get(access))
         .route("/ui/freshness", post(measure))
         .route("/ui/cut", delete(heal))
         .route("/ui/cut/{node}", put(isolate));
@@ -128,6 +136,46 @@ async fn events(
     connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
     let permit = RequestUsage::new(connection.account()).begin_stream()?;
     Ok(live::follow(gateway, headers, permit))
+}
+
+/// Returns the events and the charts of the last `seconds`. The scope `nodes` adds a chart for each
+/// node to that of the `cluster`.
+async fn charts(
+    State(gateway): State<Arc<HttpGateway>>,
+    Extension(connection): Extension<ConnectionHandle>,
+    Path((seconds, scope)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
+    connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
+    let (Ok(seconds), "cluster" | "nodes") = (seconds.parse(), scope.as_str()) else {
+        return Err(HttpProblem::bad_request("expected e.g. /ui/history/900/cluster"));
+    };
+    let usage = RequestUsage::new(connection.account());
+    usage.take_slot().await;
+    let may_read = |bucket: &str| grant.as_ref().is_some_and(|it| it.allows(Right::Read, bucket));
+    let charts = gateway.history.document(&gateway.client, seconds, scope == "nodes", may_read);
+    let response = document(&charts.await?);
+    usage.release_slot();
+    Ok(response)
+}
+
+/// Reports whether the caller may write to a bucket, and the time. The console computes the
+/// remaining time to live of a key from it, because the browser's clock may be wrong.
+async fn access(
+    State(gateway): State<Arc<HttpGateway>>,
+    Path(bucket): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
+    let write = grant.is_some_and(|grant| grant.allows(Right::Write, &bucket));
+    Ok(document(&object! { write, now_ms: wall_ms() }))
+}
+
+/// Returns the time in milliseconds since 1970.
+fn wall_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 async fn isolate(

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::http::{
     buckets,
     cluster::{self, StatusCache},
-    console::{self, freshness::Freshness, live::StatusFeed},
+    console::{self, freshness::Freshness, history::HistoryCache, live::StatusFeed},
     events,
     guard::{self, AllowedHosts},
     health, keys, listing, locks, logs, many, metrics, openapi,
@@ -45,6 +45,7 @@ pub struct HttpGateway {
     /// The status events for console viewers.
     pub(crate) status_feed: StatusFeed,
     pub(crate) freshness: Freshness,
+    pub(crate) history: HistoryCache,
     /// The sessions for prepared increments.
     pub(crate) counter_sessions: CounterSessionPool,
     /// Set to true at shutdown, which ends all streams.
@@ -64,6 +65,7 @@ impl HttpGateway {
             status_cache: StatusCache::new(client.clone()),
             status_feed: StatusFeed::new(),
             freshness: Freshness::default(),
+            history: HistoryCache::new(),
             counter_sessions: CounterSessionPool::default(),
             client,
             tokens,

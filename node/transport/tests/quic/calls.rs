@@ -54,6 +54,7 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::List => matches!(reply, Reply::Listed(_)),
                 MessageKind::Explain => matches!(reply, Reply::Explained(_)),
                 MessageKind::HopLatencies => matches!(reply, Reply::HopLatencies(_)),
+                MessageKind::History => matches!(reply, Reply::History(_)),
                 MessageKind::Scan => matches!(reply, Reply::Scanned(_)),
                 MessageKind::Replicate => matches!(reply, Reply::Replicated(_)),
                 MessageKind::Fetch => matches!(reply, Reply::Fetched(_)),

@@ -239,6 +239,7 @@ impl StubNode {
             Request::Propose(_) => Reply::Proposed(ProposeReply { epoch: 6 }),
             Request::Moves(_) => Reply::Moves(MovesReport::default()),
             Request::HopLatencies(_) => Reply::HopLatencies(HopLatencyReport::default()),
+            Request::History(_) => Reply::History(Default::default()),
             Request::BucketChange(_) => Reply::BucketChanged(BucketChangeReply {
                 bucket: BucketId([0; 16]),
                 changed: true,
@@ -496,6 +497,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         }
         MessageKind::Moves => Request::Moves(MovesQuery {}),
         MessageKind::HopLatencies => Request::HopLatencies(HopLatencyQuery {}),
+        MessageKind::History => Request::History(Default::default()),
         MessageKind::BucketChange => {
             let creation = BucketSpec {
                 name: "b".into(),

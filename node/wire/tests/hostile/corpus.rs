@@ -165,6 +165,7 @@ fn frames() -> CorpusEntries {
             ("status", MessageKind::Status, 1),
             ("explain", MessageKind::Explain, 1),
             ("hop-latencies", MessageKind::HopLatencies, 1),
+            ("history", MessageKind::History, 1),
             ("faults", MessageKind::Faults, 1),
             ("failed", MessageKind::Write, 3),
         ] {

@@ -16,6 +16,9 @@ use atoll_antientropy::Digest;
 use atoll_antientropy::{Actor, DotEvent, GcWatermark};
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
+use atoll_wire::history::{
+    HistoryEvent, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample,
+};
 use atoll_wire::{
     AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply, BucketChange,
     BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply, CompareRequest,
@@ -342,6 +345,11 @@ fn requests() -> Vec<Request> {
         Request::Explain(ExplainRequest { key: key.clone(), quorum }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
         Request::HopLatencies(HopLatencyQuery {}),
+        Request::History(HistoryQuery {
+            resolution: 1,
+            samples_from_ms: 60_000,
+            events_from_ms: 7,
+        }),
         Request::Backup(BackupRequest {
             backup: 0x5152_5354_5556,
             step: BackupStep::Pause { attempt: 301, limit_ms: 125 },
@@ -555,6 +563,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             MessageKind::HopLatencies,
             Reply::HopLatencies(HopLatencyReport { nodes: hop_latencies() }),
         ),
+        (MessageKind::History, Reply::History(history())),
         (MessageKind::Backup, Reply::BackedUp(backup_page())),
         (
             MessageKind::StrongWrite,
@@ -818,6 +827,24 @@ fn histogram(counts: &[(usize, u64)]) -> SparseHistogram {
     let mut all = [0; HISTOGRAM_BUCKETS];
     counts.iter().for_each(|(bucket, count)| all[*bucket] = *count);
     SparseHistogram::from_counts(all)
+}
+
+fn history() -> HistoryReport {
+    let sample = HistorySample {
+        start_ms: 1_789_999_980_000,
+        length_ms: 20_000,
+        reads: 7,
+        writes: 3,
+        errors: 1,
+        read_times: histogram(&[(30, 7)]),
+        write_times: histogram(&[(44, 2)]),
+        hints: 5,
+        disk_bytes: 1 << 30,
+    };
+    let kind = HistoryEventKind::AddressChanged;
+    let event = HistoryEvent { at_ms: 1_789_999_990_000, kind, node: 2, detail: "b:7400".into() };
+    let wall_ms = 1_790_000_000_123;
+    HistoryReport { wall_ms, samples: vec![sample], has_more: true, events: vec![event] }
 }
 
 fn watermark() -> GcWatermark {

@@ -19,6 +19,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::List, [false, true, true]),
         (MessageKind::Explain, [false, true, true]),
         (MessageKind::HopLatencies, [false, true, true]),
+        (MessageKind::History, [false, true, true]),
         (MessageKind::Replicate, [true, false, false]),
         (MessageKind::Fetch, [true, false, false]),
         (MessageKind::RepairStatus, [false, false, true]),

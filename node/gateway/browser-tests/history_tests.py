@@ -1,0 +1,121 @@
+"""Tests of the charts and events on the Cluster page."""
+
+import re
+
+from browser import HOME, RIGHT, Browser, atoll
+from key_tests import Api
+
+REQUESTS, LATENCY, HINTS, DISK = (f".charts figure:nth-child({index})" for index in range(1, 5))
+
+
+def fetch_history(browser: Browser, scope: str = "cluster") -> dict:
+    return browser.execute("return fetch(arguments[0]).then(r => r.json())", f"history/900/{scope}")
+
+
+def expect_events(browser: Browser, *texts: str) -> list[str]:
+    def find():
+        events = browser.texts(".events p")
+        return all(any(text in event for event in events) for text in texts) and events
+
+    return browser.wait_until(f"the events {texts}", find)
+
+
+def wait_for_sample(browser: Browser) -> None:
+    """Waits until the charts include everything that has happened so far."""
+    now_ms = browser.execute("return Date.now()")
+
+    def is_included() -> bool:
+        history = fetch_history(browser)
+        return history["start_ms"] + len(history["cluster"]) * history["step_ms"] > now_ms
+
+    browser.wait_until("the next sample", is_included)
+
+
+def total_writes(browser: Browser) -> int:
+    wait_for_sample(browser)
+    return round(sum(5 * point["writes"] for point in fetch_history(browser)["cluster"] if point))
+
+
+def test_charts(browser: Browser) -> None:
+    api = Api(browser, "charted", "counter")
+    before = total_writes(browser)
+    browser.open("key")
+    for index in range(40):
+        api.post(f"k{index}".encode(), {"increment": 1})
+    assert total_writes(browser) == before + 40
+
+    browser.open("cluster/300/cluster")
+    browser.reload()
+    browser.wait_for(f"{LATENCY} .legend b")
+    labels = [re.sub(r" [\d–].*", "", text) for text in browser.texts(".legend span")]
+    latencies = ["Read p50", "Read p99", "Write p50", "Write p99"]
+    assert labels == ["Reads", "Writes", "Errors", *latencies, "Hints", "Used"], labels
+    assert re.fullmatch(r"[\d.]+ [KMG]iB", browser.texts(f"{DISK} .legend b")[0])
+    browser.screenshot("cluster-history")
+    browser.check_narrow_screen("cluster")
+
+    # The arrow keys reach the requests from before the page was loaded.
+    browser.type(f"{REQUESTS} > svg", HOME)
+    writes = []
+    for _ in range(60):
+        writes.append(browser.texts(f"{REQUESTS} .legend b")[1])
+        browser.type(f"{REQUESTS} > svg", RIGHT)
+    assert set(writes) - {"0", "–"}, writes
+    times = []
+    for x in [-100, 100]:
+        browser.hover(f"{LATENCY} > svg", x)
+        times += browser.texts(f"{LATENCY} time")
+    assert times[0] != times[1], times
+
+    browser.enter("#scope", "nodes")
+    browser.expect(f"{HINTS} .legend span", [f"n{index} 0" for index in range(1, 6)])
+    browser.screenshot("cluster-history-nodes")
+    for seconds, count in [(3600, 60), (86400, 180)]:
+        script = "return fetch(arguments[0]).then(r => r.json())"
+        points = browser.execute(script, f"history/{seconds}/cluster")["cluster"]
+        assert len(points) == count and points[-1]["nodes"] == 5, points
+
+
+def test_restart(browser: Browser) -> None:
+    api = Api(browser, "hinted", "lww")
+    browser.open("cluster/300/n2")
+    wait_for_sample(browser)
+    atoll("testnet", "stop", "n2")
+    expect_events(browser, "n2 is down")
+    for index in range(20):
+        api.put(f"k{index}".encode(), b"v")
+    wait_for_sample(browser)
+    wait_for_sample(browser)
+    assert any(fetch_history(browser, "nodes")["nodes"]["n2"]), "the past of n2 is still shown"
+    assert fetch_history(browser)["cluster"][-1]["hints"] > 0
+    atoll("testnet", "start", "n2")
+    events = expect_events(browser, "n2 stopped", "n2 restarted", "n2 is up")
+    assert not any("unclean" in event for event in events), events
+    wait_for_sample(browser)
+
+    script = "return document.querySelector(arguments[0]).getAttribute('d').split('M').length - 1"
+    browser.wait_until(
+        "a line with one gap", lambda: browser.execute(script, f"{DISK} .series") == 2
+    )
+    points = [point for point in fetch_history(browser, "nodes")["nodes"]["n2"] if point]
+    assert all(0 <= point["reads"] < 1e6 and 0 <= point["writes"] < 1e6 for point in points)
+    browser.screenshot("cluster-history-gap")
+    browser.enter("#scope", "cluster")
+    browser.wait_until("a shaded interval", lambda: browser.execute(script, ".incomplete") > 0)
+    browser.screenshot("cluster-history-restart")
+
+
+def test_events(browser: Browser) -> None:
+    atoll("bucket", "drop", "charted", "--yes")
+    atoll("testnet", "add")
+    expect_events(browser, "n6 joined the cluster", "Partitions finished moving")
+    atoll("testnet", "decommission", "n6")
+    events = expect_events(browser, "n6 left the cluster", "Bucket charted was dropped")
+    for text in ["Bucket charted was created", "Bucket charted was dropped", "n6 joined"]:
+        assert sum(text in event for event in events) == 1, events
+    browser.execute("document.querySelector('.events').scrollIntoView()")
+    browser.screenshot("cluster-events")
+    browser.execute("scrollTo(0, 0)")
+
+
+TESTS = [test_charts, test_restart, test_events]

@@ -1,0 +1,323 @@
+"""Tests of the Key page. They check the result of each change through the HTTP API."""
+
+import base64
+import json
+import os
+import urllib.parse
+import urllib.request
+from datetime import datetime
+
+from browser import ENTER, ESCAPE, Browser, atoll
+
+CONFLICT = (
+    "Conflict: the key was changed after it was loaded, so nothing was written. Review the current "
+    "value and try again."
+)
+NOTICE = "h1 ~ .notice"
+
+
+class Api:
+    """Accesses one bucket with the browser's session."""
+
+    def __init__(self, browser: Browser, bucket: str, kind: str = "register", *flags: str):
+        atoll("bucket", "create", bucket, "--kind", kind, *flags)
+        [cookie] = browser.request("/cookie")
+        self.url = f"{browser.execute('return location.origin')}/v1/buckets/{bucket}"
+        self.headers = {"authorization": f"Bearer {cookie['value']}", "accept": "application/json"}
+
+    def request(self, method: str, path: str, body: bytes | None = None) -> dict:
+        request = urllib.request.Request(self.url + path, body, self.headers, method=method)
+        with urllib.request.urlopen(request) as response:
+            return json.load(response)
+
+    @staticmethod
+    def path(key: bytes) -> str:
+        return f"/keys/?key64={base64.urlsafe_b64encode(key).decode().rstrip('=')}"
+
+    def get(self, key: bytes) -> dict:
+        return self.request("GET", self.path(key))
+
+    def put(self, key: bytes, value: bytes, query: str = "") -> None:
+        self.request("PUT", self.path(key) + query, value)
+
+    def post(self, key: bytes, operation: dict, query: str = "") -> None:
+        self.request("POST", self.path(key) + query, json.dumps(operation).encode())
+
+    def values(self, key: bytes) -> list[bytes]:
+        read = self.get(key)
+        versions = read.get("values", [read] if "base64" in read else [])
+        return sorted(base64.b64decode(version["base64"]) for version in versions)
+
+    def expiry(self, key: bytes) -> float | None:
+        read = self.get(key)
+        [version] = read.get("values", [read])
+        text = version.get("expires")
+        return text and datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
+
+
+def open_key(browser: Browser, bucket: str, name: str) -> None:
+    browser.open(f"key/{bucket}/{urllib.parse.quote(name, safe='')}")
+    browser.reload()
+    browser.wait_for("h1 ~ div .fields")
+
+
+def submit(browser: Browser, label: str, expected: str = "Saved.") -> None:
+    browser.click(label)
+    browser.expect(NOTICE, [expected])
+
+
+def edit(browser: Browser, text: str, expected: str = "Saved.") -> None:
+    browser.click("Edit")
+    browser.enter("#value", text)
+    submit(browser, "Save", expected)
+
+
+def delete(browser: Browser, expected: str = "Deleted.") -> None:
+    browser.click("Delete")
+    submit(browser, "Delete key", expected)
+
+
+def test_filter_and_pages(browser: Browser) -> None:
+    api = Api(browser, "orders")
+    browser.open("key/orders")
+    browser.expect(".browser p", ["This bucket is empty."])
+    names = [f"order:{number}" for number in range(120)] + ["user:1", "user:2"]
+    changes = [{"key": name, "put": json.dumps({"id": name, "total": 42})} for name in names]
+    api.request("POST", "/many", json.dumps({"change": changes}).encode())
+
+    def page(button: str, status: str) -> list[str]:
+        browser.click(button)
+        browser.expect(".browser p", [status])
+        return browser.texts(".key-list a")
+
+    order = "keys. Pages are in ring order."
+    first = page("Filter", f"Page 1: 50 {order}")
+    second = page("Next", f"Page 2: 50 {order}")
+    browser.type(".key-list a", ENTER)
+    browser.expect("h1:focus", [f"{second[0]} has one version"])
+    browser.screenshot("key-list")
+    browser.check_narrow_screen("key")
+    third = page("Next", f"Page 3 (last): 22 {order}")
+    assert sorted(first + second + third) == sorted(names)
+    assert browser.texts("button[aria-disabled]") == ["Next"]
+    assert page("Previous", f"Page 2: 50 {order}") == second
+    assert page("Previous", f"Page 1: 50 {order}") == first
+
+    browser.enter("#prefix", "user:")
+    assert page("Filter", "2 keys.") == ["user:1", "user:2"]
+    browser.enter("#prefix", "order")
+    browser.enter("#part", "11")
+    assert page("Filter", "11 keys.") == [f"order:{n}" for n in [11, *range(110, 120)]]
+    browser.enter("#prefix", "a+b&c%")
+    assert page("Filter", "No key matches.") == []
+    browser.open("key/missing/%")
+    browser.expect("h1", ["No such bucket"])
+
+
+def test_create_edit_and_delete(browser: Browser) -> None:
+    api = Api(browser, "notes")
+    browser.open("key/notes")
+    browser.expect(".browser p", ["This bucket is empty."])
+    browser.type("#name", f"todo{ENTER}")
+    browser.expect("h1", ["todo has no value"])
+    browser.type("#value", f"one{ENTER}two")
+    submit(browser, "Save")
+    browser.expect(".key-list a", ["todo"])
+    assert api.values(b"todo") == [b"one\ntwo"]
+
+    browser.click("Edit")
+    api.put(b"todo", b"theirs")
+    browser.enter("#value", "mine")
+    browser.screenshot("key-edit")
+    submit(browser, "Save", "Saved, but a concurrent write was kept.")
+    assert api.values(b"todo") == [b"mine", b"theirs"]
+    browser.click("Merge")
+    browser.enter("#value", "both")
+    submit(browser, "Save")
+    assert api.values(b"todo") == [b"both"]
+
+    browser.click("Delete")
+    browser.screenshot("key-delete")
+    browser.type("dialog button:focus", ESCAPE)
+    browser.expect("dialog", [])
+    assert api.values(b"todo") == [b"both"]
+    api.put(b"todo", b"unseen")
+    delete(browser, "Deleted, but a concurrent write was kept.")
+    assert api.values(b"todo") == [b"unseen"]
+    delete(browser)
+    browser.expect(".key-list a", [])
+
+    open_key(browser, "notes", "new")
+    api.put(b"new", b"theirs")
+    submit(browser, "Save", "Saved, but a concurrent write was kept.")
+    assert api.values(b"new") == [b"", b"theirs"]
+
+
+def test_conflicts(browser: Browser) -> None:
+    for kind in ["strong", "lww"]:
+        api = Api(browser, f"conflict-{kind}", kind)
+        open_key(browser, f"conflict-{kind}", "k")
+        api.put(b"k", b"first")
+        browser.enter("#value", "mine")
+        submit(browser, "Save", CONFLICT)
+        assert api.values(b"k") == [b"first"]
+        browser.expect(".values pre", ["first"])
+        browser.screenshot(f"key-conflict-{kind}")
+        submit(browser, "Save")  # The editor has kept its text.
+        assert api.values(b"k") == [b"mine"]
+        api.put(b"k", b"second")
+        edit(browser, "again", CONFLICT)
+        api.put(b"k", b"third")
+        delete(browser, CONFLICT)
+        assert api.values(b"k") == [b"third"]
+        delete(browser)
+        assert api.values(b"k") == []
+
+
+def test_time_to_live(browser: Browser) -> None:
+    for kind in ["register", "lww", "strong"]:
+        api = Api(browser, f"ttl-{kind}", kind, "--ttl", "1day")
+        for ttl in ["3h", "forever"]:
+            api.put(ttl.encode(), b"old", f"&ttl={ttl}")
+            before = api.expiry(ttl.encode())
+            open_key(browser, f"ttl-{kind}", ttl)
+            browser.execute("Date.now = () => 0")  # The browser's clock must not matter.
+            edit(browser, "new")
+            after = api.expiry(ttl.encode())
+            assert after is None if ttl == "forever" else 0 <= round(after - before) < 600, after
+    api = Api(browser, "ttl-counter", "counter", "--ttl", "1day")
+    api.post(b"k", {"increment": 1}, "&ttl=3h")
+    before = api.expiry(b"k")
+    open_key(browser, "ttl-counter", "k")
+    apply(browser, "1")
+    assert api.expiry(b"k") == before
+
+
+def apply(browser: Browser, operand: str, expected: str = "Saved.") -> None:
+    browser.enter("#operand", operand)
+    submit(browser, "Apply", expected)
+
+
+def test_data_types(browser: Browser) -> None:
+    large = 2**53 + 1  # A JavaScript number cannot represent it.
+    for kind in ["counter", "max"]:
+        api = Api(browser, f"type-{kind}", kind)
+        open_key(browser, f"type-{kind}", "k")
+        apply(browser, str(large))
+        browser.expect(".values pre", [str(large)])
+        assert int(api.get(b"k")["value"]) == large
+        api.post(b"k", {"increment": 2} if kind == "counter" else {"raise": large + 2})
+        kept = "Deleted, but a concurrent write was kept."
+        delete(browser, CONFLICT if kind == "counter" else kept)
+        assert int(api.get(b"k")["value"]) == large + 2
+        delete(browser)
+        assert not api.get(b"k")["value"]
+
+    api = Api(browser, "type-flag", "flag")
+    open_key(browser, "type-flag", "k")
+    for label, is_on in [("Turn on", True), ("Turn off", False)]:
+        submit(browser, label)
+        assert api.get(b"k")["on"] is is_on
+
+    api = Api(browser, "type-set", "set")
+    open_key(browser, "type-set", "k")
+    for element in ["sea", "%%%FF"]:
+        apply(browser, element)
+    browser.expect(".values pre", ["sea", "%%%FF"])
+    browser.type("[aria-label='Remove %%%FF']", ENTER)
+    submit(browser, "Confirm")
+    assert [element["name"] for element in api.get(b"k")["elements"]] == ["sea"]
+
+    api = Api(browser, "type-map", "map")
+    open_key(browser, "type-map", "k")
+    for field, kind, operand in [("a", "register", "x"), ("b", "counter", "-2"), ("c", "lww", "y")]:
+        browser.enter("#field", field)
+        browser.enter("#field-kind", kind)
+        apply(browser, operand)
+    browser.expect(".values pre", ["a: x", "b: -2", "c: y"])
+    browser.screenshot("key-map")
+    api.post(b"k", {"update": [{"field": "c", "kind": "lww", "put": "theirs"}]})
+    for expected in [CONFLICT, "Saved."]:
+        browser.type("[aria-label='Remove c']", ENTER)
+        submit(browser, "Confirm", expected)
+    browser.expect(".values pre", ["a: x", "b: -2"])
+
+
+def test_hostile_names(browser: Browser) -> None:
+    api = Api(browser, "hostile")
+    markup = b"<img src=x onerror=document.title=1></a><script>"
+    keys = [markup, b".", b"..", b"a/../b", b"/a//", b"100%", b"%2F", b"%%%41", b"a?b#c&d+e"]
+    keys += [b" a  b ", b"\xff\x00\n", "é😀\u202ex".encode(), b"__proto__", b"x" * 1024]
+    for key in keys:
+        api.put(key, markup + key.hex().encode())
+    browser.open("key/hostile")
+    browser.expect(".browser p", [f"{len(keys)} keys."])
+    links = browser.execute("return [...document.querySelectorAll('.key-list a')].map(a => a.hash)")
+    for link in links:
+        browser.execute("document.querySelector('.values')?.remove()")
+        browser.open(link)
+        [shown] = browser.wait_for(".values pre")
+        assert shown.startswith(markup.decode()), shown
+        assert browser.texts("main :is(img, script)") == []
+        key = bytes.fromhex(shown.removeprefix(markup.decode()))
+        keys.remove(key)
+        edit(browser, "edited")
+        assert api.values(key) == [b"edited"], key
+    browser.check_narrow_screen("key-hostile")
+    browser.enter("#prefix", "%%%FF")
+    browser.click("Filter")
+    browser.expect(".key-list a", ["%%%FF%00%0A"])
+
+
+def test_binary_and_large_values(browser: Browser) -> None:
+    api = Api(browser, "blobs")
+    large = os.urandom(1 << 20)
+    values = [bytes(range(256)), b"a\r\nb\r", b"\xef\xbb\xbf\n bom \n", b"text\n" * 20_000, large]
+    for index, value in enumerate(values):
+        key = f"v{index}"
+        api.put(key.encode(), value)
+        open_key(browser, "blobs", key)
+        browser.click("Edit")
+        submit(browser, "Save")
+        assert api.values(key.encode()) == [value], key
+
+    browser.click("Download")
+    path = f"{browser.directory}/downloads/{key}"
+    browser.wait_until("the download", lambda: os.path.exists(path) and os.path.getsize(path))
+    open_key(browser, "blobs", "copy")
+    browser.enter("#encoding", "Base64")
+    browser.enter("#value", "not base64!")
+    browser.click("Save")
+    browser.expect("[role=alert]", ["The value is not valid base64."])
+    browser.type("[type=file]", path)
+    browser.expect("[role=alert]", ["The value is binary or has control characters."])
+    submit(browser, "Save")
+    assert api.values(b"copy") == [large]
+
+
+def test_read_only_token(browser: Browser) -> None:
+    [session] = browser.request("/cookie")
+    token = atoll("serve", "token", "create", "viewer", "--allow", "read", "--buckets", "notes")
+    browser.request("/cookie", {"cookie": {**session, "value": token.strip()}})
+    open_key(browser, "notes", "new")
+    browser.expect("#bucket option", ["notes (register)"])
+    assert browser.texts("h1 ~ div button") == ["Reload", "Download", "Download"]
+    browser.screenshot("key-read-only")
+    browser.open("cluster")
+    events = browser.wait_for(".events p:has(time)")
+    buckets = [event.split("Bucket ")[1] for event in events if "Bucket " in event]
+    assert buckets == ["notes was created"], events
+    browser.request("/cookie", {"cookie": session})
+    browser.reload()
+
+
+TESTS = [
+    test_filter_and_pages,
+    test_create_edit_and_delete,
+    test_conflicts,
+    test_time_to_live,
+    test_data_types,
+    test_hostile_names,
+    test_binary_and_large_values,
+    test_read_only_token,
+]
