@@ -14,12 +14,11 @@ use std::{
 
 use atoll_client::NodeId;
 use atoll_pki::{
-    ClusterDir, ClusterError, ClusterSpec, RenewedCertificate, ValidityDays,
+    ClusterDir, ClusterError, ClusterSpec, ValidityDays,
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,
 };
 use atoll_ring::{Address, Member, MemberState, Partitions, TopologyChange};
-use atoll_transport::{IssuedCertificate, renewal::RELOAD_INTERVAL};
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
@@ -39,10 +38,12 @@ mod invite;
 mod join;
 mod readdress;
 mod recover;
-mod removals;
+pub mod removals;
+mod renew;
 pub mod restore;
 pub mod restore_access;
 mod restore_bucket;
+mod rotate;
 
 /// Manage cluster membership, certificates, access and backups
 #[derive(Subcommand)]
@@ -79,8 +80,8 @@ pub enum ClusterSubcommand {
     Init(InitArgs),
     /// Issue a client certificate and profile for a user
     ClientCert(ClientCertArgs),
-    /// Renew certificates; nodes reload them without a restart
-    Renew(RenewArgs),
+    /// Renew certificates or replace the CA; nodes reload them without a restart
+    Renew(renew::RenewArgs),
     /// List issued certificates and their expiry dates
     Users(access::UsersArgs),
     /// Grant bucket permissions or roles to a user or role
@@ -269,37 +270,6 @@ pub struct ClientCertArgs {
     out: Option<PathBuf>,
 }
 
-/// The arguments of `atoll cluster renew`.
-#[derive(Args)]
-#[command(after_help = "\
-Each certificate is replaced in place with one for the same names and key. The private key is not
-needed, and no secret has to be copied. Copy the new certificate over the old one on the node's
-host; the node checks its files every two seconds. If the new certificate is invalid, the node keeps
-the old one and `atoll status` shows a warning.
-
-With --new-keys, the key is also replaced. Copy the key first, then the certificate.")]
-pub struct RenewArgs {
-    /// Cluster directory
-    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    dir: PathBuf,
-
-    /// Nodes (e.g. n2) and users (e.g. client) to renew
-    #[arg(value_name = "NAME")]
-    names: Vec<String>,
-
-    /// Renew all nodes and users in the cluster directory
-    #[arg(long, conflicts_with = "names")]
-    all: bool,
-
-    /// Validity of the new certificates in days
-    #[arg(long, value_name = "DAYS", default_value_t = 365)]
-    days: u32,
-
-    /// Also generate new keys, e.g. if the old ones may be compromised
-    #[arg(long)]
-    new_keys: bool,
-}
-
 /// The role in a user's certificate.
 #[derive(Clone, Copy, Default, ValueEnum)]
 enum UserRole {
@@ -385,7 +355,7 @@ pub async fn run(
         ClusterSubcommand::ClientCert(args) => {
             client_cert(args, cluster, format).boxed_local().await
         }
-        ClusterSubcommand::Renew(args) => renew(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Renew(args) => renew::run(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Users(args) => access::users(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Grant(args) => access::grant(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Ungrant(args) => {
@@ -542,79 +512,6 @@ async fn client_cert(
         absolute(&profile).display()
     );
     output::print_result(format, &document, format!("{}\t{expires}", profile.display()), summary);
-    Ok(())
-}
-
-async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let RenewArgs { dir, names, all, days, new_keys } = args;
-    let validity = ValidityDays::days(days)?;
-    let cluster = ClusterDir::open(&dir)?;
-    let names = if all { cluster.names()? } else { names };
-    if names.is_empty() {
-        let available = cluster.names()?.join(", ");
-        return Err(CliError::refused(
-            "no certificates selected: specify nodes or users, or pass --all",
-        )
-        .hint(format!("available names: {available}")));
-    }
-    let issued = cluster.issued()?;
-    let has_users = issued.iter().any(|certificate| {
-        !certificate.roles.contains(Role::Node) && names.contains(&certificate.name)
-    });
-    if (has_users || new_keys) && access::fetch_access(&cluster, profile_name).await.is_none() {
-        output::warn(
-            "the cluster is unreachable, so only the revocations recorded in this directory are \
-             known; check `atoll cluster users` before you distribute these certificates",
-        );
-    }
-    let access = removals::load_near(&cluster.authority_key(), cluster.view().cluster());
-    let is_revoked = |certificate: &IssuedCertificate| certificate.is_revoked(&access);
-    // renewing a revoked certificate with the same key would readmit anyone who stole that key
-    let last = |name: &String| issued.iter().rfind(|certificate| certificate.name == *name);
-    let (skipped, names): (Vec<String>, Vec<String>) =
-        names.iter().cloned().partition(|name| !new_keys && last(name).is_some_and(is_revoked));
-    for name in &skipped {
-        output::warn(format!(
-            "skipping {name}: a revoked certificate can be renewed only with a new key: atoll \
-             cluster renew {} {name} --new-keys",
-            dir.display()
-        ));
-    }
-    let renewed = cluster.renew(&names, validity, new_keys)?;
-    let date = |certificate: &RenewedCertificate| CertificateExpiry::at(certificate.expires).date();
-    let documents = renewed.iter().map(|certificate| {
-        object! {
-            name: &certificate.name,
-            certificate: &certificate.certificate,
-            ?key: certificate.key.as_ref(),
-            expires: date(certificate),
-        }
-    });
-    let document =
-        object! { schema: "atoll.cluster-renew/v1", renewed: documents.collect::<Vec<_>>() };
-    let rows = renewed.iter().map(|certificate| {
-        cells![certificate.name, date(certificate), certificate.certificate.display()]
-    });
-    let instructions = match new_keys {
-        true => "Copy each key to its host, then the certificate",
-        false => "The keys are unchanged. Copy each certificate over the old one on its host",
-    };
-    let reload_seconds = RELOAD_INTERVAL.as_secs();
-    let mut footer =
-        format!("\n{instructions}; a running node reloads it within {reload_seconds} s.");
-    let still_valid = issued
-        .iter()
-        .filter(|certificate| certificate.until > SystemTime::now() && !is_revoked(certificate));
-    for old in still_valid.filter(|old| new_keys && names.contains(&old.name)) {
-        footer += &format!(
-            "\nThe old key of {} remains valid until {}. Once the new one is in use, run: atoll \
-             cluster revoke {}",
-            old.name,
-            CertificateExpiry::at(old.until).date(),
-            old.serial
-        );
-    }
-    output::table(format, &document, &["NAME", "EXPIRES", "CERTIFICATE"], rows, &footer);
     Ok(())
 }
 

@@ -3,17 +3,19 @@
 use std::{
     env, fs,
     io::{self, IsTerminal as _},
-    path::PathBuf,
     process::{Command, Stdio},
 };
 
+use atoll_gateway::tokens;
 use atoll_pki::state_dir::{GATEWAY_URL_FILE, StateDir};
+use atoll_wire::Right;
 use clap::Args as ClapArgs;
 
 use crate::{
     exit::CliResult,
+    failure::read_error,
     output::{self, OutputFormat, object},
-    serve::{token_file, token_file_error},
+    request::{connect_as, profile},
 };
 
 /// Open the web console in a browser.
@@ -26,8 +28,8 @@ Examples:
   atoll console
   atoll console --print | ssh desk xargs xdg-open       open it on another host (forward the port)
 
-The link can be used once and expires after two minutes. It starts a 12-hour session with read and
-write access. List sessions with `atoll serve token list` and end them with
+The link can be used once and expires after two minutes. It starts a 12-hour session that can read
+and write what your user can. List sessions with `atoll serve token list` and end them with
 `atoll serve token revoke`.")]
 pub struct ConsoleArgs {
     /// Gateway URL [default: $ATOLL_HTTP, the testnet's gateway, or http://127.0.0.1:7480]
@@ -38,14 +40,18 @@ pub struct ConsoleArgs {
     #[arg(long)]
     print: bool,
 
-    /// Token file [default: http-tokens.toml next to the profile]
-    #[arg(long, value_name = "FILE")]
-    tokens: Option<PathBuf>,
+    /// Start a session that cannot change anything
+    #[arg(long)]
+    read_only: bool,
 }
 
 /// Runs the command.
-pub fn run(args: ConsoleArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let link = token_file(args.tokens, cluster)?.create_login_link().map_err(token_file_error)?;
+pub async fn run(args: ConsoleArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let client = connect_as(&profile(cluster)?).await?;
+    let allow = if args.read_only { Right::Read } else { Right::Write };
+    let link = tokens::create_login_link(&client, allow).await;
+    client.close().await;
+    let link = link.map_err(read_error)?;
     let gateway = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
     let gateway = gateway.or_else(|| testnet_gateway(cluster));
     let gateway = gateway.unwrap_or_else(|| "http://127.0.0.1:7480".into());

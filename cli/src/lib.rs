@@ -248,7 +248,7 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Debug(command) => debug::run(command, cluster, output).boxed_local().await,
         AtollCommand::Repair(command) => repair::run(command, cluster, output).boxed_local().await,
         AtollCommand::Serve(args) => serve::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Console(args) => console::run(args, cluster, output),
+        AtollCommand::Console(args) => console::run(args, cluster, output).boxed_local().await,
         AtollCommand::Node(command) => Err(program::exec_server(&command)),
         AtollCommand::Cluster(command) => {
             cluster::run(command, cluster, output).boxed_local().await

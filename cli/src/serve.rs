@@ -5,20 +5,16 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
-    time::{Duration, SystemTime},
 };
 
 use atoll_client::RequestError;
 use atoll_gateway::{
     http::{self, HttpGateway},
     redis::{self, RedisGateway},
-    tokens::{self, TokenFile, TokenGrant, TokenStore, TokensError},
+    tokens::TokenStore,
 };
 use atoll_transport::Https;
-use atoll_wire::{BucketPattern, Right};
-use clap::{
-    Args as ClapArgs, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser,
-};
+use clap::{Args as ClapArgs, Subcommand};
 use futures_util::FutureExt as _;
 use tokio::{net::TcpListener, task::JoinSet};
 
@@ -26,10 +22,11 @@ use self::startup::{RejectClients, StartupProgress, WaitingListener, stop_signal
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    output::{self, OutputFormat, cells, object},
+    output::{self, OutputFormat, object},
 };
 
 mod startup;
+mod token;
 
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
@@ -39,7 +36,7 @@ const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 /// metrics at /metrics and an OpenAPI description at /openapi.json. The Redis gateway (--redis)
 /// supports strings, counters, sets, hashes and sorted sets; see docs/develop/redis.md. Clients
 /// authenticate with an API token. The gateways wait for a cluster that is not up yet, and reload
-/// certificates and tokens when their files change. On Ctrl-C or SIGTERM, requests in progress are
+/// certificates when their files change. On Ctrl-C or SIGTERM, requests in progress are
 /// allowed to finish.
 #[derive(ClapArgs)]
 #[command(
@@ -81,7 +78,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
 
-    /// TLS private key (PEM); must be readable only by its owner
+    /// TLS private key (PEM); must not be world-readable
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 
@@ -89,85 +86,19 @@ pub struct ServeArgs {
     /// may be repeated
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
-
-    /// Token file [default: http-tokens.toml next to the profile]
-    #[arg(long, value_name = "FILE")]
-    tokens: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum ServeCommand {
     /// Manage API tokens
     #[command(subcommand)]
-    Token(TokenCommand),
-}
-
-#[derive(Subcommand)]
-enum TokenCommand {
-    /// Create a token and print it; it cannot be shown again
-    #[command(after_help = "\
-Examples:
-  atoll serve token create me
-  atoll serve token create shop --buckets 'carts,orders-*' --for 90d
-  atoll serve token create prometheus --allow read --buckets ''     metrics and status only")]
-    Create {
-        /// Token name
-        name: String,
-
-        /// Permission on the buckets; write includes read, and manage also allows creating,
-        /// altering and dropping buckets
-        #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = right_parser())]
-        allow: Right,
-
-        /// Comma-separated bucket names; a trailing * matches any suffix
-        #[arg(long, value_name = "PATTERNS", default_value = "*")]
-        buckets: String,
-
-        /// Lifetime of the token, e.g. 90d [default: until revoked]
-        #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
-        lifetime: Option<Duration>,
-
-        /// Default quorum options for Redis connections, e.g. 'r 1 w 2 strict' [default: the
-        /// bucket's settings]
-        #[arg(long = "use", value_name = "OPTIONS")]
-        default_options: Option<String>,
-
-        #[command(flatten)]
-        location: TokenFileArgs,
-    },
-    /// List tokens and their permissions
-    List(TokenFileArgs),
-    /// Revoke a token, including for open connections and pending requests
-    Revoke {
-        /// Name of the token to revoke
-        name: String,
-
-        #[command(flatten)]
-        location: TokenFileArgs,
-    },
-}
-
-/// The location of the token file.
-#[derive(ClapArgs)]
-struct TokenFileArgs {
-    /// Token file [default: http-tokens.toml next to the profile]
-    #[arg(long, value_name = "FILE")]
-    tokens: Option<PathBuf>,
-}
-
-/// Returns the parser for token permissions.
-fn right_parser() -> impl TypedValueParser<Value = Right> {
-    let rights = Right::ALL;
-    PossibleValuesParser::new(rights.map(Right::as_str)).map(move |label| {
-        let right = rights.into_iter().find(|right| right.as_str() == label);
-        right.expect("the parser accepts only permission names")
-    })
+    Token(token::TokenCommand),
 }
 
 /// Runs the command.
 pub async fn run(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     match args.command {
-        Some(ServeCommand::Token(command)) => token(command, cluster, format),
+        Some(ServeCommand::Token(command)) => token::run(command, cluster, format).await,
         None => serve(args, cluster, format).await,
     }
 }
@@ -181,9 +112,6 @@ async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> 
     let (redis, redis_url) = listen("redis", args.redis, tls.is_some()).await?.unzip();
     let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
     atolld::logging::init_from_environment().map_err(CliError::refused)?;
-    let file = token_file(args.tokens, cluster)?;
-    let has_tokens = !file.load().map_err(token_file_error)?.is_empty();
-    let tokens = TokenStore::open(file.clone()).map_err(token_file_error)?;
 
     let waiting =
         |listener, reject: RejectClients| WaitingListener::start(listener, tls.clone(), reject);
@@ -195,6 +123,7 @@ async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> 
         client = progress.connect(cluster) => Arc::new(client?),
     };
 
+    let tokens = TokenStore::start(client.clone());
     let mut gateways = JoinSet::new();
     if let Some(listener) = http {
         let gateway = HttpGateway::new(client.clone(), tokens.clone(), args.host, tls.clone());
@@ -217,13 +146,9 @@ async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> 
         started = start_redis => started.map(|()| true)?,
     };
     if has_started {
-        let document =
-            object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis_url, tokens: file.path() };
+        let document = object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis_url };
         let summary = format!("serving {}", urls.join(" and "));
         output::print_result(format, &document, urls.join("\t"), summary);
-        if !has_tokens {
-            output::warn("no tokens exist yet; create one with `atoll serve token create NAME`");
-        }
     }
     gateways.join_all().await;
     client.close().await;
@@ -258,79 +183,4 @@ async fn listen(
     let address =
         listener.local_addr().map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
     Ok(Some((listener, format!("{scheme}{}://{address}", if has_tls { "s" } else { "" }))))
-}
-
-fn token(command: TokenCommand, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    match command {
-        TokenCommand::Create { name, allow, buckets, lifetime, default_options, location } => {
-            let default_options = default_options.unwrap_or_default();
-            redis::parse_options(&default_options)
-                .map_err(|reason| CliError::refused(format!("--use: {reason}")))?;
-            let file = token_file(location.tokens, cluster)?;
-            let names = buckets.split(',').map(str::trim).filter(|name| !name.is_empty());
-            let buckets: Vec<BucketPattern> =
-                names.map(str::parse).collect::<Result<_, _>>().map_err(CliError::refused)?;
-            let until = lifetime.map(|lifetime| {
-                let until = SystemTime::now().checked_add(lifetime);
-                until.ok_or_else(|| {
-                    CliError::refused("--for is too long; omit it for a token that does not expire")
-                })
-            });
-            let token = file
-                .create(&name, allow, buckets, until.transpose()?, &default_options)
-                .map_err(token_file_error)?;
-            let document = object! { schema: "atoll.serve-token/v1", name, token: &token };
-            output::print_result(format, &document, &token, &token);
-        }
-        TokenCommand::List(location) => {
-            let grants = token_file(location.tokens, cluster)?.load().map_err(token_file_error)?;
-            let buckets = |grant: &TokenGrant| {
-                grant.buckets.iter().map(|pattern| pattern.as_str().to_owned()).collect::<Vec<_>>()
-            };
-            let until = |grant: &TokenGrant| {
-                grant.until.map(|until| humantime::format_rfc3339_seconds(until).to_string())
-            };
-            let documents = grants.iter().map(|grant| {
-                object! {
-                    name: &grant.name,
-                    allow: grant.allow.as_str(),
-                    buckets: buckets(grant),
-                    ?until: until(grant),
-                    ?options: (!grant.options.is_empty()).then_some(&grant.options),
-                    expired: grant.is_expired(),
-                }
-            });
-            let document =
-                object! { schema: "atoll.serve-tokens/v1", tokens: documents.collect::<Vec<_>>() };
-            let rows = grants.iter().map(|grant| {
-                let expires = until(grant).unwrap_or_else(|| "-".into());
-                cells![grant.name, grant.allow, buckets(grant).join(","), expires, grant.options]
-            });
-            output::table(
-                format,
-                &document,
-                &["NAME", "ALLOW", "BUCKETS", "EXPIRES", "OPTIONS"],
-                rows,
-                "",
-            );
-        }
-        TokenCommand::Revoke { name, location } => {
-            token_file(location.tokens, cluster)?.revoke(&name).map_err(token_file_error)?;
-            let document = object! { schema: "atoll.serve-token-revoked/v1", name: &name };
-            output::print_result(format, &document, &name, format_args!("revoked `{name}`"));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the given token file, or the one next to the cluster profile.
-pub fn token_file(explicit_path: Option<PathBuf>, cluster: Option<&str>) -> CliResult<TokenFile> {
-    Ok(TokenFile::at(match explicit_path {
-        Some(path) => path,
-        None => atoll_pki::state_dir::resolve(cluster)?.with_file_name(tokens::TOKEN_FILE_NAME),
-    }))
-}
-
-pub fn token_file_error(error: TokensError) -> CliError {
-    CliError::refused(error)
 }

@@ -123,6 +123,7 @@ fn summary(status: &ClusterStatus) -> String {
     if !invited.is_empty() {
         lines.push(format!("invited, not registered: {}", invited.join(", ")));
     }
+    lines.extend(status.trust_lines());
     lines.extend(cancelled_change_warning(view));
     lines.join("\n")
 }

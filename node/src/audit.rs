@@ -211,6 +211,7 @@ pub(crate) fn describe_action(
             RegistryChange::Alter(bucket, _) => format!("alter bucket {}", name(bucket)),
             RegistryChange::Drop(bucket) => format!("drop bucket {}", name(bucket)),
             RegistryChange::Access(change) => change.to_string(),
+            RegistryChange::Token(change) => change.to_string(),
             RegistryChange::Join => return None,
         },
         Request::Faults(body) if body.list.is_some() => "inject faults".into(),

@@ -220,19 +220,22 @@ struct NodeConfigFile {
     /// The directory that contains the files of `secret`, `ca`, `certificate` and `key` under their
     /// default names. It may be read-only.
     credentials: Option<PathBuf>,
-    /// The file with the cluster secret (64 hex digits), which authenticates context tokens. Only
-    /// its owner may have read access.
+    /// The file with the cluster secret (64 hex digits), which authenticates context tokens. It
+    /// must not be world-readable.
     /// Default: cluster.secret in `credentials`.
     secret: Option<PathBuf>,
-    /// The cluster's CA certificate, in PEM format.
+    /// The certificates of the trusted CAs, in PEM format.
     /// Default: ca.pem in `credentials`.
     ca: Option<PathBuf>,
-    /// The node's certificate, in PEM format.
+    /// The node's certificate, followed by any intermediate CAs, in PEM format.
     /// Default: node.pem in `credentials`.
     certificate: Option<PathBuf>,
-    /// The node's private key, in PEM format. Only its owner may have read access.
+    /// The node's private key, in PEM format. It must not be world-readable.
     /// Default: node.key in `credentials`.
     key: Option<PathBuf>,
+    /// Whether secrets and keys may be world-readable, for platforms that cannot set file modes.
+    /// Default: `false`.
+    allow_world_readable_secrets: Option<bool>,
     /// The maximum size in bytes of the hints stored for one unreachable owner. Beyond it, the node
     /// rejects further hints for that owner. Default: `268435456`.
     hint_bytes_per_owner_max: Option<u64>,
@@ -350,6 +353,9 @@ impl NodeConfig {
             let default = file.credentials.as_ref().map(|dir| dir.join(name));
             path.or(default).ok_or_else(|| format!("{}, or set `credentials`", missing(setting)))
         };
+        if file.allow_world_readable_secrets == Some(true) {
+            atoll_transport::identity::allow_world_readable_secrets();
+        }
         let mut hint_limits = HintLimits::default();
         if let Some(bytes) = file.hint_bytes_per_owner_max {
             hint_limits.bytes_per_owner_max = bytes;

@@ -1,7 +1,6 @@
 //! The HTTP gateway of a testnet: an `atoll serve` process that runs next to the nodes.
 //!
 //! ```text
-//! http-tokens.toml    the access tokens
 //! http/
 //! ├── curl            a token for the testnet's user, in `curl -K` format
 //! ├── log             the gateway's log, appended
@@ -19,8 +18,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_gateway::tokens::{self, TokenFile, TokensError};
-use atoll_wire::{BucketPattern, Right};
+use atoll_client::{Client, Profile};
+use atoll_gateway::tokens;
+use atoll_wire::{BucketPattern, Right, TokenHash, TokenSpec};
 use tokio::{net::TcpStream, process::Command};
 
 use crate::{
@@ -37,7 +37,6 @@ use crate::{
 pub struct TestnetGateway {
     address: SocketAddr,
     dir: PathBuf,
-    tokens: TokenFile,
     /// The cluster profile. Its path also identifies the process by its command line.
     profile: PathBuf,
 }
@@ -66,8 +65,8 @@ pub enum TestnetGatewayError {
     #[error("it did not listen within {} s", READY_TIMEOUT.as_secs())]
     NotListening,
     /// The access token cannot be created.
-    #[error(transparent)]
-    Tokens(#[from] TokensError),
+    #[error("cannot create its API token: {0}")]
+    Token(String),
     /// Another command holds the testnet's lock.
     #[error(transparent)]
     Open(#[from] TestnetOpenError),
@@ -84,7 +83,6 @@ impl TestnetGateway {
         TestnetGateway {
             address: (Ipv4Addr::LOCALHOST, testnet.spec().first_port).into(),
             dir: testnet.dir().join(DIR),
-            tokens: TokenFile::at(profile.with_file_name(tokens::TOKEN_FILE_NAME)),
             profile,
         }
     }
@@ -121,7 +119,9 @@ impl TestnetGateway {
         }
         files::create_private_dir(&self.dir)?;
         files::write(&testnet.dir().join(GATEWAY_URL_FILE), &self.url(), files::PUBLIC)?;
-        self.ensure_curl_token()?;
+        self.ensure_curl_token()
+            .await
+            .map_err(|error| TestnetGatewayError::Token(error.to_string()))?;
         let mut command = Command::new(&launcher.program);
         command.arg("--cluster").arg(&self.profile);
         command.args(["serve", "--http", &self.address.to_string()]).current_dir(&self.dir);
@@ -151,18 +151,30 @@ impl TestnetGateway {
     }
 
     /// Creates a token for all buckets and writes the curl file, unless both already exist.
-    fn ensure_curl_token(&self) -> Result<(), TestnetGatewayError> {
-        let token_exists = self.tokens.load()?.iter().any(|grant| grant.name == TOKEN);
-        if token_exists && self.curl_config().exists() {
-            return Ok(());
+    async fn ensure_curl_token(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let client = Client::connect(&Profile::load(&self.profile)?).await?;
+        let access = client.buckets(None, READY_TIMEOUT).await?.access().clone();
+        let line = files::read(&self.curl_config())?.unwrap_or_default();
+        let saved = line.split([' ', '"']).nth_back(1).map(TokenHash::of);
+        let saved = saved.and_then(|hash| access.tokens().get(&hash));
+        if !saved.is_some_and(|token| access.is_token_valid(token, 0)) {
+            if access.tokens().values().any(|token| token.spec.name == TOKEN) {
+                tokens::revoke(&client, TOKEN).await?;
+            }
+            let spec = TokenSpec {
+                name: TOKEN.into(),
+                allow: Right::Write,
+                buckets: vec![BucketPattern::all()],
+                until_ms: None,
+                options: String::new(),
+                is_link: false,
+            };
+            let (token, _) = tokens::create(&client, spec).await?;
+            let line = format!("header = \"Authorization: Bearer {token}\"\n");
+            files::write(&self.curl_config(), &line, files::SECRET)?;
         }
-        if token_exists {
-            self.tokens.revoke(TOKEN)?;
-        }
-        let token =
-            self.tokens.create(TOKEN, Right::Write, vec![BucketPattern::all()], None, "")?;
-        let line = format!("header = \"Authorization: Bearer {token}\"\n");
-        Ok(files::write(&self.curl_config(), &line, files::SECRET)?)
+        client.close().await;
+        Ok(())
     }
 
     fn process(&self) -> PidFile {

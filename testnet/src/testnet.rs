@@ -8,7 +8,7 @@
 //! ├── ca.pem, ca.key, user.pem, user.key  the CA, and the user's certificate (reissued by `up`)
 //! ├── profile.toml                        the client profile
 //! ├── lock                                held while a command starts or stops nodes
-//! ├── http-tokens.toml, http/             see `gateway`
+//! ├── http/                               see `gateway`
 //! └── n1/ n2/ …                           see `node`
 //! ```
 
@@ -271,9 +271,8 @@ impl Testnet {
 const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "min-revision-"];
 
 /// The other files of a testnet, apart from the node directories.
-const FILES: [&str; 13] = [
+const FILES: [&str; 12] = [
     crate::gateway::DIR,
-    atoll_gateway::tokens::TOKEN_FILE_NAME,
     PROFILE,
     "ca.key",
     "user.key",

@@ -8,6 +8,7 @@
 use std::{
     collections::BTreeSet,
     path::PathBuf,
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -16,7 +17,7 @@ use atoll_pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE};
 use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record::parent_dir};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChangeReply, BucketPattern, CertificateSelector, Grant,
-    Principal, Privilege, Revocation, RevocationId, Right, Role, access::ALL_USERS_ROLE,
+    Principal, Privilege, Revocation, RevocationId, Right, Role, Serial, access::ALL_USERS_ROLE,
     bucket::Registry,
 };
 use clap::{Args, ValueHint};
@@ -25,6 +26,7 @@ use futures_util::future::join_all;
 use super::removals;
 use crate::{
     bucket::Propagation,
+    change::statuses,
     exit::{CliError, CliResult, Exit},
     expiry::CertificateExpiry,
     failure::read_error,
@@ -69,7 +71,8 @@ pub struct RevokeArgs {
     #[arg(value_name = "NAME|SERIAL")]
     subject: CertificateSelector,
 
-    /// Revoke a name or serial number that is unknown to the CA and to all nodes
+    /// Revoke a name or serial number that is unknown to the CA and to all nodes, or an issuer that
+    /// nodes still use
     #[arg(long)]
     force: bool,
 }
@@ -200,7 +203,10 @@ pub async fn revoke(
         CertificateSelector::ByName(user) => issued.name == user.as_str(),
         CertificateSelector::BySerial(serial) => issued.serial == *serial,
     });
-    let client = connect_as(&profile).await?;
+    let client = Arc::new(connect_as(&profile).await?);
+    if let (CertificateSelector::BySerial(serial), false) = (&certificates_to_revoke, force) {
+        check_not_an_issuer_in_use(&client, *serial).await?;
+    }
     // A revoked node cannot propagate the change, so it is tried last.
     let mut nodes: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
     let subject = |node: &NodeId| {
@@ -236,6 +242,23 @@ pub async fn revoke(
     let result = result.await;
     client.close().await;
     result
+}
+
+/// Refuses to revoke an intermediate CA that nodes depend on, which would cut them off.
+async fn check_not_an_issuer_in_use(client: &Arc<Client>, serial: Serial) -> CliResult<()> {
+    let statuses = statuses(client, &client.view()).await;
+    let dependent = statuses.iter().filter(|(_, status)| {
+        status.as_ref().is_some_and(|status| status.trust.issuers.contains(&serial))
+    });
+    let dependent: Vec<String> = dependent.map(|(node, _)| node.to_string()).collect();
+    if dependent.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("{serial} is the issuer of {}; nothing was revoked", dependent.join(", "));
+    Err(CliError::refused(message).hint(
+        "replace it first with `atoll cluster renew DIR node`, or add --force to cut these nodes off",
+    ))
 }
 
 /// Tries each node in order until one applies the change. Returns `None` if the responding nodes do
@@ -521,12 +544,9 @@ pub async fn users(args: UsersArgs, cluster: Option<&str>, format: OutputFormat)
     Ok(())
 }
 
-/// Fetches the access state, or returns `None` if the cluster is unreachable. Uses the operator
-/// profile in the cluster directory unless `cluster` names another one.
-pub async fn fetch_access(
-    cluster_dir: &ClusterDir,
-    cluster: Option<&str>,
-) -> Option<AccessControl> {
+/// Connects to the cluster of a directory, or returns `None` if it is unreachable. Uses the
+/// operator profile in the directory unless `cluster` names another one.
+pub async fn connect_for_dir(cluster_dir: &ClusterDir, cluster: Option<&str>) -> Option<Client> {
     let operator = cluster_dir.user_dir(OPERATOR);
     // a testnet stores the profile in its top-level directory
     let default_profile =
@@ -534,7 +554,16 @@ pub async fn fetch_access(
     let default_profile = default_profile.map(|file| file.display().to_string());
     let profile = profile(cluster.or(default_profile.as_deref())).ok()?;
     let id = cluster_dir.view().cluster();
-    let client = connect_as(Some(&profile).filter(|profile| profile.cluster == id)?).await.ok()?;
+    connect_as(Some(&profile).filter(|profile| profile.cluster == id)?).await.ok()
+}
+
+/// Fetches the access state, or returns `None` if the cluster is unreachable.
+pub async fn fetch_access(
+    cluster_dir: &ClusterDir,
+    cluster: Option<&str>,
+) -> Option<AccessControl> {
+    let client = connect_for_dir(cluster_dir, cluster).await?;
+    let id = client.view().cluster();
     let access = merged_access(&client).await;
     client.close().await;
     // The CA lists the recorded revocations in the certificates that it issues next.

@@ -27,7 +27,9 @@ Example:
 
 The join file contains the node's certificate and key, the CA certificate, the cluster secret, the
 member addresses and a single-use invitation. Keep it private: anyone who has it can impersonate
-the node. It does not contain the CA key. Node IDs are never reused.")]
+the node. It does not contain the CA key. Node IDs are never reused.
+
+With --external, pass --certificate and --key to `join`; see docs/operate/security.md.")]
 pub struct InviteArgs {
     /// Cluster directory that contains the CA key [default: the one that contains the profile]
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -45,6 +47,10 @@ pub struct InviteArgs {
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 
+    /// Issue no certificate, because another CA does; the CA key is then not needed
+    #[arg(long, conflicts_with = "days")]
+    external: bool,
+
     /// Join file to write; must not exist
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     out: PathBuf,
@@ -55,14 +61,14 @@ const VALIDITY_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 /// Runs the command.
 pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let InviteArgs { dir, node, valid, days, out } = args;
+    let InviteArgs { dir, node, valid, days, external, out } = args;
     if valid.is_zero() || valid > VALIDITY_MAX {
         let message = "--valid must be greater than 0 and at most 7 days";
         return Err(CliError::refused(message).hint("for example, --valid 15m"));
     }
-    let certificate_validity = ValidityDays::days(days)?;
+    let certificate_validity = Some(ValidityDays::days(days)?).filter(|_| !external);
     let (credentials, profile) = resolve_dir_and_profile(dir, cluster)?;
-    credentials.can_invite(&out)?;
+    credentials.can_invite(&out, external)?;
     let client = change::connect(Some(&profile)).await?;
     let view = client.view();
     if view.cluster() != credentials.view().cluster() {
@@ -109,7 +115,8 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     let summary = format!(
         "\x1b[1mwrote {out}\x1b[0m for {node}, valid for one use until {until}. Copy it securely \
          to the new host and run:\n  atoll cluster join {name} --listen HOST:PORT --dir \
-         /etc/atoll/{node}"
+         /etc/atoll/{node}{}",
+        if external { " --certificate FILE --key FILE" } else { "" }
     );
     output::print_result(format, &document, format!("{node}\t{out}\t{until}"), summary);
     Ok(())

@@ -13,7 +13,7 @@ use std::{
 };
 
 use atoll_client::{Client, ConnectCause, ConnectError, NodeId, ProposeError, View};
-use atoll_pki::{JoinFile, JoinFileError};
+use atoll_pki::{ExternalCertificate, JoinFile, JoinFileError};
 use atoll_ring::{Address, MemberState, MembershipCommand, Rejected, TopologyChange};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};
@@ -63,6 +63,18 @@ pub struct JoinArgs {
     /// Node directory to create; must be empty or not exist (join file only)
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
+
+    /// The node's certificate chain from another CA, for a join file from `invite --external`
+    #[arg(long, value_name = "FILE", requires_all = ["key", "dir"], value_hint = ValueHint::FilePath)]
+    certificate: Option<PathBuf>,
+
+    /// The private key of --certificate
+    #[arg(long, value_name = "FILE", requires = "certificate", value_hint = ValueHint::FilePath)]
+    key: Option<PathBuf>,
+
+    /// The CA bundle for --certificate [default: a copy of the one in the join file]
+    #[arg(long, value_name = "FILE", requires = "certificate", value_hint = ValueHint::FilePath)]
+    ca: Option<PathBuf>,
 
     /// Only register the node and write its directory (join file only)
     #[arg(long)]
@@ -132,7 +144,18 @@ async fn from_file(
     let invitation = file.invitation;
     let register =
         MembershipCommand::Register { invitation, node, address: listen.clone(), zone, weight };
-    let node_dir = file.unpack(dir)?;
+    let external = args.certificate.clone().zip(args.key.clone());
+    let external = external.map(|(certificate, key)| ExternalCertificate {
+        certificate,
+        key,
+        ca: args.ca.clone(),
+    });
+    if file.is_external() && external.is_none() {
+        return Err(CliError::unchanged("the join file contains no certificate").hint(format!(
+            "pass --certificate FILE --key FILE, with the DNS names node.atoll and {node}.node.atoll"
+        )));
+    }
+    let node_dir = file.unpack(dir, external.as_ref())?;
     let registration = async {
         let profile = with_env_seeds(file.profile(dir))?;
         let client = Client::connect_for_node(&profile, node).await;

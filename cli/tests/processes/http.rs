@@ -438,11 +438,9 @@ fn invalid_requests_return_problem_documents() {
         HttpTestClient { address: gateway.address.clone(), token: token.trim().to_owned() }
     };
     let reader = create(&["reader", "--allow", "read"]);
-    until("the gateway knows the new token", || reader.get("/v1/ring").status == 200);
     reader.get(&path).assert_problem(404, "no value");
     reader.put(&path, b"x").assert_problem(403, "not permitted");
     let shop = create(&["shop", "--buckets", "carts,shop-*"]);
-    until("the gateway knows the new token", || shop.get("/v1/ring").status == 200);
     shop.get(&path).assert_problem(403, "not permitted");
     testnet.ok(&["serve", "token", "revoke", "reader"]);
     until("the token is rejected", || reader.get(&path).status == 401);
@@ -540,7 +538,7 @@ fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
     serve.wait().expect("the command can be awaited");
 }
 
-/// The commands in the banner work, and the token file is private. Each testnet has its own
+/// The commands in the banner work, and the file with the token is private. Each testnet has its own
 /// gateway, which stops with it. A gateway whose port is taken does not prevent the nodes from
 /// starting.
 #[test]

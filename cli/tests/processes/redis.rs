@@ -41,7 +41,8 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
         ("ATOLL.USE r 9", "-ERR no database allows these options…"),
     ]);
     testnet.ok(&["serve", "token", "revoke", "writer"]);
-    until("the token is refused", || client.command("GET k").starts_with("-NOAUTH"));
+    assert!(client.reply().starts_with("-NOAUTH"), "an idle connection is told why it ends");
+    assert!((&mut client.0).lines().next().is_none(), "the connection is closed");
 
     let exposed = testnet.run(&["serve", "--redis", "192.0.2.1:6379"]);
     assert!(exposed.code == 2 && exposed.stderr.contains("without TLS"), "{exposed:?}");

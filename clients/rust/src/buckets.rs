@@ -34,6 +34,8 @@ pub(crate) struct BucketCache {
     /// The latest known certificate revocations. A node that presents a revoked certificate is
     /// rejected.
     access: watch::Sender<Arc<AccessControl>>,
+    /// A random key, whose owners receive this client's token lookups.
+    pub(crate) routing_key: [u8; 8],
 }
 
 /// A bucket that was resolved from its name.
@@ -60,7 +62,11 @@ impl ResolvedBucket {
 impl BucketCache {
     pub(crate) fn new(registry: Registry) -> Self {
         let (access, _) = watch::channel(registry.access().clone());
-        BucketCache { cached: Mutex::new((Arc::new(registry), Instant::now())), access }
+        BucketCache {
+            cached: Mutex::new((Arc::new(registry), Instant::now())),
+            access,
+            routing_key: rand::random(),
+        }
     }
 
     pub(crate) fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
@@ -159,7 +165,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Registry, RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
-        let query = Request::Buckets(BucketsQuery { known_digest: 0 });
+        let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Buckets(reply)) => {
                 let registry = Registry::decode(&reply.registry, self.view().bucket_n())
@@ -223,7 +229,7 @@ impl Client {
         self.change_buckets(RegistryChange::Access(change), options).await
     }
 
-    async fn change_buckets(
+    pub(crate) async fn change_buckets(
         &self,
         change: RegistryChange,
         options: &Options,

@@ -308,7 +308,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
 }
 
 async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
-    let request = Request::Buckets(BucketsQuery { known_digest: 0 });
+    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
     let envelope = bootstrap_envelope(role);
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));

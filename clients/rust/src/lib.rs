@@ -43,6 +43,7 @@ mod send;
 mod session;
 mod strong;
 mod throttle;
+mod tokens;
 mod transaction;
 mod watch;
 
@@ -82,6 +83,7 @@ pub use session::{
     SESSION_KEYS_MAX, Session, SessionState,
     file::{SessionFile, SessionFileError},
 };
+pub use tokens::TokenLookup;
 pub use transaction::Transaction;
 pub use watch::Watch;
 

@@ -22,11 +22,11 @@ pub struct Profile {
     pub cluster: ClusterId,
     /// The addresses of one or more nodes.
     pub seeds: Vec<Address>,
-    /// The cluster's CA certificate, in PEM format.
+    /// The certificates of the trusted CAs, in PEM format.
     pub ca: PathBuf,
-    /// The client's certificate, in PEM format.
+    /// The client's certificate, followed by any intermediate CAs, in PEM format.
     pub certificate: PathBuf,
-    /// The client's private key, in PEM format. Only its owner may have read access.
+    /// The client's private key, in PEM format. It must not be world-readable.
     pub key: PathBuf,
     /// The file from which the profile was loaded. The client updates the seeds in that file as the
     /// membership changes. `None` disables the updates.

@@ -33,6 +33,7 @@ mod resources;
 mod response;
 mod serve;
 mod starting;
+mod token_lookup;
 mod transaction;
 
 pub use gateway::HttpGateway;

@@ -5,6 +5,7 @@ mod connectivity;
 mod gc;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -185,8 +186,14 @@ impl MemberReport {
         if let Some(expiry) = CertificateExpiry::from_node_status(status.certificate_expires_ms)
             && expiry.expires_soon()
         {
-            let node = NodeId(status.node);
-            warnings.push(format!("certificate {expiry}; run `atoll cluster renew DIR {node}`"));
+            let subject = match &status.trust {
+                trust if trust.ca_expires_ms == status.certificate_expires_ms => {
+                    "--rotate-ca add".into()
+                }
+                trust if !trust.issuers.is_empty() => "node".into(),
+                _ => NodeId(status.node).to_string(),
+            };
+            warnings.push(format!("certificate {expiry}; run `atoll cluster renew DIR {subject}`"));
         }
         if !status.certificate_problem.is_empty() {
             warnings.push(format!("certificate not renewed: {}", status.certificate_problem));
@@ -402,6 +409,7 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         certificate_expires_ms: status.certificate_expires_ms,
         ?certificate_expires: expiry.map(|expiry| expiry.date()),
         ?certificate_problem: unless_empty(&status.certificate_problem),
+        trust: trust::document(&status.trust),
         durable_sequence: status.durable_sequence,
         // the condition that the node is waiting for before it serves requests
         ?starting: unless_empty(&status.starting_reason),

@@ -27,15 +27,15 @@ use std::{
 
 use atoll_client::Profile;
 use atoll_ring::{Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, View};
-use atoll_transport::{Authority, IssuedCertificate, issued::REGISTER};
+use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
 use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
 
 use crate::{
     ClusterError,
     credentials::{
-        self, CA, CA_KEY, CLUSTER_SECRET, NODE_CERTIFICATE, NODE_KEY, NodeCredentials,
-        USER_CERTIFICATE, USER_KEY, VIEW,
+        self, CA, CA_KEY, CLUSTER_SECRET, ISSUER_CERTIFICATE, ISSUER_KEY, NODE_CERTIFICATE,
+        NODE_KEY, NodeCredentials, SHARED_NODE_DIR, USER_CERTIFICATE, USER_KEY, VIEW,
     },
     files::{self, FileError},
 };
@@ -82,7 +82,9 @@ impl ValidityDays {
         Ok(ValidityDays { days })
     }
 
-    pub(crate) fn duration(self) -> Duration {
+    /// Returns the validity as a duration.
+    #[must_use]
+    pub fn duration(self) -> Duration {
         Duration::from_secs(u64::from(self.days) * 86_400)
     }
 }
@@ -224,8 +226,8 @@ impl ClusterDir {
         self.dir.join(CA_KEY)
     }
 
-    /// Returns the names of all certificate holders in this directory: nodes by number, then users
-    /// by name.
+    /// Returns the names of all certificate holders in this directory: nodes by number, then
+    /// `node` for the node issuer, then users by name.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
@@ -243,7 +245,25 @@ impl ClusterDir {
             .into_iter()
             .filter(|name| self.user_dir(name).join(USER_CERTIFICATE).is_file())
             .collect();
-        Ok(nodes.iter().map(NodeId::to_string).chain(users).collect())
+        let issuer =
+            Some(SHARED_NODE_DIR.to_owned()).filter(|name| self.certificate_path(name).is_file());
+        Ok(nodes.iter().map(NodeId::to_string).chain(issuer).chain(users).collect())
+    }
+
+    /// Describes the certificate of one of the [`names`](ClusterDir::names).
+    ///
+    /// # Errors
+    /// Fails if the certificate is unreadable.
+    pub fn certificate(&self, name: &str) -> Result<IssuedCertificate, ClusterError> {
+        Ok(IssuedCertificate::read(&self.certificate_path(name)).map_err(AuthorityError::from)?)
+    }
+
+    pub(crate) fn certificate_path(&self, name: &str) -> PathBuf {
+        match name.parse() {
+            Ok(node) => self.node_dir(node).join(NODE_CERTIFICATE),
+            Err(_) if name == SHARED_NODE_DIR => self.dir.join(name).join(ISSUER_CERTIFICATE),
+            Err(_) => self.user_dir(name).join(USER_CERTIFICATE),
+        }
     }
 
     /// Returns all issued certificates in order of issue.
@@ -295,25 +315,32 @@ impl ClusterDir {
             return Err(ClusterError::Unknown { dir, name, existing });
         }
         let authority = self.authority()?;
-        let mut renewed = Vec::new();
-        for name in existing.iter().filter(|name| names.contains(name)) {
-            let node: Option<NodeId> = name.parse().ok();
-            let (dir, certificate, key) = match node {
-                Some(node) => (self.node_dir(node), NODE_CERTIFICATE, NODE_KEY),
-                None => (self.user_dir(name), USER_CERTIFICATE, USER_KEY),
-            };
-            let certificate = dir.join(certificate);
-            let key = new_keys.then(|| dir.join(key));
-            let expires = authority.renew(&certificate, key.as_deref(), validity.duration())?;
-            renewed.push(RenewedCertificate {
-                name: name.clone(),
-                node,
-                certificate,
-                key,
-                expires,
-            });
-        }
-        Ok(renewed)
+        let selected = existing.iter().filter(|name| names.contains(name));
+        selected
+            .map(|name| self.renew_one(&authority, name, validity.duration(), new_keys))
+            .collect()
+    }
+
+    /// A node issuer always gets a new key, so that revoking the previous one has an effect.
+    pub(crate) fn renew_one(
+        &self,
+        authority: &Authority,
+        name: &str,
+        validity: Duration,
+        new_key: bool,
+    ) -> Result<RenewedCertificate, ClusterError> {
+        let (node, certificate) = (name.parse::<NodeId>().ok(), self.certificate_path(name));
+        let (key, expires) = if name == SHARED_NODE_DIR {
+            let key = certificate.with_file_name(ISSUER_KEY);
+            let expires = authority.issue_node_issuer(validity, &certificate, &key)?;
+            (Some(key), expires)
+        } else {
+            let key = certificate.with_file_name(if node.is_some() { NODE_KEY } else { USER_KEY });
+            let key = new_key.then_some(key);
+            let expires = authority.renew(&certificate, key.as_deref(), validity)?;
+            (key, expires)
+        };
+        Ok(RenewedCertificate { name: name.to_owned(), node, certificate, key, expires })
     }
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
@@ -448,6 +475,7 @@ fn check_user_name(name: &str) -> Result<(), ClusterError> {
         && name.bytes().all(is_allowed)
         && !name.starts_with('-')
         && name.parse::<NodeId>().is_err()
+        && name != SHARED_NODE_DIR
         // It would be parsed as a serial number when revoking.
         && !matches!(name.parse(), Ok(CertificateSelector::BySerial(_)));
     if is_valid { Ok(()) } else { Err(ClusterError::UserName { name: name.to_owned() }) }

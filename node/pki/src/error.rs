@@ -40,6 +40,20 @@ pub enum ClusterError {
         /// The expected path.
         path: PathBuf,
     },
+    /// A step of a CA rotation was requested before the one that it depends on.
+    #[error("cannot run the step `{step}` now: run `--rotate-ca {first}` first")]
+    RotationOrder {
+        /// The requested step.
+        step: &'static str,
+        /// The step that must come first.
+        first: &'static str,
+    },
+    /// During a rotation, the authority's key is that of the CA which is being replaced.
+    #[error("{} is the key of the previous CA; replace it with the new one", path.display())]
+    PreviousKey {
+        /// The key.
+        path: PathBuf,
+    },
     /// Two nodes have the same name.
     #[error("{node} is listed twice; node names must be unique")]
     DuplicateNode {
@@ -161,6 +175,8 @@ impl ClusterError {
             ClusterError::NodeIdUsed { .. } => Some("omit --node to use the next free ID".into()),
             ClusterError::FileExists { .. } => Some("choose another --out".into()),
             ClusterError::Corrupt { .. }
+            | ClusterError::RotationOrder { .. }
+            | ClusterError::PreviousKey { .. }
             | ClusterError::DuplicateNode { .. }
             | ClusterError::DuplicateAddress { .. }
             | ClusterError::UnreachableAddress { .. }

@@ -17,7 +17,8 @@
 //! The file contains the node's private key, so it is rejected if other users can read it. It does
 //! not contain the authority's key. [`ClusterDir::invite`] writes it, [`JoinFile::unpack`] creates
 //! the node's directory, and [`NewNode::finish`] completes the directory once the node is
-//! registered.
+//! registered. If another CA issues the node's certificate, `certificate` and `key` are empty, and
+//! the new host supplies an [`ExternalCertificate`].
 
 use std::{
     path::{Path, PathBuf},
@@ -27,6 +28,7 @@ use std::{
 use atoll_client::Profile;
 use atoll_ring::{Address, ClusterId, IdError, NodeId, View};
 use atoll_transport::{
+    AuthorityError, Identity, IdentityError,
     identity::check_private,
     small_file::{self, SETTINGS_BYTES_MAX},
 };
@@ -59,6 +61,18 @@ pub struct JoinFile {
     key: String,
 }
 
+/// The files of a node certificate that another CA has issued. The node's directory links to them,
+/// so that the node reloads them when they are renewed.
+#[derive(Clone, Debug)]
+pub struct ExternalCertificate {
+    /// The certificate chain.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The CA bundle, if not the one in the join file.
+    pub ca: Option<PathBuf>,
+}
+
 /// The TOML representation of a join file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -85,7 +99,7 @@ const FORMAT: u32 = 1;
 
 const HEADING: &str = "\
 # Single-use join file for a new node: atoll cluster join FILE --listen HOST:PORT --dir DIR
-# It contains the node's private key. Delete it after the node has joined.
+# It contains secrets. Delete it after the node has joined.
 ";
 
 /// The reason why a join file cannot be used. Nothing was changed.
@@ -144,13 +158,15 @@ impl ClusterDir {
         Ok(())
     }
 
-    /// Checks that certificates can be signed and that `out` can be written. Call it before
-    /// committing an invitation.
+    /// Checks that certificates can be signed, unless they are external, and that `out` can be
+    /// written. Call it before committing an invitation.
     ///
     /// # Errors
     /// [`ClusterError::NoKey`], [`ClusterError::FileExists`], or the key cannot be used.
-    pub fn can_invite(&self, out: &Path) -> Result<(), ClusterError> {
-        self.authority()?;
+    pub fn can_invite(&self, out: &Path, is_external: bool) -> Result<(), ClusterError> {
+        if !is_external {
+            self.authority()?;
+        }
         if out.exists() {
             return Err(ClusterError::FileExists { path: out.to_owned() });
         }
@@ -159,7 +175,7 @@ impl ClusterDir {
     }
 
     /// Writes the join file of an invited node. The certificate stays in this directory so that it
-    /// can be renewed, but the key is removed.
+    /// can be renewed, but the key is removed. Without a `validity`, no certificate is issued.
     ///
     /// # Errors
     /// See [`ClusterError`].
@@ -169,19 +185,23 @@ impl ClusterDir {
         invitation: [u8; 16],
         expires_ms: u64,
         view: &View,
-        validity: ValidityDays,
+        validity: Option<ValidityDays>,
         out: &Path,
     ) -> Result<(), ClusterError> {
-        let authority = self.authority()?;
-        let dir = self.node_dir(node);
-        files::create_private_dir(&dir)?;
-        let (certificate, key) = (dir.join(NODE_CERTIFICATE), dir.join(NODE_KEY));
-        authority.issue_node(node, validity.duration(), &certificate, &key)?;
         let text = |path: &Path| -> Result<String, ClusterError> {
             let missing =
                 || ClusterError::Corrupt { path: path.to_owned(), reason: "missing".into() };
             files::read(path)?.ok_or_else(missing)
         };
+        let (mut certificate, mut key) = (String::new(), String::new());
+        if let Some(validity) = validity {
+            let (authority, dir) = (self.authority()?, self.node_dir(node));
+            files::create_private_dir(&dir)?;
+            let paths = (dir.join(NODE_CERTIFICATE), dir.join(NODE_KEY));
+            authority.issue_node(node, validity.duration(), &paths.0, &paths.1)?;
+            (certificate, key) = (text(&paths.0)?, text(&paths.1)?);
+            files::remove(&paths.1)?;
+        }
         let document = JoinFileToml {
             format: FORMAT,
             cluster: view.cluster(),
@@ -191,10 +211,9 @@ impl ClusterDir {
             seeds: view.members().iter().map(|member| member.address.clone()).collect(),
             cluster_secret: text(&self.file(CLUSTER_SECRET))?.trim().to_owned(),
             ca: text(&self.file(CA))?,
-            certificate: text(&certificate)?,
-            key: text(&key)?,
+            certificate,
+            key,
         };
-        files::remove(&key)?;
         let document = toml::to_string(&document).expect("a join file is always serializable");
         Ok(files::write(out, &format!("{HEADING}{document}"), SECRET)?)
     }
@@ -257,27 +276,66 @@ impl JoinFile {
         }
     }
 
+    /// Returns true if the file has no certificate, so that the node needs an external one.
+    #[must_use]
+    pub fn is_external(&self) -> bool {
+        self.certificate.is_empty()
+    }
+
     /// Writes the files that the node needs before registration. The directory must be empty or
     /// nonexistent.
     ///
     /// # Errors
     /// See [`ClusterError`].
-    pub fn unpack(&self, dir: &Path) -> Result<NewNode, ClusterError> {
+    pub fn unpack(
+        &self,
+        dir: &Path,
+        external: Option<&ExternalCertificate>,
+    ) -> Result<NewNode, ClusterError> {
         ensure_empty_dir(dir)?;
         let new = NewNode { dir: dir.to_owned(), node: self.node };
-        let written = (|| {
-            let write =
-                |name: &str, text: &str, mode: u32| files::write(&dir.join(name), text, mode);
-            write(CA, &self.ca, PUBLIC)?;
-            write(NODE_CERTIFICATE, &self.certificate, PUBLIC)?;
-            write(NODE_KEY, &self.key, SECRET)?;
-            credentials::write_secret(dir, &format!("{}\n", self.cluster_secret))
-        })();
-        if let Err(error) = written {
-            new.remove();
-            return Err(error.into());
-        }
+        self.write_files(dir, external).inspect_err(|_| new.remove())?;
         Ok(new)
+    }
+
+    fn write_files(
+        &self,
+        dir: &Path,
+        external: Option<&ExternalCertificate>,
+    ) -> Result<(), ClusterError> {
+        for (name, target, text, mode) in [
+            (CA, external.and_then(|files| files.ca.as_ref()), &self.ca, PUBLIC),
+            (NODE_CERTIFICATE, external.map(|files| &files.certificate), &self.certificate, PUBLIC),
+            (NODE_KEY, external.map(|files| &files.key), &self.key, SECRET),
+        ] {
+            let path = dir.join(name);
+            match target {
+                Some(target) => std::path::absolute(target)
+                    .and_then(|target| std::os::unix::fs::symlink(target, &path))
+                    .map_err(FileError::context("create the link", &path))?,
+                None => files::write(&path, text, mode)?,
+            }
+        }
+        if let Some(external) = external {
+            self.check_external(external, dir).map_err(AuthorityError::from)?;
+        }
+        Ok(credentials::write_secret(dir, &format!("{}\n", self.cluster_secret))?)
+    }
+
+    /// Checks that the cluster will accept an external certificate for this node.
+    fn check_external(
+        &self,
+        external: &ExternalCertificate,
+        dir: &Path,
+    ) -> Result<(), IdentityError> {
+        let (ExternalCertificate { certificate, key, ca }, node) = (external, self.node);
+        let ca = ca.clone().unwrap_or_else(|| dir.join(CA));
+        let identity = Identity::load_for_node(&ca, certificate, key, node)?;
+        if !identity.is_for_node(node) {
+            let role = format!("{node} (DNS name {node}.node.atoll)");
+            return Err(IdentityError::Role { path: certificate.clone(), role });
+        }
+        identity.check(SystemTime::now())
     }
 
     /// Returns a profile for connecting to the cluster with the new node's identity.

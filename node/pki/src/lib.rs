@@ -14,6 +14,7 @@
 //! once and then used to issue and renew certificates. [`join`] defines the single file that a new
 //! node needs. [`credentials`] writes the individual files and is also used for testnets, which
 //! have their own layout. [`files`] writes files atomically and keeps secrets private.
+//! [`rotation`] replaces the authority.
 //!
 //! This crate never contacts a node. Nodes reload renewed certificates on their own; see
 //! [`atoll_transport::renewal`].
@@ -23,10 +24,11 @@ pub mod credentials;
 mod error;
 pub mod files;
 pub mod join;
+pub mod rotation;
 pub mod state_dir;
 
 pub use cluster::{ClusterDir, ClusterSpec, RenewedCertificate, ValidityDays};
 pub use credentials::WriteCredentialsError;
 pub use error::ClusterError;
 pub use files::FileError;
-pub use join::{JoinFile, JoinFileError, NewNode};
+pub use join::{ExternalCertificate, JoinFile, JoinFileError, NewNode};

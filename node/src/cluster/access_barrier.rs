@@ -97,7 +97,8 @@ impl AccessBarrier {
 
     /// Sets the access state that peers must have from now on.
     pub(crate) fn require(&self, access: &AccessControl) {
-        if *access == AccessControl::default() || mutation::is_on(Mutation::SkipAccessBarrier) {
+        // Gateways enforce the API tokens, so those alone need no barrier.
+        if access.has_initial_grants() || mutation::is_on(Mutation::SkipAccessBarrier) {
             return;
         }
         let mut registry = Registry::new(self.0.replicas);

@@ -300,9 +300,12 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
 /// them. Unreachable peers are synchronized later, and an unknown bucket is looked up on demand.
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
     let digest = replica.buckets.digest();
-    for (peer, reply) in
-        call_all(&replica.cluster, others, Request::Buckets(BucketsQuery { known_digest: digest }))
-            .await
+    for (peer, reply) in call_all(
+        &replica.cluster,
+        others,
+        Request::Buckets(BucketsQuery { known_digest: digest, tokens: None }),
+    )
+    .await
     {
         if let Reply::Buckets(response) = reply {
             gossip::merge_registry(replica, peer, &response).await;
@@ -312,7 +315,8 @@ async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
 
 /// Returns the peers that currently respond to a request.
 pub(crate) async fn responsive_peers(replica: &LocalReplica, peers: &[NodeId]) -> Vec<NodeId> {
-    let query = Request::Buckets(BucketsQuery { known_digest: replica.buckets.digest() });
+    let query =
+        Request::Buckets(BucketsQuery { known_digest: replica.buckets.digest(), tokens: None });
     call_all(&replica.cluster, peers, query).await.into_iter().map(|(peer, _)| peer).collect()
 }
 

@@ -260,7 +260,9 @@ impl Node {
             }
             // A node whose process is about to exit must not appear ready.
             Request::Status(_) => HandlerReply::Ready(match self.replica.disk.check_writable() {
-                Ok(()) => Reply::Status(Box::new(self.status())),
+                Ok(()) => {
+                    Reply::Status(Box::new(permissions::visible_status(&caller, self.status())))
+                }
                 Err(error) => failed(replica::storage_failure(&error)),
             }),
             Request::HopLatencies(_) => {

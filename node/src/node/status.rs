@@ -26,6 +26,7 @@ impl Node {
             read_only: self.replica.disk_space.read_only(),
             certificate_expires_ms: self.certificate.expires_ms(),
             certificate_problem: self.certificate.problem(),
+            trust: self.certificate.trust(),
             durable_sequence: self.replica.disk.commit(),
             starting_reason: self.replica.lifecycle.startup_status(),
             recovery_reason: self.replica.unverified.reason(),

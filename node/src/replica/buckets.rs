@@ -164,6 +164,16 @@ impl BucketCatalog {
         self.is_access_stale.load(Ordering::Relaxed)
     }
 
+    /// Fails if the access state is stale.
+    pub(crate) fn check_access_is_current(&self) -> Result<(), Failure> {
+        if !self.is_access_stale() {
+            return Ok(());
+        }
+        let detail = "this node has lost data and serves users only after another node has sent \
+                      it the current grants and revocations";
+        Err(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Starting, detail) })
+    }
+
     /// Records that a peer has the same registry as this node.
     fn note_in_sync(&self, peer: NodeId) {
         self.is_access_stale.store(false, Ordering::Relaxed);

@@ -14,7 +14,8 @@ use atoll_ring::NodeId;
 use atoll_transport::{Caller, CertificateHolder};
 use atoll_wire::{
     AccessChange, AccessControl, BucketId, CertificateSelector, ErrorCode, Failure, Grant,
-    Privilege, RegistryChange, Revocation, Right, Role, WriteRequest, limits::RETIRED_BUCKETS_MAX,
+    NodeStatus, Privilege, RegistryChange, Revocation, Right, Role, TokenChange, WriteRequest,
+    limits::RETIRED_BUCKETS_MAX,
 };
 use parking_lot::Mutex;
 
@@ -78,13 +79,7 @@ impl Permissions {
                           operator must review the grants and run: atoll cluster grants --confirm";
             return Err(Failure::refused(ErrorCode::NotPermitted, detail));
         }
-        if self.buckets.is_access_stale() {
-            let detail = "this node has lost data and serves users only after another node has \
-                          sent it the current grants and revocations";
-            let failure = Failure::refused(ErrorCode::Starting, detail);
-            return Err(Failure { retry_after_ms: 1000, ..failure });
-        }
-        Ok(())
+        self.buckets.check_access_is_current()
     }
 
     /// Records operator actions and denied requests in the given audit log from now on.
@@ -169,6 +164,14 @@ pub(crate) fn with_user(caller: &Caller, request: WriteRequest) -> WriteRequest 
     }
 }
 
+/// Removes the names of the connected users from a status, unless the caller is an operator.
+pub(crate) fn visible_status(caller: &Caller, mut status: NodeStatus) -> NodeStatus {
+    if !caller.holder.roles.contains(Role::Operator) {
+        status.trust.connections.iter_mut().for_each(|group| group.names.clear());
+    }
+    status
+}
+
 /// Checks that the caller may make this change to buckets or access.
 pub(crate) fn check_bucket_change(
     permissions: &Permissions,
@@ -224,7 +227,11 @@ pub(crate) fn check_bucket_change(
             check_revocation(permissions, holder, revocation, me)
                 .map_err(|detail| Failure::refused(ErrorCode::BadGrant, detail))
         }
-        RegistryChange::Access(_) => Ok(()),
+        RegistryChange::Access(_) | RegistryChange::Token(TokenChange::Revoke(_)) => Ok(()),
+        RegistryChange::Token(_) if holder.roles.contains(Role::Operator) => Ok(()),
+        RegistryChange::Token(_) => {
+            permissions.check_current(&permissions.buckets.access().borrow())
+        }
     }
 }
 

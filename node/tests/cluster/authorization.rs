@@ -100,7 +100,7 @@ async fn node_certificate_without_membership_grants_no_access() {
                 ballot: None,
             }),
             Request::Raft(RaftRequest { message: Bytes::from_static(&[1, 0, 0]) }),
-            Request::Buckets(BucketsQuery { known_digest: 0 }),
+            Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
         ]
     };
     for from in [None, Some(REMOVED), Some(INVITED), Some(UNKNOWN_NODE)] {
@@ -194,7 +194,7 @@ async fn only_an_isolated_node_fetches_views_from_unknown_peers() {
     let advertise_epoch = async || {
         for _ in 0..20 {
             let envelope = envelope(&cluster, Epoch(1000));
-            let request = Request::Buckets(BucketsQuery { known_digest: 0 });
+            let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
             let answer = port.call(node, Channel::Control, envelope, request).await;
             assert!(matches!(answer, Ok((_, Reply::Failed(_)))), "{answer:?}");
         }

@@ -73,6 +73,7 @@ mod storage_rows;
 mod strong;
 mod strong_expiry;
 mod testing_faulty_store;
+mod tokens;
 mod tombstones;
 mod trace;
 mod transactions;

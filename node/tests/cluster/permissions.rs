@@ -265,7 +265,7 @@ async fn dangerous_revocations_are_rejected_with_advice() {
     send_as(&cluster, N1, &operator(), revoke("eve")).await.expect("no clock is involved");
 
     for (holder, visible) in [(ann(), 0), (operator(), 1)] {
-        let query = Request::Buckets(BucketsQuery { known_digest: 0 });
+        let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
         let Ok(Reply::Buckets(reply)) = send_as(&cluster, N3, &holder, query).await else {
             panic!("all users can list buckets")
         };

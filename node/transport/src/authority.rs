@@ -12,7 +12,7 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::{Role, Roles};
+use atoll_wire::{CaId, Role};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData,
@@ -28,7 +28,7 @@ use crate::{
     issued::{IssuedCertificate, REGISTER},
     removal_record,
     signing_key::{self, SigningKey},
-    trust::{Side, Trust},
+    trust::{Side, Trust, ca_id},
     validity::Validity,
 };
 
@@ -138,6 +138,35 @@ impl Authority {
         let (pem, key_pem) = (text(bundle)?, text(key)?);
         let register = key.with_file_name(REGISTER).into();
         Ok(Authority { issuer, certificate, trust, pem, key_pem, register })
+    }
+
+    /// Returns the ID of the CA that signs.
+    pub fn id(&self) -> CaId {
+        ca_id(&self.certificate)
+    }
+
+    /// Returns the certificate of the CA that signs, and its key, in PEM format.
+    pub fn to_pem(&self) -> (String, &str) {
+        let text = data_encoding::BASE64.encode(&self.certificate);
+        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        let lines = lines.join("\n");
+        (
+            format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n"),
+            &self.key_pem,
+        )
+    }
+
+    /// Returns true if the certificate in a file names this CA as its issuer.
+    ///
+    /// # Errors
+    /// The file is unreadable.
+    pub fn has_signed(&self, certificate: &Path) -> Result<bool, AuthorityError> {
+        let chain = read_certificates(certificate)?;
+        let is_own = |issuer: &X509Certificate<'_>, leaf: &X509Certificate<'_>| {
+            issuer.subject().as_raw() == leaf.issuer().as_raw()
+        };
+        let parsed = [&self.certificate, &chain[0]].map(|der| X509Certificate::from_der(der));
+        Ok(matches!(&parsed, [Ok((_, issuer)), Ok((_, leaf))] if is_own(issuer, leaf)))
     }
 
     /// Writes the bundle that contains the authority's certificate as a world-readable file.
@@ -345,23 +374,24 @@ impl Authority {
             return Err(AuthorityError::Outlives { days_left: remaining.as_secs() / 86_400 });
         }
         let signed = params.signed_by(public, &self.issuer)?;
-        if let (Some(register), Some(holder)) =
-            (self.register.get(), CertificateHolder::from_certificate(signed.der()))
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let signed_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        if let Some(register) = self.register.get()
+            && let Some(issued) = IssuedCertificate::describe(signed.der(), signed_ms)
         {
-            let CertificateHolder { name, roles, serial, issued_after, .. } = holder;
-            let (name, roles) = match is_issuer {
-                true => (NODE_ISSUER.into(), Roles::new(&[Role::Node])),
-                false => (name, roles),
-            };
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let signed_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-            let issued =
-                IssuedCertificate { name, roles, serial, signed_ms, until: expires, issued_after };
             let failed = |source| AuthorityError::Write { path: register.clone(), source };
             issued.append_to(register).map_err(failed)?;
         }
         Ok((signed.pem(), expires))
     }
+}
+
+/// Returns the IDs of the CAs in a bundle file.
+///
+/// # Errors
+/// The file is unreadable or contains no certificate.
+pub fn bundle_ids(bundle: &Path) -> Result<Vec<CaId>, IdentityError> {
+    Ok(read_certificates(bundle)?.iter().map(ca_id).collect())
 }
 
 pub(crate) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {

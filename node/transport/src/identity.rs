@@ -14,7 +14,7 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::{Role, Roles};
+use atoll_wire::{CaId, Role, Roles};
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     server::ParsedCertificate,
@@ -178,7 +178,7 @@ impl IdentityContents {
 
     /// Returns true if the first certificate is that of a CA.
     pub(crate) fn is_issuer(&self) -> bool {
-        X509Certificate::from_der(&self.chain[0]).is_ok_and(|(_, parsed)| parsed.is_ca())
+        is_ca(&self.chain[0])
     }
 
     /// Returns the identity in the files or, if they hold an issuer, one that it signs for `node`.
@@ -253,6 +253,11 @@ impl Identity {
     /// Returns the last second in which the certificate and all CAs above it are valid.
     pub fn expires(&self) -> SystemTime {
         self.validity.until
+    }
+
+    /// Returns the trusted CA at which the certificate chain ends, if there is one.
+    pub fn signed_by(&self) -> Option<CaId> {
+        self.verified.as_ref().ok().map(|chain| chain.ca)
     }
 
     /// Returns true if the certificate is self-issued and should be replaced at `now`.
@@ -393,6 +398,10 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, IdentityEr
             "{error}; expected an unencrypted PKCS#1, SEC1 or PKCS#8 key in PEM format"
         ),
     })
+}
+
+pub(crate) fn is_ca(certificate: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
 /// Returns the roles in a certificate, or `None` if it is malformed.

@@ -18,7 +18,14 @@ use std::{
 
 use atoll_wire::{AccessControl, RevocationId, Role, Roles, Serial};
 
-use crate::small_file::{self, VIEW_BYTES_MAX};
+use crate::{
+    CertificateHolder, IdentityError,
+    authority::NODE_ISSUER,
+    identity::{is_ca, read_certificates},
+    small_file::{self, VIEW_BYTES_MAX},
+    validity::Validity,
+};
+use rustls::pki_types::CertificateDer;
 
 /// The name of the file.
 pub const REGISTER: &str = "issued.tsv";
@@ -41,6 +48,31 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
+    /// Describes the first certificate in a file. Its signing time is unknown and given as 0.
+    ///
+    /// # Errors
+    /// The file is unreadable, or its certificate has no valid name.
+    pub fn read(path: &Path) -> Result<IssuedCertificate, IdentityError> {
+        IssuedCertificate::describe(&read_certificates(path)?[0], 0).ok_or_else(|| {
+            let (path, reason) = (path.into(), "no valid user name".into());
+            IdentityError::Unusable { path, expected: "certificate", reason }
+        })
+    }
+
+    pub(crate) fn describe(
+        certificate: &CertificateDer<'_>,
+        signed_ms: u64,
+    ) -> Option<IssuedCertificate> {
+        let CertificateHolder { name, roles, serial, issued_after, .. } =
+            CertificateHolder::from_certificate(certificate)?;
+        let (name, roles) = match is_ca(certificate) {
+            true => (NODE_ISSUER.into(), Roles::new(&[Role::Node])),
+            false => (name, roles),
+        };
+        let until = Validity::from_certificate(certificate)?.until;
+        Some(IssuedCertificate { name, roles, serial, signed_ms, until, issued_after })
+    }
+
     /// Returns true if the certificate is revoked.
     pub fn is_revoked(&self, access: &AccessControl) -> bool {
         access.is_revoked(&self.name, self.serial, &self.issued_after)

@@ -38,6 +38,7 @@ mod faulty_socket;
 pub mod holder;
 pub mod https;
 pub mod identity;
+mod inbound_trust;
 pub mod issued;
 pub mod link;
 pub mod link_faults;

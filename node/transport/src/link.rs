@@ -128,6 +128,7 @@ impl Link {
         trust: watch::Receiver<Arc<Trust>>,
         book: &AddressBook,
     ) -> Result<Self, DialError> {
+        let trusted = trust.borrow().ids();
         let chain = PeerChain::verify(&connection, Side::Listening, trust).map_err(|error| {
             DialError::Handshake(format!("the node's certificate is not trusted: {error}"))
         })?;
@@ -159,6 +160,7 @@ impl Link {
                 cluster: None,
                 protocol: PROTOCOL,
                 address: me.filter(|_| channel == Channel::Control).and_then(|_| book.advertised()),
+                trusted: trusted.clone(),
             };
             let envelope = Envelope {
                 epoch: Epoch(0),

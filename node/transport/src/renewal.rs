@@ -20,11 +20,13 @@ use std::{
 };
 
 use atoll_ring::NodeId;
+use atoll_wire::TrustStatus;
 use parking_lot::Mutex;
 
 use crate::{
     Identity, IdentityError, Quic,
     identity::{IdentityContents, Origin},
+    inbound_trust::InboundTrust,
 };
 
 /// The interval at which the files are reread.
@@ -48,7 +50,9 @@ pub struct Renewal {
 #[derive(Debug, Default)]
 pub struct CertificateState {
     expires_ms: AtomicU64,
-    ca_expires_ms: AtomicU64,
+    /// The CAs of the active identity, without the connections.
+    trust: Mutex<TrustStatus>,
+    inbound_trust: Arc<InboundTrust>,
     problem: Mutex<String>,
 }
 
@@ -61,7 +65,13 @@ impl CertificateState {
 
     /// Returns the expiry time of the CA at the end of that chain, in the same form.
     pub fn ca_expires_ms(&self) -> u64 {
-        self.ca_expires_ms.load(Ordering::Relaxed)
+        self.trust.lock().ca_expires_ms
+    }
+
+    /// Returns the CAs that the node and its inbound connections use.
+    pub fn trust(&self) -> TrustStatus {
+        let connections = self.inbound_trust.report();
+        TrustStatus { connections, ..self.trust.lock().clone() }
     }
 
     /// Returns the problem with the certificate on disk, whether it is the active one or a
@@ -75,9 +85,15 @@ impl CertificateState {
             let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
         };
-        let ca_expires_ms = identity.verified.as_ref().map_or(0, |chain| to_ms(chain.ca_expires));
         self.expires_ms.store(to_ms(identity.expires()), Ordering::Relaxed);
-        self.ca_expires_ms.store(ca_expires_ms, Ordering::Relaxed);
+        let chain = identity.verified.as_ref().ok();
+        *self.trust.lock() = TrustStatus {
+            trusted: identity.contents.trust.ids(),
+            signed_by: identity.signed_by(),
+            ca_expires_ms: chain.map_or(0, |chain| to_ms(chain.ca_expires)),
+            issuers: chain.map(|chain| chain.issuers.clone()).unwrap_or_default(),
+            connections: Vec::new(),
+        };
         self.set_problem(String::new());
     }
 
@@ -130,7 +146,8 @@ impl Renewal {
     }
 
     fn for_holder(quic: Quic, identity: &Identity, node: Option<NodeId>) -> Self {
-        let state = Arc::new(CertificateState::default());
+        let inbound_trust = quic.inbound_trust.clone();
+        let state = Arc::new(CertificateState { inbound_trust, ..CertificateState::default() });
         state.set_active(identity);
         if let Err(error) = identity.check(SystemTime::now()) {
             let holder = if node.is_some() { "node" } else { "client" };

@@ -16,7 +16,7 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    AccessControl, Channel, ErrorCode, Failure, Frame, FrameError, HelloReply, MessageKind,
+    AccessControl, CaId, Channel, ErrorCode, Failure, Frame, FrameError, HelloReply, MessageKind,
     PROTOCOL, Reply, Request, WriteEffect,
     frame::{EncodedFrame, FramePrefix, encode_reply},
     limits::TIMEOUT_MS_MAX,
@@ -38,6 +38,7 @@ use crate::{
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     endpoints::Endpoints,
     identity,
+    inbound_trust::{InboundTrust, InboundTrustEntry},
     link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream},
     tls::DIAL_TIMEOUT,
     trust::{PeerChain, Side, Trust},
@@ -65,10 +66,12 @@ pub(crate) async fn accept(
     handler: Arc<dyn Handler>,
     trust: watch::Receiver<Arc<Trust>>,
     book: Arc<AddressBook>,
+    inbound_trust: Arc<InboundTrust>,
 ) {
     let listener = Arc::new(Listener {
         book,
         trust,
+        inbound_trust,
         handler,
         limiter: ConnectionLimiter::new(),
         handshakes: Mutex::default(),
@@ -95,6 +98,7 @@ const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + 2 * HANDSHAKES_MAX;
 struct Listener {
     book: Arc<AddressBook>,
     trust: watch::Receiver<Arc<Trust>>,
+    inbound_trust: Arc<InboundTrust>,
     handler: Arc<dyn Handler>,
     limiter: Arc<ConnectionLimiter>,
     handshakes: Mutex<Handshakes>,
@@ -153,6 +157,9 @@ impl Listener {
             certificate: chain.leaf().clone(),
             holder: Arc::new(holder),
             connection_permit,
+            signed_by: chain.verified.ca,
+            inbound_trust: self.inbound_trust.clone(),
+            trust_entry: Mutex::default(),
             node: OnceLock::new(),
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
@@ -169,6 +176,10 @@ struct InboundConnection {
     certificate: CertificateDer<'static>,
     holder: Arc<CertificateHolder>,
     connection_permit: ConnectionPermit,
+    signed_by: CaId,
+    inbound_trust: Arc<InboundTrust>,
+    /// Set from the first hello until the connection closes.
+    trust_entry: Mutex<Option<InboundTrustEntry>>,
     node: OnceLock<NodeId>,
     /// Closed when the first valid hello arrives.
     hello_received: Semaphore,
@@ -207,6 +218,8 @@ impl InboundConnection {
         while let Ok((send, receive)) = self.connection.accept_bi().await {
             tokio::spawn(self.clone().serve_channel(send, FrameReader::for_channel(receive)));
         }
+        // A request that is still being handled keeps `self` alive.
+        self.trust_entry.lock().take();
     }
 
     async fn close_when_revoked(self: Arc<Self>, mut access: watch::Receiver<Arc<AccessControl>>) {
@@ -388,6 +401,9 @@ impl InboundConnection {
         if let Request::Hello(hello) = request {
             let response = self.handle_hello(&hello, role);
             if matches!(response, HandlerReply::Ready(Reply::Welcome(_))) {
+                self.trust_entry.lock().get_or_insert_with(|| {
+                    self.inbound_trust.add(self.signed_by, &hello.trusted, &self.holder.name)
+                });
                 self.hello_received.close();
                 channel_class.get_or_insert(hello.channel);
             }

@@ -32,6 +32,7 @@ use crate::{
     admission::PeerClass,
     endpoints::{BindError, Endpoints},
     identity::{node_name, role_name},
+    inbound_trust::InboundTrust,
     link::REVOKED,
     race, serve,
     trust::Trust,
@@ -44,6 +45,7 @@ pub struct Quic {
     listens: bool,
     book: Arc<AddressBook>,
     trust: watch::Sender<Arc<Trust>>,
+    pub(crate) inbound_trust: Arc<InboundTrust>,
     client_identity: Arc<RwLock<ClientIdentity>>,
 }
 
@@ -166,6 +168,7 @@ impl Quic {
             listens,
             book: AddressBook::new(faults),
             trust: watch::Sender::new(identity.contents.trust.clone()),
+            inbound_trust: Arc::default(),
             client_identity: Arc::new(RwLock::new(client_identity)),
         })
     }
@@ -240,8 +243,14 @@ impl Quic {
 
     /// Accepts connections until [`Quic::close`], giving each request to the handler.
     pub async fn serve(&self, handler: Arc<dyn Handler>) {
-        serve::accept(self.endpoint.clone(), handler, self.trust.subscribe(), self.book.clone())
-            .await;
+        serve::accept(
+            self.endpoint.clone(),
+            handler,
+            self.trust.subscribe(),
+            self.book.clone(),
+            self.inbound_trust.clone(),
+        )
+        .await;
     }
 
     /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_wire::Serial;
+use atoll_wire::{CaId, Serial, trust::REPORTED_CAS_MAX};
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use tokio::sync::watch;
 use webpki::{EndEntityCert, KeyUsage};
@@ -32,6 +32,7 @@ pub(crate) struct Trust {
 }
 
 struct TrustedCa {
+    id: CaId,
     certificate: CertificateDer<'static>,
     expires: SystemTime,
 }
@@ -50,8 +51,8 @@ pub(crate) struct VerifiedChain {
     pub(crate) validity: Validity,
     /// The serial numbers of the intermediate CAs, starting with the certificate's own issuer.
     pub(crate) issuers: Vec<Serial>,
-    /// The certificate of the trusted CA.
-    pub(crate) ca: CertificateDer<'static>,
+    /// The trusted CA.
+    pub(crate) ca: CaId,
     pub(crate) ca_expires: SystemTime,
 }
 
@@ -70,7 +71,7 @@ impl Trust {
         let mut cas = Vec::new();
         for certificate in certificates {
             let validity = Validity::from_certificate(&certificate).ok_or(webpki::Error::BadDer)?;
-            cas.push(TrustedCa { certificate, expires: validity.until });
+            cas.push(TrustedCa { id: ca_id(&certificate), certificate, expires: validity.until });
         }
         cas.sort_by_key(|ca| Reverse(ca.expires));
         let anchor = |ca: &TrustedCa| {
@@ -82,6 +83,11 @@ impl Trust {
 
     pub(crate) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.cas.iter().map(|ca| &ca.certificate)
+    }
+
+    /// Returns the IDs for a hello or a status.
+    pub(crate) fn ids(&self) -> Vec<CaId> {
+        self.cas.iter().map(|ca| ca.id).take(REPORTED_CAS_MAX).collect()
     }
 
     pub(crate) fn root_store(&self) -> rustls::RootCertStore {
@@ -147,7 +153,7 @@ impl Trust {
         Ok(VerifiedChain {
             validity: Validity { from, until: until.min(ca.expires) },
             issuers: path.intermediate_certificates().map(|ca| serial_from(ca.serial())).collect(),
-            ca: ca.certificate.clone(),
+            ca: ca.id,
             ca_expires: ca.expires,
         })
     }
@@ -194,9 +200,14 @@ impl PeerChain {
 
     fn is_trusted(&mut self) -> bool {
         let trust = self.trust.borrow_and_update().clone();
-        trust.certificates().any(|ca| *ca == self.verified.ca)
+        trust.cas.iter().any(|ca| ca.id == self.verified.ca)
             || trust.verify(&self.chain, self.side).is_ok()
     }
+}
+
+pub(crate) fn ca_id(certificate: &CertificateDer<'_>) -> CaId {
+    let fingerprint = ring::digest::digest(&ring::digest::SHA256, certificate);
+    CaId(*fingerprint.as_ref().first_chunk().expect("a fingerprint has 32 bytes"))
 }
 
 fn unix_time(time: SystemTime) -> UnixTime {

@@ -10,6 +10,7 @@
 //!   grantee, privilege   ──▶ granted or removed: the later change wins; on a tie, removal wins
 //!   a user or a node     ──▶ its revocations, a set that only grows (see [`Revocation`])
 //!   a serial number      ──▶ this certificate is revoked
+//!   an API token's hash  ──▶ its rights and creator; revoked wins (see [`ApiToken`])
 //!   a restored backup    ──▶ whether an operator has confirmed its grants; confirmed wins
 //! ```
 
@@ -20,9 +21,12 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{GRANTS_MAX, NAME_BYTES_MAX, PRINCIPAL_BYTES_MAX, REGISTRY_ENTRIES_MAX};
 
 mod revocation;
+mod tokens;
 
 use revocation::RevocationSet;
 pub use revocation::{CertificateSelector, Revocation, RevocationId, Serial};
+use tokens::TokenSet;
+pub use tokens::{ApiToken, TokenChange, TokenCreator, TokenError, TokenHash, TokenSpec};
 
 /// A permission on a bucket. Each right includes the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -245,13 +249,15 @@ impl fmt::Display for AccessChange {
 /// still be removed, permanently.
 const CHANGES_MAX: u64 = 1 << 32;
 
-/// The access control state of a cluster: grants, revocations and restore confirmations.
+/// The access control state of a cluster: grants, revocations, API tokens and restore
+/// confirmations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessControl {
     grants: BTreeMap<Grant, GrantState>,
     revoked: RevocationSet,
     /// By backup ID: whether an operator has confirmed the grants that its restore brought back.
     restores: BTreeMap<u128, bool>,
+    tokens: TokenSet,
 }
 
 /// The version and status of a grant. The greater value wins in a join.
@@ -270,7 +276,8 @@ impl Default for AccessControl {
         let privilege = Privilege::Right(Right::Write, BucketPattern::all());
         let all = Grant { grantee: Principal::all_users(), privilege };
         let grants = BTreeMap::from([(all, GrantState::default())]);
-        AccessControl { grants, revoked: RevocationSet::default(), restores: BTreeMap::new() }
+        let (revoked, restores, tokens) = Default::default();
+        AccessControl { grants, revoked, restores, tokens }
     }
 }
 
@@ -285,13 +292,20 @@ impl AccessControl {
         self.grants.iter().filter(|(_, state)| state.is_removed).map(|(grant, _)| grant)
     }
 
-    /// Returns only the revocations and the removed grants. Joining the result into another state
-    /// never gives a user a right.
+    /// Returns only the revocations, revoked tokens and removed grants. Joining the result into
+    /// another state never gives a user a right.
     #[must_use]
     pub fn removals(&self) -> AccessControl {
         let mut grants = self.grants.clone();
         grants.retain(|_, state| state.is_removed);
-        AccessControl { grants, revoked: self.revoked.clone(), restores: BTreeMap::new() }
+        let tokens = self.tokens.filtered(|_, token| token.is_revoked);
+        AccessControl { grants, revoked: self.revoked.clone(), restores: BTreeMap::new(), tokens }
+    }
+
+    /// Returns true if nothing but the API tokens has changed since the cluster was created.
+    pub fn has_initial_grants(&self) -> bool {
+        let AccessControl { grants, revoked, restores, tokens: _ } = AccessControl::default();
+        self.grants == grants && self.revoked == revoked && self.restores == restores
     }
 
     /// Returns true if the cluster was restored from a backup without knowledge of later removals,
@@ -343,13 +357,8 @@ impl AccessControl {
     /// determines that user's permissions and reveals nothing about other users.
     #[must_use]
     pub fn visible_to(&self, user: &str) -> AccessControl {
-        let roles: Vec<&str> = self.roles(user).collect();
-        let grants = self.grants.iter().filter(|(grant, _)| {
-            let grantee = grant.grantee.as_str();
-            grantee == user || roles.contains(&grantee)
-        });
-        let grants = grants.map(|(grant, state)| (grant.clone(), *state)).collect();
-        AccessControl { grants, revoked: self.revoked.public(), restores: self.restores.clone() }
+        let is_own = |creator: &TokenCreator| creator.user == user && !creator.is_operator;
+        self.subset(&[user].into(), self.tokens.filtered(|_, token| is_own(&token.creator)))
     }
 
     /// Returns the names of all principals that have an active grant.
@@ -436,6 +445,7 @@ impl AccessControl {
             *local = (*local).max(*remote);
         }
         self.revoked.join(&other.revoked);
+        self.tokens.join(&other.tokens);
         for (backup, is_confirmed) in &other.restores {
             *self.restores.entry(*backup).or_default() |= is_confirmed;
         }
@@ -454,6 +464,7 @@ impl AccessControl {
         let access: AccessControl =
             postcard::from_bytes(bytes).map_err(|_| GrantError::Malformed)?;
         let count = access.grants.len().max(access.revoked.count()).max(access.restores.len());
+        let count = count.max(access.tokens.count());
         let exceeds_limit = |state: &GrantState| state.number > CHANGES_MAX;
         if count > REGISTRY_ENTRIES_MAX || access.grants.values().any(exceeds_limit) {
             return Err(GrantError::Malformed);

@@ -45,10 +45,12 @@ pub mod role;
 pub mod strong;
 pub mod tails;
 pub mod trace;
+pub mod trust;
 
 pub use access::{
-    AccessChange, AccessControl, BucketPattern, CertificateSelector, Grant, GrantError, Principal,
-    Privilege, Revocation, RevocationId, Right, Serial,
+    AccessChange, AccessControl, ApiToken, BucketPattern, CertificateSelector, Grant, GrantError,
+    Principal, Privilege, Revocation, RevocationId, Right, Serial, TokenChange, TokenCreator,
+    TokenError, TokenHash, TokenSpec,
 };
 pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
 pub use batch::{BatchReply, InternodeBatch};
@@ -90,6 +92,7 @@ pub use role::{Role, Roles};
 pub use strong::{RESERVED_KEY_PREFIX, StrongWrite, TransactRequest, TransactionPart};
 pub use tails::{DumpReply, DumpedRow, PartitionRepair, RepairReport};
 pub use trace::{Trace, TraceEvent, TraceStep};
+pub use trust::{CaId, ConnectionTrust, TrustStatus};
 
 /// The protocol version. It is incremented by each release that adds a message kind, or an enum
 /// variant to an existing message. Both sides send their version in the handshake.

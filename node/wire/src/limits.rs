@@ -131,6 +131,22 @@ pub const REGISTRY_ENTRIES_MAX: usize = 8 * BUCKETS_MAX;
 /// holds all of them in memory and gossips them in full, at up to 200 bytes each.
 pub const GRANTS_MAX: usize = 4096;
 
+/// Maximum number of API tokens, including revoked ones that have not expired. Every node holds
+/// all of them in memory and gossips them in full, at about 120 bytes each.
+pub const TOKENS_MAX: usize = 2048;
+
+/// Maximum number of those tokens that one user who is not an operator may have created.
+pub const TOKENS_PER_USER_MAX: usize = 512;
+
+/// Maximum encoded size of a token's name, buckets, options and creator.
+pub const TOKEN_BYTES_MAX: usize = 1024;
+
+/// Maximum number of tokens in one lookup. Their hashes fill half of a frame header.
+pub const TOKEN_LOOKUPS_MAX: usize = 512;
+
+/// The lifetime of a console session in milliseconds: 12 hours.
+pub const CONSOLE_SESSION_MS: u64 = 12 * 3_600_000;
+
 /// Maximum length of a user or role name in bytes.
 pub const PRINCIPAL_BYTES_MAX: usize = 64;
 
@@ -153,7 +169,7 @@ pub const FAULT_CLOCK_MS_MAX: u64 = 3652 * 86_400_000;
 
 /// Maximum tail size of a frame that carries a registry: the maximum number of definitions with
 /// maximum-length names, plus the access control state.
-pub const REGISTRY_TAIL_BYTES_MAX: usize = 4 << 20;
+pub const REGISTRY_TAIL_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum number of partitions in one tombstone GC round. A larger ring needs several rounds.
 pub const ROUND_PARTITIONS_MAX: u16 = 1024;

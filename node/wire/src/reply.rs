@@ -194,6 +194,8 @@ pub struct NodeStatus {
     /// The reason why the certificate on disk cannot replace the one in use; empty if there is no
     /// problem.
     pub certificate_problem: String,
+    /// The CAs that it and its peers use.
+    pub trust: crate::TrustStatus,
     /// Number of the last commit that is on stable storage.
     pub durable_sequence: u64,
     /// The condition that the node is waiting for before it serves requests; empty if it is

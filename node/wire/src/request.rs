@@ -63,6 +63,8 @@ pub struct Hello {
     /// The address that the calling node advertises, which may be newer than the one in the view.
     /// `None` if the caller accepts no connections.
     pub address: Option<Address>,
+    /// The CAs that the caller trusts; see [`crate::TrustStatus`].
+    pub trusted: Vec<crate::CaId>,
 }
 
 /// A heartbeat.
@@ -141,6 +143,8 @@ pub enum RegistryChange {
     Join,
     /// Change the access control state.
     Access(AccessChange),
+    /// Change the API tokens.
+    Token(crate::TokenChange),
 }
 
 /// Requests the receiver's bucket registry.
@@ -148,6 +152,8 @@ pub enum RegistryChange {
 pub struct BucketsQuery {
     /// The digest of the caller's registry; 0 = none. If it matches, the reply omits the registry.
     pub known_digest: u64,
+    /// If set, the registry in the reply holds only what a gateway needs to check these tokens.
+    pub tokens: Option<Vec<crate::TokenHash>>,
 }
 
 /// Writes a key: a put, a delete or any other operation that its kind supports.

@@ -39,9 +39,10 @@ impl Role {
     pub fn may_send_request(self, request: &Request) -> bool {
         let is_body_allowed = match request {
             Request::BucketChange(body) => match &body.change {
-                RegistryChange::Create(_) | RegistryChange::Alter(..) | RegistryChange::Drop(_) => {
-                    self != Role::Node
-                }
+                RegistryChange::Create(_)
+                | RegistryChange::Alter(..)
+                | RegistryChange::Drop(_)
+                | RegistryChange::Token(_) => self != Role::Node,
                 RegistryChange::Join => self == Role::Node,
                 RegistryChange::Access(_) => self == Role::Operator,
             },

@@ -59,14 +59,14 @@ fn gateway_waits_for_its_cluster_and_reloads_its_files() {
         testnet.ok(&["cluster", "client-cert", &path(""), "--name", out, "--out", &path(out)]);
     }
     symlink("old", path("current")).expect("writable");
-    let (profile, tokens) = (path("current/profile.toml"), path("tokens.toml"));
-    let token = testnet.ok(&["serve", "token", "create", "app", "--tokens", &tokens]);
+    let profile = path("current/profile.toml");
+    let token = testnet.ok(&["serve", "token", "create", "app"]);
     let client = HttpTestClient { address: http.into(), token: token.trim().into() };
     testnet.ok(&["testnet", "down"]);
 
     let mut stopped = GatewayProcess::start(&testnet, "stopped.log", &["--http", other]);
     let listen = ["--http", http, "--redis", resp, "--databases", "late"];
-    let arguments = [&listen[..], &["--cluster", &profile, "--tokens", &tokens]].concat();
+    let arguments = [&listen[..], &["--cluster", &profile]].concat();
     let gateway = GatewayProcess::start(&testnet, "gateway.log", &arguments);
     until("they listen", || [other, resp].iter().all(|at| TcpStream::connect(at).is_ok()));
     client.get("/livez").assert_status(200);
@@ -91,16 +91,6 @@ fn gateway_waits_for_its_cluster_and_reloads_its_files() {
     until("the unauthenticated connection is closed", || early("PING").is_none());
     let mut connection = redis(resp);
     assert_eq!(connection(&format!("AUTH {}", client.token)).as_deref(), Some("+OK"));
-
-    // Only the mode changes, so the file keeps its size and modification time.
-    let chmod = |mode| fs::set_permissions(&tokens, fs::Permissions::from_mode(mode));
-    chmod(0o644).expect("the test owns the file");
-    until("tokens are rejected", || client.get("/v1/ring").status == 401);
-    assert!(connection("PING").expect("a reply").starts_with("-LOADING"));
-    chmod(0o600).expect("the test owns the file");
-    until("tokens are accepted again", can_write);
-    assert_eq!(connection("PING").as_deref(), Some("+PONG"));
-    assert_eq!(gateway.count_in_log("cannot load the token file"), 1);
 
     // The certificate arrives before its key, and then Kubernetes swaps the directory.
     fs::copy(path("new/user.pem"), path("old/user.pem")).expect("writable");

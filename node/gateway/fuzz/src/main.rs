@@ -7,7 +7,7 @@
 //! | Variable | Meaning |
 //! |---|---|
 //! | `FUZZ_PROTOCOL` | `http` or `redis` |
-//! | `FUZZ_PROFILE` | The cluster profile, with the token file next to it |
+//! | `FUZZ_PROFILE` | The cluster profile |
 //! | `FUZZ_TOKEN` | Replaces `$TOKEN` in an input |
 //! | `FUZZ_DATABASES` | The Redis databases, separated by commas |
 
@@ -19,7 +19,7 @@ use atoll_client::{Client, Profile};
 use atoll_gateway::{
     http::{self, HttpGateway},
     redis::{self, RedisGateway},
-    tokens::{TOKEN_FILE_NAME, TokenFile, TokenStore},
+    tokens::TokenStore,
 };
 use tokio::{
     io::{self, AsyncReadExt as _, AsyncWriteExt as _},
@@ -89,8 +89,7 @@ async fn start_gateway(is_http: bool) -> SocketAddr {
     let path = PathBuf::from(setting("FUZZ_PROFILE"));
     let profile = Profile::load(&path).expect("a valid profile");
     let client = Arc::new(Client::connect(&profile).await.expect("the cluster is up"));
-    let tokens = TokenStore::open(TokenFile::at(path.with_file_name(TOKEN_FILE_NAME)));
-    let tokens = tokens.expect("a token file");
+    let tokens = TokenStore::start(client.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound socket");
     if is_http {

@@ -103,7 +103,9 @@ async fn login(
     }
     let mut response = Redirect::to("/ui/").into_response();
     let link = query.as_deref().and_then(|query| query.strip_prefix("link="));
-    if let Some(session) = link.and_then(|link| gateway.tokens.redeem_link(link)) {
+    if let Some(link) = link
+        && let Some(session) = gateway.tokens.redeem_link(link).await
+    {
         let (name, max_age) = (guard::cookie_name(&headers), SESSION_TTL.as_secs());
         let is_proxied_tls =
             headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
@@ -200,7 +202,8 @@ async fn set_isolated_node(
     node: Option<NodeId>,
 ) -> Response {
     let changed = async {
-        authorize(gateway, headers, RequiredAccess::Right(Right::Write))?;
+        let grant = authorize(gateway, headers, RequiredAccess::Right(Right::Write))?;
+        guard::check_operator(grant.as_deref())?;
         cut::set_isolated(&gateway.client, node).await?;
         Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated_nodes(&gateway.client).await }))
     };

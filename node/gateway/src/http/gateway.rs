@@ -30,7 +30,7 @@ use crate::http::{
     request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
     resources::{BodyKind, Endpoint, Method, RESOURCES, Resource},
     response::too_many_unread,
-    transaction,
+    token_lookup, transaction,
 };
 
 /// The HTTP gateway: the state shared by all requests.
@@ -110,6 +110,10 @@ impl HttpGateway {
             .merge(console::routes())
             .fallback(not_found)
             .method_not_allowed_fallback(method_not_allowed)
+            .layer(axum::middleware::from_fn_with_state(
+                self.tokens.clone(),
+                token_lookup::with_token,
+            ))
             .with_state(self)
     }
 

@@ -84,12 +84,7 @@ pub(crate) fn authorize(
         RequiredAccess::Token => None,
         RequiredAccess::Right(right) => Some(right),
     };
-    let header_value = header_text(headers, &header::AUTHORIZATION)?;
-    let token = header_value
-        .and_then(|header_value| header_value.split_once(' '))
-        .and_then(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer").then_some(token.trim()));
-    let session = cookie(headers)?;
-    let Some(token) = token.or(session) else {
+    let Some(token) = presented_token(headers)? else {
         let detail = "missing `Authorization: Bearer TOKEN` header; create a token with `atoll \
                       serve token create NAME`";
         return Err(unauthorized("no token", detail, "Bearer realm=\"atoll\""));
@@ -101,6 +96,14 @@ pub(crate) fn authorize(
     Ok(Some(grant))
 }
 
+/// Returns the bearer token of a request or, without one, the token in its session cookie.
+pub(crate) fn presented_token(headers: &HeaderMap) -> Result<Option<&str>, HttpProblem> {
+    let token = header_text(headers, &header::AUTHORIZATION)?
+        .and_then(|header_value| header_value.split_once(' '))
+        .and_then(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer").then_some(token.trim()));
+    Ok(token.or(cookie(headers)?))
+}
+
 /// Checks that the token of a request in progress is still valid and still has the required
 /// permission.
 pub(crate) fn check_again(
@@ -110,7 +113,12 @@ pub(crate) fn check_again(
     bucket: &str,
 ) -> Result<(), HttpProblem> {
     let Some(earlier) = earlier else { return Ok(()) };
-    let grant = tokens.revalidate(earlier).ok_or_else(unknown_token)?;
+    let grant = tokens.revalidate(earlier).ok_or_else(|| match tokens.is_unavailable() {
+        true => HttpProblem::tokens_unavailable(
+            !matches!(access, RequiredAccess::Right(right) if right > Right::Read),
+        ),
+        false => unknown_token(),
+    })?;
     match access {
         RequiredAccess::Right(right) => check(&grant, right, bucket),
         RequiredAccess::Public | RequiredAccess::Token => Ok(()),
@@ -149,6 +157,15 @@ fn check(grant: &TokenGrant, right: Right, bucket: &str) -> Result<(), HttpProbl
                 format!("token `{}` has no {right} permission on bucket `{bucket}`", grant.name);
             Err(forbidden("not permitted", detail))
         }
+    }
+}
+
+/// Fails unless an operator has created the token. The gateway's own certificate may be an
+/// operator's, so the cluster cannot make this check.
+pub(crate) fn check_operator(grant: Option<&TokenGrant>) -> Result<(), HttpProblem> {
+    match grant.is_some_and(|grant| grant.is_by_operator) {
+        true => Ok(()),
+        false => Err(forbidden("not permitted", "this needs the token of an operator".into())),
     }
 }
 

@@ -102,6 +102,13 @@ impl HttpProblem {
             .retry_after(1)
     }
 
+    /// Creates the 503 response of a gateway that cannot tell whether a token is valid.
+    pub(crate) fn tokens_unavailable(is_read: bool) -> Self {
+        let detail = "the gateway cannot check the token, because the cluster is unreachable or \
+                      awaits confirmation after a restore";
+        HttpProblem { detail: detail.into(), ..HttpProblem::waiting_for_cluster(is_read) }
+    }
+
     /// Returns true if the same request may succeed later without any action by the client.
     pub(crate) fn is_temporary(&self) -> bool {
         self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS

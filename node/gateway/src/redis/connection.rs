@@ -25,8 +25,13 @@ use crate::{
     listener::Socket,
     quota::connections::ConnectionHandle,
     redis::{
-        RedisGateway, budget::MemoryReservation, commands::CommandCall, error::RedisResult,
-        protocol::RespParser, reply::RespReply, session::RedisSession,
+        RedisGateway,
+        budget::MemoryReservation,
+        commands::CommandCall,
+        error::RedisResult,
+        protocol::RespParser,
+        reply::RespReply,
+        session::{RedisSession, TOKEN_ENDED},
     },
 };
 use stream::ClientStream;
@@ -87,12 +92,19 @@ pub(crate) async fn serve(
         parser: RespParser::default(),
     };
     let mut closing = gateway.closing.subscribe();
+    let mut token_changes = gateway.tokens.changes();
     let mut auth_deadline = Instant::now() + AUTH_TIMEOUT;
     while connection.is_open() && !connection.stream.is_at_end() {
         let is_unauthenticated = connection.session.login.is_none();
         tokio::select! { biased;
             _ = closing.changed() => break,
             () = sleep_until(auth_deadline), if is_unauthenticated => return Ok(()),
+            _ = token_changes.changed() => {
+                if connection.session.has_token_ended() {
+                    return connection.stream.close(Some(TOKEN_ENDED)).await;
+                }
+                continue;
+            }
             () = connection.stream.transfer(true) => {}
         }
         if !is_unauthenticated {
@@ -112,6 +124,7 @@ impl RedisConnection<'_> {
 
     /// Runs all complete commands in the input. An error closes the connection.
     async fn process_input(&mut self) -> RedisResult<()> {
+        self.session.gateway.tokens.wait_if_overdue().await;
         let mut batch = CommandBatch::default();
         while self.is_open() {
             let argv = match self.parser.next(&mut self.stream.input) {
@@ -123,7 +136,8 @@ impl RedisConnection<'_> {
                 }
                 Err(malformed) => return self.run_batch(&mut batch).await.and(Err(malformed)),
             };
-            match self.session.admit(argv) {
+            let looked_up = self.session.look_up_token(&argv).await;
+            match looked_up.and_then(|()| self.session.admit(argv)) {
                 Ok(call) if call.is_data_command() && self.session.multi.is_none() => {
                     let keys = call.keys().cloned().collect();
                     if !batch.accepts(&keys, call.writes()) {

@@ -30,13 +30,20 @@ use crate::redis::{
     },
 };
 
+/// The last reply of a connection whose token is no longer valid.
+pub(crate) const TOKEN_ENDED: RedisError =
+    RedisError::new("NOAUTH the token was revoked or has expired");
+
+const TOKENS_UNAVAILABLE: RedisError =
+    RedisError::new("LOADING the gateway cannot check tokens with the cluster");
+
 pub(crate) struct RedisSession<'a> {
     pub(crate) gateway: &'a RedisGateway,
     pub(crate) connection: ConnectionHandle,
     pub(crate) id: usize,
     pub(crate) protocol: RespVersion,
-    /// The token, and its grant as of the last command.
-    pub(crate) login: Option<(String, Arc<TokenGrant>)>,
+    /// The grant of the connection's token, as of the last command.
+    pub(crate) login: Option<Arc<TokenGrant>>,
     pub(crate) database: usize,
     /// The token's default options with the ATOLL.USE overrides applied.
     pub(crate) options: Options,
@@ -108,20 +115,42 @@ impl<'a> RedisSession<'a> {
         }
     }
 
+    /// Fetches the token in an AUTH or HELLO command from the cluster.
+    pub(crate) async fn look_up_token(&self, argv: &[Bytes]) -> RedisResult<()> {
+        let is = |argument: &Bytes, name: &str| argument.eq_ignore_ascii_case(name.as_bytes());
+        let token = match argv {
+            [name, .., token] if is(name, "AUTH") => Some(token),
+            [name, options @ ..] if is(name, "HELLO") => {
+                options.windows(3).find(|option| is(&option[0], "AUTH")).map(|option| &option[2])
+            }
+            _ => None,
+        };
+        let Some(token) = token.and_then(|token| str::from_utf8(token).ok()) else { return Ok(()) };
+        self.gateway.tokens.prepare(token).await.map_err(|_| TOKENS_UNAVAILABLE)
+    }
+
+    /// Returns true if the connection's token has been revoked or has expired.
+    pub(crate) fn has_token_ended(&self) -> bool {
+        self.login.as_ref().is_some_and(|grant| self.gateway.tokens.has_ended(grant))
+    }
+
     /// Finds the command, and checks its arity and that the token allows it.
     pub(crate) fn admit(&mut self, mut argv: Vec<Bytes>) -> RedisResult<CommandCall> {
         self.sequence += 1;
         self.gateway.commands_total.fetch_add(1, Relaxed);
         // keep the login, because clients do not authenticate again on an open connection
         if self.login.is_some() && self.gateway.tokens.is_unavailable() {
-            return Err(RedisError::new("LOADING the gateway cannot load its token file"));
+            return Err(TOKENS_UNAVAILABLE);
         }
         // look the token up for every command, so that revocation affects open connections
-        self.login = self
-            .login
-            .take()
-            .and_then(|(token, _)| self.gateway.tokens.find(&token).map(|grant| (token, grant)));
-        self.connection.identify(self.login.as_ref().map(|(_, grant)| grant.name.as_str()));
+        if let Some(grant) = &mut self.login {
+            let Some(current) = self.gateway.tokens.revalidate(grant) else {
+                self.has_quit = true;
+                return Err(TOKEN_ENDED);
+            };
+            *grant = current;
+        }
+        self.connection.identify(self.login.as_ref().map(|grant| grant.name.as_str()));
         let mut options = self.options.clone();
         if argv[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
             argv = apply_leading_options(&mut options, &argv[1..])?.to_vec();
@@ -130,7 +159,7 @@ impl<'a> RedisSession<'a> {
         if matches!(call.command.action, CommandAction::Unauthenticated(_)) {
             return Ok(call);
         }
-        let (_, grant) = self.login.as_ref().ok_or(RedisError::NO_AUTH)?;
+        let grant = self.login.as_ref().ok_or(RedisError::NO_AUTH)?;
         let database = self.multi.as_ref().map_or(self.database, |multi| multi.selected);
         let bucket = &self.gateway.databases[database];
         if grant.allows(Right::Read, bucket) {
@@ -187,8 +216,7 @@ impl<'a> RedisSession<'a> {
     }
 
     fn recheck_permission(&self, right: Option<Right>) -> RedisResult<()> {
-        let grant =
-            self.login.as_ref().and_then(|(_, grant)| self.gateway.tokens.revalidate(grant));
+        let grant = self.login.as_ref().and_then(|grant| self.gateway.tokens.revalidate(grant));
         let (grant, bucket) =
             (grant.ok_or(RedisError::NO_AUTH)?, &self.gateway.databases[self.database]);
         match right.filter(|right| !grant.allows(*right, bucket)) {

@@ -38,7 +38,7 @@ fn two_members() -> Vec<Member> {
     vec![member(1, "10.0.0.1:7400"), member(2, "10.0.0.2:7400")]
 }
 
-fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
+pub fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, _) = ClusterDir::create(&dir.path().join("prod"), spec(two_members())).unwrap();
     (dir, cluster)
@@ -196,7 +196,7 @@ fn users_can_be_added_after_creation() {
     credentials::write_profile(&alice, cluster.view().cluster(), vec![moved.clone()]).unwrap();
     fs::write(cluster.user_dir(CLIENT).join(credentials::PROFILE), "damaged").unwrap();
     assert!(cluster.seeds().unwrap().contains(&moved) && cluster.seeds().unwrap().len() == 3);
-    for name in ["", "n3", "7", "a b", "../up", ".hidden", "-o", &"x".repeat(65)] {
+    for name in ["", "n3", "node", "7", "a b", "../up", ".hidden", "-o", &"x".repeat(65)] {
         let error = cluster.issue_user(name, &roles, validity, None).unwrap_err();
         assert!(matches!(error, ClusterError::UserName { .. }), "{name:?}: {error}");
     }

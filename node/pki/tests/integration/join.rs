@@ -45,18 +45,18 @@ fn join_file_transfers_credentials_to_new_host() {
     let (out, host) = (dir.path().join("n4.join"), dir.path().join("host"));
     let (node, validity) = (NodeId(4), ValidityDays::days(30).unwrap());
     assert_eq!(cluster.next_node(cluster.view()).unwrap(), node);
-    cluster.can_invite(&out).unwrap();
-    cluster.invite(node, [7; 16], 1000, cluster.view(), validity, &out).unwrap();
+    cluster.can_invite(&out, false).unwrap();
+    cluster.invite(node, [7; 16], 1000, cluster.view(), Some(validity), &out).unwrap();
     assert_eq!(fs::metadata(&out).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(!cluster.node_dir(node).join(NODE_KEY).exists());
     assert!(cluster.names().unwrap().contains(&"n4".to_owned()), "it can be renewed");
-    assert!(matches!(cluster.can_invite(&out), Err(ClusterError::FileExists { .. })));
+    assert!(matches!(cluster.can_invite(&out, false), Err(ClusterError::FileExists { .. })));
 
     let join_file = JoinFile::load(&out).unwrap();
     assert_eq!((join_file.node, join_file.invitation, join_file.seeds.len()), (node, [7; 16], 3));
     let authority = fs::read_to_string(cluster.authority_key()).unwrap();
     assert!(!fs::read_to_string(&out).unwrap().contains(authority.lines().nth(1).unwrap()));
-    let new = join_file.unpack(&host).unwrap();
+    let new = join_file.unpack(&host, None).unwrap();
     let profile = join_file.profile(&host);
     let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key).unwrap();
     identity.check(SystemTime::now()).unwrap();
@@ -67,7 +67,7 @@ fn join_file_transfers_credentials_to_new_host() {
     );
     let config = new.finish(cluster.view(), &"10.0.0.4:7400".parse().unwrap()).unwrap();
     assert!(fs::read_to_string(config).unwrap().contains("listen = \"10.0.0.4:7400\""));
-    assert!(matches!(join_file.unpack(&host), Err(ClusterError::NotEmpty { .. })));
+    assert!(matches!(join_file.unpack(&host, None), Err(ClusterError::NotEmpty { .. })));
     new.remove();
     assert!(!host.exists());
 }
@@ -86,7 +86,7 @@ fn node_ids_are_never_reused() {
     assert_eq!(cluster.next_node(&invited).unwrap(), NodeId(10));
     let validity = ValidityDays::days(1).unwrap();
     let out = dir.path().join("out");
-    cluster.invite(NodeId(11), [1; 16], 0, cluster.view(), validity, &out).unwrap();
+    cluster.invite(NodeId(11), [1; 16], 0, cluster.view(), Some(validity), &out).unwrap();
     assert_eq!(cluster.next_node(&invited).unwrap(), NodeId(12));
     for node in [1, 9, 11].map(NodeId) {
         let refused = cluster.check_unused(node, &invited);
@@ -100,7 +100,7 @@ fn malformed_exposed_or_expired_join_files_are_rejected() {
     let (dir, cluster) = create_cluster();
     let out = dir.path().join("out");
     let validity = ValidityDays::days(1).unwrap();
-    cluster.invite(NodeId(4), [1; 16], 5000, cluster.view(), validity, &out).unwrap();
+    cluster.invite(NodeId(4), [1; 16], 5000, cluster.view(), Some(validity), &out).unwrap();
     let good = fs::read_to_string(&out).unwrap();
     let refused = |text: &str| {
         files::write(&out, text, SECRET).unwrap();

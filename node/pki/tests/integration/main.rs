@@ -3,4 +3,5 @@
 mod cluster;
 mod files;
 mod join;
+mod rotation;
 mod state_dir;

@@ -142,7 +142,7 @@ pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: 
 /// failure.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
     let digest = replica.buckets.digest();
-    let request = Request::Buckets(BucketsQuery { known_digest: digest });
+    let request = Request::Buckets(BucketsQuery { known_digest: digest, tokens: None });
     let Some(Reply::Buckets(reply)) = call_peer(&replica.cluster, peer, request, until).await
     else {
         return false;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
-    Failure, GrantError, RegistryChange, Reply, Role,
+    Failure, GrantError, RegistryChange, Reply, Role, TokenChange, TokenCreator, TokenError,
     bucket::{BucketChangeError, Registry},
 };
 use bytes::Bytes;
@@ -30,9 +30,20 @@ use crate::{
 
 /// Returns the registry. Nodes and operators receive all grants; users receive only their own.
 pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
+    if query.tokens.is_some()
+        && let Err(refusal) = check_tokens_are_current(replica)
+    {
+        return failed(refusal);
+    }
     let digest = replica.buckets.digest();
     if query.known_digest == digest {
         return Reply::Buckets(BucketsReply { digest, registry: Bytes::new() });
+    }
+    if let Some(hashes) = &query.tokens {
+        let access = replica.buckets.access().borrow().clone();
+        let mut registry = Registry::new(replica.cluster.view().bucket_n());
+        registry.set_access(access.for_tokens(hashes));
+        return Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() });
     }
     let mut registry = replica.buckets.registry();
     if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
@@ -40,6 +51,14 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         registry.set_access(visible);
     }
     Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() })
+}
+
+/// Fails while the node is starting, because it may not have the revocations that it missed yet.
+fn check_tokens_are_current(replica: &LocalReplica) -> Result<(), Failure> {
+    if replica.lifecycle.actor().is_none() {
+        return Err(Failure::refused(ErrorCode::Starting, "the node is starting"));
+    }
+    replica.buckets.check_access_is_current()
 }
 
 /// Applies a change or merges another node's registry.
@@ -50,10 +69,12 @@ pub(crate) async fn change(
     request: BucketChange,
     deadline: Instant,
 ) -> Reply {
-    if let RegistryChange::Access(change) = &request.change
-        && !matches!(change, AccessChange::Revoke(_))
-    {
-        // The change must supersede the newest version of a grant, which only a peer may have.
+    let needs_newest_state = match &request.change {
+        RegistryChange::Access(change) => !matches!(change, AccessChange::Revoke(_)),
+        change => matches!(change, RegistryChange::Token(_)),
+    };
+    if needs_newest_state {
+        // The change depends on the newest version of a grant or token, which only a peer may have.
         let now = replica.clock.now();
         let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
         gossip::pull_all(&replica, now + limit).await;
@@ -70,6 +91,9 @@ pub(crate) async fn change(
         }
         RegistryChange::Access(change) => {
             apply_access_change(&replica, change, request.requested_ms, deadline).await
+        }
+        RegistryChange::Token(change) => {
+            apply_token_change(&replica, change, &caller, request.requested_ms, deadline).await
         }
         RegistryChange::Create(_) | RegistryChange::Alter(..) | RegistryChange::Drop(_) => {
             apply_change(&replica, &request.change, deadline).await
@@ -125,7 +149,7 @@ async fn apply_change(
                 (*bucket, registry.alter(*bucket, alteration, me)?)
             }
             RegistryChange::Drop(bucket) => (*bucket, registry.drop_bucket(*bucket)?),
-            RegistryChange::Join | RegistryChange::Access(_) => {
+            RegistryChange::Join | RegistryChange::Access(_) | RegistryChange::Token(_) => {
                 unreachable!("joins and access changes are handled separately")
             }
         };
@@ -145,6 +169,33 @@ async fn apply_access_change(
     let at_ms = if requested_ms > 0 { requested_ms } else { replica.clock.wall_ms() };
     let result = replica.buckets.change_access(|access| access.apply_change(change, me, at_ms));
     let refused = |reason: GrantError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
+    let (changed, commit) = result.map_err(refused)?;
+    commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
+}
+
+async fn apply_token_change(
+    replica: &LocalReplica,
+    change: &TokenChange,
+    caller: &Caller,
+    requested_ms: u64,
+    deadline: Instant,
+) -> Result<BucketChangeReply, Failure> {
+    let holder = &caller.holder;
+    let creator = TokenCreator {
+        user: holder.name.clone(),
+        aliases: holder.aliases.clone(),
+        serials: holder.serials().collect(),
+        issued_after: holder.issued_after.clone(),
+        is_operator: holder.roles.contains(Role::Operator),
+    };
+    // A creation may drop expired tokens for good, so both clocks must agree that they are.
+    let now_ms = match change {
+        TokenChange::Create(..) if requested_ms > 0 => replica.clock.wall_ms().min(requested_ms),
+        _ => replica.clock.wall_ms(),
+    };
+    let result =
+        replica.buckets.change_access(|access| access.apply_token_change(change, &creator, now_ms));
+    let refused = |reason: TokenError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
     let (changed, commit) = result.map_err(refused)?;
     commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
 }

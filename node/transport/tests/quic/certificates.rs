@@ -176,6 +176,7 @@ async fn another_cluster_in_the_hello_is_refused() {
             cluster,
             protocol: PROTOCOL,
             address: None,
+            trusted: Vec::new(),
         });
         match send(&link, Channel::Control, &hello).await.unwrap() {
             Reply::Welcome(_) => assert!(is_accepted),

@@ -171,6 +171,7 @@ async fn valid_certificate_with_wrong_identity_is_not_permitted() {
             cluster: None,
             protocol: PROTOCOL,
             address: None,
+            trusted: Vec::new(),
         });
         for request in
             [hello, sample_request(MessageKind::Get), sample_request(MessageKind::Replicate)]
@@ -212,6 +213,7 @@ fn hello() -> Vec<u8> {
         cluster: None,
         protocol: PROTOCOL,
         address: None,
+        trusted: Vec::new(),
     });
     encode_request(1, &envelope(Role::Client), &hello).unwrap().concat()
 }

@@ -30,6 +30,7 @@ async fn requests_before_hello_are_rejected() {
         cluster: None,
         protocol: PROTOCOL,
         address: None,
+        trusted: Vec::new(),
     };
     let wrong_cluster = Hello {
         channel: Channel::Request,
@@ -37,6 +38,7 @@ async fn requests_before_hello_are_rejected() {
         cluster: Some([8; 16]),
         protocol: PROTOCOL,
         address: None,
+        trusted: Vec::new(),
     };
     for kind in MessageKind::ALL.into_iter().filter(|kind| *kind != MessageKind::Hello) {
         assert_eq!(
@@ -115,9 +117,10 @@ async fn hello_with_unknown_channel_is_malformed() {
         cluster: None,
         protocol: PROTOCOL,
         address: None,
+        trusted: Vec::new(),
     });
     let [mut frame, _] = encoded(&hello).map(|part| part.to_vec());
-    let offset = frame.len() - 4; // Channel, no node, no cluster, protocol version.
+    let offset = frame.len() - 6; // The channel and five fields of one byte each.
     assert_eq!(frame[offset..], [2, 0, 0, u8::try_from(PROTOCOL).expect("below 128")]);
     for unknown in [3, 9, 0xff] {
         frame[offset] = unknown;

@@ -138,7 +138,14 @@ impl RawChannel {
         channel: atoll_wire::Channel,
     ) -> RawChannel {
         let mut opened = RawChannel::open(connection).await;
-        let hello = Hello { channel, node: None, cluster: None, protocol: PROTOCOL, address: None };
+        let hello = Hello {
+            channel,
+            node: None,
+            cluster: None,
+            protocol: PROTOCOL,
+            address: None,
+            trusted: Vec::new(),
+        };
         let frame = encode_request(1, &envelope(role), &Request::Hello(hello)).unwrap();
         opened.send.write_all(&frame.concat()).await.unwrap();
         assert!(matches!(opened.read().await.reply(), Ok((_, Reply::Welcome(_)))));

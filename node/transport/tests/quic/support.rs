@@ -439,6 +439,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             cluster: None,
             protocol: PROTOCOL,
             address: None,
+            trusted: Vec::new(),
         }),
         MessageKind::Ping => ping(),
         MessageKind::View => Request::View(ViewQuery { known_epoch: 0 }),
@@ -508,7 +509,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             let change = RegistryChange::Create(creation);
             Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() })
         }
-        MessageKind::Buckets => Request::Buckets(BucketsQuery { known_digest: 0 }),
+        MessageKind::Buckets => Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
         MessageKind::Raft => Request::Raft(RaftRequest { message: Bytes::from_static(b"message") }),
         MessageKind::Copy => {
             let tokens = (0, u64::MAX);

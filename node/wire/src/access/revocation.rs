@@ -6,7 +6,11 @@
 //! and a certificate is accepted only if it lists the IDs of all revocations of its name. No
 //! certificate signed before a revocation can contain its ID.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -144,11 +148,12 @@ impl RevocationSet {
         join_times(&mut self.serials, &other.serials);
     }
 
-    /// Returns the revocations that every client needs in order to avoid revoked nodes.
-    pub(super) fn public(&self) -> RevocationSet {
-        let mut public = self.clone();
-        public.names.retain(|name, _| name.is_node());
-        public
+    /// Returns the revocations of these users, and those that every client needs in order to avoid
+    /// revoked nodes.
+    pub(super) fn visible(&self, users: &BTreeSet<&str>) -> RevocationSet {
+        let mut visible = self.clone();
+        visible.names.retain(|name, _| name.is_node() || users.contains(name.as_str()));
+        visible
     }
 }
 

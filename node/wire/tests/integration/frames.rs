@@ -643,6 +643,7 @@ fn request() -> impl Strategy<Value = Request> {
                 cluster,
                 protocol,
                 address: node.map(|node| (node.to_be_bytes(), protocol).into()),
+                trusted: cluster.iter().map(|id| atoll_wire::CaId([id[0]; 8])).collect(),
             })
         ),
         (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {
@@ -767,6 +768,9 @@ fn bucket_requests() -> BoxedStrategy<Request> {
         (bucket(), alteration).prop_map(|(bucket, change)| RegistryChange::Alter(bucket, change)),
         bucket().prop_map(RegistryChange::Drop),
         Just(RegistryChange::Join),
+        any::<[u8; 32]>().prop_map(|hash| {
+            RegistryChange::Token(atoll_wire::TokenChange::Revoke(atoll_wire::TokenHash(hash)))
+        }),
     ];
     prop_oneof![
         (change, bytes()).prop_map(|(change, registry)| Request::BucketChange(BucketChange {
@@ -774,7 +778,10 @@ fn bucket_requests() -> BoxedStrategy<Request> {
             requested_ms: 7,
             registry
         })),
-        any::<u64>().prop_map(|known_digest| Request::Buckets(BucketsQuery { known_digest })),
+        (any::<u64>(), option::of(any::<[u8; 32]>())).prop_map(|(known_digest, hash)| {
+            let tokens = hash.map(|hash| vec![atoll_wire::TokenHash(hash)]);
+            Request::Buckets(BucketsQuery { known_digest, tokens })
+        }),
     ]
     .boxed()
 }
@@ -1055,6 +1062,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             read_only: ids.4,
             certificate_expires_ms: counts[14],
             certificate_problem: ids.5,
+            trust: atoll_wire::TrustStatus { ca_expires_ms: counts[14], ..Default::default() },
             durable_sequence: counts[4],
             starting_reason: diagnostics.0,
             recovery_reason: diagnostics.1,

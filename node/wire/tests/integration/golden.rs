@@ -225,6 +225,7 @@ fn requests() -> Vec<Request> {
     };
     vec![
         Request::Hello(Hello {
+            trusted: vec![atoll_wire::CaId([0x63; 8])],
             channel: Channel::Bulk,
             node: Some(7),
             cluster: Some([0xc1; 16]),
@@ -341,7 +342,10 @@ fn requests() -> Vec<Request> {
             requested_ms: 1_766_529_901_123,
             registry: Bytes::from_static(b"a registry, as it is"),
         }),
-        Request::Buckets(BucketsQuery { known_digest: 0x6162_6364_6566_6768 }),
+        Request::Buckets(BucketsQuery {
+            known_digest: 0x6162_6364_6566_6768,
+            tokens: Some(vec![atoll_wire::TokenHash([0x74; 32])]),
+        }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
         Request::HopLatencies(HopLatencyQuery {}),
@@ -879,6 +883,18 @@ fn status() -> NodeStatus {
         read_only: "free space".into(),
         certificate_expires_ms: 1_800_000_000_000,
         certificate_problem: "expired".into(),
+        trust: atoll_wire::TrustStatus {
+            trusted: vec![atoll_wire::CaId([0x63; 8]), atoll_wire::CaId([0x64; 8])],
+            signed_by: Some(atoll_wire::CaId([0x64; 8])),
+            ca_expires_ms: 1_900_000_000_000,
+            issuers: vec![atoll_wire::Serial(0x5c1f)],
+            connections: vec![atoll_wire::ConnectionTrust {
+                signed_by: atoll_wire::CaId([0x63; 8]),
+                trusted: vec![atoll_wire::CaId([0x63; 8])],
+                count: 3,
+                names: "ann, n2".into(),
+            }],
+        },
         durable_sequence: 8,
         starting_reason: "too few answer".into(),
         recovery_reason: "the directory is new".into(),

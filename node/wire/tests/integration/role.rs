@@ -72,6 +72,10 @@ fn bucket_changes_are_permitted_by_role() {
             [false, true, true],
         ),
         (RegistryChange::Drop(bucket), [false, true, true]),
+        (
+            RegistryChange::Token(atoll_wire::TokenChange::Revoke(atoll_wire::TokenHash::of("a"))),
+            [false, true, true],
+        ),
         (RegistryChange::Join, [true, false, false]),
         (RegistryChange::Access(revocation), [false, false, true]),
     ];

@@ -29,7 +29,7 @@ pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
     session.options = parse_options(&grant.options)
         .map_err(|reason| format!("ERR invalid default options in the token: {reason}"))?;
     session.connection.identify(Some(&grant.name));
-    session.login = Some((token.to_owned(), grant));
+    session.login = Some(grant);
     Ok(RespReply::OK)
 }
 
@@ -100,7 +100,7 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
             Ok(RespReply::OK)
         }
         ("INFO", []) => {
-            let user = login.as_ref().map_or("", |(_, grant)| &grant.name).replace(' ', "_");
+            let user = login.as_ref().map_or("", |grant| &grant.name).replace(' ', "_");
             let resp = *protocol as u8;
             Ok(RespReply::text(format!(
                 "id={id} name={name} db={database} user={user} resp={resp} lib-name={library} \
@@ -170,7 +170,7 @@ pub(super) fn use_options(
     session: &mut RedisSession<'_>,
     args: &[Bytes],
 ) -> RedisResult<RespReply> {
-    let (_, grant) = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
+    let grant = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
     let options = apply_all_options(parse_options(&grant.options).unwrap_or_default(), args)?;
     Quorum::new(&options.quorum, session.gateway.replicas_max)
         .map_err(|reason| format!("ERR no database allows these options: {reason}"))?;

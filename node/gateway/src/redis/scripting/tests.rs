@@ -43,9 +43,8 @@ fn run(source: &str) -> (String, bool) {
 fn admit(engine: &ScriptEngine, token: &str, argv: &[&str]) -> CommandCall {
     let argv = argv.iter().map(|arg| Bytes::from(arg.to_string())).collect();
     let mut call = CommandCall::new(argv, Options::default(), 0).unwrap();
-    let allow = if token == "reader" { "read" } else { "write" };
-    let grant = format!("name = '{token}'\nhash = ''\nallow = '{allow}'\nbuckets = ['db']");
-    let grant = toml::from_str(&grant).unwrap();
+    let allow = if token == "reader" { Right::Read } else { Right::Write };
+    let grant = TokenGrant::for_test(token, allow);
     engine.admit(&mut call, &grant, "db", &mut ConnectionScripts::default(), false);
     call
 }
