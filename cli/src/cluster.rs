@@ -36,6 +36,7 @@ mod credentials;
 mod current_seeds;
 mod invite;
 mod join;
+mod ok_to_stop;
 mod readdress;
 mod recover;
 pub mod removals;
@@ -70,6 +71,9 @@ Membership (each change shows its plan and prompts for confirmation):
   atoll cluster alter n2 --weight 3          change its weight, zone or address
   atoll cluster leave n2 --dry-run           show the plan without committing it
   atoll status                               show members, ownership, voters and data movement
+
+Restarts:
+  atoll cluster ok-to-stop n2 --wait         wait until n2 can be stopped without failed requests
 
 Backups:
   atoll cluster backup /backups/monday       back up a running cluster
@@ -189,6 +193,8 @@ Existing buckets keep their number of copies; additional owners are used by buck
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Check that nodes can be stopped without losing a quorum
+    OkToStop(ok_to_stop::OkToStopArgs),
     /// Take a consistent backup of a running cluster, or verify a backup
     Backup(backup::BackupArgs),
     /// Restore a bucket, a node, a cluster or a testnet from a backup
@@ -399,6 +405,9 @@ pub async fn run(
                 TopologyChange::Replicas { replicas }
             });
             options.apply(topology_change, cluster, format).boxed_local().await
+        }
+        ClusterSubcommand::OkToStop(args) => {
+            ok_to_stop::run(args, cluster, format).boxed_local().await
         }
         ClusterSubcommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Restore(args) => restore::run(args, cluster, format).boxed_local().await,

@@ -40,6 +40,8 @@ pub enum Exit {
     PositionLost = 15,
     /// Log entries were trimmed before the reader saw them.
     PositionTrimmed = 16,
+    /// `cluster ok-to-stop`: a quorum would be lost without the nodes.
+    NotOkToStop = 17,
     /// Interrupted from the keyboard.
     Interrupted = 130,
 }

@@ -304,7 +304,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         ),
         E::Malformed => (Exit::Other, CHECK_VERSIONS),
         E::OtherCluster => {
-            (Exit::Other, "check --cluster; `atoll testnet ls` lists the local testnets")
+            (Exit::Other, "check --cluster; `atoll testnet status --all` lists the local testnets")
         }
         E::Removed => (Exit::Other, "use another node; `atoll status` lists the members"),
         E::Overloaded => (Exit::Other, &*retry_later),
@@ -323,7 +323,9 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::ReadOnly => {
             (Exit::Other, "free disk space on the nodes that `atoll status` lists as read-only")
         }
-        E::Stopping => (Exit::Other, "retry through another node; see `atoll status`"),
+        E::Stopping | E::Draining => {
+            (Exit::Other, "retry through another node; see `atoll status`")
+        }
         E::ClockSkew => (
             Exit::Other,
             "correct that node's clock (`atoll status` shows the offset), or use another node with \
@@ -413,6 +415,7 @@ mod tests {
             (E::ReadOnly, 1, with_hint),
             (E::Stopping, 1, with_hint),
             (E::ClockSkew, 1, with_hint),
+            (E::Draining, 1, with_hint),
             (E::Internal, 1, with_hint),
         ];
         let codes: Vec<E> = expected.iter().map(|(code, ..)| *code).collect();

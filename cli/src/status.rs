@@ -21,13 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let profile = profile(cluster)?;
     let client = Arc::new(connect_as(&profile).await?);
-    let mut status = ClusterStatus::fetch(&client, TIMEOUT).await;
-    // The node that the client connected to may not have the latest view.
-    let epochs = status.nodes.iter().filter_map(|node| Some(node.status.as_ref()?.epoch));
-    if epochs.max() > Some(status.view.epoch().0) {
-        client.refresh(TIMEOUT).await;
-        status = ClusterStatus::fetch(&client, TIMEOUT).await;
-    }
+    let status = ClusterStatus::fetch_current(&client, TIMEOUT).await;
     client.close().await;
     let warning = CertificateExpiry::from_profile(&profile)
         .filter(CertificateExpiry::expires_soon)
@@ -50,7 +44,10 @@ pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
 
 fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
     let Member { id, address, zone, weight, state, .. } = &node.member;
-    let liveness = if node.condition() == "starting" { "starting" } else { node.state() };
+    let liveness = match node.condition() {
+        condition @ ("starting" | "draining") => condition,
+        _ => node.state(),
+    };
     let state_label = match state {
         MemberState::Active => liveness.to_owned(),
         other => format!("{liveness}, {other}"),

@@ -39,6 +39,9 @@ pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// well-synchronized clocks. An offset that the round-trip time can explain is not counted.
 pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
 
+/// Default time limit of a drain. It ends before the 30 s after which Kubernetes kills a pod.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Limits on the size and age of stored hints.
 #[derive(Clone, Copy, Debug)]
 pub struct HintLimits {
@@ -166,6 +169,8 @@ pub struct NodeConfig {
     pub scrub_period: Duration,
     /// Maximum offset from the peers' wall clocks. Beyond it, the node rejects `lww` writes.
     pub clock_bound: Duration,
+    /// The time limit for finishing the accepted requests before a stop.
+    pub drain_timeout: Duration,
     /// Number of request threads, 1 to [`THREADS_MAX`]. `None` means one per available core.
     /// Storage uses three additional threads.
     ///
@@ -247,6 +252,9 @@ struct NodeConfigFile {
     /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
     /// forwards `lww` writes to other owners. Default: `500`.
     clock_bound_ms: Option<u64>,
+    /// The time limit for finishing the accepted requests after SIGTERM. Requests that are still
+    /// running then end with an unknown outcome. Default: `20s`.
+    drain_timeout: Option<Duration>,
     /// The number of request threads, 1 to 1024. Default: one per core.
     threads: Option<usize>,
     /// The behavior after a start if another replica is unreachable. `serve` trusts the local disk.
@@ -370,6 +378,10 @@ impl NodeConfig {
             Some(days) => Duration::from_secs(u64::from(days) * 24 * 60 * 60),
             None => SCRUB_PERIOD,
         };
+        let drain_timeout = file.drain_timeout.unwrap_or(DRAIN_TIMEOUT);
+        if drain_timeout > Duration::from_secs(3600) {
+            return Err("drain_timeout must be at most 1h".into());
+        }
         let clock_bound = match file.clock_bound_ms {
             Some(0) => return Err("clock_bound_ms = 0: must be at least 1".into()),
             Some(ms) => Duration::from_millis(ms),
@@ -397,6 +409,7 @@ impl NodeConfig {
             hint_limits,
             scrub_period,
             clock_bound,
+            drain_timeout,
             threads: file.threads.map(threads).transpose()?,
             unverified_start: file.unverified_start.unwrap_or_default(),
             log: file.log,

@@ -55,6 +55,14 @@ pub trait MembershipLog: Send + Sync {
     /// Replaces the set of voters. Only the leader can do this.
     fn set_voters(&self, voters: Vec<NodeId>) -> BoxFuture<Result<(), MembershipProposeError>>;
 
+    /// Keeps this node from becoming the leader, because it is about to stop.
+    fn stop_campaigning(&self) {}
+
+    /// Asks another voter to take over if this node is the leader. The caller must apply a timeout.
+    fn hand_over(&self) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
+
     /// Stops the log's background tasks during node shutdown.
     fn close(&self) -> BoxFuture<()>;
 }

@@ -59,6 +59,7 @@ mod addresses;
 mod heartbeat;
 mod history;
 mod requests;
+mod restart;
 mod status;
 mod views;
 
@@ -128,6 +129,7 @@ pub struct Node {
     witnesses: OnceLock<Vec<NodeId>>,
     /// Set only if fault injection is allowed.
     active_faults: OnceLock<Arc<ActiveFaults>>,
+    restart: restart::RestartState,
     started: Instant,
 }
 
@@ -250,6 +252,7 @@ impl Node {
             certificate: parts.certificate,
             witnesses: OnceLock::new(),
             active_faults: OnceLock::new(),
+            restart: restart::RestartState::default(),
         });
 
         log.attach(&node.membership);
@@ -281,11 +284,14 @@ impl Node {
         outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
     }
 
-    /// Waits until the node has synchronized with every peer that it can reach.
+    /// Waits until the node has synchronized with every peer that it can reach, and these peers
+    /// send it requests again. Another node may then be stopped.
     pub async fn synchronized(&self) {
+        self.wait_for_first_dials().await;
         while !self.unsynchronized_peers().is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        self.wait_until_seen_by_peers().await;
     }
 
     /// Returns the reachable peers with which the node has not synchronized since its start. The

@@ -305,6 +305,8 @@ async fn serve(
     tracing::info!("stopping");
     if failure.is_some() {
         tokio::time::sleep(FAILURE_DRAIN_TIME).await;
+    } else if startup_error.is_none() {
+        node.drain_requests(config.drain_timeout).await;
     }
     node.prepare_stop().await;
     // Close the log first, while peers are still reachable. A timeout loses nothing.

@@ -1,6 +1,12 @@
 //! The background tasks of a node. All of them are aborted when the node halts.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -10,7 +16,20 @@ use crate::threads::Scope;
 
 /// The set of running background tasks, shared by all subsystems of a node.
 #[derive(Default)]
-pub(crate) struct Tasks(Mutex<TaskTable>);
+pub(crate) struct Tasks {
+    table: Mutex<TaskTable>,
+    /// The number of [`AcceptedWork`] guards.
+    accepted: Arc<AtomicUsize>,
+}
+
+/// A client's request, or work that it has left behind. A draining node waits until it is dropped.
+pub(crate) struct AcceptedWork(Arc<AtomicUsize>);
+
+impl Drop for AcceptedWork {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
 
 #[derive(Default)]
 struct TaskTable {
@@ -32,7 +51,7 @@ impl Tasks {
         scope: Scope,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let mut tasks = self.0.lock();
+        let mut tasks = self.table.lock();
         if tasks.stopped {
             return;
         }
@@ -41,15 +60,38 @@ impl Tasks {
         let registry = Arc::downgrade(self);
         let task = tokio::spawn(scope.wrap(work).map(move |()| {
             if let Some(registry) = registry.upgrade() {
-                registry.0.lock().running.remove(&task_id);
+                registry.table.lock().running.remove(&task_id);
             }
         }));
         tasks.running.insert(task_id, task.abort_handle());
     }
 
+    /// Like `spawn_in`, for the part of a request that continues after the reply. A draining node
+    /// waits for it unless `operation` is 0, which marks the node's own periodic work.
+    pub(crate) fn spawn_for_request(
+        self: &Arc<Self>,
+        scope: Scope,
+        operation: u128,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let accepted = (operation != 0).then(|| self.accept());
+        self.spawn_in(scope, work.map(move |()| drop(accepted)));
+    }
+
+    /// Registers work that a drain must wait for.
+    pub(crate) fn accept(&self) -> AcceptedWork {
+        self.accepted.fetch_add(1, Ordering::SeqCst);
+        AcceptedWork(self.accepted.clone())
+    }
+
+    /// Returns the amount of accepted work that has not ended.
+    pub(crate) fn accepted(&self) -> usize {
+        self.accepted.load(Ordering::SeqCst)
+    }
+
     /// Aborts all running tasks and ignores any that are spawned later.
     pub(crate) fn abort_all(&self) {
-        let mut tasks = self.0.lock();
+        let mut tasks = self.table.lock();
         tasks.stopped = true;
         for task in std::mem::take(&mut tasks.running).into_values() {
             task.abort();

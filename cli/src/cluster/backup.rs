@@ -196,6 +196,22 @@ async fn back_up(
         tokio::time::sleep(CORRUPTION_RETRIES.1).await;
         copied = copy().await;
     }
+    // A snapshot does not survive a restart of its node. The new one reuses the copied pieces.
+    for _ in 0..view.members().len() {
+        let Err(BackupError::Node(node, error) | BackupError::NotPaused(node, error)) = &copied
+        else {
+            break;
+        };
+        if !error.is_draining() {
+            break;
+        }
+        output::warn(format!("{node} is stopping; the backup continues when it has restarted"));
+        if tokio::time::timeout(RESTART_TIMEOUT, wait_for_restart(&client.0, *node)).await.is_err()
+        {
+            break;
+        }
+        copied = copy().await;
+    }
     let written = copied.and_then(|(cut, snapshots)| {
         set.finish(&cut.view, &snapshots, &cut.coverage, metadata).map_err(BackupError::Set)
     });
@@ -207,6 +223,19 @@ async fn back_up(
         }
         failed
     })
+}
+
+/// The time for which a backup waits for a node that has drained.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Waits until a node serves and has synchronized with its peers.
+async fn wait_for_restart(client: &Client, node: NodeId) {
+    let is_ready = |status: atoll_client::NodeStatus| {
+        !status.is_draining && status.starting_reason.is_empty() && status.unconfirmed.is_empty()
+    };
+    while !client.status(node, Duration::from_secs(1)).await.is_ok_and(is_ready) {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
 }
 
 pub(super) fn progress_bar(template: &str) -> ProgressBar {

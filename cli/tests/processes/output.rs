@@ -44,7 +44,7 @@ fn unwritable_output_exits_13() {
         &["ring", "show"],
         &["status", "-o", "json"],
         &["bucket", "list"],
-        &["testnet", "ls"],
+        &["testnet", "status", "--all"],
         &["testnet", "status"],
         &["testnet", "logs"],
     ];

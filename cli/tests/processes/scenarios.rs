@@ -237,8 +237,9 @@ impl<'a> ScenarioFixture<'a> {
     }
 
     fn assert_cleaned_up(&self) {
-        let list: Value = serde_json::from_str(&self.testnet.ok(&["testnet", "ls", "-o", "json"]))
-            .expect("a document");
+        let list: Value =
+            serde_json::from_str(&self.testnet.ok(&["testnet", "status", "--all", "-o", "json"]))
+                .expect("a document");
         let testnets = list["testnets"].as_array().expect("a list");
         let [dev] = testnets.as_slice() else { panic!("{list}") };
         assert!(dev["name"] == "dev" && dev["started_last"] == true, "{list}");

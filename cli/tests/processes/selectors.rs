@@ -21,7 +21,8 @@ fn selectors_resolve_to_the_expected_nodes() {
     assert_eq!(nodes(&["resume", "minority"]).0, json!(["n3"]));
     assert_eq!(nodes(&["pause", "n2,n1"]).0, json!(["n1", "n2"]));
     let list: Value =
-        serde_json::from_str(&testnet.ok(&["testnet", "ls", "-o", "json"])).expect("JSON");
+        serde_json::from_str(&testnet.ok(&["testnet", "status", "--all", "-o", "json"]))
+            .expect("JSON");
     let listed = &list["testnets"][0];
     assert_eq!(
         (&listed["running"], &listed["paused"]),

@@ -45,7 +45,7 @@ fn short_torture_run_passes_and_forged_history_fails() {
     let faults = report["faults"].as_object().expect("by kind").values();
     assert!(faults.filter_map(Value::as_u64).sum::<u64>() >= 2, "{report}");
     assert_eq!(verdict["faults"], report["faults"], "{report}");
-    let ls = parse_json(&atoll(&state_dir, &["testnet", "ls", "-o", "json"]));
+    let ls = parse_json(&atoll(&state_dir, &["testnet", "status", "--all", "-o", "json"]));
     assert_eq!(ls["testnets"], Value::Array(Vec::new()), "{ls}");
 
     let recheck = atoll(&state_dir, &["testnet", "check", history, "-o", "json"]);

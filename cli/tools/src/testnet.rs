@@ -60,6 +60,7 @@ Examples:
   atoll testnet decommission n2              move a node's data to the others and stop it
   atoll testnet logs -f --merged             follow all logs in timestamp order
   eval \"$(atoll testnet env)\"                export paths and addresses for scripts
+  atoll testnet status --all                 list all testnets
   atoll testnet status --watch               show node and link status every second
   atoll testnet watch                        interactive dashboard with fault injection
   atoll testnet check run.jsonl              check a history from `bench run --history`
@@ -77,8 +78,6 @@ pub enum TestnetCommand {
     Add(grow::AddArgs),
     /// Move a node's data to the other nodes, then stop it
     Decommission(grow::DecommissionArgs),
-    /// List all testnets
-    Ls,
     /// Show the state and connectivity of each node; exits with 5 if degraded
     Status(status::TestnetStatusArgs),
     /// Show an interactive dashboard of the ring, links and load, with keys to inject faults
@@ -209,7 +208,6 @@ pub async fn run(
         TestnetCommand::Decommission(args) => {
             grow::decommission(&state_dir, args, format).boxed_local().await
         }
-        TestnetCommand::Ls => show::ls(&state_dir, format),
         TestnetCommand::Status(args) => status::run(args, &state_dir, format).boxed_local().await,
         TestnetCommand::Watch(args) => watch::run(args, &state_dir, format).boxed_local().await,
         TestnetCommand::Logs(args) => logs::run(&state_dir, args, format).boxed_local().await,

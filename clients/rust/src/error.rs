@@ -4,7 +4,7 @@ use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::QuorumError;
-use atoll_transport::{CallError, peers::NOT_CONNECTED_YET};
+use atoll_transport::{CallError, drain::DRAINING, peers::NOT_CONNECTED_YET};
 use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::ResolveBucketError};
 
 use crate::ProfileError;
@@ -160,6 +160,20 @@ impl RequestError {
             }
             other => other.code() == Some(ErrorCode::NotPermitted),
         }
+    }
+
+    /// Returns true if the request was not sent to a node because that node is draining.
+    pub fn is_draining(&self) -> bool {
+        matches!(self, RequestError::Unreachable { tried }
+            if tried.iter().any(|(_, reason)| reason == DRAINING))
+    }
+
+    /// Returns true if the request had no effect, and a node refused it because it is draining or
+    /// starting.
+    pub(crate) fn is_restarting(&self) -> bool {
+        self.is_draining()
+            || (self.code() == Some(ErrorCode::Starting)
+                && self.effect() == WriteEffect::NotApplied)
     }
 
     /// Returns a short label for the type of error. For a failure from the cluster, this is the

@@ -221,8 +221,8 @@ impl Client {
         }
         let view = self.view();
         let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
-        let mut up: BTreeSet<NodeId> = self.peers.up(&members).into_iter().collect();
-        up.retain(|node| !self.is_suspect(*node));
+        let mut up: BTreeSet<NodeId> = self.routes.up(&members).into_iter().collect();
+        up.retain(|node| !self.routes.is_suspect(*node));
         let owners_of = |index: &usize| {
             let token = Token::for_key(&bucket.id.0, &requests[*index].key);
             view.owners(view.partition(token)).first(bucket.definition().n).all()
@@ -266,9 +266,12 @@ impl Client {
         let fails_over = failover == Failover::Individually;
         let first = &requests[group[0]].key;
         let group_options = Options { via: node.or(options.via), ..options.clone() };
-        let sent = self
-            .send_in_bucket(bucket, first, &Request::Many(ManyRequest::new(&items)), &group_options)
-            .await;
+        let request = Request::Many(ManyRequest::new(&items));
+        let mut sent = self.send_in_bucket(bucket, first, &request, &group_options).await;
+        if group_options.via != options.via && sent.as_ref().is_err_and(RequestError::is_restarting)
+        {
+            sent = self.send_in_bucket(bucket, first, &request, options).await;
+        }
         let replies = match &sent {
             Ok((node, Reply::Many(replies))) => replies
                 .decode_replies()

@@ -1,14 +1,13 @@
 //! Keeps the seeds in a profile up to date with the cluster's membership.
 //!
 //! A profile that listed only the original nodes would stop working once they were all replaced,
-//! even though the cluster is healthy. Whenever the client installs a view, it therefore checks
-//! that the profile's file lists all members, and otherwise writes their addresses to it. The rest
-//! of the file is preserved.
+//! even though the cluster is healthy. Whenever the client installs a view, it therefore dials the
+//! members that the profile's file does not list, and adds those that respond. The rest of the file
+//! is preserved. A client that has connected through a load balancer leaves the file unchanged.
 //!
-//! A few seeds that are not members are retained at the end of the list, because one may be a load
-//! balancer and the view may come from an outdated node. A file that is read-only or owned by
-//! another user is not modified. Failure to write the file does not fail the request that triggered
-//! the update.
+//! All names and a few IP addresses that are not members are retained at the end of the list,
+//! because one may be a load balancer and the view may come from an outdated node. A file that is
+//! read-only or owned by another user is not modified. Failure to write the file is not an error.
 
 use std::{
     collections::BTreeSet,
@@ -17,14 +16,16 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
-use atoll_ring::{Address, ClusterId, MemberState, View};
+use atoll_ring::{Address, ClusterId, Member, MemberState, View};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Deserialize;
 
-use crate::{Profile, profile::ProfileFile};
+use crate::{Profile, profile::ProfileFile, routes::Routes};
 
 /// Updates the seeds in a profile's file. Does nothing if the profile was not loaded from a file.
 pub(crate) struct SeedUpdater {
@@ -46,8 +47,11 @@ struct ProfileSeeds {
     seeds: toml::Spanned<Vec<Address>>,
 }
 
-/// The maximum number of seeds that are retained although they are not members.
+/// The maximum number of IP addresses that are retained although they are not members.
 const MAX_NON_MEMBER_SEEDS: usize = 4;
+
+/// The maximum number of members that one update dials.
+const MAX_DIALED_MEMBERS: usize = 16;
 
 impl SeedUpdater {
     pub(crate) fn for_profile(profile: &Profile) -> Self {
@@ -56,12 +60,40 @@ impl SeedUpdater {
         SeedUpdater { cluster: profile.cluster, file }
     }
 
-    /// Brings the file up to date with a view, which must be newer than the last one.
-    pub(crate) async fn update(&self, view: Arc<View>) {
+    /// Brings the file up to date with a view, waiting up to `limit` for unlisted members to
+    /// respond.
+    pub(crate) async fn follow(&self, routes: &Routes, view: Arc<View>, limit: Duration) {
+        let Some(file) = self.file.as_ref().filter(|_| !routes.uses_virtual_seed()) else { return };
+        let unlisted: Vec<&Member> = {
+            let file = file.lock();
+            let is_unlisted = |member: &&Member| !file.seeds.contains(member.address_for_clients());
+            let mut unlisted = live_members(&view).filter(is_unlisted).peekable();
+            if unlisted.peek().is_some() && !is_writable(&file.path) {
+                return;
+            }
+            unlisted.take(MAX_DIALED_MEMBERS).collect()
+        };
+        let mut dials = Vec::new();
+        for member in unlisted {
+            let (node, address) = (member.id, member.address_for_clients().clone());
+            dials.push(async move {
+                let _ = tokio::time::timeout(limit, routes.peers.first_up(&[node])).await;
+                // The node may have been found at another address.
+                let link = routes.peers.link(node).ok()?;
+                (*link.address() == address).then_some(address)
+            });
+        }
+        let reachable = join_all(dials).await.into_iter().flatten().collect();
+        self.update(view, reachable).await;
+    }
+
+    /// Adds the `reachable` members of a view to the file, unless it has seen a newer view.
+    async fn update(&self, view: Arc<View>, reachable: BTreeSet<Address>) {
         let Some(file) = self.file.clone() else { return };
         {
             let mut file = file.lock();
-            if updated_seeds(&file.seeds, &view).is_none() {
+            let is_outdated = file.view.as_ref().is_some_and(|last| last.epoch() > view.epoch());
+            if is_outdated || updated_seeds(&file.seeds, &view, &reachable).is_none() {
                 return;
             }
             file.view = Some(view);
@@ -70,7 +102,7 @@ impl SeedUpdater {
         let writing = tokio::task::spawn_blocking(move || {
             let mut file = file.lock();
             let Some(view) = file.view.clone() else { return };
-            match rewrite(&file.path, cluster, &view) {
+            match rewrite(&file.path, cluster, &view, &reachable) {
                 Ok(seeds) => file.seeds = seeds,
                 Err(error) => {
                     tracing::debug!(path = %file.path.display(), %error, "cannot update the seeds in the profile");
@@ -82,26 +114,49 @@ impl SeedUpdater {
     }
 }
 
+fn live_members(view: &View) -> impl Iterator<Item = &Member> {
+    view.members().iter().filter(|member| member.state != MemberState::Dead)
+}
+
+fn is_writable(path: &Path) -> bool {
+    let file = OpenOptions::new().append(true).open(path);
+    file.and_then(|file| file.metadata()).is_ok_and(|metadata| !metadata.permissions().readonly())
+}
+
 /// Returns the updated seeds, or `None` if no update is needed.
-fn updated_seeds(seeds: &[Address], view: &View) -> Option<Vec<Address>> {
-    let live_members = view.members().iter().filter(|member| member.state != MemberState::Dead);
-    let mut updated: Vec<Address> =
-        live_members.map(|member| member.address_for_clients().clone()).collect();
-    let members: BTreeSet<Address> = updated.iter().cloned().collect();
-    let listed: BTreeSet<Address> = seeds.iter().cloned().collect();
-    let others = seeds.iter().cloned().filter(|seed| !members.contains(seed));
-    let others: Vec<Address> = others.collect();
+fn updated_seeds(
+    seeds: &[Address],
+    view: &View,
+    reachable: &BTreeSet<Address>,
+) -> Option<Vec<Address>> {
+    let mut updated: Vec<Address> = Vec::new();
+    for address in live_members(view).map(Member::address_for_clients) {
+        if (seeds.contains(address) || reachable.contains(address)) && !updated.contains(address) {
+            updated.push(address.clone());
+        }
+    }
+    let (names, others): (Vec<Address>, Vec<Address>) = seeds
+        .iter()
+        .filter(|seed| !updated.contains(seed))
+        .cloned()
+        .partition(|seed| seed.name().is_some());
     let too_many = others.len().saturating_sub(MAX_NON_MEMBER_SEEDS);
-    if members.is_subset(&listed) && too_many == 0 {
+    if updated.iter().all(|member| seeds.contains(member)) && too_many == 0 {
         return None;
     }
     updated.extend_from_slice(&others[too_many..]); // The last ones are the oldest.
+    updated.extend(names);
     Some(updated)
 }
 
 /// Updates the seeds in a profile to match a view and returns them. Fails if the file now refers to
 /// another cluster.
-fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<Address>> {
+fn rewrite(
+    path: &Path,
+    cluster: ClusterId,
+    view: &View,
+    reachable: &BTreeSet<Address>,
+) -> io::Result<Vec<Address>> {
     let path = fs::canonicalize(path)?; // Preserve a symbolic link to the profile.
     let metadata = fs::metadata(&path)?;
     if metadata.permissions().readonly() {
@@ -119,7 +174,7 @@ fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<Addre
     }
     let span = stored.seeds.span();
     let stored = stored.seeds.into_inner();
-    let Some(seeds) = updated_seeds(&stored, view) else {
+    let Some(seeds) = updated_seeds(&stored, view, reachable) else {
         return Ok(stored); // Another process has already updated the file.
     };
     let list: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
@@ -149,7 +204,7 @@ fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<Addre
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
-    use atoll_ring::{Member, NodeId, Partitions};
+    use atoll_ring::{NodeId, Partitions};
 
     use super::*;
 
@@ -173,6 +228,10 @@ mod tests {
         Arc::new(View::create(CLUSTER, partitions, 1, members.collect()).unwrap().0)
     }
 
+    fn all(ports: &[u16]) -> BTreeSet<Address> {
+        ports.iter().copied().map(at).collect()
+    }
+
     fn write_profile(dir: &Path, seeds: &str) -> (PathBuf, SeedUpdater) {
         let path = dir.join("profile.toml");
         let text = format!(
@@ -194,7 +253,7 @@ mod tests {
         for (ports, expected) in
             [(&[1, 2][..], &[1, 2][..]), (&[2], &[1, 2]), (&[2, 3], &[2, 3, 1])]
         {
-            seeds.update(view(ports)).await;
+            seeds.update(view(ports), all(ports)).await;
             let expected: Vec<Address> = expected.iter().cloned().map(at).collect();
             assert_eq!(Profile::load(&path).unwrap().seeds, expected, "{ports:?}");
         }
@@ -210,7 +269,9 @@ mod tests {
     fn limited_number_of_non_member_seeds_is_retained() {
         let mut seeds = vec![at(1000)];
         for first in 1..20 {
-            if let Some(updated) = updated_seeds(&seeds, &view(&[first, first + 1])) {
+            if let Some(updated) =
+                updated_seeds(&seeds, &view(&[first, first + 1]), &all(&[first, first + 1]))
+            {
                 seeds = updated;
             }
             assert!(seeds.contains(&at(first)) && seeds.contains(&at(first + 1)));
@@ -221,20 +282,30 @@ mod tests {
         }
     }
 
+    #[test]
+    fn unreachable_members_are_not_added_and_names_are_never_dropped() {
+        assert_eq!(updated_seeds(&[at(1)], &view(&[1, 2, 3]), &all(&[])), None);
+        let names = (1..=6).map(|number| format!("balancer{number}:7400").parse().unwrap());
+        let names: Vec<Address> = names.collect();
+        let seeds = [&names[..], &[at(1)]].concat();
+        let updated = updated_seeds(&seeds, &view(&[1, 2, 3]), &all(&[3]));
+        assert_eq!(updated, Some([&[at(1), at(3)], &names[..]].concat()));
+    }
+
     #[tokio::test]
     async fn read_only_or_other_cluster_profile_is_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         let (path, seeds) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
         let before = fs::read_to_string(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o444)).unwrap();
-        seeds.update(view(&[2])).await;
+        seeds.update(view(&[2]), all(&[2])).await;
         assert_eq!(fs::read_to_string(&path).unwrap(), before);
 
         let dir = tempfile::tempdir().unwrap();
         let (path, seeds) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
         let other_cluster = before.replace(&CLUSTER.to_string(), &ClusterId([8; 16]).to_string());
         fs::write(&path, &other_cluster).unwrap();
-        seeds.update(view(&[2])).await;
+        seeds.update(view(&[2]), all(&[2])).await;
         assert_eq!(fs::read_to_string(&path).unwrap(), other_cluster);
     }
 }

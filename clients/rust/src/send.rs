@@ -5,12 +5,15 @@
 //! tried. A request that may have been received is retried only if that is safe (a read, or a write
 //! that was not applied) and within a budget ([`crate::retries`]). If the cluster rejects most
 //! requests, the client sends fewer ([`crate::throttle`]).
+//!
+//! A node that is draining or starting refuses a request without doing any work, so the next
+//! attempt is not charged to the budget. If no other node is connected, the request waits for one.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Epoch, NodeId, Token};
-use atoll_transport::{CallError, Link, tls::DIAL_TIMEOUT};
+use atoll_ring::{Epoch, NodeId};
+use atoll_transport::{CallError, Link};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role, ViewQuery, WriteEffect,
 };
@@ -22,6 +25,8 @@ use crate::{
     buckets::ResolvedBucket,
     error::{NO_RESPONSE, attempt_reason},
 };
+
+mod candidates;
 
 /// A reply and its metadata.
 pub(crate) struct NodeResponse {
@@ -57,9 +62,6 @@ impl Client {
     }
 
     /// Like `send_in_bucket`, but also returns the reply's metadata.
-    ///
-    /// A new client connects to one node first and to the others shortly afterwards. If the first
-    /// node cannot serve the request and others might, the client waits for those connections.
     pub(crate) async fn send_with_metadata(
         &self,
         bucket: &ResolvedBucket,
@@ -74,19 +76,52 @@ impl Client {
         {
             return Err(RequestError::Throttled);
         }
+        self.retries.deposit();
+        let timeout_ms = options.timeout_ms(&bucket.definition().properties);
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
+        let (mut options, mut pause) = (Cow::Borrowed(options), RESTART_PAUSE_MIN);
+        loop {
+            let answer = self.send_to_any(bucket, key, request, &options).await;
+            let Err(error) = &answer else { return answer };
+            let remaining = deadline.saturating_duration_since(Instant::now() + pause);
+            let is_final = is_rejection_final(request) && !error.is_draining();
+            if !error.is_restarting()
+                || is_final
+                || options.via.is_some()
+                || remaining < ATTEMPT_TIME_MIN
+            {
+                return answer;
+            }
+            self.routes.redial(self.view().members().iter().map(|member| member.id));
+            tokio::time::sleep(pause).await;
+            pause = RESTART_PAUSE_MAX.min(pause * 2);
+            options.to_mut().timeout = Some(remaining);
+        }
+    }
+
+    /// A new client connects to one node first and to the others shortly afterwards. If the first
+    /// node cannot serve the request and others might, this waits for those connections.
+    async fn send_to_any(
+        &self,
+        bucket: &ResolvedBucket,
+        key: &Bytes,
+        request: &Request,
+        options: &Options,
+    ) -> Result<NodeResponse, RequestError> {
         let started_at = Instant::now();
         let mut contacted = Vec::new();
         let answer = self.send_to_connected(bucket, key, request, options, &mut contacted).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
             if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
-        if !others_may_succeed || options.via.is_some() {
+        let is_restarting = answer.as_ref().is_err_and(RequestError::is_restarting);
+        if !others_may_succeed || is_restarting || options.via.is_some() {
             return answer;
         }
         let mut untried: Vec<NodeId> =
             self.view().members().iter().map(|member| member.id).collect();
         untried.retain(|node| !contacted.contains(node));
         let connected =
-            tokio::time::timeout(MIN_CONNECT_TIMEOUT, self.peers.first_up(&untried)).await;
+            tokio::time::timeout(MIN_CONNECT_TIMEOUT, self.routes.first_up(&untried)).await;
         if connected.is_ok_and(|connected| !connected.is_empty()) && self.retries.try_withdraw() {
             let timeout_ms = u64::from(options.timeout_ms(&bucket.definition().properties));
             let remaining = Duration::from_millis(timeout_ms).saturating_sub(started_at.elapsed());
@@ -131,7 +166,6 @@ impl Client {
             let members = members.collect::<Vec<_>>().join(", ");
             return Err(RequestError::NoSuchNode { node: node.to_string(), members });
         }
-        self.retries.deposit();
         let mut tried = Vec::new();
         let mut refused = None;
         let mut candidates =
@@ -147,7 +181,7 @@ impl Client {
                 trace: options.trace,
                 role,
             };
-            let link = match self.peers.link(node) {
+            let link = match self.link_for(node, options) {
                 Ok(link) => link,
                 Err(error) => {
                     tried.push((node.to_string(), attempt_reason(&error)));
@@ -163,7 +197,9 @@ impl Client {
                 bucket.definition().kind == Kind::Strong && channel == Channel::Request && !is_last;
             // A suspect node gets more time, in case the links to all nodes are slow.
             let probe_after = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
-                long if long > PROBE_TIMEOUT_MAX && !self.is_suspect(node) => PROBE_TIMEOUT_MAX,
+                long if long > PROBE_TIMEOUT_MAX && !self.routes.is_suspect(node) => {
+                    PROBE_TIMEOUT_MAX
+                }
                 probe_after => probe_after,
             };
             let call = async {
@@ -171,7 +207,7 @@ impl Client {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
                     () = until_silent(&link, &envelope, probe_after), if is_probed => {
-                        self.suspect(node);
+                        self.routes.suspect(node);
                         Err(CallError::Lost(NO_RESPONSE.into()))
                     }
                 }
@@ -182,7 +218,7 @@ impl Client {
             let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
             let mut answer = tokio::time::timeout(attempt_timeout, &mut call).await;
             if answer.is_err() && may_retry {
-                self.suspect(node);
+                self.routes.suspect(node);
                 if self.retries.try_withdraw() {
                     tried.push((node.to_string(), NO_RESPONSE.into()));
                     continue;
@@ -197,7 +233,7 @@ impl Client {
             }
             match answer {
                 Err(_) => {
-                    self.suspect(node);
+                    self.routes.suspect(node);
                     return Err(RequestError::TimedOut { node: node.to_string(), ms: timeout_ms });
                 }
                 Ok(Ok((epoch, reply))) => {
@@ -212,14 +248,14 @@ impl Client {
                         reply => {
                             if is_probed {
                                 // Otherwise, under load, a failed node is soon one suspect of many.
-                                self.clear_suspicion(node);
+                                self.routes.clear_suspicion(node);
                             }
                             return Ok(NodeResponse { node, epoch, reply, latency });
                         }
                     };
                     if affects_all_requests(failure.code) {
                         // It rejects requests immediately, so it would always appear least loaded.
-                        self.suspect(node);
+                        self.routes.suspect(node);
                     }
                     let wait = Duration::from_millis(u64::from(failure.retry_after_ms));
                     if !accepted {
@@ -228,14 +264,17 @@ impl Client {
                     let is_unapplied =
                         failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
                     let safe = repeatable || is_unapplied;
+                    let is_starting = failure.code == ErrorCode::Starting && is_unapplied;
                     if is_last
                         || !safe
                         || !is_node_specific(failure.code)
-                        || !self.retries.try_withdraw()
+                        || !(is_starting || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));
                     }
-                    tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
+                    if !is_starting {
+                        tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
+                    }
                     refused = Some(RequestError::Failed(failure));
                 }
                 // No other node would accept it either.
@@ -261,84 +300,6 @@ impl Client {
             }
         }
         Err(refused.unwrap_or(RequestError::Unreachable { tried }))
-    }
-
-    /// Returns true if any node is connected. A new client has dialed all nodes but has no
-    /// connections yet.
-    fn has_any_connection(&self) -> bool {
-        let members: Vec<NodeId> = self.view().members().iter().map(|member| member.id).collect();
-        !self.peers.up(&members).is_empty()
-    }
-
-    /// Returns the possible coordinators in order: the node named in `options`, or else the key's
-    /// owners (ordered by load or by preference) followed by all other nodes.
-    async fn candidates(
-        &self,
-        bucket: &ResolvedBucket,
-        key: &Bytes,
-        request: &Request,
-        options: &Options,
-        deadline: &mut Instant,
-        tried: &mut Vec<(String, String)>,
-    ) -> Vec<NodeId> {
-        let view = self.view();
-        let (mut first, mut rest) = match options.via {
-            Some(node) => (vec![node], Vec::new()),
-            None => {
-                let owners = view.owners(view.partition(Token::for_key(&bucket.id.0, key)));
-                let owners = owners.first(bucket.definition().n).all();
-                let others = view.members().iter().map(|member| member.id);
-                let others = others.filter(|node| !owners.contains(node)).collect();
-                (owners, others)
-            }
-        };
-        let all: Vec<NodeId> = first.iter().chain(&rest).copied().collect();
-        if self.peers.up(&first).is_empty() {
-            let now = Instant::now();
-            let remaining = *deadline - now;
-            let is_connected = self.has_any_connection();
-            // Do not wait for nodes that are known to be down. For a new client, all nodes may be
-            // busy with other handshakes.
-            let connect_timeout = match is_connected || options.via.is_some() {
-                true => MIN_CONNECT_TIMEOUT,
-                // By then each node has accepted, failed or reported that it is busy.
-                false => DIAL_TIMEOUT + REPLY_GRACE,
-            };
-            let connect_deadline = now + remaining.max(connect_timeout);
-            // Other nodes can forward the request, so leave them time for that.
-            let owner_deadline =
-                if rest.is_empty() { connect_deadline } else { now + remaining / 4 };
-            let _ = tokio::time::timeout_at(owner_deadline, self.peers.first_up(&first)).await;
-            if self.peers.up(&first).is_empty() {
-                let _ = tokio::time::timeout_at(connect_deadline, self.peers.first_up(&all)).await;
-            }
-            if !is_connected {
-                // The initial connection does not count against the request's timeout.
-                *deadline = Instant::now() + remaining;
-            }
-        }
-        first = self.peers.up(&first);
-        rest = self.peers.up(&rest);
-        for node in all.iter().filter(|node| !first.contains(node) && !rest.contains(node)) {
-            if let Err(error) = self.peers.link(*node) {
-                tried.push((node.to_string(), attempt_reason(&error)));
-            }
-        }
-        // A strong key is written by its first available owner; any other node would only forward
-        // the request.
-        let is_write =
-            matches!(request, Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_));
-        let has_proposer = bucket.definition().kind == Kind::Strong && is_write;
-        // Increments that share a coordinator return distinct sums.
-        let is_returning = matches!(request, Request::Write(write) if write.returning);
-        if !has_proposer && !is_returning {
-            self.in_flight.order_by_load(&mut first, &mut rand::rng());
-        }
-        self.in_flight.order_by_load(&mut rest, &mut rand::rng());
-        first.append(&mut rest);
-        // The sort is stable. A suspect node comes last even if it is an owner.
-        first.sort_by_key(|node| self.is_suspect(*node));
-        first
     }
 }
 
@@ -437,7 +398,8 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::SessionNotSatisfied
         | ErrorCode::ReadQuorumNotMet
         | ErrorCode::WriteQuorumNotMet
-        | ErrorCode::Stopping => true,
+        | ErrorCode::Stopping
+        | ErrorCode::Draining => true,
         ErrorCode::BadQuorum
         | ErrorCode::KeyLength
         | ErrorCode::ValueTooLarge
@@ -488,6 +450,13 @@ const REPLY_GRACE: Duration = Duration::from_millis(250);
 /// The bounds of the time for which the client waits for the reply to a probe.
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_millis(400);
+
+/// The bounds of the pause between attempts while every connected node is draining or starting.
+const RESTART_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RESTART_PAUSE_MAX: Duration = Duration::from_millis(160);
+
+/// No such attempt is made with less time left, because a timeout would make the outcome unknown.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// The minimum time allowed for connecting, even if the request's timeout is shorter.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

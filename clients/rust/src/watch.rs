@@ -82,7 +82,7 @@ impl Watch<'_> {
             sleep(self.backoff).await;
         }
         loop {
-            let owner = self.owner.take().filter(|owner| self.client.peers.link(*owner).is_ok());
+            let owner = self.owner.take().filter(|owner| self.client.routes.link(*owner).is_ok());
             let options = Options {
                 timeout: self.last_revision.map(|_| LONG_POLL_TIMEOUT).or(self.options.timeout),
                 via: self.options.via.or(owner),
@@ -95,7 +95,9 @@ impl Watch<'_> {
                 return reply;
             }
             // Another node may accept the request. A lost connection is reported to the caller.
-            if options.via != self.options.via && matches!(reply, Err(RequestError::Failed(_))) {
+            let is_refused =
+                matches!(reply, Err(RequestError::Failed(_) | RequestError::Unreachable { .. }));
+            if options.via != self.options.via && is_refused {
                 continue;
             }
             let reply = reply.inspect_err(|_| {

@@ -3,6 +3,7 @@
 mod availability;
 mod connectivity;
 mod gc;
+mod stopping;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -15,6 +16,7 @@ use std::{
 
 use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::{Member, PartitionOwners};
+use atoll_transport::drain::DRAINING;
 use atoll_wire::{MovesReport, SparseHistogram};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
@@ -23,6 +25,7 @@ use self::connectivity::Connectivity;
 pub use self::{
     availability::{Availability, ReplicaAvailability},
     gc::{BlockedPartitions, gc_warning},
+    stopping::StopCheck,
 };
 use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
 
@@ -111,6 +114,18 @@ impl ClusterStatus {
         }
     }
 
+    /// Like [`ClusterStatus::fetch`], but repeats the queries if a node has a newer view than the
+    /// client.
+    pub async fn fetch_current(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
+        let status = ClusterStatus::fetch(client, timeout).await;
+        let epochs = status.nodes.iter().filter_map(|node| Some(node.status.as_ref()?.epoch));
+        if epochs.max() <= Some(status.view.epoch().0) {
+            return status;
+        }
+        client.refresh(timeout).await;
+        ClusterStatus::fetch(client, timeout).await
+    }
+
     /// Returns true if every node responds, serves requests, reaches its peers and has no
     /// unverified data.
     pub fn is_healthy(&self) -> bool {
@@ -166,10 +181,12 @@ impl MemberReport {
         if self.status.is_some() { "up" } else { "unreachable" }
     }
 
-    /// Returns the first of these that applies: `unreachable`, `starting`, `isolated`,
-    /// `recovering`, `degraded` (read-only or clock skew) or `healthy`.
+    /// Returns the first of these that applies: `draining`, `unreachable`, `starting`,
+    /// `isolated`, `recovering`, `degraded` (read-only or clock skew) or `healthy`.
     pub fn condition(&self) -> &'static str {
         match &self.status {
+            Some(status) if status.is_draining => "draining",
+            None if self.reason.as_deref() == Some(DRAINING) => "draining",
             None => "unreachable",
             Some(status) if !status.starting_reason.is_empty() => "starting",
             Some(_) if self.is_isolated => "isolated",
@@ -345,6 +362,9 @@ fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
 /// Describes the health problems in a node's status, if there are any.
 fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     let mut problems = Vec::new();
+    if status.is_draining {
+        problems.push(DRAINING.into());
+    }
     if !status.starting_reason.is_empty() {
         problems.push(format!("starting: {}", status.starting_reason));
     }

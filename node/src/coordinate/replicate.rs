@@ -383,7 +383,11 @@ impl Replication {
         };
         if !self.steps.is_empty() {
             let coordinator = self.coordinator.clone();
-            coordinator.tasks.spawn_in(self.route.scope(), self.finish());
+            coordinator.tasks.spawn_for_request(
+                self.route.scope(),
+                self.ctx.operation,
+                self.finish(),
+            );
         }
         response
     }
@@ -653,7 +657,8 @@ impl Replication {
         let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
         let (received, needed) = (self.tracker.acks(), self.quorum.w());
         let failure = Failure { received, needed, receipt, ..replanning_exhausted(self.effect()) };
-        self.coordinator.tasks.clone().spawn_in(self.route.scope(), self.finish());
+        let tasks = self.coordinator.tasks.clone();
+        tasks.spawn_for_request(self.route.scope(), self.ctx.operation, self.finish());
         failure
     }
 

@@ -20,7 +20,7 @@
 //!
 //! `storage` persists a voter's state, `network` carries Raft messages, and `voters` changes the
 //! voter set. `regroup` recovers when most voters have lost their votes, and `recover` when
-//! most voters are permanently lost.
+//! most voters are permanently lost. `handover` passes the leadership on before a stop.
 
 use std::{
     collections::BTreeSet,
@@ -42,6 +42,7 @@ use crate::{
     storage::{StoreError, commit::CommitQueue},
 };
 
+mod handover;
 mod network;
 mod recover;
 mod regroup;
@@ -172,6 +173,8 @@ struct RaftLogState {
     running: Option<RaftInstance>,
     /// The time of the last message from another voter.
     last_message_at: Option<Instant>,
+    /// True if the node is draining and must not become the leader.
+    is_leaving: bool,
     closed: bool,
 }
 
@@ -245,6 +248,22 @@ impl MembershipLog for RaftLog {
         Box::pin(async move {
             let Some(membership) = shared.membership() else { return Err(stopping()) };
             voters::set(&shared, &membership, voters).await
+        })
+    }
+
+    fn stop_campaigning(&self) {
+        self.0.state.lock().is_leaving = true;
+        if let Some(running) = self.0.running() {
+            running.raft.runtime_config().elect(false);
+        }
+    }
+
+    fn hand_over(&self) -> BoxFuture<()> {
+        let shared = self.0.clone();
+        Box::pin(async move {
+            if let (Some(membership), Some(running)) = (shared.membership(), shared.running()) {
+                handover::hand_over(&membership, &running).await;
+            }
         })
     }
 
@@ -408,6 +427,10 @@ impl RaftShared {
             RaftRpc::Vote(rpc) => {
                 let response = running.raft.vote(rpc).await.map_err(|e| e.to_string())?;
                 postcard::to_stdvec(&response)
+            }
+            RaftRpc::TimeoutNow(vote) => {
+                let is_leaving = self.state.lock().is_leaving;
+                postcard::to_stdvec(&(!is_leaving && handover::campaign(&running, vote).await))
             }
             RaftRpc::Snapshot(vote, meta, bytes) => {
                 let snapshot = openraft::Snapshot { meta, snapshot: Box::new(bytes) };

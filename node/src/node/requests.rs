@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use atoll_ring::{ClusterId, Epoch, NodeId, Partition};
-use atoll_transport::{Caller, CertificateHolder, Handler, HandlerReply};
+use atoll_ring::{Address, ClusterId, Epoch, NodeId, Partition};
+use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
     AccessControl, BucketChange, Envelope, ErrorCode, Failure, Ping, Pong, RaftReply, RaftRequest,
     RegistryChange as BucketChangeKind, Reply, Request, Right, Role, RootsDigest, TraceEvent,
@@ -55,6 +55,14 @@ impl Handler for Node {
         self.replica.buckets.access().subscribe()
     }
 
+    fn drain(&self) -> Arc<Drain> {
+        self.restart.connections.clone()
+    }
+
+    fn member_address(&self, node: NodeId) -> Option<Address> {
+        Some(self.view().member(node)?.address.clone())
+    }
+
     fn on_connected(&self, holder: &CertificateHolder) {
         self.permissions.note_connected(holder);
     }
@@ -73,7 +81,11 @@ impl Handler for Node {
         request: Request,
     ) -> HandlerReply {
         let scope = self.cluster.scope_of_request(envelope.bucket, &request);
-        scope.run(|| {
+        let accepted = match self.accept_unless_draining(envelope.role, &request) {
+            Ok(accepted) => accepted,
+            Err(refusal) => return HandlerReply::Ready(failed(refusal)),
+        };
+        let reply = scope.run(|| {
             self.observe_caller(&caller, &envelope);
             let node = self.clone();
             self.with_access_checks(
@@ -86,7 +98,8 @@ impl Handler for Node {
                     Some(_) => node.authorize_and_audit(caller, envelope, request),
                 },
             )
-        })
+        });
+        super::restart::hold_until_reply(accepted, reply)
     }
 }
 

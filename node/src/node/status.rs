@@ -36,6 +36,7 @@ impl Node {
             .unwrap_or(u32::MAX),
             unverified_keys: self.replica.quarantine.key_count() as u64,
             quarantined_ranges: self.replica.quarantine.range_count() as u64,
+            is_draining: self.restart.is_announced(),
             tombstones: tombstones.to_collect + tombstones.permanent,
             scrubbed: self.repair.scrubbed.rows(),
             scrubs: self.repair.scrubbed.scrubs(),

@@ -598,7 +598,7 @@ fn drain_votes(
 ) {
     if !responses.is_empty() {
         let drain = async move { while responses.next().await.is_some() {} };
-        cluster.tasks.spawn_in(route.scope(), async move {
+        cluster.tasks.spawn_for_request(route.scope(), ctx.operation, async move {
             drop(tokio::time::timeout_at(ctx.deadline, drain).await)
         });
     }

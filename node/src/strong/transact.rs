@@ -109,7 +109,7 @@ async fn try_transact(
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let release_keys = |keys: Vec<Bytes>| {
         let coordinator = strong.clone();
-        strong.tasks.spawn_in(Scope::Shared, async move {
+        strong.tasks.spawn_for_request(Scope::Shared, ctx.operation, async move {
             drop(transaction.finish(&coordinator, &keys, false).await)
         });
     };
@@ -393,11 +393,12 @@ pub(super) fn on_committed(
         yields: false,
         ctx: background_context(&strong.cluster, &route),
     };
-    let coordinator = strong.clone();
+    let (coordinator, accepted) = (strong.clone(), strong.tasks.accept());
     strong.tasks.spawn_in(route.scope(), async move {
         // Keys that cannot be notified now query the anchor when they are next accessed, or are
         // notified when the anchor's list of commits is full.
         if transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok() {
+            drop(accepted);
             // The key's next change drops the commit record. If no change arrives soon, run an
             // empty round to drop it.
             tokio::time::sleep(FORGET_AFTER).await;

@@ -101,6 +101,7 @@ async fn try_wait_for_newer(
     let (mut was_notified, mut verified) = (false, None);
     loop {
         let next = changed.notified();
+        strong.replica.watches.check_not_draining()?;
         let shared = latest.borrow().as_ref().and_then(|read| read.as_ref().ok().map(revision));
         // Revision 0 is not ordered with the others, because collection returns a key to it.
         let is_in_doubt = match shared {

@@ -490,3 +490,20 @@ async fn rolled_back_voter_does_not_lose_a_committed_entry() {
         assert!(group.propose_until_accepted(follower, &invite(4)).await > committed);
     }
 }
+
+/// Without the handover, the followers would wait for the leader's lease and an election timeout.
+#[tokio::test(start_paused = true)]
+async fn draining_leader_has_a_successor_before_it_stops() {
+    for (size, leading_for) in [(3, 0), (3, 10), (5, 0), (5, 10)] {
+        let mut group = RaftGroup::start(size).await;
+        let leader = group.leader().await;
+        group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+        tokio::time::sleep(Duration::from_millis(leading_for * 1000 + 100)).await;
+        assert!(group.node(leader).drain_requests(Duration::from_secs(20)).await);
+        group.crash(leader).await;
+        let names_itself = |id: &NodeId| group.log_status(*id).leader == Some(*id);
+        let successor = group.up().into_iter().find(names_itself);
+        let successor = successor.unwrap_or_else(|| panic!("{size} nodes, {leading_for} s"));
+        assert_eq!(group.propose_at(successor, invite(2)).await, Ok(Epoch(3)));
+    }
+}

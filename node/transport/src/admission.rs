@@ -76,7 +76,7 @@ pub enum PeerClass {
 }
 
 impl PeerClass {
-    fn from_roles(roles: Roles) -> PeerClass {
+    pub(crate) fn from_roles(roles: Roles) -> PeerClass {
         if roles.contains(Role::Node) { PeerClass::Node } else { PeerClass::Client }
     }
 

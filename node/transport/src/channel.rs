@@ -110,6 +110,22 @@ impl FrameReader {
         FrameReader { stream, chunk: Bytes::new(), partial: Vec::new(), frame_bytes_max }
     }
 
+    /// Returns true if the stream begins with `preface`. Otherwise no data is consumed. It must be
+    /// the first call on this reader.
+    pub(crate) async fn starts_with(&mut self, preface: &[u8; LENGTH_PREFIX_BYTES]) -> bool {
+        while self.partial.len() < preface.len()
+            && let Ok(true) = self.read(preface.len() - self.partial.len()).await
+        {
+            self.partial.extend_from_slice(&std::mem::take(&mut self.chunk));
+        }
+        self.partial == preface
+    }
+
+    /// Returns the stream, positioned after the preface.
+    pub(crate) fn into_stream(self) -> quinn::RecvStream {
+        self.stream
+    }
+
     /// Reads only the prefix of the next frame. Returns `None` at the end of the stream.
     pub(crate) async fn prefix(&mut self) -> Result<Option<FramePrefix>, FrameReadError> {
         loop {

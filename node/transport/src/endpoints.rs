@@ -15,7 +15,7 @@ use quinn::Runtime as _;
 
 use crate::{DialError, LinkFaults, faulty_socket::FaultySocket};
 
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+pub(crate) const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// One or more endpoints with the same configuration.
 #[derive(Clone)]
@@ -69,6 +69,15 @@ impl Endpoints {
             .iter()
             .map(|&address| bind(address).map_err(|source| BindError { address, source }));
         bound.collect::<Result<_, _>>().map(Endpoints)
+    }
+
+    /// Creates an outbound-only endpoint on a wildcard socket.
+    pub(crate) fn outbound(socket: Arc<dyn quinn::AsyncUdpSocket>) -> io::Result<Self> {
+        let (address, runtime) = (socket.local_addr()?, Arc::new(quinn::TokioRuntime));
+        let config = quinn::EndpointConfig::default();
+        let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
+        let is_dual_stack = address.is_ipv6();
+        Ok(Endpoints(Arc::new([BoundEndpoint { endpoint, address, is_dual_stack }])))
     }
 
     fn all(&self) -> impl Iterator<Item = &quinn::Endpoint> {

@@ -6,6 +6,8 @@
 //!
 //! - [`link`]: one outbound connection, with its channels and pending requests
 //! - [`serve`]: inbound connections
+//! - [`drain`]: the graceful end of inbound connections
+//! - [`relay`]: connections through another node
 //! - [`admission`]: limits on connections and memory
 //! - [`peers`]: persistent connections with reconnection
 //! - [`resolver`]: DNS names
@@ -33,6 +35,7 @@ mod address_book;
 pub mod admission;
 pub mod authority;
 mod channel;
+pub mod drain;
 mod endpoints;
 mod faulty_socket;
 pub mod holder;
@@ -46,6 +49,7 @@ pub mod memory;
 pub mod node_issuer;
 pub mod peers;
 mod race;
+pub mod relay;
 pub mod removal_record;
 pub mod renewal;
 pub mod resolver;
@@ -58,6 +62,7 @@ mod trust;
 mod validity;
 
 pub use authority::{Authority, AuthorityError};
+pub use drain::Drain;
 pub use endpoints::{BindError, source_address};
 pub use holder::CertificateHolder;
 pub use https::Https;
@@ -67,6 +72,7 @@ pub use link::{CloseReason, Link};
 pub use link_faults::LinkFaults;
 pub use node_issuer::NodeIssuer;
 pub use peers::Peers;
+pub use relay::Relay;
 pub use renewal::{CertificateState, Renewal};
 pub use resolver::{ResolveError, resolve};
 pub use tls::{DialError, ExpectedPeer, Quic};
@@ -113,6 +119,14 @@ pub trait Handler: Send + Sync {
     /// connections are closed.
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         watch::channel(Arc::default()).1
+    }
+    /// Returns the handle through which the node ends its inbound connections before it stops.
+    fn drain(&self) -> Arc<Drain> {
+        Arc::default()
+    }
+    /// Returns the address of a member, to which callers may then [`relay`] through this node.
+    fn member_address(&self, _node: NodeId) -> Option<Address> {
+        None
     }
     /// Reports the certificate of a connection that was accepted.
     fn on_connected(&self, _holder: &CertificateHolder) {}

@@ -3,24 +3,25 @@
 //! A link has one channel per traffic class and one table of pending requests. Request IDs are
 //! scoped to the connection, so a reply that is too large for a channel can arrive on a dedicated
 //! stream. When the connection closes, pending and later requests fail with the reason.
+//!
+//! When the peer [drains](crate::drain), only later requests fail, and the link closes itself after
+//! the last reply.
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::SystemTime,
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{
-    AccessControl, BucketId, Channel, Envelope, Frame, Hello, PROTOCOL, Reply, Request, Role,
+    AccessControl, BucketId, Channel, Envelope, Hello, PROTOCOL, Reply, Request, Role,
     frame::{EncodedFrame, encode_request},
 };
-use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     task::JoinHandle,
 };
 
@@ -28,10 +29,16 @@ use crate::{
     CallError, CertificateHolder, DialError,
     address_book::AddressBook,
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
+    drain::{DRAINING, highest_dispatched},
+    relay::Relay,
     tls::hello_error,
     trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
+
+mod pending;
+
+use pending::{CallResult, PendingRequests};
 
 /// A connection with all channels open.
 pub struct Link {
@@ -46,6 +53,8 @@ pub struct Link {
     expires: SystemTime,
     /// The identity in the peer's certificate.
     holder: Option<CertificateHolder>,
+    /// The relay that carries the connection, if any.
+    relay: Option<Arc<Relay>>,
     address: Address,
 }
 
@@ -70,6 +79,9 @@ pub enum CloseReason {
     /// The peer closed the connection.
     #[error("closed by the peer")]
     ByPeer,
+    /// The peer is stopping. It accepts no further requests, but answers the pending ones.
+    #[error("{DRAINING}")]
+    Draining,
     /// This side closed the connection.
     #[error("closed locally")]
     Local,
@@ -90,6 +102,7 @@ pub enum CloseReason {
 impl From<quinn::ConnectionError> for CloseReason {
     fn from(error: quinn::ConnectionError) -> Self {
         match error {
+            _ if highest_dispatched(&error).is_some() => CloseReason::Draining,
             quinn::ConnectionError::Reset => CloseReason::Reset,
             quinn::ConnectionError::TimedOut => CloseReason::IdleTimeout,
             quinn::ConnectionError::ApplicationClosed(close)
@@ -142,6 +155,7 @@ impl Link {
         let mut channels = Vec::with_capacity(Channel::ALL.len());
         let next_id = AtomicU64::new(1);
         let mut hello_reply = None;
+        let readers = Arc::new(AtomicUsize::new(0));
         for channel in Channel::ALL {
             let (send, receive) = guard.connection.open_bi().await.map_err(hello_error)?;
             let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
@@ -149,10 +163,12 @@ impl Link {
                 // A write error ends the stream, and the reader below reports the reason.
                 let _ = channel::write(send, frames).await;
             }));
+            readers.fetch_add(1, Ordering::SeqCst);
             guard.tasks.push(tokio::spawn(read_replies(
                 FrameReader::for_channel(receive),
                 guard.connection.clone(),
                 pending.clone(),
+                readers.clone(),
             )));
             let hello = Hello {
                 channel,
@@ -173,7 +189,10 @@ impl Link {
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))
                 .expect("a hello is within all size limits");
-            let reply = pending.register(id).map_err(|e| DialError::Refused(e.to_string()))?;
+            let reply = pending.register(id).map_err(|error| match pending.is_draining() {
+                true => DialError::Draining,
+                false => DialError::Refused(error.to_string()),
+            })?;
             let _ = queue.try_send((frame, ()));
             match reply.receive().await {
                 Ok((_, Reply::Welcome(welcome))) => {
@@ -203,6 +222,9 @@ impl Link {
         // reason.
         let expiry_task = close_when_invalid(guard.connection.clone(), expires, chain);
         guard.tasks.push(tokio::spawn(expiry_task));
+        guard
+            .tasks
+            .push(tokio::spawn(close_when_drained(guard.connection.clone(), pending.clone())));
         Ok(Link {
             address: guard.connection.remote_address().into(),
             guard,
@@ -214,6 +236,7 @@ impl Link {
             peer_protocol: hello_reply.protocol,
             expires,
             holder,
+            relay: None,
         })
     }
 
@@ -231,6 +254,16 @@ impl Link {
     /// Returns the earlier expiry time of the two certificates. The connection closes at that time.
     pub fn expires(&self) -> SystemTime {
         self.expires
+    }
+
+    /// Records the relay that carries the connection.
+    pub(crate) fn relayed_by(mut self, relay: Arc<Relay>) -> Self {
+        self.relay = Some(relay);
+        self
+    }
+
+    pub(crate) fn connection(&self) -> &quinn::Connection {
+        &self.guard.connection
     }
 
     /// Returns true if the peer's certificate is revoked or has no name by which to revoke it.
@@ -260,14 +293,32 @@ impl Link {
         envelope: &Envelope,
         request: &Request,
     ) -> Result<(Epoch, Reply), CallError> {
+        let Some(relay) = &self.relay else { return self.send(channel, envelope, request).await };
+        // An entry in the carrier's table keeps a draining carrier open, and fails when it closes.
+        let carrier = relay.carrier();
+        let entry = carrier.pending.register(carrier.next_id.fetch_add(1, Ordering::Relaxed))?;
+        Box::pin(async {
+            tokio::select! { biased;
+                result = self.send(channel, envelope, request) => result,
+                _ = entry.receive() => {
+                    Err(CallError::Lost(format!("the relay through {} has closed", carrier.node)))
+                }
+            }
+        })
+        .await
+    }
+
+    async fn send(&self, channel: Channel, envelope: &Envelope, request: &Request) -> CallResult {
         request.kind().check_supported(self.peer_protocol)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let frame = encode_request(id, envelope, request)?;
         let reply = self.pending.register(id)?;
         if channel::is_large(&frame) {
-            send_on_new_stream(&self.guard.connection, frame)
-                .await
-                .map_err(|reason| CallError::Lost(reason.to_string()))?;
+            match send_on_new_stream(&self.guard.connection, frame).await {
+                // A draining node states whether it has dispatched the request.
+                Ok(()) | Err(CloseReason::Draining) => {}
+                Err(reason) => return Err(CallError::Lost(reason.to_string())),
+            }
         } else {
             self.channels[channel as usize].try_send((frame, ())).map_err(|e| match e {
                 mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
@@ -277,9 +328,14 @@ impl Link {
         reply.receive().await
     }
 
-    /// Waits until the connection closes and returns the reason.
+    /// Waits until the link accepts no further requests, and returns the reason. After
+    /// [`CloseReason::Draining`], requests may still be pending, so do not call [`Link::close`].
     pub async fn closed(&self) -> CloseReason {
-        match CloseReason::from(self.guard.connection.closed().await) {
+        let error = tokio::select! { biased;
+            () = self.pending.draining() => return CloseReason::Draining,
+            error = self.guard.connection.closed() => error,
+        };
+        match CloseReason::from(error) {
             CloseReason::Local if SystemTime::now() > self.expires => CloseReason::Expired,
             reason => reason,
         }
@@ -290,9 +346,11 @@ impl Link {
         close(&self.guard.connection, 0, b"done");
     }
 
-    /// Returns true if the connection is open.
+    /// Returns true if the link accepts requests.
     pub fn is_open(&self) -> bool {
         self.guard.connection.close_reason().is_none()
+            && !self.pending.is_draining()
+            && self.relay.as_ref().is_none_or(|relay| relay.carrier().is_open())
     }
 }
 
@@ -324,6 +382,17 @@ async fn close_when_invalid(connection: quinn::Connection, expires: SystemTime, 
     }
 }
 
+/// Waits until the peer drains, which it announces by opening a stream, and closes the connection
+/// after the last reply.
+async fn close_when_drained(connection: quinn::Connection, pending: Arc<PendingRequests>) {
+    tokio::select! { biased;
+        () = pending.draining() => {}
+        Ok(_) = connection.accept_bi() => pending.start_draining(),
+    }
+    pending.drained().await;
+    close(&connection, 0, b"done");
+}
+
 /// Closes a connection if it is open. Calling quinn's `close` on a closed connection would
 /// overwrite the original reason.
 fn close(connection: &quinn::Connection, code: u32, reason: &[u8]) {
@@ -351,11 +420,12 @@ pub(crate) async fn send_on_new_stream(
 }
 
 /// Delivers the replies of one channel to their callers. When the channel ends, fails all pending
-/// requests.
+/// requests. `readers` counts the running instances of this function.
 async fn read_replies(
     mut reader: FrameReader,
     connection: quinn::Connection,
     pending: Arc<PendingRequests>,
+    readers: Arc<AtomicUsize>,
 ) {
     let error = loop {
         match reader.next().await {
@@ -364,7 +434,12 @@ async fn read_replies(
             Err(error) => break Some(error),
         }
     };
-    fail_link(&connection, &pending, error);
+    let is_last = readers.fetch_sub(1, Ordering::SeqCst) == 1;
+    match connection.close_reason().as_ref().and_then(highest_dispatched) {
+        Some(highest) if is_last => pending.fail_after_drain(highest),
+        Some(_) => {} // Another channel may still have replies in its buffer.
+        None => fail_link(&connection, &pending, error),
+    }
 }
 
 /// Receives replies that are too large for a channel, each on a dedicated stream.
@@ -398,150 +473,12 @@ fn fail_link(
     error: Option<FrameReadError>,
 ) {
     let reason = match (connection.close_reason(), error) {
+        // The last reader of a channel fails the requests.
+        (Some(reason), _) if highest_dispatched(&reason).is_some() => return,
         (Some(reason), _) => CloseReason::from(reason).to_string(),
         (None, Some(error)) => error.to_string(),
         (None, None) => "the peer closed the channel".to_owned(),
     };
     pending.fail_all(&reason);
     close(connection, 1, b"channel closed");
-}
-
-type CallResult = Result<(Epoch, Reply), CallError>;
-
-/// The pending requests and, once the link has closed, the reason. One lock protects both, so that
-/// a request made after the close cannot wait forever.
-#[derive(Default)]
-struct PendingRequests(Mutex<PendingTable>);
-
-#[derive(Default)]
-struct PendingTable {
-    by_id: HashMap<u64, oneshot::Sender<CallResult>>,
-    close_reason: Option<String>,
-}
-
-impl PendingRequests {
-    fn register(self: &Arc<Self>, id: u64) -> Result<PendingReply, CallError> {
-        let mut table = self.0.lock();
-        if let Some(reason) = &table.close_reason {
-            return Err(CallError::Down(reason.clone()));
-        }
-        let (sender, receiver) = oneshot::channel();
-        table.by_id.insert(id, sender);
-        Ok(PendingReply { receiver, table: self.clone(), id })
-    }
-
-    /// Returns true if a request with this ID is pending.
-    fn expects(&self, id: u64) -> bool {
-        self.0.lock().by_id.contains_key(&id)
-    }
-
-    fn complete(&self, frame: &Frame) {
-        let sender = self.0.lock().by_id.remove(&frame.id);
-        if let Some(sender) = sender {
-            let result = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
-            let _ = sender.send(result); // The caller may have been cancelled.
-        }
-    }
-
-    fn fail_all(&self, reason: &str) {
-        let senders = {
-            let mut table = self.0.lock();
-            if table.close_reason.is_some() {
-                return; // Keep the first reason.
-            }
-            table.close_reason = Some(reason.to_owned());
-            std::mem::take(&mut table.by_id)
-        };
-        for sender in senders.into_values() {
-            let _ = sender.send(Err(CallError::Lost(reason.to_owned())));
-        }
-    }
-}
-
-/// A handle to a pending request. Dropping it removes the table entry.
-struct PendingReply {
-    receiver: oneshot::Receiver<CallResult>,
-    table: Arc<PendingRequests>,
-    id: u64,
-}
-
-impl PendingReply {
-    async fn receive(mut self) -> CallResult {
-        (&mut self.receiver)
-            .await
-            .unwrap_or_else(|_| Err(CallError::Lost("the connection was dropped".into())))
-    }
-}
-
-impl Drop for PendingReply {
-    fn drop(&mut self) {
-        self.table.0.lock().by_id.remove(&self.id);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use atoll_wire::{MessageKind, Pong, frame::encode_reply};
-
-    use super::*;
-
-    fn pong(id: u64) -> Frame {
-        let reply = Reply::Pong(Pong {
-            node: 1,
-            start_id: 0,
-            fence: 0,
-            min_round: 0,
-            roots: atoll_wire::RootsDigest::default(),
-            wall_ms: 1_700_000_000_001,
-            buckets: 0,
-        });
-        let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
-        Frame::parse(&bytes.into()).unwrap()
-    }
-
-    fn pending_count(pending: &PendingRequests) -> usize {
-        pending.0.lock().by_id.len()
-    }
-
-    /// Replies may arrive in any order, and each removes its entry.
-    #[tokio::test]
-    async fn each_reply_is_delivered_to_its_caller() {
-        let pending = Arc::new(PendingRequests::default());
-        let (one, two) = (pending.register(1).unwrap(), pending.register(2).unwrap());
-        pending.complete(&pong(2));
-        assert_eq!(pending_count(&pending), 1);
-        pending.complete(&pong(1));
-        assert_eq!(pending_count(&pending), 0);
-        assert!(one.receive().await.is_ok() && two.receive().await.is_ok());
-    }
-
-    /// This also holds after the caller has started waiting. Late, duplicate and unknown replies
-    /// are ignored.
-    #[tokio::test]
-    async fn cancelled_request_is_removed_from_table() {
-        let pending = Arc::new(PendingRequests::default());
-        drop(pending.register(1).unwrap());
-        assert_eq!(pending_count(&pending), 0);
-        let cancelled = pending.register(2).unwrap().receive();
-        tokio::select! { biased;
-            _ = cancelled => panic!("no reply was sent"),
-            () = std::future::ready(()) => (),
-        }
-        assert_eq!(pending_count(&pending), 0);
-        for id in [1, 2, 2, 99] {
-            pending.complete(&pong(id));
-        }
-        assert_eq!(pending_count(&pending), 0);
-    }
-
-    #[tokio::test]
-    async fn close_fails_pending_and_later_requests_with_first_reason() {
-        let pending = Arc::new(PendingRequests::default());
-        let early = pending.register(1).unwrap();
-        pending.fail_all("first");
-        pending.fail_all("second");
-        assert_eq!(early.receive().await, Err(CallError::Lost("first".into())));
-        assert_eq!(pending.register(2).err(), Some(CallError::Down("first".into())));
-        assert_eq!(pending_count(&pending), 0);
-    }
 }

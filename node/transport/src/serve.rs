@@ -33,13 +33,15 @@ use crate::{
     address_book::AddressBook,
     admission::{
         CONNECTIONS_MAX, ConnectionLimiter, ConnectionPermit, HANDSHAKES_MAX, Handshakes,
-        ReplyPermit, RequestPermit,
+        PeerClass, ReplyPermit, RequestPermit,
     },
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
+    drain::DrainedConnection,
     endpoints::Endpoints,
     identity,
     inbound_trust::{InboundTrust, InboundTrustEntry},
     link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream},
+    relay,
     tls::DIAL_TIMEOUT,
     trust::{PeerChain, Side, Trust},
     validity::Validity,
@@ -139,6 +141,8 @@ impl Listener {
             connection.close(REVOKED.into(), b"certificate revoked");
             return;
         }
+        let class = PeerClass::from_roles(holder.roles);
+        let Some(requests) = self.handler.drain().admit(&connection, class) else { return };
         self.handler.on_connected(&holder);
         let connection_permit = match self.limiter.admit(holder.id, holder.roles) {
             Ok(connection_permit) => connection_permit,
@@ -160,6 +164,8 @@ impl Listener {
             signed_by: chain.verified.ca,
             inbound_trust: self.inbound_trust.clone(),
             trust_entry: Mutex::default(),
+            requests,
+            relays: Semaphore::new(1),
             node: OnceLock::new(),
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
@@ -180,6 +186,9 @@ struct InboundConnection {
     inbound_trust: Arc<InboundTrust>,
     /// Set from the first hello until the connection closes.
     trust_entry: Mutex<Option<InboundTrustEntry>>,
+    requests: Arc<DrainedConnection>,
+    /// Allows one relay at a time, because each needs a socket.
+    relays: Semaphore,
     node: OnceLock<NodeId>,
     /// Closed when the first valid hello arrives.
     hello_received: Semaphore,
@@ -239,6 +248,9 @@ impl InboundConnection {
 
     /// Serves one channel until it ends.
     async fn serve_channel(self: Arc<Self>, send: quinn::SendStream, mut reader: FrameReader) {
+        if reader.starts_with(&relay::PREFACE).await {
+            return self.serve_relay(send, reader.into_stream()).await;
+        }
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
         tokio::spawn(async move {
             let _ = channel::write(send, frames).await;
@@ -263,8 +275,10 @@ impl InboundConnection {
             };
             let memory = self.connection_permit.reserve_request(frame.length()).await;
             let (kind, id) = (frame.kind, frame.id);
+            let Some(running) = self.requests.begin(id) else { return };
             match self.dispatch(&frame, &mut channel_class) {
                 HandlerReply::Ready(reply) => {
+                    drop(running);
                     let (reply, reply_memory) = self.encode(kind, id, reply);
                     let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
                     drop((frame, memory));
@@ -281,6 +295,7 @@ impl InboundConnection {
                     let (inbound, queue) = (self.clone(), queue.clone());
                     tokio::spawn(async move {
                         let reply = reply.await;
+                        drop(running);
                         let (reply, reply_memory) = inbound.encode(kind, id, reply);
                         let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
                         drop((frame, memory));
@@ -292,6 +307,18 @@ impl InboundConnection {
                     });
                 }
             }
+        }
+    }
+
+    /// Serves a relay. A drain waits for it as for a request, because it may carry requests.
+    async fn serve_relay(&self, send: quinn::SendStream, receive: quinn::RecvStream) {
+        let Some(_running) = self.requests.begin(0) else { return };
+        if !self.hello_received.is_closed() {
+            return;
+        }
+        let _permit = self.relays.acquire().await;
+        if let Err(error) = relay::serve(&*self.handler, send, receive).await {
+            tracing::warn!(%error, "cannot open a socket to relay a client's connections");
         }
     }
 
@@ -330,6 +357,7 @@ impl InboundConnection {
                 Ok(Ok(None) | Err(FrameReadError::Stream(_) | FrameReadError::Truncated)) => return,
                 Err(_) => return tracing::debug!("timed out receiving a request"),
             };
+        let Some(running) = self.requests.begin(prefix.id) else { return };
         let reply = match &received {
             LargeRequest::Refused(refusal) => Reply::Failed(refusal.clone()),
             LargeRequest::Frame { frame, .. } => {
@@ -339,6 +367,7 @@ impl InboundConnection {
                 }
             }
         };
+        drop(running);
         let (reply, memory) = self.encode(prefix.kind, prefix.id, reply);
         let _ = send_on_new_stream(&self.connection, reply).await;
         drop((received, memory));

@@ -14,7 +14,10 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -30,6 +33,7 @@ use crate::{
     Handler, Identity, IdentityError, Link, LinkFaults, ResolveError,
     address_book::AddressBook,
     admission::PeerClass,
+    drain::{DRAINING, highest_dispatched},
     endpoints::{BindError, Endpoints},
     identity::{node_name, role_name},
     inbound_trust::InboundTrust,
@@ -38,12 +42,16 @@ use crate::{
     trust::Trust,
 };
 
+pub(crate) mod outbound;
+
 /// A QUIC endpoint with an identity. It dials peers and, given a handler, accepts connections.
 #[derive(Clone)]
 pub struct Quic {
     endpoint: Endpoints,
     listens: bool,
     book: Arc<AddressBook>,
+    /// See [`Quic::reporting_to`].
+    answered: Option<Arc<AtomicBool>>,
     trust: watch::Sender<Arc<Trust>>,
     pub(crate) inbound_trust: Arc<InboundTrust>,
     client_identity: Arc<RwLock<ClientIdentity>>,
@@ -83,6 +91,9 @@ pub enum DialError {
     /// The peer's certificate is outside its validity period according to the local clock.
     #[error("the node's certificate is expired or not yet valid according to this machine's clock")]
     Clock,
+    /// The peer is stopping.
+    #[error("{DRAINING}")]
+    Draining,
     /// The local certificate was revoked.
     #[error("the certificate was revoked")]
     Revoked,
@@ -167,6 +178,7 @@ impl Quic {
             endpoint,
             listens,
             book: AddressBook::new(faults),
+            answered: None,
             trust: watch::Sender::new(identity.contents.trust.clone()),
             inbound_trust: Arc::default(),
             client_identity: Arc::new(RwLock::new(client_identity)),
@@ -313,6 +325,7 @@ impl Quic {
                 .map_err(|e| DialError::Address(e.to_string()))?;
             connecting.handshake_data().await.map_err(handshake_error)?;
             timeout_error = DialError::Busy;
+            self.answered.iter().for_each(|answered| answered.store(true, Ordering::Relaxed));
             let connection = connecting.await.map_err(handshake_error)?;
             Link::open(connection, role, me, expires, self.trust.subscribe(), &self.book).await
         };
@@ -323,8 +336,22 @@ impl Quic {
     /// Closes all connections and waits up to `timeout` for the peers to be notified. Without this
     /// wait, the close frames might not be sent, and peers would notice only at the idle timeout.
     pub async fn close(&self, timeout: Duration) {
-        self.endpoint.close(0u32.into(), b"stopping");
+        self.endpoint.close(0u32.into(), STOPPING);
         let _ = tokio::time::timeout(timeout, self.endpoint.wait_idle()).await;
+    }
+}
+
+/// The close reason of an endpoint that shuts down.
+const STOPPING: &[u8] = b"stopping";
+
+/// Returns true if the peer has refused a new connection because it is stopping.
+fn is_stopping(error: &quinn::ConnectionError) -> bool {
+    match error {
+        quinn::ConnectionError::ConnectionClosed(close) => {
+            close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED
+        }
+        quinn::ConnectionError::ApplicationClosed(close) if close.reason == STOPPING => true,
+        other => highest_dispatched(other).is_some(),
     }
 }
 
@@ -346,6 +373,7 @@ fn handshake_error(error: quinn::ConnectionError) -> DialError {
         {
             DialError::Clock
         }
+        other if is_stopping(&other) => DialError::Draining,
         other if was_dropped(&other) => DialError::Busy,
         other => DialError::Handshake(other.to_string()),
     }
@@ -357,6 +385,7 @@ pub(crate) fn hello_error(error: quinn::ConnectionError) -> DialError {
         quinn::ConnectionError::ApplicationClosed(close) if close.error_code == REVOKED.into() => {
             DialError::Revoked
         }
+        other if is_stopping(&other) => DialError::Draining,
         other if was_dropped(&other) => DialError::Busy,
         other => DialError::Refused(other.to_string()),
     }

@@ -159,6 +159,9 @@ codes! {
     Stopping = 202, "stopping";
     /// The node's clock skew is too large for timestamp-based writes.
     ClockSkew = 204, "clock skew";
+    /// The node is about to stop and has not started the request. The client library sends it to
+    /// another node.
+    Draining = 205, "draining";
     /// An internal error, which indicates a bug.
     Internal = 203, "internal error";
 }

@@ -270,6 +270,8 @@ pub struct NodeStatus {
     pub gc_blockers: Vec<crate::GcBlocker>,
     /// Key ranges that are quarantined because stored data was corrupt.
     pub quarantined_ranges: u64,
+    /// True if the node has been told to stop.
+    pub is_draining: bool,
 }
 
 /// The status of a peer, as seen by one node.

@@ -8,8 +8,8 @@ use crate::{
     output::{self, OutputFormat, cells, object},
 };
 
-/// Runs `atoll testnet ls`.
-pub fn ls(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {
+/// Runs `atoll testnet status --all`.
+pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {
     let current = state_dir.current()?;
     let (mut documents, mut rows) = (Vec::new(), Vec::new());
     for name in state_dir.names()? {

@@ -38,6 +38,10 @@ pub struct TestnetStatusArgs {
     #[arg(long)]
     watch: bool,
 
+    /// List all testnets instead, one per line
+    #[arg(long, conflicts_with = "watch")]
+    all: bool,
+
     #[command(flatten)]
     testnet: TestnetNameArg,
 }
@@ -48,6 +52,9 @@ pub async fn run(
     state_dir: &StateDir,
     format: OutputFormat,
 ) -> CliResult<()> {
+    if args.all {
+        return super::show::list(state_dir, format);
+    }
     let testnet = args.testnet.open(state_dir)?;
     let mut monitor = TestnetMonitor::new(testnet);
     if args.watch {

@@ -27,7 +27,6 @@ impl Uptimes {
     /// Reads the uptimes of a majority of `nodes`, or of as many as respond.
     pub(super) async fn read(client: &Client, nodes: &[NodeId]) -> Uptimes {
         let read = |node: NodeId| async move {
-            client.peers.first_up(&[node]).await; // a new client may still be connecting
             Some((node, client.status(node, READ_TIMEOUT).await.ok()?.uptime_ms))
         };
         let mut pending: FuturesUnordered<_> = nodes.iter().copied().map(read).collect();

@@ -251,6 +251,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::Corrupt
         | E::ReadOnly
         | E::Stopping
+        | E::Draining
         | E::ClockSkew => StatusCode::SERVICE_UNAVAILABLE,
         E::DeadlinePassed => StatusCode::GATEWAY_TIMEOUT,
         // internal errors, and errors of requests that the gateway never sends

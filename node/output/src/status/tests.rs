@@ -1,7 +1,7 @@
 //! Tests of the cluster status: which nodes and links are marked, and whether data is available.
 
 use atoll_ring::{ClusterId, MemberState, Partitions};
-use atoll_wire::PeerStatus;
+use atoll_wire::{PeerStatus, bucket::Definition};
 use serde_json::json;
 
 use super::*;
@@ -308,4 +308,72 @@ fn cut_off_leader_is_marked_until_a_successor_is_known() {
     let nodes = cluster.cluster_status().nodes;
     assert_eq!(raft_leader(&nodes, &reports), Some((NodeId(1), Some("isolated"))));
     assert_eq!(raft_leader(&nodes, &raft_reports(&[(2, 1), (3, 3)])), Some((NodeId(3), None)));
+}
+
+impl TestCluster {
+    fn stop_check(&self, buckets: &[Definition], nodes: &[u32]) -> StopCheck {
+        let (members, _) = diagnose(&self.view, self.responses.clone(), &self.bucket_ns);
+        let nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
+        StopCheck::new(&self.view, &members, buckets, &nodes)
+    }
+}
+
+#[test]
+fn stop_is_ok_only_while_the_other_nodes_are_fully_serving() {
+    let buckets = [Definition::default_bucket(3)];
+    assert!(TestCluster::new(3).stop_check(&buckets, &[1]).is_ok());
+    assert_eq!(
+        TestCluster::new(3).stop_check(&buckets, &[1, 2]).reasons,
+        [
+            "64 of 64 partitions would lack the default quorum (N = 3, R = 2, W = 2) in bucket \
+             default",
+            "the Raft group would have 1 of 3 voters and no majority"
+        ]
+    );
+    type Fault = fn(&mut TestCluster);
+    let faults: [(&str, Fault); 7] = [
+        ("unreachable", |it| it.kill(2)),
+        ("draining", |it| it.status(2).is_draining = true),
+        ("draining", |it| it.responses[1] = Err(DRAINING.into())),
+        ("starting", |it| it.status(2).starting_reason = "initializing".into()),
+        ("recovering", |it| it.status(2).unconfirmed = vec![3]),
+        ("recovering", |it| it.status(2).unverified_partitions = 1),
+        ("degraded", |it| it.status(2).read_only = "the disk is full".into()),
+    ];
+    for (condition, fault) in faults {
+        let mut cluster = TestCluster::new(3);
+        fault(&mut cluster);
+        let check = cluster.stop_check(&buckets, &[1]);
+        assert!(!check.is_ok(), "{condition}");
+        assert_eq!((check.unavailable[0].0, check.unavailable[0].1), (NodeId(2), condition));
+        assert!(cluster.stop_check(&buckets, &[2]).is_ok(), "{condition}");
+    }
+    let mut cluster = TestCluster::new(3);
+    cluster.cut(&[2], &[3]);
+    assert!(!cluster.stop_check(&buckets, &[1]).is_ok(), "n2 and n3 cannot form a quorum");
+}
+
+#[test]
+fn stop_check_covers_every_bucket_and_scheduled_moves() {
+    let mut cluster = TestCluster::new(5);
+    let single =
+        Definition { n: 1, kind: atoll_client::Kind::Strong, ..Definition::default_bucket(3) };
+    let lost = cluster.partitions_with(1, 1, &[1]);
+    assert_eq!(
+        cluster.stop_check(&[single], &[1]).reasons,
+        [format!("{lost} of 64 partitions would lack a majority (N = 1) in bucket default")]
+    );
+
+    let buckets = [Definition::default_bucket(3)];
+    let affected = |cluster: &TestCluster| -> usize {
+        let reasons = cluster.stop_check(&buckets, &[1, 2]).reasons;
+        reasons[0].split(' ').next().unwrap().parse().unwrap()
+    };
+    let before = affected(&cluster);
+    assert_eq!(before, cluster.partitions_with(3, 2, &[1, 2]));
+    let leave = atoll_ring::TopologyChange::Leave { node: NodeId(5) };
+    let command = atoll_ring::RebalancePlan::new(&cluster.view, &leave).unwrap().command();
+    let entry = atoll_ring::MembershipEntry { epoch: atoll_ring::Epoch(2), at_ms: 0, command };
+    cluster.view = cluster.view.apply(&entry).unwrap();
+    assert!(affected(&cluster) > before, "n1 and n2 are about to share more partitions");
 }

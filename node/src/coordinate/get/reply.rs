@@ -88,10 +88,14 @@ impl QuorumRead {
         };
         if let Some(permit) = permit {
             let coordinator = self.coordinator.clone();
-            coordinator.tasks.spawn_in(self.route.scope(), async move {
-                self.repair_in_background(joined, behind).await;
-                drop(permit);
-            });
+            coordinator.tasks.spawn_for_request(
+                self.route.scope(),
+                self.ctx.operation,
+                async move {
+                    self.repair_in_background(joined, behind).await;
+                    drop(permit);
+                },
+            );
         }
         response
     }

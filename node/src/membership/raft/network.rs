@@ -7,7 +7,10 @@
 //! A message identifies its recipient by node and voter ID. A node that has lost data is a
 //! different group member and rejects messages addressed to its old ID.
 
-use std::{sync::Weak, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use atoll_ring::{NodeId, View};
 use atoll_transport::CallError;
@@ -47,6 +50,8 @@ pub(super) enum RaftRpc {
     Vote(VoteRequest<u64>),
     /// Installs a view as a snapshot, replacing the entries that produced it.
     Snapshot(RaftVote, SnapshotMeta<u64, EmptyNode>, Vec<u8>),
+    /// Asks the voter to start an election at once. The response is true if it has a new leader.
+    TimeoutNow(RaftVote),
 }
 
 impl RaftRpc {
@@ -59,6 +64,7 @@ impl RaftRpc {
                 (rpc.vote, entries.chain(rpc.prev_log_id).chain(rpc.leader_commit).collect())
             }
             RaftRpc::Vote(rpc) => (rpc.vote, Vec::from_iter(rpc.last_log_id)),
+            RaftRpc::TimeoutNow(vote) => (*vote, Vec::new()),
             RaftRpc::Snapshot(vote, meta, view) => {
                 View::decode(view).map_err(|error| error.to_string())?;
                 (*vote, Vec::from_iter(meta.last_log_id))
@@ -147,6 +153,17 @@ enum RaftRpcError {
     /// The peer is reachable but overloaded or slow.
     #[error("{0}")]
     Busy(String),
+}
+
+/// Sends [`RaftRpc::TimeoutNow`]. Returns true if the voter reports a new leader within `limit`.
+pub(super) async fn timeout_now(
+    membership: &Arc<Membership>,
+    to: RaftMember,
+    vote: RaftVote,
+    limit: Duration,
+) -> bool {
+    let client = VoterClient { membership: Arc::downgrade(membership), min_log_id: None, to };
+    client.call(RaftRpc::TimeoutNow(vote), limit).await.unwrap_or(false)
 }
 
 impl VoterClient {

@@ -38,6 +38,7 @@ pub(crate) struct Watches {
     /// True if any key is watched. Checked on every write.
     any: AtomicBool,
     waiting: AtomicUsize,
+    is_draining: AtomicBool,
 }
 
 /// Counts one watcher until dropped.
@@ -73,6 +74,21 @@ impl Watches {
     /// owners.
     pub(crate) fn reread_all(&self) {
         self.keys.lock().values().for_each(|watched| watched.reread.notify_one());
+    }
+
+    /// Wakes all watchers, which then continue on other nodes.
+    pub(crate) fn drain(&self) {
+        self.is_draining.store(true, Ordering::SeqCst);
+        self.keys.lock().values().for_each(|watched| watched.changed.notify_waiters());
+    }
+
+    /// Fails if watchers must continue on other nodes.
+    pub(crate) fn check_not_draining(&self) -> Result<(), Failure> {
+        let detail = "this node is stopping; continue the watch on another node";
+        match self.is_draining.load(Ordering::SeqCst) {
+            true => Err(Failure::refused(ErrorCode::Draining, detail)),
+            false => Ok(()),
+        }
     }
 
     /// Admits a watcher, unless the limit has been reached.

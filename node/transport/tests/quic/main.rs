@@ -8,6 +8,7 @@ mod addresses;
 mod calls;
 mod certificates;
 mod chains;
+mod drain;
 mod floods;
 mod forged;
 mod garbage;

@@ -116,6 +116,9 @@ pub struct StubNode {
     pub access: watch::Sender<Arc<AccessControl>>,
     /// The name and reason of each rejection.
     pub rejections: Mutex<Vec<(String, String)>>,
+    pub drain: Arc<atoll_transport::Drain>,
+    /// The nodes to which it relays.
+    pub members: Mutex<std::collections::BTreeMap<NodeId, SocketAddr>>,
 }
 
 /// Requests for this key block until the test releases them.
@@ -131,6 +134,8 @@ impl StubNode {
             peak_in_flight: AtomicUsize::new(0),
             access: watch::channel(Arc::default()).0,
             rejections: Mutex::default(),
+            drain: Arc::default(),
+            members: Mutex::default(),
         })
     }
 
@@ -273,6 +278,14 @@ impl Handler for StubNode {
 
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         self.access.subscribe()
+    }
+
+    fn drain(&self) -> Arc<atoll_transport::Drain> {
+        self.drain.clone()
+    }
+
+    fn member_address(&self, node: NodeId) -> Option<atoll_ring::Address> {
+        self.members.lock().unwrap().get(&node).map(|address| (*address).into())
     }
 
     fn on_rejected(&self, holder: &CertificateHolder, _: SocketAddr, reason: &str) {

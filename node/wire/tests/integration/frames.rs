@@ -1094,6 +1094,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             gc_blocked_reason: counts[4].to_string(),
             gc_blockers: Vec::new(),
             quarantined_ranges: counts[5],
+            is_draining: counts[5] % 2 == 1,
             unconfirmed: vec![ids.1; (counts[0] % 3) as usize],
             waits_for: vec![ids.0; (counts[1] % 3) as usize],
         })

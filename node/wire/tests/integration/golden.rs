@@ -943,5 +943,6 @@ fn status() -> NodeStatus {
         gc_blocked_reason: "n4 does not answer".into(),
         gc_blockers: gc_blockers(),
         quarantined_ranges: 77,
+        is_draining: true,
     }
 }

@@ -1,0 +1,252 @@
+//! Dials the seeds until one responds.
+//!
+//! A seed may be a load balancer, which sends each UDP flow to one backend that may be draining or
+//! dead. An unanswered dial is therefore repeated from a new source port while it is in progress.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use atoll_ring::{Address, ClusterId, Epoch, NodeId, View, ViewUpdate};
+use atoll_transport::{DialError, ExpectedPeer, Link, Quic, drain::DRAINING, tls::DIAL_TIMEOUT};
+use atoll_wire::{
+    BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::ConnectCause;
+
+/// The time for which a busy seed is retried. Many programs may start at the same moment.
+const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The delay between dialing one seed and the next. A healthy seed responds sooner, which saves the
+/// nodes most handshakes from short-lived programs.
+const SEED_DIAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The delay before an unanswered dial is first repeated. It grows by a third each time.
+const REPEAT_DELAY: Duration = Duration::from_millis(250);
+
+/// Unanswered dials are repeated only if there are at most this many seeds. More seeds stand in for
+/// each other, and repetitions would add to the load of an overloaded cluster.
+const REPEATED_SEEDS_MAX: usize = 2;
+
+/// The timeout for fetching a view, so that an unresponsive node cannot stall the request that
+/// triggered the fetch.
+const VIEW_TIMEOUT_MS: u32 = 2000;
+
+/// The cause of a failed dial and its description.
+pub(crate) type SeedFailure = (ConnectCause, String);
+
+/// Dials on behalf of one client.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub(crate) quic: Quic,
+    pub(crate) cluster: ClusterId,
+    /// The node on whose behalf the client acts, if it uses a node certificate.
+    pub(crate) node_identity: Option<NodeId>,
+}
+
+/// A connection to a seed, and what the node has told about the cluster.
+pub(crate) struct Discovered {
+    pub(crate) link: Link,
+    pub(crate) view: View,
+    pub(crate) registry: Registry,
+    /// The duration of the dial alone.
+    pub(crate) dial_time: Duration,
+}
+
+/// A dial in progress.
+struct Attempt {
+    is_repetition: bool,
+    answered: Arc<AtomicBool>,
+}
+
+impl Attempt {
+    fn is_answered(&self) -> bool {
+        self.answered.load(Ordering::Relaxed)
+    }
+}
+
+impl Dialer {
+    /// Returns the role to use for requests that both clients and nodes may send.
+    pub(crate) fn role(&self) -> Role {
+        if self.node_identity.is_some() { Role::Node } else { Role::Client }
+    }
+
+    /// Connects to one of `seeds`, which must not be empty. With `is_redial`, every dial uses a new
+    /// source port. Returns the failure of each seed if none can be used.
+    pub(crate) async fn discover(
+        &self,
+        seeds: &[Address],
+        is_redial: bool,
+    ) -> Result<Discovered, BTreeMap<Address, SeedFailure>> {
+        let (mut dials, mut attempts) = (JoinSet::new(), BTreeMap::<usize, Attempt>::new());
+        let mut failures = BTreeMap::<Address, SeedFailure>::new();
+        let first = rand::random_range(0..seeds.len());
+        let (mut next_at, mut delay, mut count) = (Instant::now(), REPEAT_DELAY, 0);
+        let repeat_until = next_at + DIAL_TIMEOUT;
+        loop {
+            let is_repetition = count >= seeds.len();
+            let may_change = |seed: &&Address| match failures.get(*seed) {
+                None => is_redial || seeds.len() <= REPEATED_SEEDS_MAX,
+                Some((_, reason)) => reason == DRAINING,
+            };
+            let mut in_turn = seeds.iter().cycle().skip(first + count).take(seeds.len());
+            let next_seed = match is_repetition {
+                false => in_turn.next(),
+                true => in_turn.find(may_change).filter(|_| Instant::now() < repeat_until),
+            };
+            let is_awaited = |attempt: &Attempt| !attempt.is_repetition || attempt.is_answered();
+            if next_seed.is_none() && !attempts.values().any(is_awaited) {
+                return Err(failures);
+            }
+            tokio::select! { biased;
+                Some(dial) = dials.join_next() => {
+                    let (number, seed, result): (usize, Address, Result<_, SeedFailure>) =
+                        dial.expect("dials do not panic");
+                    attempts.remove(&number);
+                    let failure = match result {
+                        Ok(discovered) => return Ok(discovered),
+                        Err(failure) => failure,
+                    };
+                    if failure.1 == DRAINING {
+                        next_at = next_at.min(Instant::now() + SEED_DIAL_INTERVAL);
+                    }
+                    failures.insert(seed, failure);
+                }
+                () = sleep_until(next_at), if next_seed.is_some() => {
+                    let is_needed = !is_repetition || !attempts.values().any(Attempt::is_answered);
+                    if let Some(seed) = next_seed.filter(|_| is_needed).cloned() {
+                        let answered = Arc::new(AtomicBool::new(false));
+                        let dialer = self.for_attempt(is_redial || is_repetition, &answered);
+                        attempts.insert(count, Attempt { is_repetition, answered: answered.clone() });
+                        dials.spawn(async move {
+                            let result = dialer.dial_while_busy(&seed, &answered).await;
+                            (count, seed, result)
+                        });
+                        count += 1;
+                    }
+                    next_at = Instant::now() + SEED_DIAL_INTERVAL;
+                    if count >= seeds.len() {
+                        next_at = Instant::now() + delay;
+                        delay += delay / 3;
+                    }
+                }
+            }
+        }
+    }
+
+    fn for_attempt(&self, needs_new_port: bool, answered: &Arc<AtomicBool>) -> Dialer {
+        let on_new_port = needs_new_port.then(|| self.quic.on_new_socket().ok()).flatten();
+        let quic = on_new_port.as_ref().unwrap_or(&self.quic).reporting_to(answered.clone());
+        Dialer { quic, ..self.clone() }
+    }
+
+    async fn dial_while_busy(
+        &self,
+        seed: &Address,
+        answered: &AtomicBool,
+    ) -> Result<Discovered, SeedFailure> {
+        let until = Instant::now() + BUSY_SEED_TIMEOUT;
+        loop {
+            let result = self.dial(seed).await;
+            if !matches!(result, Err((ConnectCause::Busy, _))) || Instant::now() >= until {
+                return result;
+            }
+            // Add jitter so that clients do not all retry at once.
+            sleep(Duration::from_millis(rand::random_range(50..500))).await;
+            answered.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Connects to a seed and fetches the view and the bucket definitions.
+    async fn dial(&self, seed: &Address) -> Result<Discovered, SeedFailure> {
+        let (role, started_at) = (self.role(), Instant::now());
+        let link = self.quic.dial(seed, ExpectedPeer::AnyNode, role, self.node_identity).await;
+        let link = link.map_err(|error| (connect_cause(&error), error.to_string()))?;
+        let dial_time = started_at.elapsed();
+        if link.cluster() != self.cluster {
+            let reason = format!("belongs to cluster {}, not {}", link.cluster(), self.cluster);
+            return Err((ConnectCause::Refused, reason));
+        }
+        let view = fetch_view(&link, role).await?;
+        // If the node cannot provide the definitions now, they are fetched when a name fails to
+        // resolve.
+        let registry = fetch_buckets(&link, role, view.bucket_n()).await;
+        let registry = registry.unwrap_or_else(|| Registry::new(view.bucket_n()));
+        Ok(Discovered { link, view, registry, dial_time })
+    }
+}
+
+/// Classifies a failed dial.
+fn connect_cause(error: &DialError) -> ConnectCause {
+    match error {
+        DialError::NoResponse | DialError::Unresolved(_) | DialError::Draining => {
+            ConnectCause::NoResponse
+        }
+        DialError::Busy => ConnectCause::Busy,
+        DialError::Version => ConnectCause::Version,
+        DialError::Clock => ConnectCause::Clock,
+        DialError::Revoked => ConnectCause::Revoked,
+        DialError::Address(_) | DialError::Handshake(_) | DialError::Refused(_) => {
+            ConnectCause::Refused
+        }
+    }
+}
+
+/// Returns an envelope for requests that are sent before the client has a view.
+fn bootstrap_envelope(role: Role) -> Envelope {
+    Envelope {
+        epoch: Epoch(0),
+        remaining_ms: VIEW_TIMEOUT_MS,
+        operation: 0,
+        bucket: BucketId([0; 16]),
+        trace: false,
+        role,
+    }
+}
+
+async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
+    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let envelope = bootstrap_envelope(role);
+    let call = link.call(Channel::Control, &envelope, &request);
+    let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
+    match tokio::time::timeout(limit, call).await {
+        Ok(Ok((_, Reply::Buckets(reply)))) => Registry::decode(&reply.registry, replicas).ok(),
+        Ok(Ok(_) | Err(_)) | Err(_) => None,
+    }
+}
+
+pub(crate) async fn fetch_view(link: &Link, role: Role) -> Result<View, SeedFailure> {
+    let envelope = bootstrap_envelope(role);
+    let request = Request::View(ViewQuery { known_epoch: 0 });
+    let call = link.call(Channel::Control, &envelope, &request);
+    let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
+    let refusal = |reason: String| Err((ConnectCause::Refused, reason));
+    match tokio::time::timeout(limit, call).await {
+        Ok(Ok((_, Reply::View(reply)))) => match postcard::from_bytes(&reply.view) {
+            Ok(ViewUpdate::View(view)) => Ok(*view),
+            Ok(ViewUpdate::Entries(_)) => {
+                refusal("sent view changes instead of a full view".into())
+            }
+            Err(error) => refusal(format!("sent an invalid view: {error}")),
+        },
+        Ok(Ok((_, Reply::Failed(failure)))) => refusal(failure.to_string()),
+        Ok(Ok(_)) => refusal("replied with something other than a view".into()),
+        Ok(Err(error)) if error.to_string() == DRAINING => {
+            Err((ConnectCause::NoResponse, DRAINING.into()))
+        }
+        Ok(Err(error)) => refusal(error.to_string()),
+        Err(_) => {
+            Err((ConnectCause::Busy, format!("did not send a view within {VIEW_TIMEOUT_MS} ms")))
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! The client's connections, and the choice among them.
+//!
+//! There are three ways to a node, in order of preference:
+//!
+//! 1. A *direct link* to the node's advertised address.
+//! 2. A *seed link*, which leads to whichever node answered at a seed. A seed that is not the
+//!    address of exactly one member is *virtual*: a load balancer, a mapped port or an alias. While
+//!    fewer than two nodes are usable, the client redials the virtual seeds, so that it has a spare
+//!    link when a node stops.
+//! 3. A *relayed link* through another node ([`relayed`]), only for a request that must go to one
+//!    particular node.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use atoll_ring::{Address, NodeId};
+use atoll_transport::{
+    CallError, Link, Peers, Transport as _, peers::REPLACE_BEFORE_EXPIRY, tls::IDLE_TIMEOUT,
+};
+use atoll_wire::AccessControl;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use crate::discovery::Dialer;
+
+mod relayed;
+
+/// The number of usable nodes below which the virtual seeds are redialed.
+const USABLE_NODES_MIN: usize = 2;
+
+/// The interval at which unneeded links are closed and missing ones are dialed.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The bounds of the pause between redials of the seeds. It grows only while some node is
+/// connected, because a seed may always lead to the same node.
+const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(50);
+const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The pause after no seed could be used.
+const REDIAL_PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
+
+/// The minimum time for which the first direct dial to a node is awaited if there is another way.
+const HEAD_START_MIN: Duration = Duration::from_millis(200);
+
+/// The interval at which a request that waits for a seed link also checks the direct links.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// All connections of a client.
+pub(crate) struct Routes {
+    pub(crate) peers: Arc<Peers>,
+    dialer: Dialer,
+    seeds: Vec<Address>,
+    access: watch::Receiver<Arc<AccessControl>>,
+    /// The time for which the first direct dial to a node is awaited if there is another way. Zero
+    /// if the client has connected through a virtual seed.
+    head_start: Duration,
+    state: Mutex<RouteState>,
+    /// Notified when a dial of a seed link or a relayed link ends.
+    changed: Notify,
+    /// Wakes [`Routes::maintain`].
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct RouteState {
+    members: Vec<NodeId>,
+    virtual_seeds: Vec<Address>,
+    seed_links: BTreeMap<NodeId, SeedLink>,
+    /// Each virtual seed and the reason why its last redial failed; empty after a success.
+    seed_failures: Vec<(String, String)>,
+    /// The time at which a request first waited for each node.
+    first_needed: BTreeMap<NodeId, Instant>,
+    /// The time at which each node's direct link was last used.
+    last_direct: BTreeMap<NodeId, Instant>,
+    /// Nodes that timed out or are not serving, and the time until which they are tried last.
+    suspects: BTreeMap<NodeId, Instant>,
+    relayed: relayed::RelayedLinks,
+}
+
+struct SeedLink {
+    link: Arc<Link>,
+    /// True if it depends on a certificate that the client has since renewed.
+    is_outdated: bool,
+}
+
+impl Routes {
+    /// Creates the routes of a client that has reached one of `members` over `link`.
+    pub(crate) fn new(
+        dialer: Dialer,
+        seeds: Vec<Address>,
+        access: watch::Receiver<Arc<AccessControl>>,
+        members: &[(NodeId, Address)],
+        (link, dial_time): (Link, Duration),
+    ) -> Arc<Routes> {
+        let peers = Peers::new(dialer.quic.clone(), dialer.role(), dialer.node_identity);
+        peers.enforce_revocations(access.clone());
+        let head_start = match is_virtual(link.address(), members) {
+            true => Duration::ZERO,
+            false => HEAD_START_MIN.max(2 * dial_time),
+        };
+        let (state, changed, wake) = Default::default();
+        let routes = Routes { peers, dialer, seeds, access, head_start, state, changed, wake };
+        routes.set_members(members);
+        routes.add_seed_link(link);
+        Arc::new(routes)
+    }
+
+    /// Sets the members and the addresses at which this client dials them.
+    pub(crate) fn set_members(&self, members: &[(NodeId, Address)]) {
+        self.peers.set(members);
+        let mut state = self.state.lock();
+        let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
+        state.members = members.iter().map(|(node, _)| *node).collect();
+        state.virtual_seeds =
+            self.seeds.iter().filter(|seed| is_virtual(seed, members)).cloned().collect();
+        state.first_needed.retain(|node, _| is_member(node));
+        state.last_direct.retain(|node, _| is_member(node));
+        state.suspects.retain(|node, _| is_member(node));
+    }
+
+    fn add_seed_link(&self, link: Link) {
+        let mut state = self.state.lock();
+        state.seed_failures.clear();
+        state.seed_links.retain(|_, seed| !seed.is_outdated);
+        state.seed_links.insert(link.node(), SeedLink { link: Arc::new(link), is_outdated: false });
+    }
+
+    /// Returns true if the client has connected through a virtual seed.
+    pub(crate) fn uses_virtual_seed(&self) -> bool {
+        self.head_start.is_zero()
+    }
+
+    /// Returns the time within which a reachable member normally accepts a connection.
+    pub(crate) fn head_start(&self) -> Duration {
+        self.head_start
+    }
+
+    fn is_usable(&self, link: &Link) -> bool {
+        link.is_open() && !link.is_revoked(&self.access.borrow())
+    }
+
+    /// Returns the direct link or the seed link to a node, or the reason why it has no direct link.
+    pub(crate) fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
+        let direct = self.peers.link(node);
+        let mut state = self.state.lock();
+        if direct.is_ok() {
+            state.last_direct.insert(node, Instant::now());
+            state.seed_links.remove(&node); // It closes after its pending requests.
+            return direct;
+        }
+        let seed = state.seed_links.get(&node).filter(|seed| self.is_usable(&seed.link));
+        seed.map_or(direct, |seed| Ok(seed.link.clone()))
+    }
+
+    /// Returns the nodes among `nodes` that have a direct link or a seed link, in the same order.
+    pub(crate) fn up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        let direct = self.peers.up(nodes);
+        let state = self.state.lock();
+        if state.seed_links.is_empty() {
+            return direct;
+        }
+        let has_seed_link =
+            |node| state.seed_links.get(node).is_some_and(|seed| self.is_usable(&seed.link));
+        nodes.iter().filter(|node| direct.contains(node) || has_seed_link(*node)).copied().collect()
+    }
+
+    /// Returns the connected members, with the suspects last.
+    fn connected(&self) -> Vec<NodeId> {
+        let members = self.state.lock().members.clone();
+        let mut connected = self.up(&members);
+        connected.sort_by_key(|node| self.suspected_until(*node));
+        connected
+    }
+
+    /// Waits until one of `nodes` is connected and returns the connected ones. Returns an empty
+    /// list once no dial in progress can change that. The caller must apply its own timeout.
+    pub(crate) async fn first_up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        loop {
+            let changed = self.changed.notified();
+            let up = self.up(nodes);
+            if !up.is_empty() {
+                return up;
+            }
+            let may_redial = {
+                let state = self.state.lock();
+                !state.virtual_seeds.is_empty() && state.seed_failures.is_empty()
+            };
+            let awaits_seed =
+                may_redial && self.connected().iter().all(|node| self.is_suspect(*node));
+            if awaits_seed {
+                self.wake.notify_one();
+            }
+            tokio::select! { biased;
+                up = self.peers.first_up(nodes) => match up.is_empty() && awaits_seed {
+                    true => sleep(POLL_INTERVAL).await,
+                    false => return up,
+                },
+                () = changed => {}
+            }
+        }
+    }
+
+    /// Waits until one of the preferred `nodes` is connected, but not past `limit`. If another node
+    /// can forward the request, waits only for the head start of their first dials.
+    pub(crate) async fn prefer(&self, nodes: &[NodeId], limit: Instant) {
+        let limit = match self.connected().is_empty() && !self.uses_virtual_seed() {
+            true => limit,
+            false => limit.min(self.head_start_end(nodes)),
+        };
+        let dialed = self.peers.first_up(nodes);
+        if limit > Instant::now() {
+            let _ = timeout_at(limit, dialed).await;
+        } else {
+            let _ = dialed.now_or_never(); // Starts the dials.
+        }
+    }
+
+    fn head_start_end(&self, nodes: &[NodeId]) -> Instant {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let needed = nodes.iter().map(|node| *state.first_needed.entry(*node).or_insert(now));
+        needed.max().unwrap_or(now) + self.head_start
+    }
+
+    /// Returns each virtual seed and the reason why it cannot be used.
+    pub(crate) fn seed_failures(&self) -> Vec<(String, String)> {
+        self.state.lock().seed_failures.clone()
+    }
+
+    /// Redials the disconnected nodes among `nodes` and the seeds without the usual pause.
+    pub(crate) fn redial(&self, nodes: impl Iterator<Item = NodeId>) {
+        nodes.for_each(|node| self.peers.on_peer_activity(node));
+        self.wake.notify_one();
+    }
+
+    /// Marks a node as suspect because it timed out or reported that it is not serving. A killed
+    /// process does not close its connections, so they appear alive for [`IDLE_TIMEOUT`]. Other
+    /// nodes are tried first during that time.
+    pub(crate) fn suspect(&self, node: NodeId) {
+        self.state.lock().suspects.insert(node, Instant::now() + IDLE_TIMEOUT);
+    }
+
+    /// Ends the suspicion of a node that has served a request.
+    pub(crate) fn clear_suspicion(&self, node: NodeId) {
+        self.state.lock().suspects.remove(&node);
+    }
+
+    /// Returns the end of a node's suspicion. As a sort key, it puts the latest suspect last.
+    pub(crate) fn suspected_until(&self, node: NodeId) -> Option<Instant> {
+        self.state.lock().suspects.get(&node).copied().filter(|until| *until > Instant::now())
+    }
+
+    /// Returns true if a node recently timed out or is not serving.
+    pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
+        self.suspected_until(node).is_some()
+    }
+
+    /// Replaces every link without interrupting its requests, after a certificate renewal.
+    pub(crate) fn replace_links(&self) {
+        self.peers.replace_links();
+        let mut state = self.state.lock();
+        state.seed_links.values_mut().for_each(|seed| seed.is_outdated = true);
+        state.relayed = relayed::RelayedLinks::default();
+        self.wake.notify_one();
+    }
+
+    /// Closes all links. Returns true if some were not on the client's main socket.
+    pub(crate) fn close(&self) -> bool {
+        self.peers.close();
+        let mut state = self.state.lock();
+        let had_links = state.relayed.close() | !state.seed_links.is_empty();
+        std::mem::take(&mut state.seed_links).into_values().for_each(|seed| seed.link.close());
+        state.virtual_seeds.clear();
+        state.members.clear();
+        had_links
+    }
+
+    /// Closes the links that are no longer needed and redials the virtual seeds. Never returns.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        let (mut pause, mut dial_at, mut usable_before) = (REDIAL_PAUSE_MIN, Instant::now(), 0);
+        let mut wait = MAINTENANCE_INTERVAL;
+        loop {
+            let _ = timeout(wait, self.wake.notified()).await;
+            wait = MAINTENANCE_INTERVAL;
+            let (seeds, member_count) = self.close_unneeded_links();
+            if seeds.is_empty() {
+                continue;
+            }
+            let usable = self.usable_count();
+            if usable < std::mem::replace(&mut usable_before, usable) {
+                (pause, dial_at) = (REDIAL_PAUSE_MIN, Instant::now());
+            }
+            if usable >= USABLE_NODES_MIN.min(member_count) {
+                continue;
+            }
+            if Instant::now() >= dial_at {
+                let mut pause_min = REDIAL_PAUSE_MIN;
+                match self.dialer.discover(&seeds, true).await {
+                    Ok(discovered) => self.add_seed_link(discovered.link),
+                    Err(failures) => {
+                        let failures = failures.into_iter();
+                        self.state.lock().seed_failures = failures
+                            .map(|(seed, (_, reason))| (seed.to_string(), reason))
+                            .collect();
+                        pause_min = REDIAL_PAUSE_AFTER_FAILURE;
+                    }
+                }
+                self.changed.notify_waiters();
+                usable_before = self.usable_count();
+                pause = match self.connected().is_empty() {
+                    true => pause_min,
+                    false => (pause * 2).clamp(pause_min, REDIAL_PAUSE_MAX),
+                };
+                dial_at = Instant::now() + pause;
+            } else if self.connected().is_empty() {
+                dial_at = dial_at.min(Instant::now() + REDIAL_PAUSE_MIN);
+            }
+            wait = wait.min(dial_at.saturating_duration_since(Instant::now()));
+        }
+    }
+
+    /// Returns the virtual seeds and the number of members.
+    fn close_unneeded_links(&self) -> (Vec<Address>, usize) {
+        let has_direct_link = |node: NodeId| !self.peers.up(&[node]).is_empty();
+        let mut state = self.state.lock();
+        let is_redialed = !state.virtual_seeds.is_empty();
+        state.seed_links.retain(|node, seed| {
+            self.is_usable(&seed.link)
+                && !has_direct_link(*node)
+                && (is_redialed || !seed.is_outdated)
+        });
+        state.relayed.retain(|node, link| self.is_usable(link) && !has_direct_link(node));
+        (state.virtual_seeds.clone(), state.members.len())
+    }
+
+    /// Counts the connected nodes that are not suspect and whose link needs no replacement.
+    fn usable_count(&self) -> usize {
+        let replace_before = SystemTime::now() + REPLACE_BEFORE_EXPIRY;
+        let needs_replacement = |node: &NodeId| {
+            let state = self.state.lock();
+            let seed = state.seed_links.get(node);
+            seed.is_some_and(|seed| seed.is_outdated || seed.link.expires() < replace_before)
+        };
+        let connected = self.connected().into_iter();
+        connected.filter(|node| !self.is_suspect(*node) && !needs_replacement(node)).count()
+    }
+}
+
+/// Returns true unless `seed` is the address of exactly one member.
+fn is_virtual(seed: &Address, members: &[(NodeId, Address)]) -> bool {
+    members.iter().filter(|(_, address)| address == seed).count() != 1
+}

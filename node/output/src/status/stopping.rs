@@ -1,0 +1,174 @@
+//! Determines whether nodes can be stopped without making requests fail: `atoll.ok-to-stop/v1`.
+//!
+//! A node counts only if it is fully serving. Every partition must keep the default read and write
+//! quorum of every bucket, or a majority for a strong bucket, and the Raft group must keep a
+//! majority. A partition that is moving or scheduled to move needs them among both owner sets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use atoll_client::{Kind, NodeId, View};
+use atoll_ring::{PartitionOwners, Quorum, QuorumRequest, Tolerance};
+use atoll_wire::bucket::Definition;
+use serde::Serialize;
+
+use super::{MemberReport, connectivity::Connectivity};
+use crate::object;
+
+/// The number of bucket names in one reason.
+const NAMES_MAX: usize = 5;
+
+/// The result of checking whether some nodes can be stopped.
+pub struct StopCheck {
+    /// The nodes to stop.
+    pub nodes: Vec<NodeId>,
+    /// The quorums that would be lost, as sentences without a final period. Empty if the nodes can
+    /// be stopped.
+    pub reasons: Vec<String>,
+    /// The other members that do not count, each with its condition and the details.
+    pub unavailable: Vec<(NodeId, &'static str, String)>,
+}
+
+impl StopCheck {
+    /// Checks the cluster without `nodes`. `members` are the reports of all members of `view`.
+    pub fn new<'a>(
+        view: &View,
+        members: &[MemberReport],
+        buckets: impl IntoIterator<Item = &'a Definition>,
+        nodes: &[NodeId],
+    ) -> StopCheck {
+        let (mut serving, mut unavailable) = (BTreeSet::new(), Vec::new());
+        for report in members.iter().filter(|report| !nodes.contains(&report.member.id)) {
+            let is_writable = report.status.as_ref().is_some_and(|it| it.read_only.is_empty());
+            match report.condition() {
+                "healthy" | "degraded" if is_writable => drop(serving.insert(report.member.id)),
+                condition => {
+                    let details = report.reason.clone().unwrap_or_default();
+                    unavailable.push((report.member.id, condition, details));
+                }
+            }
+        }
+        let links = Connectivity::new(members.iter().filter_map(|report| report.status.as_ref()));
+        let connected_to = |node: &NodeId| {
+            let peers = serving.iter().copied().filter(|peer| links.are_connected(*node, *peer));
+            (*node, peers.collect())
+        };
+        let remaining = Remaining(serving.iter().map(connected_to).collect());
+
+        let mut by_settings: Vec<(Requirement, Vec<&str>)> = Vec::new();
+        for bucket in buckets {
+            let requirement = Requirement::for_bucket(bucket);
+            match by_settings.iter_mut().find(|(other, _)| *other == requirement) {
+                Some((_, names)) => names.push(bucket.name.as_str()),
+                None => by_settings.push((requirement, vec![bucket.name.as_str()])),
+            }
+        }
+        let mut reasons: Vec<String> = by_settings
+            .iter()
+            .filter_map(|(requirement, names)| remaining.explain(view, *requirement, names))
+            .collect();
+        let voters = view.voters();
+        let voters_left = remaining.most_connected(voters);
+        if 2 * voters_left <= voters.len() {
+            reasons.push(format!(
+                "the Raft group would have {voters_left} of {} voters and no majority",
+                voters.len()
+            ));
+        }
+        StopCheck { nodes: nodes.to_vec(), reasons, unavailable }
+    }
+
+    /// Returns true if the nodes can be stopped.
+    pub fn is_ok(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// Builds the `atoll.ok-to-stop/v1` document.
+    pub fn document(&self) -> impl Serialize {
+        object! {
+            schema: "atoll.ok-to-stop/v1",
+            ok: self.is_ok(),
+            nodes: self.nodes.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+            reasons: &self.reasons,
+            unavailable: self.unavailable.iter().map(|(node, condition, details)| object! {
+                node: node.to_string(),
+                condition: *condition,
+                reason: details,
+            }).collect::<Vec<_>>(),
+        }
+    }
+}
+
+/// The replicas that the requests of a bucket need by default.
+#[derive(Clone, Copy, PartialEq)]
+enum Requirement {
+    Majority { n: u8 },
+    Quorum(Quorum),
+}
+
+impl Requirement {
+    fn for_bucket(Definition { n, kind, properties, .. }: &Definition) -> Requirement {
+        match Quorum::new(&properties.fill(&QuorumRequest::default(), *n), *n) {
+            Ok(quorum) if *kind != Kind::Strong => Requirement::Quorum(quorum),
+            Ok(_) | Err(_) => Requirement::Majority { n: *n },
+        }
+    }
+}
+
+/// Each node that keeps serving, and those among them with which it is connected, including itself.
+struct Remaining(BTreeMap<NodeId, BTreeSet<NodeId>>);
+
+impl Remaining {
+    /// Returns the highest number of `nodes` that one of them is connected to.
+    fn most_connected(&self, nodes: &[NodeId]) -> usize {
+        let count = |peers: &BTreeSet<NodeId>| nodes.iter().filter(|it| peers.contains(it)).count();
+        nodes.iter().filter_map(|node| self.0.get(node)).map(count).max().unwrap_or(0)
+    }
+
+    /// Returns true if one of the owners could coordinate reads and writes.
+    fn meets(&self, owners: PartitionOwners<'_>, requirement: Requirement) -> bool {
+        let n = match requirement {
+            Requirement::Majority { n } => n,
+            Requirement::Quorum(quorum) => quorum.n(),
+        };
+        let owners = owners.first(n);
+        let all = owners.all();
+        all.iter().filter_map(|owner| self.0.get(owner)).any(|peers| {
+            let count = |nodes: &[NodeId]| nodes.iter().filter(|it| peers.contains(it)).count();
+            match requirement {
+                Requirement::Majority { .. } => {
+                    owners.sets().iter().all(|set| 2 * count(set) > set.len())
+                }
+                Requirement::Quorum(quorum) => {
+                    let (fallbacks, is_down) =
+                        (peers.len() - count(&all), |it| !peers.contains(&it));
+                    let tolerance = Tolerance::for_owners(owners, &quorum, fallbacks, is_down);
+                    tolerance.read.is_some() && tolerance.write.is_some()
+                }
+            }
+        })
+    }
+
+    /// Describes the partitions that would not meet the requirement of these buckets, if any.
+    fn explain(&self, view: &View, requirement: Requirement, buckets: &[&str]) -> Option<String> {
+        let loses_quorum = |partition: &_| {
+            let scheduled = view.scheduled_moves().get(partition);
+            !self.meets(view.owners(*partition), requirement)
+                || scheduled.is_some_and(|new| !self.meets(PartitionOwners::One(new), requirement))
+        };
+        let count = view.partitions().all().filter(loses_quorum).count();
+        let quorum = match requirement {
+            Requirement::Majority { n } => format!("a majority (N = {n})"),
+            Requirement::Quorum(it) => {
+                format!("the default quorum (N = {}, R = {}, W = {})", it.n(), it.r(), it.w())
+            }
+        };
+        let mut names = buckets[..buckets.len().min(NAMES_MAX)].join(", ");
+        if buckets.len() > NAMES_MAX {
+            names += &format!(" and {} more", buckets.len() - NAMES_MAX);
+        }
+        let (noun, total) =
+            (if buckets.len() == 1 { "bucket" } else { "buckets" }, view.partitions().count());
+        (count > 0)
+            .then(|| format!("{count} of {total} partitions would lack {quorum} in {noun} {names}"))
+    }
+}

@@ -1,0 +1,237 @@
+//! The table of a link's pending requests.
+
+use std::{collections::HashMap, sync::Arc};
+
+use atoll_ring::Epoch;
+use atoll_wire::{ErrorCode, Frame, Reply};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use crate::{CallError, drain::DRAINING};
+
+pub(super) type CallResult = Result<(Epoch, Reply), CallError>;
+
+/// The pending requests and, once the link has closed, the reason. One lock protects both, so that
+/// a request made after the close cannot wait forever.
+#[derive(Default)]
+pub(super) struct PendingRequests {
+    table: Mutex<PendingTable>,
+    /// Notified when the peer starts to drain, and when the last request ends after that.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct PendingTable {
+    by_id: HashMap<u64, oneshot::Sender<CallResult>>,
+    close_reason: Option<String>,
+    is_draining: bool,
+}
+
+fn draining() -> CallError {
+    CallError::Down(DRAINING.into())
+}
+
+impl PendingRequests {
+    pub(super) fn register(self: &Arc<Self>, id: u64) -> Result<PendingReply, CallError> {
+        let mut table = self.table.lock();
+        if table.is_draining {
+            return Err(draining());
+        }
+        if let Some(reason) = &table.close_reason {
+            return Err(CallError::Down(reason.clone()));
+        }
+        let (sender, receiver) = oneshot::channel();
+        table.by_id.insert(id, sender);
+        Ok(PendingReply { receiver, pending: self.clone(), id })
+    }
+
+    /// Returns true if a request with this ID is pending.
+    pub(super) fn expects(&self, id: u64) -> bool {
+        self.table.lock().by_id.contains_key(&id)
+    }
+
+    /// Delivers a reply. A request that a draining node has refused is reported as not sent.
+    pub(super) fn complete(&self, frame: &Frame) {
+        let Some(sender) = self.table.lock().by_id.remove(&frame.id) else { return };
+        let result = match frame.reply() {
+            Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Draining => {
+                self.start_draining();
+                Err(draining())
+            }
+            decoded => decoded.map_err(|error| CallError::Lost(error.to_string())),
+        };
+        let _ = sender.send(result); // The caller may have been cancelled.
+    }
+
+    pub(super) fn fail_all(&self, reason: &str) {
+        self.close(reason, |_| CallError::Lost(reason.to_owned()));
+    }
+
+    /// Fails all requests after a draining node has closed the connection.
+    pub(super) fn fail_after_drain(&self, highest_dispatched: u64) {
+        self.start_draining();
+        self.close(DRAINING, |id| match id > highest_dispatched {
+            true => draining(),
+            false => CallError::Lost("the node stopped before its reply was received".into()),
+        });
+    }
+
+    fn close(&self, reason: &str, error: impl Fn(u64) -> CallError) {
+        let senders = {
+            let mut table = self.table.lock();
+            if table.close_reason.is_some() {
+                return; // Keep the first reason.
+            }
+            table.close_reason = Some(reason.to_owned());
+            std::mem::take(&mut table.by_id)
+        };
+        for (id, sender) in senders {
+            let _ = sender.send(Err(error(id)));
+        }
+    }
+
+    /// Refuses further requests. The pending ones continue.
+    pub(super) fn start_draining(&self) {
+        self.table.lock().is_draining = true;
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.table.lock().is_draining
+    }
+
+    /// Waits until the peer starts to drain.
+    pub(super) async fn draining(&self) {
+        self.wait_for(|table| table.is_draining).await;
+    }
+
+    /// Waits until the peer drains and no request is pending.
+    pub(super) async fn drained(&self) {
+        self.wait_for(|table| table.is_draining && table.by_id.is_empty()).await;
+    }
+
+    async fn wait_for(&self, condition: fn(&PendingTable) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if condition(&self.table.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// A handle to a pending request. Dropping it removes the table entry.
+pub(super) struct PendingReply {
+    receiver: oneshot::Receiver<CallResult>,
+    pending: Arc<PendingRequests>,
+    id: u64,
+}
+
+impl PendingReply {
+    pub(super) async fn receive(mut self) -> CallResult {
+        (&mut self.receiver)
+            .await
+            .unwrap_or_else(|_| Err(CallError::Lost("the connection was dropped".into())))
+    }
+}
+
+impl Drop for PendingReply {
+    fn drop(&mut self) {
+        let mut table = self.pending.table.lock();
+        table.by_id.remove(&self.id);
+        if table.is_draining && table.by_id.is_empty() {
+            self.pending.changed.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use atoll_wire::{Failure, MessageKind, Pong, frame::encode_reply};
+
+    use super::*;
+
+    fn pong(id: u64) -> Frame {
+        let reply = Reply::Pong(Pong {
+            node: 1,
+            start_id: 0,
+            fence: 0,
+            min_round: 0,
+            roots: atoll_wire::RootsDigest::default(),
+            wall_ms: 1_700_000_000_001,
+            buckets: 0,
+        });
+        let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
+        Frame::parse(&bytes.into()).unwrap()
+    }
+
+    fn pending_count(pending: &PendingRequests) -> usize {
+        pending.table.lock().by_id.len()
+    }
+
+    /// Replies may arrive in any order, and each removes its entry.
+    #[tokio::test]
+    async fn each_reply_is_delivered_to_its_caller() {
+        let pending = Arc::new(PendingRequests::default());
+        let (one, two) = (pending.register(1).unwrap(), pending.register(2).unwrap());
+        pending.complete(&pong(2));
+        assert_eq!(pending_count(&pending), 1);
+        pending.complete(&pong(1));
+        assert_eq!(pending_count(&pending), 0);
+        assert!(one.receive().await.is_ok() && two.receive().await.is_ok());
+    }
+
+    /// This also holds after the caller has started waiting. Late, duplicate and unknown replies
+    /// are ignored.
+    #[tokio::test]
+    async fn cancelled_request_is_removed_from_table() {
+        let pending = Arc::new(PendingRequests::default());
+        drop(pending.register(1).unwrap());
+        assert_eq!(pending_count(&pending), 0);
+        let cancelled = pending.register(2).unwrap().receive();
+        tokio::select! { biased;
+            _ = cancelled => panic!("no reply was sent"),
+            () = std::future::ready(()) => (),
+        }
+        assert_eq!(pending_count(&pending), 0);
+        for id in [1, 2, 2, 99] {
+            pending.complete(&pong(id));
+        }
+        assert_eq!(pending_count(&pending), 0);
+    }
+
+    #[tokio::test]
+    async fn close_fails_pending_and_later_requests_with_first_reason() {
+        let pending = Arc::new(PendingRequests::default());
+        let early = pending.register(1).unwrap();
+        pending.fail_all("first");
+        pending.fail_all("second");
+        assert_eq!(early.receive().await, Err(CallError::Lost("first".into())));
+        assert_eq!(pending.register(2).err(), Some(CallError::Down("first".into())));
+        assert_eq!(pending_count(&pending), 0);
+    }
+
+    #[tokio::test]
+    async fn draining_refusal_counts_as_not_sent_and_leaves_other_requests_pending() {
+        let pending = Arc::new(PendingRequests::default());
+        let (refused, accepted) = (pending.register(1).unwrap(), pending.register(2).unwrap());
+        let refusal = Reply::Failed(Box::new(Failure::refused(ErrorCode::Draining, "")));
+        let bytes = encode_reply(MessageKind::Write, 1, Epoch(3), &refusal).unwrap().concat();
+        pending.complete(&Frame::parse(&bytes.into()).unwrap());
+        assert_eq!(refused.receive().await, Err(draining()));
+        assert_eq!(pending.register(3).err(), Some(draining()));
+        pending.complete(&pong(2));
+        assert!(accepted.receive().await.is_ok());
+        pending.drained().await;
+    }
+
+    #[tokio::test]
+    async fn close_by_a_draining_node_loses_only_dispatched_requests() {
+        let pending = Arc::new(PendingRequests::default());
+        let (dispatched, later) = (pending.register(7).unwrap(), pending.register(8).unwrap());
+        pending.fail_after_drain(7);
+        assert!(matches!(dispatched.receive().await, Err(CallError::Lost(_))));
+        assert_eq!(later.receive().await, Err(draining()));
+    }
+}
