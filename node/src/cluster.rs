@@ -26,6 +26,7 @@ pub(crate) mod batch;
 pub(crate) mod catch_up;
 pub(crate) mod failure_detector;
 pub(crate) mod hybrid_clock;
+pub(crate) mod probe_schedule;
 pub(crate) mod restart_fence;
 pub(crate) mod starts;
 pub(crate) mod view_confirmation;
@@ -35,6 +36,7 @@ use batch::BatchQueues;
 use catch_up::CatchUp;
 use failure_detector::FailureDetector;
 use hybrid_clock::HybridClock;
+use probe_schedule::ProbeSchedule;
 use restart_fence::RestartFence;
 use starts::PeerStarts;
 use view_confirmation::ViewConfirmation;
@@ -54,6 +56,7 @@ pub(crate) struct Cluster {
     pub(crate) view_confirmation: ViewConfirmation,
     pub(crate) catch_up: CatchUp,
     pub(crate) failure_detector: FailureDetector,
+    pub(crate) probe_schedule: ProbeSchedule,
     pub(crate) starts: PeerStarts,
     pub(crate) restart_fence: RestartFence,
     pub(crate) hybrid_clock: HybridClock,
@@ -79,6 +82,7 @@ impl Cluster {
         Ok(Cluster {
             id,
             secret,
+            probe_schedule: ProbeSchedule::new(clock.now()),
             clock,
             transport,
             tasks,
@@ -109,8 +113,13 @@ impl Cluster {
 
     /// Returns the IDs of all other members.
     pub(crate) fn others(&self) -> Vec<NodeId> {
-        let members = self.view().members().to_vec();
-        members.into_iter().map(|member| member.id).filter(|other| *other != self.id).collect()
+        let view = self.view();
+        view.members().iter().map(|member| member.id).filter(|other| *other != self.id).collect()
+    }
+
+    /// Returns true if the node pings its peers according to [`probe_schedule`].
+    pub(crate) fn is_large(&self) -> bool {
+        probe_schedule::is_large(&self.view.read())
     }
 
     /// Returns the number of other members that have acknowledged this node's start, and the total

@@ -94,6 +94,8 @@ struct GcState {
     /// The partitions that the last round skipped, as reported by its leader.
     blocked: BlockedPartitions,
     expired: u64,
+    /// True if a member has reported tombstones since the leader's last period.
+    is_round_requested: bool,
 }
 
 /// Partitions that cannot be collected, each with one reason.
@@ -131,6 +133,16 @@ impl GarbageCollector {
             state,
             reports: Mutex::default(),
         }
+    }
+
+    /// Returns true if this node has tombstones that its watermarks do not cover.
+    pub(crate) fn needs_round(&self) -> bool {
+        !self.state.lock().required.is_empty()
+    }
+
+    /// Records that another member needs a round.
+    pub(crate) fn request_round(&self) {
+        self.state.lock().is_round_requested = true;
     }
 
     pub(crate) fn status(&self) -> GcStatus {

@@ -26,7 +26,7 @@ use crate::{
     audit::AuditLog,
     backup::Backups,
     clock::Clock,
-    cluster::{Cluster, access_barrier::AccessBarrier},
+    cluster::{Cluster, access_barrier::AccessBarrier, probe_schedule},
     config::{HintLimits, UnverifiedStart},
     coordinate::Coordinator,
     gc::{
@@ -261,7 +261,12 @@ impl Node {
         node.tasks.spawn_in(Scope::Shared, async move { replica.trees.maintain().await });
         node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
         node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
-        for other in node.cluster.others() {
+        let mut others = node.cluster.others();
+        if node.cluster.is_large() {
+            // Links are dialed in this order, so nodes that start together dial different peers.
+            others.sort_by_key(|other| other.0.wrapping_sub(id.0));
+        }
+        for other in others {
             node.tasks.spawn(heartbeat::heartbeat_loop(node.clone(), other));
         }
         Ok(node)
@@ -289,7 +294,8 @@ impl Node {
     pub async fn synchronized(&self) {
         self.wait_for_first_dials().await;
         while !self.unsynchronized_peers().is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            let slowdown = probe_schedule::slowdown(&self.view());
+            tokio::time::sleep(Duration::from_millis(10) * slowdown).await;
         }
         self.wait_until_seen_by_peers().await;
     }
@@ -314,6 +320,9 @@ impl Node {
         self.replica.lifecycle.set_actor(actor)?;
         self.replica.disk.reset_read_counts();
         self.cluster.confirm_view(); // There may be no peers to wait for.
+        if self.cluster.is_large() {
+            self.cluster.failure_detector.request_pings(); // The peers then ping this node.
+        }
         gc::absent::load_reports(&self.collector)?;
         for other in self.cluster.others() {
             self.start_repair_tasks(other);

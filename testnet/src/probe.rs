@@ -1,15 +1,17 @@
 //! Queries the status of nodes over QUIC with an operator certificate. A node is ready when it
 //! responds and serves requests.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use atoll_client::Profile;
 use atoll_ring::{ClusterId, Epoch, View, ViewUpdate};
-use atoll_transport::{ExpectedPeer, Identity, IdentityError, Link, Quic};
+use atoll_transport::{
+    ExpectedPeer, Identity, IdentityError, Link, Quic, peers::SMALL_CLUSTER_MAX,
+};
 use atoll_wire::{
     BucketId, Channel, Envelope, NodeStatus, Reply, Request, Role, StatusQuery, ViewQuery,
 };
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{node::TestnetNode, poll, testnet::Testnet};
 
@@ -18,6 +20,11 @@ use crate::{node::TestnetNode, poll, testnet::Testnet};
 pub struct NodeProbe {
     quic: Quic,
     cluster: ClusterId,
+    /// The factor by which polls are slower and timeouts longer than in a small testnet.
+    pub(crate) slowdown: u32,
+    /// Limits the concurrent dials of polls in a large testnet, which would otherwise all time out
+    /// on a busy machine.
+    dials: Arc<Semaphore>,
 }
 
 /// An error from opening a probe.
@@ -43,7 +50,14 @@ impl NodeProbe {
         let profile = Profile::load(&testnet.profile())?;
         let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
         let quic = Quic::bind_outbound(&identity)?;
-        Ok(NodeProbe { quic, cluster: profile.cluster })
+        let slowdown = testnet.nodes().len().div_ceil(SMALL_CLUSTER_MAX).max(1);
+        let slowdown = u32::try_from(slowdown).unwrap_or(u32::MAX);
+        Ok(NodeProbe {
+            quic,
+            cluster: profile.cluster,
+            slowdown,
+            dials: Arc::new(Semaphore::new(2)),
+        })
     }
 
     /// Returns a node's status, or an error message if it is not received within `limit`.
@@ -90,6 +104,28 @@ impl NodeProbe {
         Ok(link)
     }
 
+    /// Like `query_status`, but keeps a working connection in `link` for the next call. With many
+    /// nodes, a handshake per poll would take the CPU time that they need to start.
+    async fn poll_status(
+        &self,
+        node: &TestnetNode,
+        link: &mut Option<Link>,
+        dial_limit: Duration,
+    ) -> Result<NodeStatus, String> {
+        let connected = match link.take() {
+            Some(connected) => connected,
+            None if self.slowdown > 1 => {
+                let _permit = self.dials.acquire().await.expect("the semaphore is never closed");
+                self.dial(node).await?
+            }
+            None => timeout(dial_limit, self.dial(node)).await.map_err(|_| "no response")??,
+        };
+        let reply = timeout(MAX_ATTEMPT_TIMEOUT * self.slowdown, status(&connected)).await;
+        let status = reply.map_err(|_| "no response")??;
+        *link = Some(connected);
+        Ok(status)
+    }
+
     /// Polls until the node is ready. Returns the last error if `limit` expires.
     pub(crate) async fn until_ready(
         &self,
@@ -101,34 +137,50 @@ impl NodeProbe {
         // Increase their timeout gradually, because the handshake is slow on a busy machine.
         let mut attempt_timeout = INITIAL_ATTEMPT_TIMEOUT;
         let attempts = async {
+            let mut link = None;
             loop {
-                match self.query_status(node, attempt_timeout).await {
+                match self.poll_status(node, &mut link, attempt_timeout).await {
                     Ok(status) if status.starting_reason.is_empty() => return status,
                     Ok(status) => last_error = format!("not ready yet: {}", status.starting_reason),
                     Err(reason) => last_error = reason,
                 }
                 attempt_timeout = (attempt_timeout * 5 / 4).min(MAX_ATTEMPT_TIMEOUT);
-                poll::pause().await;
+                self.pause().await;
             }
         };
         timeout(limit, attempts).await.map_err(|_| last_error)
     }
 
     /// Waits until each node sees all the others as up and has been confirmed by them, or until
-    /// `limit` expires.
+    /// `limit` expires. The limit applies to a small testnet and grows with the number of nodes.
     pub(crate) async fn until_connected(&self, nodes: &[TestnetNode], limit: Duration) {
         let all_connected = async {
             for node in nodes {
-                while !self.is_connected_to(node, nodes).await {
-                    poll::pause().await;
+                let mut link = None;
+                while !self.is_connected_to(node, &mut link, nodes).await {
+                    self.pause().await;
                 }
             }
         };
-        let _ = timeout(limit, all_connected).await;
+        let _ = timeout(limit * (2 * self.slowdown - 1), all_connected).await;
     }
 
-    async fn is_connected_to(&self, node: &TestnetNode, others: &[TestnetNode]) -> bool {
-        let Ok(status) = self.query_status(node, MAX_ATTEMPT_TIMEOUT).await else { return false };
+    /// Sleeps between two polls of a node, for longer in a larger testnet.
+    async fn pause(&self) {
+        for _ in 0..self.slowdown {
+            poll::pause().await;
+        }
+    }
+
+    async fn is_connected_to(
+        &self,
+        node: &TestnetNode,
+        link: &mut Option<Link>,
+        others: &[TestnetNode],
+    ) -> bool {
+        let Ok(status) = self.poll_status(node, link, MAX_ATTEMPT_TIMEOUT).await else {
+            return false;
+        };
         let up = |id: u32| status.peers.iter().any(|peer| peer.node == id && peer.up);
         let is_confirmed = |id: u32| up(id) && !status.unconfirmed.contains(&id);
         others.iter().all(|other| other.id == node.id || is_confirmed(other.id.0))

@@ -47,7 +47,7 @@ pub struct Launcher {
     /// if the testnet allows faults.
     pub node_arguments: Vec<String>,
     /// The time for which a starting node may be idle. It is extended for as long as the node
-    /// reads, writes or computes. Default 20 s.
+    /// reads, writes or computes. It is multiplied for more than seven nodes. Default 20 s.
     pub ready_timeout: Duration,
     /// Shutdown timeout, after which a node is killed. Default 10 s.
     pub stop_timeout: Duration,
@@ -331,7 +331,7 @@ pub(crate) async fn start_all(
 ) -> Result<usize, StartError> {
     check_formats(testnet)?;
     let probe = NodeProbe::open(testnet)?;
-    let limit = launcher.ready_timeout;
+    let limit = launcher.ready_timeout * probe.slowdown;
     let mut waits = JoinSet::new();
     let (mut changed, mut removed) = (0, BTreeSet::new());
     let wanted: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();

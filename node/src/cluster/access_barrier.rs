@@ -207,6 +207,10 @@ impl Transport for AccessBarrier {
         })
     }
 
+    fn link_changed(&self, node: NodeId) -> BoxFuture<()> {
+        self.0.transport.link_changed(node)
+    }
+
     fn on_peer_activity(&self, node: NodeId) {
         self.0.transport.on_peer_activity(node);
     }

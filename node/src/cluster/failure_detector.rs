@@ -3,14 +3,25 @@
 //! A peer is **up** while it responds, **down** after a failed call or a period without traffic,
 //! and **unknown** until the first contact. This is only a prediction, used to order requests and
 //! to reject some early. Quorums are counted from actual responses.
+//!
+//! In a large cluster a given peer is pinged rarely ([`super::probe_schedule`]), so nodes piggyback
+//! their recent observations on pings and pongs, as in SWIM (Das, Gupta and Motivala, DSN 2002,
+//! section 4.1). Unlike in SWIM, such news only triggers a ping and is not passed on unverified.
+//! Each node's state thus describes its own links, and one slow node cannot mark others as down.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::CallError;
-use atoll_wire::{ErrorCode, PeerStatus, ReplicaHealth, Reply};
+use atoll_wire::{ErrorCode, LivenessNews, PeerStatus, ReplicaHealth, Reply};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
+
+/// The number of pings and pongs that carry an observation: those of about three seconds.
+const NEWS_REPEATS: u8 = 72;
+
+/// Maximum number of observations in one message.
+const NEWS_MAX: usize = 32;
 
 /// The liveness and latency of each peer.
 pub(crate) struct FailureDetector {
@@ -30,6 +41,16 @@ struct PeerLiveness {
     was_connecting: bool,
     /// The time of its last write acknowledgement.
     last_write_ack: Option<Instant>,
+    /// The latest observation, and the number of messages that have yet to carry it.
+    news: Option<(Observation, u8)>,
+    /// Notified when there is a reason to doubt `state`.
+    probe_requested: Arc<Notify>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Observation {
+    Suspected,
+    Returned,
 }
 
 #[derive(PartialEq, Eq)]
@@ -47,6 +68,8 @@ impl PeerLiveness {
             round_trip_micros: 0,
             was_connecting: true,
             last_write_ack: None,
+            news: None,
+            probe_requested: Arc::default(),
         }
     }
 }
@@ -77,6 +100,58 @@ impl FailureDetector {
         self.ping_now.notify_waiters();
     }
 
+    /// Requests a ping to a peer ahead of its regular one. This has no effect in a small cluster,
+    /// where the regular ping is never far off.
+    pub(crate) fn request_probe(&self, node: NodeId) {
+        if let Some(peer) = self.peers.lock().get(&node) {
+            peer.probe_requested.notify_one();
+        }
+    }
+
+    /// Waits for a reason to ping a peer ahead of its regular ping.
+    pub(crate) async fn probe_requested(&self, node: NodeId) {
+        let requested = self.peers.lock().get(&node).map(|peer| peer.probe_requested.clone());
+        if let Some(requested) = requested {
+            requested.notified().await;
+        }
+    }
+
+    /// Records that a ping to the node is overdue, so that other nodes can begin to check it.
+    pub(crate) fn suspect(&self, node: NodeId) {
+        if let Some(peer) = self.peers.lock().get_mut(&node)
+            && peer.state == Liveness::Up
+        {
+            peer.is_unresponsive = true;
+            peer.news = Some((Observation::Suspected, NEWS_REPEATS));
+        }
+    }
+
+    /// Returns the observations for one ping or pong.
+    pub(crate) fn take_news(&self) -> LivenessNews {
+        let (mut peers, mut news) = (self.peers.lock(), LivenessNews::default());
+        for (node, peer) in peers.iter_mut().filter(|(_, peer)| peer.news.is_some()).take(NEWS_MAX)
+        {
+            let Some((observation, repeats)) = peer.news else { continue };
+            peer.news = (repeats > 1).then(|| (observation, repeats - 1));
+            match observation {
+                Observation::Suspected => news.suspected.push(node.0),
+                Observation::Returned => news.returned.push(node.0),
+            }
+        }
+        news
+    }
+
+    /// Returns the peers whose state contradicts another node's observations.
+    pub(crate) fn disputed(&self, news: &LivenessNews) -> Vec<NodeId> {
+        let nodes = |ids: &[u32]| ids.iter().take(NEWS_MAX).map(|id| NodeId(*id)).collect();
+        let (mut suspected, mut returned): (Vec<_>, Vec<_>) =
+            (nodes(&news.suspected), nodes(&news.returned));
+        suspected.retain(|node| self.is_up(*node));
+        returned.retain(|node| !self.is_up(*node));
+        suspected.append(&mut returned);
+        suspected
+    }
+
     /// Returns true if the node is known to be down.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
@@ -102,6 +177,7 @@ impl FailureDetector {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&node) {
             peer.is_unresponsive = true;
+            peer.probe_requested.notify_one();
         }
     }
 
@@ -155,6 +231,10 @@ impl FailureDetector {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
         peer.is_unresponsive = false;
+        peer.news = match peer.state {
+            Liveness::Down(_) => Some((Observation::Returned, NEWS_REPEATS)),
+            _ => peer.news.filter(|(observation, _)| *observation == Observation::Returned),
+        };
         if let Some(round_trip) = round_trip {
             let micros = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
             peer.round_trip_micros = match peer.round_trip_micros {
@@ -177,6 +257,10 @@ impl FailureDetector {
         let Some(peer) = peers.get_mut(&node) else { return };
         if !matches!(peer.state, Liveness::Down(_)) {
             tracing::info!(peer = %node, reason, "peer is down");
+            peer.probe_requested.notify_one(); // The failure may be that of a single call.
+        }
+        if peer.state == Liveness::Up {
+            peer.news = Some((Observation::Suspected, NEWS_REPEATS));
         }
         peer.state = Liveness::Down(reason.into());
     }

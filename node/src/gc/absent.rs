@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use super::{GarbageCollector, call_member, partition_ranges, step_request};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, probe_schedule},
     config::RECOVERY_DELAY,
     mutation::{self, Mutation},
     replica::{LocalReplica, watermarks::owns},
@@ -152,13 +152,19 @@ pub(crate) async fn report_loop(
 ) {
     let (cluster, started_at) = (&collector.cluster, collector.clock.now());
     let mut refresh_at = started_at;
+    if cluster.is_large() {
+        // Spread the requests over one period, because all members may have started together.
+        let (position, peers) = probe_schedule::position(&cluster.view(), cluster.id, member);
+        tokio::time::sleep(period * position / peers).await;
+    }
     while cluster.view().member(member).is_some() {
         let is_starting = collector.clock.now() < started_at + period * STARTUP_PERIODS;
         let is_complete = reports(&collector).by_member.get(&member).is_some_and(|report| {
             report.epoch == cluster.view().epoch() && report.pending.is_empty()
         });
         // The failure detector may not know yet that a member has just started.
-        let is_reachable = is_starting || cluster.failure_detector.is_up(member);
+        let is_reachable =
+            (is_starting && !cluster.is_large()) || cluster.failure_detector.is_up(member);
         if is_reachable && (!is_complete || collector.clock.now() >= refresh_at) {
             request_report(&collector, member).await;
             // This amounts to one request per node and period, whatever the size of the cluster.
@@ -167,7 +173,8 @@ pub(crate) async fn report_loop(
         }
         let is_missing = !reports(&collector).by_member.contains_key(&member);
         let divisor = if is_starting && is_missing { STARTUP_REQUESTS_PER_PERIOD } else { 1 };
-        tokio::time::sleep(period / divisor).await;
+        let slowdown = probe_schedule::slowdown(&cluster.view());
+        tokio::time::sleep(period / (divisor / slowdown).max(1)).await;
     }
     reports(&collector).by_member.remove(&member);
 }

@@ -33,6 +33,7 @@ use super::{
     BlockedPartitions, GarbageCollector, GcStepError, RING_CHANGING, absent, call_member, leader,
     partition_ranges, step_request, ungroup,
 };
+use crate::cluster::probe_schedule;
 
 /// The delay before the fence is the GC period divided by this. It lets in-flight changes arrive
 /// instead of being rejected.
@@ -42,15 +43,26 @@ const FENCE_DELAY_DIVISOR: u32 = 4;
 const POLLS_PER_PERIOD: u32 = 16;
 
 /// Runs a round every period while this node is the leader. Never returns.
+///
+/// A round contacts every member. In a large cluster in which no member reports tombstones, the
+/// leader therefore skips periods. The remaining rounds find owners that have missed a watermark.
 pub(crate) async fn leader_loop(collector: Arc<GarbageCollector>, period: Duration) {
     let mut number = collector.replica.lifecycle.start_id();
     let mut blocked = BlockedPartitions::new();
+    let mut idle_periods = 0;
     loop {
         tokio::time::sleep(period).await;
         let previous = std::mem::take(&mut blocked);
+        let is_requested = std::mem::take(&mut collector.state.lock().is_round_requested);
         if leader(&collector.cluster) != collector.cluster.id {
             continue;
         }
+        idle_periods += 1;
+        let has_work = is_requested || collector.needs_round() || !previous.is_empty();
+        if !has_work && idle_periods < probe_schedule::slowdown(&collector.cluster.view()) {
+            continue;
+        }
+        idle_periods = 0;
         for (first, last) in partition_ranges(&collector.cluster.view()) {
             number = number.wrapping_add(1);
             let mut round = GcRound {

@@ -1,21 +1,26 @@
 //! Heartbeats: periodic pings to each peer. They feed the failure detector and carry summaries of
 //! several subsystems: the current start, the Merkle roots, the bucket digest and the wall clock.
+//!
+//! In a small cluster, every peer is pinged at a fixed interval. In a large one, a peer is pinged
+//! in its slot of the round robin (`cluster/probe_schedule`), and additionally when its link
+//! changes, when its state is in doubt, and while this node needs something from it.
 
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_wire::{Channel, NodeStart, Ping, Reply, Request};
+use atoll_transport::BoxFuture;
+use atoll_wire::{Channel, LivenessNews, NodeStart, Ping, Reply, Request};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::{
-    cluster::failure_detector::{STARTING, is_starting},
+    cluster::{
+        failure_detector::{STARTING, is_starting},
+        probe_schedule::{self, PING_INTERVAL},
+    },
     membership::startup,
     replica::buckets,
 };
-
-/// Interval between pings to a peer that is up.
-const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between pings to a peer that is down. It is shorter so that the peer's return is
 /// detected quickly.
@@ -23,6 +28,10 @@ const PING_INTERVAL_WHILE_DOWN: Duration = Duration::from_millis(100);
 
 /// Timeout for a ping. A slower peer counts as down.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time, in addition to two round trips, after which an unanswered ping is reported to other
+/// nodes. Their own pings then time out soon after this one.
+const SUSPECT_AFTER: Duration = Duration::from_millis(250);
 
 /// Builds the ping for a peer.
 pub(super) fn ping(node: &Node, peer: NodeId) -> Request {
@@ -36,7 +45,25 @@ pub(super) fn ping(node: &Node, peer: NodeId) -> Request {
         },
         roots: node.repair.roots(peer),
         buckets: node.replica.buckets.digest(),
+        needs_gc: node.collector.needs_round(),
+        news: news(node),
     })
+}
+
+/// Returns the observations for a ping or pong. The nodes of a small cluster need none.
+pub(super) fn news(node: &Node) -> LivenessNews {
+    match node.cluster.is_large() {
+        true => node.cluster.failure_detector.take_news(),
+        false => LivenessNews::default(),
+    }
+}
+
+/// Verifies the observations of another node that contradict this node's.
+pub(super) fn on_news(node: &Node, news: &LivenessNews) {
+    for peer in node.cluster.failure_detector.disputed(news) {
+        node.cluster.transport.on_peer_activity(peer);
+        node.cluster.failure_detector.request_probe(peer);
+    }
 }
 
 /// Pings one peer as long as it is a member.
@@ -45,8 +72,15 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
         let ping = ping(&node, peer);
         let sent_at: Instant = node.clock.now();
         let envelope = node.cluster.envelope(sent_at + PING_TIMEOUT, 0);
+        let link_changed = node.cluster.transport.link_changed(peer);
         let call = node.cluster.transport.call(peer, Channel::Control, envelope, ping);
-        match tokio::time::timeout(PING_TIMEOUT, call).await {
+        let was_up = node.cluster.failure_detector.is_up(peer);
+        let result =
+            tokio::time::timeout(PING_TIMEOUT, suspect_if_overdue(&node, peer, call)).await;
+        if matches!(result, Ok(Ok(_))) || (result.is_err() && was_up) {
+            node.cluster.probe_schedule.record_ping(node.clock.now() - sent_at >= PING_TIMEOUT / 2);
+        }
+        match result {
             Ok(Ok((epoch, reply))) if is_starting(&reply) => {
                 node.cluster.on_peer_epoch(peer, epoch);
                 node.cluster.failure_detector.record_failure(peer, STARTING);
@@ -66,6 +100,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                     node.replica.paxos.observe_peer_min_round(pong.min_round);
                     node.repair.on_peer_roots(peer, pong.roots, epoch);
                     buckets::gossip::on_peer_digest(&node.replica, peer, pong.buckets);
+                    on_news(&node, &pong.news);
                 }
                 startup::announce_to(&node.replica, peer).await;
             }
@@ -81,9 +116,59 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
             node.access_barrier.forget(peer);
             PING_INTERVAL_WHILE_DOWN
         };
+        let is_large = node.cluster.is_large();
         tokio::select! { biased;
             () = node.cluster.failure_detector.ping_now.notified() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause), if !is_large => {}
+            () = wait_for_next_ping(&node, peer, pause, link_changed), if is_large => {}
         }
+    }
+}
+
+/// Waits for the reply to a ping. In a large cluster, reports the peer if the reply is overdue.
+async fn suspect_if_overdue<T>(node: &Node, peer: NodeId, mut call: BoxFuture<T>) -> T {
+    if node.cluster.is_large() {
+        let (_, round_trip_micros) = node.cluster.failure_detector.rank(peer);
+        let limit = SUSPECT_AFTER + 2 * Duration::from_micros(round_trip_micros.into());
+        match tokio::time::timeout(limit, &mut call).await {
+            Ok(reply) => return reply,
+            Err(_) => node.cluster.failure_detector.suspect(peer),
+        }
+    }
+    call.await
+}
+
+/// Waits until a peer in a large cluster is to be pinged again. An extra ping waits at least for
+/// `pause`, the interval of a small cluster.
+async fn wait_for_next_ping(
+    node: &Node,
+    peer: NodeId,
+    pause: Duration,
+    link_changed: BoxFuture<()>,
+) {
+    let (cluster, detector, now) =
+        (&node.cluster, &node.cluster.failure_detector, node.clock.now());
+    let position = probe_schedule::position(&cluster.view(), cluster.id, peer);
+    // After data loss, the node relies on its peers' reports of their own losses being recent.
+    let is_unverified =
+        node.replica.unverified.partition_count(node.replica.buckets.any_strong()) > 0;
+    let regular_at = match is_unverified && detector.is_up(peer) {
+        true => now + PING_INTERVAL,
+        false => cluster.probe_schedule.next_slot(position, now),
+    };
+    let is_peer_starting = detector.is_down(peer) && !detector.is_unreachable(peer);
+    let must_announce = detector.is_up(peer) && !cluster.starts.is_acknowledged_by(peer);
+    let extra = async {
+        tokio::select! { biased;
+            () = detector.probe_requested(peer) => tokio::time::sleep_until(now + pause).await,
+            () = tokio::time::sleep(PING_INTERVAL), if is_peer_starting || must_announce => {}
+        }
+        cluster.probe_schedule.wait_for_budget().await;
+    };
+    tokio::select! { biased;
+        // The peer may have restarted with an older disk.
+        () = link_changed => node.access_barrier.forget(peer),
+        () = tokio::time::sleep_until(regular_at) => {}
+        () = extra => {}
     }
 }

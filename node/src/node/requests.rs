@@ -297,6 +297,9 @@ impl Node {
                     return duplicate::handle_query(replica.cluster.clone(), peer, ping);
                 }
                 self.repair.note_restart(peer);
+                // No ping may have noticed that the peer was down.
+                self.access_barrier.forget(peer);
+                self.cluster.failure_detector.request_probe(peer);
                 startup::handle_announcement(replica, args, move || heartbeat::ping(&self, peer))
             }
             Request::Recall(_) => {
@@ -450,6 +453,7 @@ impl Node {
         let Some(peer) = caller.node else { return };
         if !self.cluster.failure_detector.is_up(peer) {
             self.cluster.transport.on_peer_activity(peer);
+            self.cluster.failure_detector.request_probe(peer);
         }
         if envelope.epoch > self.epoch()
             && let Some(address) = caller.address
@@ -628,6 +632,10 @@ impl Node {
         if caller.node == Some(sender) {
             self.cluster.starts.record(sender, ping.start);
             buckets::gossip::on_peer_digest(&self.replica, sender, ping.buckets);
+            heartbeat::on_news(self, &ping.news);
+            if ping.needs_gc {
+                self.collector.request_round();
+            }
         }
         if self.replica.lifecycle.actor().is_none() {
             return failed(self.starting_failure()); // Peers must not treat this node as up yet.
@@ -645,6 +653,7 @@ impl Node {
             roots,
             wall_ms: self.clock.wall_ms(),
             buckets: self.replica.buckets.digest(),
+            news: heartbeat::news(self),
         })
     }
 

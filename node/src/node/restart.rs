@@ -26,7 +26,7 @@ use futures_util::{FutureExt as _, future::join_all};
 use tokio::time::{sleep, timeout_at};
 
 use super::Node;
-use crate::{tasks::AcceptedWork, threads::Scope};
+use crate::{cluster::probe_schedule, tasks::AcceptedWork, threads::Scope};
 
 /// The interval at which a draining node checks whether its accepted work has ended.
 const WORK_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -165,7 +165,7 @@ impl Node {
                 if !status.peers.iter().any(|seen| seen.node == cluster.id.0 && !seen.up) {
                     return;
                 }
-                sleep(READY_POLL_INTERVAL).await;
+                sleep(READY_POLL_INTERVAL * probe_schedule::slowdown(&cluster.view())).await;
             }
         };
         let _ = timeout_at(deadline, join_all(cluster.others().into_iter().map(seen_by))).await;

@@ -42,6 +42,7 @@ mod history;
 mod key_expiry;
 mod kinds;
 mod large;
+mod large_cluster;
 mod layering;
 mod list;
 mod load_shedding;

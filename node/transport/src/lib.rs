@@ -93,6 +93,12 @@ pub trait Transport: Send + Sync {
         request: Request,
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>>;
 
+    /// Returns a future that completes when the connection to a node is next established or lost.
+    /// By default it never completes, for transports without connections.
+    fn link_changed(&self, _node: NodeId) -> BoxFuture<()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Reports that a message arrived from a node. If there is no connection to it, this triggers
     /// an immediate reconnect.
     fn on_peer_activity(&self, node: NodeId);

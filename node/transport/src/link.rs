@@ -37,6 +37,7 @@ use crate::{
 };
 
 mod pending;
+pub(crate) mod silence;
 
 use pending::{CallResult, PendingRequests};
 
@@ -46,6 +47,8 @@ pub struct Link {
     channels: [mpsc::Sender<(EncodedFrame, ())>; 3],
     pending: Arc<PendingRequests>,
     next_id: AtomicU64,
+    /// The hello of the first channel.
+    hello: EncodedFrame,
     node: NodeId,
     cluster: ClusterId,
     /// The peer's protocol version.
@@ -154,7 +157,7 @@ impl Link {
         let mut guard = ConnectionGuard { connection, tasks: vec![large_replies] };
         let mut channels = Vec::with_capacity(Channel::ALL.len());
         let next_id = AtomicU64::new(1);
-        let mut hello_reply = None;
+        let (mut first_hello, mut hello_reply) = (None, None);
         let readers = Arc::new(AtomicUsize::new(0));
         for channel in Channel::ALL {
             let (send, receive) = guard.connection.open_bi().await.map_err(hello_error)?;
@@ -193,6 +196,7 @@ impl Link {
                 true => DialError::Draining,
                 false => DialError::Refused(error.to_string()),
             })?;
+            first_hello.get_or_insert_with(|| frame.clone());
             let _ = queue.try_send((frame, ()));
             match reply.receive().await {
                 Ok((_, Reply::Welcome(welcome))) => {
@@ -231,6 +235,7 @@ impl Link {
             channels: channels.try_into().expect("one queue per channel"),
             pending,
             next_id,
+            hello: first_hello.expect("there is at least one channel"),
             node: NodeId(hello_reply.node),
             cluster: ClusterId(hello_reply.cluster),
             peer_protocol: hello_reply.protocol,
@@ -336,6 +341,7 @@ impl Link {
             error = self.guard.connection.closed() => error,
         };
         match CloseReason::from(error) {
+            CloseReason::Local if self.pending.is_silent() => CloseReason::IdleTimeout,
             CloseReason::Local if SystemTime::now() > self.expires => CloseReason::Expired,
             reason => reason,
         }

@@ -1,8 +1,11 @@
 //! Persistent connections to the nodes of a cluster, used by both nodes and clients.
 //!
-//! One task per node dials, publishes the link, waits for it to close, and redials with exponential
-//! backoff. A call uses the current link or fails immediately with the reason. Callers wait for a
-//! dial only through [`Peers::first_up`].
+//! One task per node dials, publishes the link, waits for it to close, and redials with jittered
+//! exponential backoff. A call uses the current link or fails immediately with the reason.
+//!
+//! In a cluster of more than [`SMALL_CLUSTER_MAX`] members, idle links would cost too many packets.
+//! A peer is then dialed only when it is first needed, and a call waits for that dial. A client
+//! closes the links that it no longer uses, and a node keeps them open without keep-alives.
 //!
 //! A link closes when one of its certificates expires. During the last [`REPLACE_BEFORE_EXPIRY`],
 //! the task dials a second link, which replaces the first if it expires later because either side
@@ -15,8 +18,11 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, OnceLock, Weak},
-    time::{Duration, SystemTime},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use atoll_ring::{Address, Epoch, NodeId};
@@ -25,9 +31,19 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
+    time::Instant,
 };
 
-use crate::{BoxFuture, CallError, DialError, ExpectedPeer, Link, Quic, Transport};
+use crate::{BoxFuture, CallError, Link, Quic, Transport};
+
+mod limits;
+mod task;
+
+use limits::DialLimits;
+
+/// The maximum number of members with which all links are kept alive and every node pings every
+/// other node twice per second. The nodes of a larger cluster send no more idle traffic than that.
+pub const SMALL_CLUSTER_MAX: usize = 7;
 
 /// The links to all other members.
 pub struct Peers {
@@ -35,6 +51,9 @@ pub struct Peers {
     role: Role,
     me: Option<NodeId>,
     slots: Mutex<BTreeMap<NodeId, PeerSlot>>,
+    /// True if there are more than [`SMALL_CLUSTER_MAX`] members.
+    is_large: AtomicBool,
+    limits: Arc<DialLimits>,
     changed: Notify,
     /// Signals that the existing links must be replaced.
     outdated: watch::Sender<()>,
@@ -44,18 +63,63 @@ pub struct Peers {
 }
 
 struct PeerSlot {
-    address: Address,
     /// True if the peer is not in the member list; see [`Transport::add_provisional_peer`].
     is_provisional: bool,
     link: Result<Arc<Link>, LinkDown>,
-    /// Interrupts the backoff before the next dial.
-    dial_now: Arc<Notify>,
+    /// Signals that the link was established or lost.
+    link_changed: watch::Sender<()>,
+    /// True if a caller has asked for the link since [`Peers::release_if_unused`] last ran.
+    is_used: bool,
+    control: Arc<PeerControl>,
     task: JoinHandle<()>,
+}
+
+/// The part of a slot that its task reads.
+struct PeerControl {
+    address: Mutex<Address>,
+    /// Starts the first dial.
+    needed: Notify,
+    /// Interrupts the backoff before the next dial.
+    dial_now: Notify,
+}
+
+impl PeerControl {
+    fn address(&self) -> Address {
+        self.address.lock().clone()
+    }
+}
+
+impl PeerSlot {
+    /// Starts to dial if the link has not been needed so far.
+    fn connect(&mut self) {
+        self.is_used = true;
+        if matches!(self.link, Err(LinkDown::Idle)) {
+            self.link = Err(LinkDown::Connecting);
+            self.control.needed.notify_one();
+        }
+    }
+
+    fn is_connecting(&self) -> bool {
+        matches!(self.link, Err(LinkDown::Connecting))
+    }
+
+    /// Changes the address if the link can stay as it is. Otherwise returns false.
+    fn try_set_address(&self, address: &Address) -> bool {
+        let mut current = self.control.address.lock();
+        let is_same =
+            *current == *address || self.link.as_ref().is_ok_and(|link| link.address() == address);
+        if is_same {
+            current.clone_from(address);
+        }
+        is_same
+    }
 }
 
 /// The reason why there is no link.
 #[derive(Clone)]
 enum LinkDown {
+    /// No caller has needed the link recently.
+    Idle,
     /// The first dial is in progress.
     Connecting,
     /// The last dial failed or the last link closed for this reason.
@@ -65,7 +129,7 @@ enum LinkDown {
 impl LinkDown {
     fn reason(self) -> String {
         match self {
-            LinkDown::Connecting => NOT_CONNECTED_YET.into(),
+            LinkDown::Idle | LinkDown::Connecting => NOT_CONNECTED_YET.into(),
             LinkDown::Failed(reason) => reason,
         }
     }
@@ -74,11 +138,10 @@ impl LinkDown {
 /// The reason reported for a peer whose first dial is still in progress.
 pub const NOT_CONNECTED_YET: &str = "not connected yet";
 
-/// The reason reported for a peer with a revoked certificate.
-const REVOKED: &str = "its certificate was revoked";
-
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The number of nodes that [`Peers::first_up`] dials at first, and the interval at which that
+/// number doubles while none of them responds.
+const FIRST_DIALS: usize = 3;
+const MORE_DIALS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of connections to nodes outside the local view. One is enough to fetch a newer
 /// view.
@@ -92,6 +155,8 @@ impl Peers {
     pub fn new(quic: Quic, role: Role, me: Option<NodeId>) -> Arc<Self> {
         let slots = Mutex::new(BTreeMap::new());
         Arc::new_cyclic(|weak_self| Peers {
+            limits: Arc::new(DialLimits::new(quic.listens())),
+            is_large: AtomicBool::new(false),
             quic,
             role,
             me,
@@ -115,12 +180,17 @@ impl Peers {
         self.outdated.send_replace(());
     }
 
-    /// Maintains connections to exactly these peers.
+    /// Sets the members of the cluster. If it is small, all of them are dialed.
     pub fn set(self: &Arc<Self>, peers: &[(NodeId, Address)]) {
         self.quic.set_members(peers);
         let mut slots = self.slots.lock();
+        let is_large = peers.len() > SMALL_CLUSTER_MAX;
+        if self.is_large.swap(is_large, Ordering::Relaxed) != is_large && self.quic.listens() {
+            self.replace_links(); // Keep-alives cannot be changed on an open connection.
+        }
         slots.retain(|node, slot| {
-            let keep = peers.contains(&(*node, slot.address.clone()));
+            let keep =
+                peers.iter().any(|(id, address)| id == node && slot.try_set_address(address));
             if !keep {
                 slot.task.abort();
             }
@@ -129,15 +199,38 @@ impl Peers {
         });
         self.changed.notify_waiters(); // A caller may be waiting for a node that was removed.
         for (node, address) in peers.iter().cloned().filter(|(node, _)| Some(*node) != self.me) {
-            slots.entry(node).or_insert_with(|| self.slot(node, address, false));
+            let slot = slots.entry(node).or_insert_with(|| self.slot(node, address, false));
+            if !is_large {
+                slot.connect();
+            }
         }
     }
 
     fn slot(self: &Arc<Self>, node: NodeId, address: Address, is_provisional: bool) -> PeerSlot {
-        let dial_now = Arc::new(Notify::new());
-        let task = maintain_link(Arc::downgrade(self), node, address.clone(), dial_now.clone());
-        let link = Err(LinkDown::Connecting);
-        PeerSlot { address, is_provisional, link, dial_now, task: tokio::spawn(task) }
+        let (address, needed, dial_now) = (Mutex::new(address), Notify::new(), Notify::new());
+        let control = Arc::new(PeerControl { address, needed, dial_now });
+        PeerSlot {
+            is_provisional,
+            link: Err(LinkDown::Idle),
+            link_changed: watch::Sender::new(()),
+            is_used: false,
+            task: tokio::spawn(task::run(Arc::downgrade(self), node, control.clone())),
+            control,
+        }
+    }
+
+    fn is_large(&self) -> bool {
+        self.is_large.load(Ordering::Relaxed)
+    }
+
+    /// Starts to dial those of `nodes` that are not being dialed yet, without waiting for them.
+    pub fn connect(&self, nodes: &[NodeId]) {
+        let mut slots = self.slots.lock();
+        for node in nodes {
+            if let Some(slot) = slots.get_mut(node) {
+                slot.connect();
+            }
+        }
     }
 
     /// Closes all connections.
@@ -151,13 +244,16 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
-    /// Returns the link to a node.
+    /// Returns the link to a node, without dialing.
     ///
     /// # Errors
     /// [`CallError::Down`] with the reason if there is none.
     pub fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
-        match self.slots.lock().get(&node) {
-            Some(slot) => slot.link.clone().map_err(|e| CallError::Down(e.reason())),
+        match self.slots.lock().get_mut(&node) {
+            Some(slot) => {
+                slot.is_used = true;
+                slot.link.clone().map_err(|e| CallError::Down(e.reason()))
+            }
             None => Err(CallError::Down("not a member".into())),
         }
     }
@@ -172,35 +268,70 @@ impl Peers {
     /// Waits until one of `nodes` is connected and returns the connected ones. Returns an empty
     /// list once each has failed at least once. The caller must apply its own timeout: a first dial
     /// ends within [`crate::tls::DIAL_TIMEOUT`], but is retried while the node is busy.
+    ///
+    /// In a large cluster, this dials the first few of `nodes`, and more while none responds.
     pub async fn first_up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        let (mut dials, mut more_at) = (FIRST_DIALS, Instant::now() + MORE_DIALS_INTERVAL);
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable(); // Register before checking, so that no change is missed.
             let up = self.up(nodes);
-            if !up.is_empty() || !self.any_connecting(nodes) {
+            if !up.is_empty() {
                 return up;
             }
-            changed.await;
+            if !self.keep_dialing(nodes, dials) {
+                return self.up(nodes); // A dial may have succeeded since the first check.
+            }
+            if tokio::time::timeout_at(more_at, changed).await.is_err() {
+                (dials, more_at) = (dials.saturating_mul(2), more_at + MORE_DIALS_INTERVAL);
+            }
         }
     }
 
-    fn any_connecting(&self, nodes: &[NodeId]) -> bool {
-        let slots = self.slots.lock();
-        nodes.iter().any(|node| {
-            matches!(slots.get(node), Some(PeerSlot { link: Err(LinkDown::Connecting), .. }))
-        })
+    /// Dials the first `count` of `nodes` that have not failed. Returns true if a first dial to one
+    /// of them is in progress.
+    fn keep_dialing(&self, nodes: &[NodeId], count: usize) -> bool {
+        let (mut slots, mut connecting) = (self.slots.lock(), 0);
+        for node in nodes {
+            if connecting < count
+                && let Some(slot) = slots.get_mut(node)
+            {
+                slot.connect();
+                connecting += usize::from(slot.is_connecting());
+            }
+        }
+        connecting > 0
     }
 
     /// Stores a node's link state and wakes the waiters. An aborted task may still get here on
-    /// another thread, so `dial_now` identifies whether the slot belongs to the caller.
-    fn publish(&self, node: NodeId, dial_now: &Arc<Notify>, link: Result<Arc<Link>, LinkDown>) {
+    /// another thread, so `control` identifies whether the slot belongs to the caller.
+    fn publish(&self, node: NodeId, control: &Arc<PeerControl>, link: Result<Arc<Link>, LinkDown>) {
         if let Some(slot) = self.slots.lock().get_mut(&node)
-            && Arc::ptr_eq(&slot.dial_now, dial_now)
+            && Arc::ptr_eq(&slot.control, control)
         {
+            if slot.link.is_ok() != link.is_ok() {
+                slot.link_changed.send_replace(());
+            }
             slot.link = link;
         }
         self.changed.notify_waiters();
+    }
+
+    /// Gives up the link to a node in a large cluster if no caller has used it since the last call.
+    /// Returns true if it did.
+    fn release_if_unused(&self, node: NodeId, control: &Arc<PeerControl>) -> bool {
+        let mut slots = self.slots.lock();
+        let slot = slots.get_mut(&node).filter(|slot| Arc::ptr_eq(&slot.control, control));
+        let Some(slot) = slot else { return false };
+        // The slot and its task hold one reference each.
+        let is_held = slot.link.as_ref().is_ok_and(|link| Arc::strong_count(link) > 2);
+        if std::mem::take(&mut slot.is_used) || is_held || !self.is_large() {
+            return false;
+        }
+        slot.link = Err(LinkDown::Idle);
+        self.changed.notify_waiters();
+        true
     }
 }
 
@@ -220,14 +351,35 @@ impl Transport for Peers {
         request: Request,
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         let link = self.link(to);
-        Box::pin(async move { link?.call(channel, &envelope, &request).await })
+        let dialing = (link.is_err() && self.is_large()).then(|| self.weak_self.upgrade());
+        Box::pin(async move {
+            let link = match dialing.flatten() {
+                Some(peers) => {
+                    Box::pin(peers.first_up(&[to])).await;
+                    peers.link(to)
+                }
+                None => link,
+            };
+            link?.call(channel, &envelope, &request).await
+        })
+    }
+
+    fn link_changed(&self, node: NodeId) -> BoxFuture<()> {
+        let changes = self.slots.lock().get(&node).map(|slot| slot.link_changed.subscribe());
+        Box::pin(async move {
+            match changes {
+                // An error means that the slot was replaced, which also ends the link.
+                Some(mut changes) => drop(changes.changed().await),
+                None => std::future::pending().await,
+            }
+        })
     }
 
     fn on_peer_activity(&self, node: NodeId) {
         if let Some(slot) = self.slots.lock().get(&node)
             && slot.link.is_err()
         {
-            slot.dial_now.notify_one();
+            slot.control.dial_now.notify_one();
         }
     }
 
@@ -236,7 +388,7 @@ impl Transport for Peers {
         let mut slots = self.slots.lock();
         let provisional = slots.values().filter(|slot| slot.is_provisional).count();
         if provisional < PROVISIONAL_PEERS_MAX && Some(node) != self.me {
-            slots.entry(node).or_insert_with(|| peers.slot(node, address.into(), true));
+            slots.entry(node).or_insert_with(|| peers.slot(node, address.into(), true)).connect();
         }
     }
 
@@ -244,131 +396,5 @@ impl Transport for Peers {
         if let Some(peers) = self.weak_self.upgrade() {
             peers.set(members);
         }
-    }
-}
-
-/// Maintains the link to a peer until the task is aborted or `Peers` is dropped.
-async fn maintain_link(peers: Weak<Peers>, node: NodeId, address: Address, dial_now: Arc<Notify>) {
-    let (mut backoff, mut has_failed) = (BACKOFF_MIN, false);
-    loop {
-        let Some(strong) = peers.upgrade() else { return };
-        let (quic, role, me) = (strong.quic.clone(), strong.role, strong.me);
-        let mut outdated = strong.outdated.subscribe();
-        drop(strong);
-        let dial = || quic.dial(&address, ExpectedPeer::Node(node), role, me);
-        let reason = match dial_with_redial(dial, &dial_now).await {
-            // The peer is busy with many handshakes. Retry without failing callers that wait for
-            // the first link.
-            Err(DialError::Busy) if !has_failed => {
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
-                continue;
-            }
-            Ok(link) => {
-                backoff = BACKOFF_MIN;
-                let mut link = Arc::new(link);
-                tracing::debug!(%node, %address, "connected");
-                loop {
-                    let Some(strong) = peers.upgrade() else { return };
-                    let access = strong.access.get().cloned();
-                    if access.as_ref().is_some_and(|access| link.is_revoked(&access.borrow())) {
-                        link.close();
-                        break REVOKED.to_owned();
-                    }
-                    strong.publish(node, &dial_now, Ok(link.clone()));
-                    drop(strong);
-                    tokio::select! { biased;
-                        close_reason = link.closed() => break close_reason.to_string(),
-                        // The next iteration reports the revocation.
-                        () = wait_for_revocation(&link, access) => {}
-                        replacement = dial_replacement(&link, &dial) => link = replacement,
-                        renewed = dial_when_outdated(&mut outdated, &dial) => link = renewed,
-                    }
-                }
-            }
-            Err(error) => error.to_string(),
-        };
-        tracing::debug!(%node, %address, %reason, "not connected");
-        let Some(strong) = peers.upgrade() else { return };
-        strong.publish(node, &dial_now, Err(LinkDown::Failed(reason)));
-        drop(strong);
-        has_failed = true;
-        // Always wait the minimum backoff, because a peer that rejects this node may keep
-        // triggering redials.
-        tokio::time::sleep(BACKOFF_MIN).await;
-        tokio::select! { biased;
-            () = dial_now.notified() => {}
-            () = tokio::time::sleep(backoff - BACKOFF_MIN) => {}
-        }
-        backoff = (backoff * 2).min(BACKOFF_MAX);
-    }
-}
-
-/// Waits until the peer's certificate is revoked.
-async fn wait_for_revocation(link: &Link, access: Option<watch::Receiver<Arc<AccessControl>>>) {
-    let is_revoked = |access: &Arc<AccessControl>| link.is_revoked(access);
-    let was_revoked = match access {
-        Some(mut access) => access.wait_for(is_revoked).await.is_ok(),
-        None => false,
-    };
-    if !was_revoked {
-        std::future::pending().await
-    }
-}
-
-/// Waits until a link is about to expire, then dials until it gets one that expires later.
-async fn dial_replacement<D: Future<Output = Result<Link, DialError>>>(
-    link: &Link,
-    dial: impl Fn() -> D,
-) -> Arc<Link> {
-    loop {
-        // Limit each sleep, because the clock may be adjusted or the machine suspended.
-        let remaining = link.expires().duration_since(SystemTime::now()).unwrap_or_default();
-        if remaining > REPLACE_BEFORE_EXPIRY {
-            tokio::time::sleep((remaining - REPLACE_BEFORE_EXPIRY).min(REPLACE_BEFORE_EXPIRY / 2))
-                .await;
-            continue;
-        }
-        if let Ok(replacement) = dial().await
-            && replacement.expires() > link.expires()
-        {
-            return Arc::new(replacement);
-        }
-        // Neither side has been renewed yet. Retry at shorter intervals as the expiry approaches.
-        tokio::time::sleep((remaining / 2).max(BACKOFF_MAX)).await;
-    }
-}
-
-/// Waits for [`Peers::replace_links`], then dials until it succeeds.
-async fn dial_when_outdated<D: Future<Output = Result<Link, DialError>>>(
-    outdated: &mut watch::Receiver<()>,
-    dial: impl Fn() -> D,
-) -> Arc<Link> {
-    if outdated.changed().await.is_err() {
-        return std::future::pending().await;
-    }
-    loop {
-        match dial().await {
-            Ok(link) => return Arc::new(link),
-            Err(_) => tokio::time::sleep(BACKOFF_MAX).await,
-        }
-    }
-}
-
-/// Dials, and starts a second dial in parallel if the peer becomes active meanwhile. An unanswered
-/// dial retransmits at growing intervals and might take another second to connect.
-async fn dial_with_redial<D: Future<Output = Result<Link, DialError>>>(
-    dial: impl Fn() -> D,
-    dial_now: &Notify,
-) -> Result<Link, DialError> {
-    let first = dial();
-    tokio::pin!(first);
-    tokio::select! { biased;
-        result = &mut first => return result,
-        () = dial_now.notified() => {}
-    }
-    tokio::select! { biased;
-        Ok(link) = &mut first => Ok(link),
-        result = dial() => result,
     }
 }

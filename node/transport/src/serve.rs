@@ -40,7 +40,7 @@ use crate::{
     endpoints::Endpoints,
     identity,
     inbound_trust::{InboundTrust, InboundTrustEntry},
-    link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream},
+    link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream, silence::NodeConnections},
     relay,
     tls::DIAL_TIMEOUT,
     trust::{PeerChain, Side, Trust},
@@ -77,6 +77,7 @@ pub(crate) async fn accept(
         handler,
         limiter: ConnectionLimiter::new(),
         handshakes: Mutex::default(),
+        node_connections: Arc::default(),
     });
     while let Some(incoming) = endpoint.accept().await {
         if endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
@@ -104,6 +105,7 @@ struct Listener {
     handler: Arc<dyn Handler>,
     limiter: Arc<ConnectionLimiter>,
     handshakes: Mutex<Handshakes>,
+    node_connections: Arc<NodeConnections>,
 }
 
 impl Listener {
@@ -167,6 +169,7 @@ impl Listener {
             requests,
             relays: Semaphore::new(1),
             node: OnceLock::new(),
+            node_connections: self.node_connections.clone(),
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
         });
@@ -190,6 +193,7 @@ struct InboundConnection {
     /// Allows one relay at a time, because each needs a socket.
     relays: Semaphore,
     node: OnceLock<NodeId>,
+    node_connections: Arc<NodeConnections>,
     /// Closed when the first valid hello arrives.
     hello_received: Semaphore,
     in_flight: [Arc<Semaphore>; 3],
@@ -465,7 +469,10 @@ impl InboundConnection {
                     format!("the certificate is not valid for {node}"),
                 );
             }
-            let _ = self.node.set(node); // The other channels report the same node.
+            // The other channels report the same node.
+            if self.node.set(node).is_ok() {
+                self.node_connections.add(node, &self.connection);
+            }
         }
         let addresses = match hello.node.map(NodeId).zip(hello.address.as_ref()) {
             Some(peer) if role == atoll_wire::Role::Node => {

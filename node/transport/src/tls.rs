@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | reset and connection ID keys | derived from private key | peer restart noticed in 10-30 s |
 //! | keep-alive, idle timeout | 1 s, 5 s | a vanished peer is noticed after 30 s |
+//! | the same for quiet links (`link/silence.rs`) | off, 10 min | idle links close after 30 s |
 //! | resumption, tickets, 0-RTT | off on both sides | expired certificates are accepted |
 //! | socket buffers | 4 MiB | packets are lost at 256 requests in flight |
 //! | initial round trip | 20 ms | a lost first packet costs a second |
@@ -55,6 +56,8 @@ pub struct Quic {
     trust: watch::Sender<Arc<Trust>>,
     pub(crate) inbound_trust: Arc<InboundTrust>,
     client_identity: Arc<RwLock<ClientIdentity>>,
+    /// True if the links that it dials send no keep-alives.
+    is_quiet: bool,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
@@ -110,6 +113,13 @@ pub enum DialError {
 
 /// The time without traffic after which a connection is considered dead.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time without traffic after which the dialing side of a connection sends a packet.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The idle timeout of quiet links. It exceeds the time between two pings to a peer in the largest
+/// possible cluster. Listeners offer it too, and QUIC applies the lower of both sides' timeouts.
+const QUIET_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The timeout for a dial, including the hello exchange.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -182,6 +192,7 @@ impl Quic {
             trust: watch::Sender::new(identity.contents.trust.clone()),
             inbound_trust: Arc::default(),
             client_identity: Arc::new(RwLock::new(client_identity)),
+            is_quiet: false,
         })
     }
 
@@ -220,6 +231,16 @@ impl Quic {
         let opened =
             open(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| open(Ipv4Addr::UNSPECIFIED.into()));
         opened.map_err(|error| error.source)
+    }
+
+    /// Sets whether later dials through this clone open quiet links, which send no keep-alives.
+    pub(crate) fn with_quiet_links(self, is_quiet: bool) -> Quic {
+        Quic { is_quiet, ..self }
+    }
+
+    /// Returns true if this is the endpoint of a node.
+    pub(crate) fn listens(&self) -> bool {
+        self.listens
     }
 
     /// Sets the address that this node reports in its hellos, and starts to record the addresses
@@ -312,10 +333,13 @@ impl Quic {
             ExpectedPeer::AnyNode => role_name(Role::Node),
             ExpectedPeer::Node(node) => node_name(node),
         };
-        let (config, expires) = {
+        let (mut config, expires) = {
             let client_identity = self.client_identity.read();
             (client_identity.config.clone(), client_identity.expires)
         };
+        if self.is_quiet {
+            config.transport_config(Arc::new(quiet_transport_config()));
+        }
         let mut timeout_error = DialError::NoResponse;
         let dial = async {
             let mut connecting = self
@@ -330,7 +354,8 @@ impl Quic {
             Link::open(connection, role, me, expires, self.trust.subscribe(), &self.book).await
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
-        result.unwrap_or(Err(timeout_error))
+        let link = result.unwrap_or(Err(timeout_error))?;
+        Ok(if self.is_quiet { link.close_on_silence() } else { link })
     }
 
     /// Closes all connections and waits up to `timeout` for the peers to be notified. Without this
@@ -470,7 +495,7 @@ fn configs(
     let mut server =
         quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
     // Start with the client limits. They are raised once a node certificate has been verified.
-    let mut transport = transport_config();
+    let mut transport = quiet_transport_config();
     transport
         .receive_window(PeerClass::Client.receive_window_bytes().into())
         .send_window(PeerClass::Client.send_window_bytes());
@@ -503,7 +528,7 @@ fn transport_config() -> quinn::TransportConfig {
     config
         .ack_frequency_config(Some(acks))
         .mtu_discovery_config(Some(path))
-        .keep_alive_interval(Some(Duration::from_secs(1)))
+        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("5 s fits")))
         .initial_rtt(Duration::from_millis(20))
         .stream_receive_window((2u32 << 20).into())
@@ -512,6 +537,14 @@ fn transport_config() -> quinn::TransportConfig {
         .max_concurrent_bidi_streams(8u32.into()) // Channels.
         .max_concurrent_uni_streams(64u32.into()) // Frames that are too large for a channel.
         .datagram_receive_buffer_size(None);
+    config
+}
+
+/// Returns the settings of listeners and of quiet links.
+fn quiet_transport_config() -> quinn::TransportConfig {
+    let mut config = transport_config();
+    let idle_timeout = QUIET_IDLE_TIMEOUT.try_into().expect("10 min fits");
+    config.keep_alive_interval(None).max_idle_timeout(Some(idle_timeout));
     config
 }
 

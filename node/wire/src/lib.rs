@@ -84,9 +84,9 @@ pub use reply::{
 };
 pub use request::{
     AckLevel, BucketChange, BucketsQuery, Channel, CompareRequest, CompareRootsRequest,
-    DumpRequest, EntriesRequest, Envelope, FetchRequest, GetRequest, Hello, NodeStart, Ping,
-    ReadRepairMode, RecallRequest, RegistryChange, RepairQuery, RepairRun, ReplicateRequest,
-    RootsDigest, StatusQuery, ViewQuery, WriteRequest,
+    DumpRequest, EntriesRequest, Envelope, FetchRequest, GetRequest, Hello, LivenessNews,
+    NodeStart, Ping, ReadRepairMode, RecallRequest, RegistryChange, RepairQuery, RepairRun,
+    ReplicateRequest, RootsDigest, StatusQuery, ViewQuery, WriteRequest,
 };
 pub use role::{Role, Roles};
 pub use strong::{RESERVED_KEY_PREFIX, StrongWrite, TransactRequest, TransactionPart};

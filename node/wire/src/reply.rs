@@ -125,6 +125,8 @@ pub struct Pong {
     pub wall_ms: u64,
     /// The digest of its bucket registry.
     pub buckets: u64,
+    /// Its recent observations of other nodes.
+    pub news: crate::LivenessNews,
 }
 
 /// Confirms a bucket change. The change is on stable storage on every node that acknowledged it.

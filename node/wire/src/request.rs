@@ -79,6 +79,20 @@ pub struct Ping {
     pub roots: RootsDigest,
     /// The digest of the sender's bucket registry.
     pub buckets: u64,
+    /// True if the sender has tombstones that wait for a garbage collection round.
+    pub needs_gc: bool,
+    /// The sender's recent observations of other nodes.
+    pub news: LivenessNews,
+}
+
+/// Changes that a node has recently observed itself, piggybacked on the heartbeats of a large
+/// cluster. The receiver does not adopt them, but pings the nodes about which it disagrees.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LivenessNews {
+    /// The nodes that have stopped responding.
+    pub suspected: Vec<u32>,
+    /// The nodes that were down and respond again.
+    pub returned: Vec<u32>,
 }
 
 /// Identifies one start of a node. The default value means "no start".

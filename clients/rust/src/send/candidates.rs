@@ -53,6 +53,7 @@ impl Client {
         let mut first = owners.first(bucket.definition().n).all();
         let mut rest: Vec<NodeId> = members().filter(|node| !first.contains(node)).collect();
         let all: Vec<NodeId> = first.iter().chain(&rest).copied().collect();
+        self.routes.peers.connect(&first);
         if self.routes.up(&first).is_empty() {
             let is_initial = is_initial();
             let wait = async {

@@ -18,6 +18,8 @@ pub(super) struct PendingRequests {
     table: Mutex<PendingTable>,
     /// Notified when the peer starts to drain, and when the last request ends after that.
     changed: Notify,
+    /// Notified when a request is added to an empty table.
+    registered: Notify,
 }
 
 #[derive(Default)]
@@ -25,6 +27,10 @@ struct PendingTable {
     by_id: HashMap<u64, oneshot::Sender<CallResult>>,
     close_reason: Option<String>,
     is_draining: bool,
+    /// True if no reply has arrived since the latest request, even if its caller has given up.
+    has_unanswered: bool,
+    /// True if the link was closed because the peer did not respond.
+    is_silent: bool,
 }
 
 fn draining() -> CallError {
@@ -41,6 +47,10 @@ impl PendingRequests {
             return Err(CallError::Down(reason.clone()));
         }
         let (sender, receiver) = oneshot::channel();
+        if table.by_id.is_empty() {
+            self.registered.notify_one();
+        }
+        table.has_unanswered = true;
         table.by_id.insert(id, sender);
         Ok(PendingReply { receiver, pending: self.clone(), id })
     }
@@ -50,9 +60,35 @@ impl PendingRequests {
         self.table.lock().by_id.contains_key(&id)
     }
 
+    /// Returns true if the peer owes a reply.
+    pub(super) fn expects_any(&self) -> bool {
+        let table = self.table.lock();
+        table.has_unanswered || !table.by_id.is_empty()
+    }
+
+    /// Waits for the first request after a pause. It may also return early.
+    pub(super) async fn registered(&self) {
+        self.registered.notified().await;
+    }
+
+    /// Fails all requests because the peer does not respond.
+    pub(super) fn fail_after_silence(&self) {
+        self.table.lock().is_silent = true;
+        self.fail_all(&super::CloseReason::IdleTimeout.to_string());
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.table.lock().is_silent
+    }
+
     /// Delivers a reply. A request that a draining node has refused is reported as not sent.
     pub(super) fn complete(&self, frame: &Frame) {
-        let Some(sender) = self.table.lock().by_id.remove(&frame.id) else { return };
+        let sender = {
+            let mut table = self.table.lock();
+            table.has_unanswered = false;
+            table.by_id.remove(&frame.id)
+        };
+        let Some(sender) = sender else { return };
         let result = match frame.reply() {
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Draining => {
                 self.start_draining();
@@ -161,6 +197,7 @@ mod tests {
             roots: atoll_wire::RootsDigest::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
+            news: atoll_wire::LivenessNews::default(),
         });
         let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
         Frame::parse(&bytes.into()).unwrap()

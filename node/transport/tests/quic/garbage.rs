@@ -190,6 +190,7 @@ async fn unrequested_large_replies_are_not_read() {
             roots: atoll_wire::RootsDigest::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
+            news: atoll_wire::LivenessNews::default(),
         }),
     );
     let (result, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
@@ -237,6 +238,7 @@ async fn rejected_dial_closes_its_connection() {
             roots: atoll_wire::RootsDigest::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
+            news: atoll_wire::LivenessNews::default(),
         })),
         None,
     ];

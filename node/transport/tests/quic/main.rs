@@ -13,6 +13,7 @@ mod floods;
 mod forged;
 mod garbage;
 mod hostile;
+mod lazy;
 mod link_faults;
 mod memory;
 mod peers;

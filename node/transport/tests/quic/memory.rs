@@ -75,6 +75,7 @@ impl Handler for CountingNode {
             roots: RootsDigest::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
+            news: atoll_wire::LivenessNews::default(),
         });
         if let Request::Ping(_) = request {
             self.done.fetch_add(1, Ordering::SeqCst);
@@ -106,6 +107,8 @@ fn ping() -> Request {
         start: atoll_wire::NodeStart::default(),
         roots: RootsDigest::default(),
         buckets: 0,
+        needs_gc: false,
+        news: atoll_wire::LivenessNews::default(),
     })
 }
 
@@ -159,6 +162,7 @@ async fn reply_carries_responder_epoch_without_added_delay() {
                 roots: RootsDigest::default(),
                 wall_ms: 1_700_000_000_001,
                 buckets: 0,
+                news: atoll_wire::LivenessNews::default(),
             })
         )
     );

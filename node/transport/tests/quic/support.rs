@@ -165,6 +165,7 @@ impl StubNode {
                 roots: RootsDigest::default(),
                 wall_ms: 0,
                 buckets: 0,
+                news: atoll_wire::LivenessNews::default(),
             }),
             Request::View(_) => Reply::View(ViewReply { view: Bytes::from_static(b"a view") }),
             Request::Status(_) => Reply::Status(Box::default()),
@@ -407,6 +408,8 @@ pub fn ping() -> Request {
         start: atoll_wire::NodeStart::default(),
         roots: RootsDigest::default(),
         buckets: 0,
+        needs_gc: false,
+        news: atoll_wire::LivenessNews::default(),
     })
 }
 

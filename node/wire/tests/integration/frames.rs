@@ -647,7 +647,8 @@ fn request() -> impl Strategy<Value = Request> {
             })
         ),
         (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {
-            Request::Ping(Ping { node, start, roots, buckets })
+            let news = atoll_wire::LivenessNews { suspected: vec![node], returned: Vec::new() };
+            Request::Ping(Ping { node, start, roots, buckets, needs_gc: node % 2 == 0, news })
         }),
         (bytes(), bytes(), any::<u16>(), quorum()).prop_map(|(prefix, page, limit, quorum)| {
             Request::List(ListRequest { prefix, page, limit, quorum })
@@ -1128,7 +1129,8 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
     let pong = (any::<(u32, u64, u64)>(), any::<(u64, u32)>(), roots()).prop_map(
         |((node, start_id, wall_ms), (fence, min_round), roots)| {
             let buckets = wall_ms ^ 1;
-            Reply::Pong(Pong { node, start_id, fence, min_round, roots, wall_ms, buckets })
+            let news = atoll_wire::LivenessNews { suspected: Vec::new(), returned: vec![node] };
+            Reply::Pong(Pong { node, start_id, fence, min_round, roots, wall_ms, buckets, news })
         },
     );
     let fetched = (any::<bool>(), select(&RecoveryStatus::ALL[..]), option::of(trace()), bytes())

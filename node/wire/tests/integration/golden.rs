@@ -241,6 +241,8 @@ fn requests() -> Vec<Request> {
                 recovering_mask: 1 << 9,
             },
             buckets: 0x4142_4344_4546_4748,
+            needs_gc: true,
+            news: atoll_wire::LivenessNews { suspected: vec![4, 300], returned: vec![5] },
         }),
         Request::View(ViewQuery { known_epoch: 302 }),
         Request::Status(StatusQuery {}),
@@ -426,6 +428,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 },
                 wall_ms: 1_700_000_000_001,
                 buckets: 0x5152_5354_5556_5758,
+                news: atoll_wire::LivenessNews { suspected: vec![4, 300], returned: vec![5] },
             }),
         ),
         (
