@@ -34,6 +34,7 @@ mod access;
 mod backup;
 mod credentials;
 mod current_seeds;
+mod init_shared;
 mod invite;
 mod join;
 mod ok_to_stop;
@@ -208,9 +209,14 @@ Existing buckets keep their number of copies; additional owners are used by buck
 /// The arguments of `atoll cluster init`.
 #[derive(Args)]
 #[command(after_help = "\
-Example:
+Examples:
+  atoll cluster init prod --join a:7400,b:7400,c:7400
   atoll cluster init prod --node 10.0.0.1:7400,zone=a --node 10.0.0.2:7400,zone=b \\
       --node n7=10.0.0.3:7400,zone=c
+
+Without --node, every host gets the same directory, DIR/node, and the hosts found the cluster
+themselves (see `atoll node run --help`). With --node, each node gets its own directory and
+certificate.
 
 Give each node the DNS name or IP address, and the UDP port, at which the other nodes reach it.
 Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later.
@@ -221,16 +227,24 @@ pub struct InitArgs {
     dir: PathBuf,
 
     /// Initial node; repeat for each node
-    #[arg(long = "node", value_name = "[NAME=]HOST:PORT[,zone=ZONE][,weight=N]", required = true)]
+    #[arg(long = "node", value_name = "[NAME=]HOST:PORT[,zone=ZONE][,weight=N]")]
     nodes: Vec<NodeArg>,
 
-    /// Number of replicas of each key
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    replicas: u8,
+    /// Comma-separated addresses of the hosts. Written to the profiles and to node/node.toml
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "nodes")]
+    join: Vec<atoll_ring::Address>,
 
-    /// Number of ring partitions; must be a power of two
-    #[arg(long, value_name = "Q", default_value_t = Partitions::DEFAULT.count())]
-    partitions: u32,
+    /// Minimum number of hosts that found the cluster. Written to node/node.toml
+    #[arg(long, value_name = "N", conflicts_with = "nodes")]
+    bootstrap_expect: Option<std::num::NonZeroU32>,
+
+    /// Number of replicas of each key [default: 3]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u8>,
+
+    /// Number of ring partitions; must be a power of two [default: 1024]
+    #[arg(long, value_name = "Q")]
+    partitions: Option<u32>,
 
     /// Validity of the initial certificates in days
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
@@ -419,8 +433,12 @@ pub async fn run(
 }
 
 fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
-    let InitArgs { dir, nodes, replicas, partitions, days, unverified_start } = args;
-    let partitions = Partitions::new(partitions).map_err(CliError::refused)?;
+    if args.nodes.is_empty() {
+        return init_shared::run(args, format);
+    }
+    let InitArgs { dir, nodes, replicas, partitions, days, unverified_start, .. } = args;
+    let partitions = partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
+    let (partitions, replicas) = (partitions.map_err(CliError::refused)?, replicas.unwrap_or(3));
     let validity = ValidityDays::days(days)?;
     let members = members(nodes);
     let spec = ClusterSpec { members, replicas, partitions, validity };
@@ -428,7 +446,7 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
     cluster.add_node_setting("unverified_start", &unverified_start.to_string())?;
     warnings.into_iter().for_each(output::warn);
     let expires = expires_in(days);
-    let view = cluster.view();
+    let view = cluster.view().expect("the directory was created with a view");
     let nodes = view.members().iter().map(|member| {
         object! {
             node: member.id.to_string(),
@@ -467,7 +485,7 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
 }
 
 fn next_steps(cluster: &ClusterDir, cluster_dir: &Path, expires: &str) -> String {
-    let first = &cluster.view().members()[0];
+    let first = &cluster.members()[0];
     let profile =
         |user: &str| absolute(&cluster.user_dir(user).join(PROFILE)).display().to_string();
     format!(

@@ -21,11 +21,13 @@ use atoll_wire::limits::TIMEOUT_MS_MAX;
 use serde::{Deserialize, Serialize};
 
 mod addresses;
+mod bootstrap;
 mod environment;
 mod settings;
 #[cfg(test)]
 mod source_tests;
 
+pub use bootstrap::BootstrapSettings;
 pub use settings::{Setting, Sources};
 use settings::{missing, settings};
 
@@ -134,7 +136,7 @@ impl std::str::FromStr for LogFormat {
 /// The settings of one node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// This node's ID in the view.
+    /// This node's ID in the view, or [`NodeConfig::UNASSIGNED`] until the bootstrap determines it.
     pub node: NodeId,
     /// The UDP addresses to listen on; at least one.
     pub listen: Vec<SocketAddr>,
@@ -149,8 +151,10 @@ pub struct NodeConfig {
     pub join: Vec<Address>,
     /// The data directory.
     pub data: PathBuf,
-    /// The JSON file with the initial cluster view.
-    pub view: PathBuf,
+    /// The JSON file with the initial cluster view. Without one, the host founds or joins a cluster.
+    pub view: Option<PathBuf>,
+    /// The settings for founding or joining a cluster.
+    pub bootstrap: BootstrapSettings,
     /// The file with the cluster secret.
     pub secret: PathBuf,
     /// The cluster's CA certificate.
@@ -206,6 +210,7 @@ impl Default for Timers {
 settings! {
 struct NodeConfigFile {
     /// The node ID, such as `n1`. An ID is never reused, not even for a replacement node.
+    /// Default: the ID in the data directory or the certificate, or else one that the cluster assigns.
     node: Option<NodeId>,
     /// The UDP addresses to listen on. `0.0.0.0:7400` stands for all IPv4 interfaces, and
     /// `[::]:7400` for all interfaces, including IPv4. Default: `[::]:7400`.
@@ -216,14 +221,32 @@ struct NodeConfigFile {
     /// The address at which clients reach this node, for a second network or a NAT.
     /// Default: `advertise`.
     advertise_clients: Option<Address>,
-    /// Addresses of other nodes. A member uses them to find nodes whose addresses have changed.
+    /// The addresses of the hosts that found the cluster, or of some members. A name stands for all
+    /// of its IP addresses. A host with an empty data directory joins the cluster through them, and
+    /// a member uses them to find nodes whose addresses have changed.
     join: Option<Vec<Address>>,
+    /// Permits the host to found a cluster when all hosts in `join` respond, are empty and number
+    /// at least this many. It may stay set afterwards. Use 1 without `join` for a single node.
+    /// Default: the host never founds a cluster.
+    bootstrap_expect: Option<u32>,
+    /// The failure domain with which the node joins, such as a rack. Change it later with
+    /// `atoll cluster alter`. Default: `z1`.
+    zone: Option<String>,
+    /// The share of the data with which the node joins, relative to the other nodes. Change it
+    /// later with `atoll cluster alter`. Default: `1`.
+    weight: Option<u32>,
+    /// The number of replicas of each key in a new cluster. Default: 3, or all founders if fewer.
+    replicas: Option<u8>,
+    /// The number of partitions of a new cluster, a power of two. It cannot be changed later.
+    /// Default: `1024`.
+    partitions: Option<u32>,
     /// The data directory.
     data: Option<PathBuf>,
-    /// The JSON file with the initial cluster view. It is read only at the first start.
+    /// The JSON file with the initial cluster view, from `atoll cluster init --node` or
+    /// `atoll cluster join`. A host that has one neither founds nor joins a cluster by itself.
     view: Option<PathBuf>,
     /// The directory that contains the files of `secret`, `ca`, `certificate` and `key` under their
-    /// default names. It may be read-only.
+    /// default names. It may be read-only. Its node.toml, if any, is the default of `--config`.
     credentials: Option<PathBuf>,
     /// The file with the cluster secret (64 hex digits), which authenticates context tokens. It
     /// must not be world-readable.
@@ -232,11 +255,11 @@ struct NodeConfigFile {
     /// The certificates of the trusted CAs, in PEM format.
     /// Default: ca.pem in `credentials`.
     ca: Option<PathBuf>,
-    /// The node's certificate, followed by any intermediate CAs, in PEM format.
-    /// Default: node.pem in `credentials`.
+    /// The node's certificate or a node issuer, followed by any intermediate CAs, in PEM format.
+    /// Default: issuer.pem in `credentials` if it exists, or else node.pem.
     certificate: Option<PathBuf>,
     /// The node's private key, in PEM format. It must not be world-readable.
-    /// Default: node.key in `credentials`.
+    /// Default: issuer.key in `credentials` if issuer.pem exists, or else node.key.
     key: Option<PathBuf>,
     /// Whether secrets and keys may be world-readable, for platforms that cannot set file modes.
     /// Default: `false`.
@@ -331,6 +354,14 @@ pub enum ConfigError {
 }
 
 impl NodeConfig {
+    /// The value of [`NodeConfig::node`] if the settings contain no ID.
+    pub const UNASSIGNED: NodeId = NodeId(u32::MAX);
+
+    /// Returns the node ID, if it is known.
+    pub fn configured_node(&self) -> Option<NodeId> {
+        Some(self.node).filter(|node| *node != NodeConfig::UNASSIGNED)
+    }
+
     /// Reads a configuration file and applies the environment variables. Relative paths in the file
     /// are resolved against its directory.
     ///
@@ -356,7 +387,12 @@ impl NodeConfig {
     }
 
     fn from_settings(file: NodeConfigFile) -> Result<Self, String> {
-        let node = file.node.ok_or_else(|| missing("node"))?;
+        let node = file.node.unwrap_or(NodeConfig::UNASSIGNED);
+        let bootstrap = BootstrapSettings::new(&file)?;
+        let (certificate, key) = match &file.credentials {
+            Some(dir) if dir.join("issuer.pem").exists() => ("issuer.pem", "issuer.key"),
+            _ => ("node.pem", "node.key"),
+        };
         let credential = |path: Option<PathBuf>, setting: &str, name: &str| {
             let default = file.credentials.as_ref().map(|dir| dir.join(name));
             path.or(default).ok_or_else(|| format!("{}, or set `credentials`", missing(setting)))
@@ -401,11 +437,12 @@ impl NodeConfig {
             advertise_clients: file.advertise_clients,
             join,
             data: file.data.ok_or_else(|| missing("data"))?,
-            view: file.view.ok_or_else(|| missing("view"))?,
+            view: file.view,
+            bootstrap,
             secret: credential(file.secret, "secret", "cluster.secret")?,
             ca: credential(file.ca, "ca", "ca.pem")?,
-            certificate: credential(file.certificate, "certificate", "node.pem")?,
-            key: credential(file.key, "key", "node.key")?,
+            certificate: credential(file.certificate, "certificate", certificate)?,
+            key: credential(file.key, "key", key)?,
             hint_limits,
             scrub_period,
             clock_bound,
@@ -475,6 +512,10 @@ mod tests {
             ("format = 1", "format = 1\nadvertise_clients = \"db\"", "advertise_clients"),
             ("format = 1", "format = 1\njoin = [\"db:0\"]", "join"),
             ("format = 1", "format = 1\nhint_hours_max = 0", "hint_hours_max"),
+            ("format = 1", "format = 1\nbootstrap_expect = 3", "combined with `view`"),
+            ("view = \"../view.json\"", "bootstrap_expect = 0", "bootstrap_expect = 0"),
+            ("view = \"../view.json\"", "bootstrap_expect = 2\nreplicas = 3", "replicas = 3"),
+            ("format = 1", "format = 1\npartitions = 7", "partitions"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),
             ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve` or `wait`"),

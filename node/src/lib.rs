@@ -69,6 +69,7 @@ pub use node::{Node, NodeParts};
 pub use replica::lifecycle::DiskHistory;
 pub use request::load_shedding::IN_FLIGHT_LIMIT_MIN;
 pub use request::trace::TRACES_MAX;
+pub use run::bootstrap::{ClusterConflict, known_node};
 pub use run::recovery::{QuorumRecovery, RecoveryError};
 pub use run::{NodeRunError, run};
 pub use testing::faults::ActiveFaults;

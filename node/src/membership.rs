@@ -27,6 +27,7 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod bootstrap;
 pub(crate) mod duplicate;
 pub(crate) mod identity;
 pub mod raft;

@@ -56,6 +56,7 @@ use crate::{
 
 mod access;
 mod addresses;
+mod bootstrap;
 mod heartbeat;
 mod history;
 mod requests;
@@ -127,6 +128,8 @@ pub struct Node {
     certificate: Arc<CertificateState>,
     /// The peers to record as witnesses at a clean stop.
     witnesses: OnceLock<Vec<NodeId>>,
+    /// Set when an older cluster expects one of its members at this node's address.
+    older_cluster: tokio::sync::watch::Sender<Option<crate::membership::bootstrap::Contact>>,
     /// Set only if fault injection is allowed.
     active_faults: OnceLock<Arc<ActiveFaults>>,
     restart: restart::RestartState,
@@ -251,6 +254,7 @@ impl Node {
             adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,
             witnesses: OnceLock::new(),
+            older_cluster: Default::default(),
             active_faults: OnceLock::new(),
             restart: restart::RestartState::default(),
         });

@@ -18,10 +18,7 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId, View};
-use atoll_transport::{
-    Handler as _, Identity, LinkFaults, Peers, Renewal,
-    small_file::{self, VIEW_BYTES_MAX},
-};
+use atoll_transport::{Handler as _, Identity, LinkFaults, Peers, Renewal};
 use atoll_wire::Role;
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 
@@ -48,6 +45,7 @@ use crate::{
 };
 
 mod addresses;
+pub(crate) mod bootstrap;
 mod history_file;
 pub(crate) mod recovery;
 mod removals;
@@ -120,7 +118,7 @@ pub enum NodeRunError {
     #[error(
         "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. Its \
          data is on the other nodes. To reuse this host, join as a new node with an empty \
-         directory: atoll cluster invite, then atoll cluster join"
+         directory: with --join, or with atoll cluster invite, then atoll cluster join"
     )]
     Removed {
         /// The node.
@@ -128,6 +126,13 @@ pub enum NodeRunError {
         /// The epoch of the removal.
         epoch: Epoch,
     },
+    /// An older cluster with the same credentials has returned. The caller must start the node
+    /// again, which then rejoins that cluster or fails with [`NodeRunError::Conflict`].
+    #[error("an older cluster with the same credentials has returned; restart the node")]
+    Superseded,
+    /// The node holds data of a superseded cluster.
+    #[error(transparent)]
+    Conflict(#[from] bootstrap::ClusterConflict),
     /// Data is lost and there is no other node to recover it from.
     #[error("{0}")]
     Isolated(String),
@@ -159,7 +164,7 @@ pub fn run(
 }
 
 async fn serve(
-    config: NodeConfig,
+    mut config: NodeConfig,
     first_start: bool,
     faults: Option<Arc<StoreFaults>>,
     ready: fn(NodeId, SocketAddr),
@@ -167,20 +172,19 @@ async fn serve(
 ) -> Result<(), NodeRunError> {
     crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
-    let identity =
-        Identity::load_for_node(&config.ca, &config.certificate, &config.key, config.node)
-            .map_err(ConfigError::Identity)?;
-    if !identity.is_for_node(config.node) {
-        let path = config.certificate.clone();
-        return Err(ConfigError::OtherNode { path, node: config.node }.into());
-    }
-    let first_view = read_view(&config.view)?;
-    if !DataDirectory::is_in_use(&config.data) {
-        check_view(&first_view, &config, &config.view, &identity, None).await?;
+    let start = tokio::select! { biased;
+        start = bootstrap::resolve(&config, &secret, first_start, &|_| {}) => start?,
+        () = &mut stop => return Ok(()),
+    };
+    config.node = start.node;
+    let identity = bootstrap::load_identity(&config, config.node)?;
+    if let Some(view) = start.view.as_ref().filter(|_| !DataDirectory::is_in_use(&config.data)) {
+        let source = config.view.as_ref().unwrap_or(&config.data);
+        check_view(view, &config, source, &identity, None).await?;
     }
 
     let directory =
-        DataDirectory::open_to_serve(&config.data, first_view.cluster(), config.node, first_start)?;
+        DataDirectory::open_to_serve(&config.data, start.cluster, config.node, start.is_first)?;
     let engine = EngineStore::open_for(config.node, &directory.store())
         .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
     let injectors = faults.map(|store| FaultInjectors {
@@ -208,7 +212,10 @@ async fn serve(
             check_view(&view, &config, &config.data, &identity, directory.copied_from()).await?;
             view
         }
-        None => first_view,
+        None => start.view.ok_or_else(|| NodeRunError::Engine {
+            store: directory.store(),
+            source: StoreError("the store contains no view".into()),
+        })?,
     };
 
     let binding = async {
@@ -222,6 +229,7 @@ async fn serve(
         () = &mut stop => return Ok(()),
     };
     let unverified_start = addresses::unverified_start(&view, &config, &advertised, &disk)?;
+    quic.expect_cluster(view.cluster());
     let peers = Peers::new(quic.clone(), Role::Node, Some(config.node));
     addresses::advertise(&quic, &peers, advertised.clone());
     let members: Vec<_> =
@@ -280,6 +288,12 @@ async fn serve(
     });
     let maintenance = addresses::maintain(node.clone(), quic.clone(), config.clone(), advertised);
     let addressing = tokio::spawn(Scope::Background.wrap(maintenance));
+    let mut bootstrapping = tokio::task::JoinSet::new();
+    if config.view.is_none() {
+        let task = bootstrap::member::run(node.clone(), quic.clone(), config.data.clone());
+        bootstrapping.spawn(Scope::Background.wrap(task));
+    }
+    let mut superseded = None;
     let startup = async {
         if let Err(error) = node.start_serving().await {
             return error;
@@ -296,12 +310,17 @@ async fn serve(
     let failure = tokio::select! { biased;
         error = disk.failed() => Some(error),
         () = stop => None,
+        Some(Ok(reason)) = bootstrapping.join_next() => {
+            superseded = Some(reason);
+            None
+        }
         error = startup => {
             startup_error = Some(error.0);
             None
         }
     };
     addressing.abort();
+    bootstrapping.abort_all();
     tracing::info!("stopping");
     if failure.is_some() {
         tokio::time::sleep(FAILURE_DRAIN_TIME).await;
@@ -328,7 +347,7 @@ async fn serve(
         return Err(storage_failed(store, error));
     }
     tokio::task::spawn_blocking(move || writer.join()).await.ok();
-    startup_error.map_or(Ok(()), |reason| Err(NodeRunError::Isolated(reason)))
+    superseded.or(startup_error.map(NodeRunError::Isolated)).map_or(Ok(()), Err)
 }
 
 /// Returns the error for a failed bind. For a copied directory, it names the probable user of the
@@ -369,15 +388,6 @@ fn storage_failed(store: Arc<dyn Store>, error: StoreError) -> NodeRunError {
 
 /// Time that a stopping node waits for its peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-fn read_view(path: &Path) -> Result<View, ConfigError> {
-    let text = small_file::read_text(path, VIEW_BYTES_MAX)
-        .map_err(|source| ConfigError::Read { path: path.into(), source })?;
-    serde_json::from_str(&text).map_err(|error| ConfigError::View {
-        path: path.into(),
-        reason: small_file::truncate_message(error),
-    })
-}
 
 pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
     let Some(sealed) = store.get(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };

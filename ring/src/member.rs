@@ -86,13 +86,50 @@ impl FromStr for NodeId {
     }
 }
 
-/// The ID of a cluster: 16 random bytes chosen at creation. Connections from nodes of another
-/// cluster are rejected.
+/// The ID of a cluster. Connections to nodes of another cluster are rejected.
+///
+/// It consists of 5 bytes derived from the cluster secret, 6 bytes of founding time and 5 random
+/// bytes. An ID whose last 11 bytes are zero is a *wildcard*, with which a profile can be written
+/// before the cluster is founded.
 ///
 /// Displayed and serialized as 32 lowercase hex digits in human-readable formats, and as 16 raw
 /// bytes otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
+
+impl ClusterId {
+    const WILDCARD_BYTES: usize = 5;
+
+    /// Returns the wildcard that stands for every cluster with this cluster secret.
+    #[must_use]
+    pub fn for_secret(secret: &[u8; 32]) -> ClusterId {
+        let hash = blake3::derive_key("atoll 2026 cluster ID", secret);
+        ClusterId(*hash.first_chunk().expect("a hash has 32 bytes")).wildcard()
+    }
+
+    /// Returns the ID of a new cluster that this wildcard matches. `founded_ms` is the time in
+    /// milliseconds since the Unix epoch, so that the ID of an older cluster is smaller.
+    #[must_use]
+    pub fn instance(self, founded_ms: u128, random: [u8; 5]) -> ClusterId {
+        let mut id = self.0;
+        id[Self::WILDCARD_BYTES..11].copy_from_slice(&founded_ms.to_be_bytes()[10..]);
+        id[11..].copy_from_slice(&random);
+        ClusterId(id)
+    }
+
+    /// Returns the wildcard that matches this ID.
+    #[must_use]
+    pub fn wildcard(mut self) -> ClusterId {
+        self.0[Self::WILDCARD_BYTES..].fill(0);
+        self
+    }
+
+    /// Returns true if this is the given ID or its wildcard.
+    #[must_use]
+    pub fn matches(self, cluster: ClusterId) -> bool {
+        self == cluster || self == cluster.wildcard()
+    }
+}
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -553,8 +553,8 @@ pub async fn connect_for_dir(cluster_dir: &ClusterDir, cluster: Option<&str>) ->
         operator.ancestors().map(|dir| dir.join(PROFILE)).find(|file| file.exists());
     let default_profile = default_profile.map(|file| file.display().to_string());
     let profile = profile(cluster.or(default_profile.as_deref())).ok()?;
-    let id = cluster_dir.view().cluster();
-    connect_as(Some(&profile).filter(|profile| profile.cluster == id)?).await.ok()
+    let id = cluster_dir.id();
+    connect_as(Some(&profile).filter(|profile| id.matches(profile.cluster))?).await.ok()
 }
 
 /// Fetches the access state, or returns `None` if the cluster is unreachable.

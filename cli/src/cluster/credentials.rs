@@ -62,8 +62,8 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
     let validity = ValidityDays::days(args.days)?;
     let cluster = ClusterDir::open(&args.dir)?;
     let set = BackupSet::open(&args.backup)?;
-    let (backup_cluster, cluster_id) = (set.manifest().cluster, cluster.view().cluster());
-    if backup_cluster != cluster_id {
+    let (backup_cluster, cluster_id) = (set.manifest().cluster, cluster.id());
+    if !cluster_id.matches(backup_cluster) {
         let message = format!(
             "the backup belongs to cluster {backup_cluster}, but {} belongs to cluster \
                  {cluster_id}",
@@ -87,7 +87,7 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
     removed.join(&restore_access::in_backup(&set));
     removals::save_in(&args.dir, cluster_id, &removed);
     let cluster = cluster.copy_with_view(&args.out, view, validity)?;
-    let nodes = cluster.view().members().iter().map(|member| cluster.node_dir(member.id));
+    let nodes = cluster.members().iter().map(|member| cluster.node_dir(member.id));
     for dir in nodes.chain([args.out.clone()]) {
         removals::save_in(&dir, cluster_id, &removed);
     }
@@ -96,7 +96,7 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
 }
 
 fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
-    let members = cluster.view().members();
+    let members = cluster.members();
     let nodes = members.iter().map(|member| {
         object! {
             node: member.id.to_string(),
@@ -106,7 +106,7 @@ fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
     });
     let document = object! {
         schema: "atoll.cluster-credentials/v1",
-        cluster: cluster.view().cluster().to_string(),
+        cluster: cluster.id().to_string(),
         directory: dir,
         nodes: nodes.collect::<Vec<_>>(),
     };

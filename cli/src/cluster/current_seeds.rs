@@ -78,7 +78,7 @@ async fn write_seeds(
     let other_profile =
         profile_name.and_then(|profile_name| request::profile(Some(profile_name)).ok());
     known_seeds.extend(
-        other_profile.filter(|other| other.cluster == id).into_iter().flat_map(|o| o.seeds),
+        other_profile.filter(|other| id.matches(other.cluster)).into_iter().flat_map(|o| o.seeds),
     );
     let known_seeds = known_seeds.into_iter().collect();
     let profile =

@@ -71,8 +71,8 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     credentials.can_invite(&out, external)?;
     let client = change::connect(Some(&profile)).await?;
     let view = client.view();
-    if view.cluster() != credentials.view().cluster() {
-        let (local_cluster, remote_cluster) = (credentials.view().cluster(), view.cluster());
+    if !credentials.id().matches(view.cluster()) {
+        let (local_cluster, remote_cluster) = (credentials.id(), view.cluster());
         let message = format!(
             "the directory belongs to cluster {local_cluster}, but {profile} connects to cluster \
              {remote_cluster}"

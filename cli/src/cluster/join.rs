@@ -42,7 +42,7 @@ Examples:
 The command registers the node, writes its configuration and credentials to DIR, and prints the
 command that starts it. Once the node is reachable, the plan is shown and committed after
 confirmation. With --later, the command stops after the registration. No data moves to a node
-before it is running.")]
+before it is running. The command can be repeated with the same arguments.")]
 pub struct JoinArgs {
     /// Join file from `atoll cluster invite`, or a registered node, e.g. n4
     #[arg(value_name = "FILE|NODE", value_hint = ValueHint::FilePath)]
@@ -110,7 +110,9 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) ->
         }
         (None, Some(listen), Some(dir)) => {
             let file = JoinFile::load(path).map_err(|error| join_file_error(&error))?;
-            file.check_expiry(SystemTime::now()).map_err(|error| join_file_error(&error))?;
+            if file.unpacked(dir).is_none() {
+                file.check_expiry(SystemTime::now()).map_err(|error| join_file_error(&error))?;
+            }
             from_file(&file, listen, dir, &args, format).await
         }
         (None, _, _) => Err(CliError::refused(
@@ -155,18 +157,25 @@ async fn from_file(
             "pass --certificate FILE --key FILE, with the DNS names node.atoll and {node}.node.atoll"
         )));
     }
-    let node_dir = file.unpack(dir, external.as_ref())?;
+    let unpacked = file.unpacked(dir);
+    let is_repeated = unpacked.is_some();
+    let node_dir = unpacked.map_or_else(|| file.unpack(dir, external.as_ref()), Ok)?;
     let registration = async {
         let profile = with_env_seeds(file.profile(dir))?;
         let client = Client::connect_for_node(&profile, node).await;
         let client = Arc::new(client.map_err(|error| cannot_join(&error))?);
-        let view = register_node(&client, &register, node, listen).await?;
+        let mut view = client.refresh(NODE_TIMEOUT).await;
+        if view.member(node).is_none_or(|member| member.address != *listen) {
+            view = register_node(&client, &register, node, listen).await?;
+        }
         Ok((client, view))
     };
     let (client, view) = match registration.await {
         Ok(registered) => registered,
         Err(error) => {
-            node_dir.remove(); // the registration failed, so the directory is useless
+            if !is_repeated {
+                node_dir.remove(); // the registration failed, so the directory is useless
+            }
             return Err(error);
         }
     };
@@ -175,8 +184,11 @@ async fn from_file(
         CliError::new(Exit::Other, message)
             .hint(format!("run `atoll cluster leave {node}` and start over"))
     })?;
-    let start = format!("atolld run --config {} --first-start", absolute(&config).display());
-    let register_only = args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
+    let has_joined = view.member(node).is_some_and(|member| member.state != MemberState::Joining);
+    let first_start = if has_joined { "" } else { " --first-start" };
+    let start = format!("atolld run --config {}{first_start}", absolute(&config).display());
+    let register_only =
+        has_joined || args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
     if register_only && format != OutputFormat::Table {
         let (epoch, config) = (view.epoch(), absolute(&config));
         let document = object! {
@@ -192,6 +204,8 @@ async fn from_file(
             format!("{node}\t{epoch}\t{}", config.display()),
             "",
         );
+    } else if has_joined {
+        eprintln!("{node} has already joined the ring. To start it, run:\n  {start}");
     } else {
         // stdout is reserved for the result of the change
         eprintln!(

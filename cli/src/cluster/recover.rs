@@ -61,7 +61,8 @@ pub struct RecoverArgs {
 pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let from = args.from;
     let profile = profile(cluster)?;
-    let config = NodeConfig::load(&args.config).map_err(CliError::unchanged)?;
+    let mut config = NodeConfig::load(&args.config).map_err(CliError::unchanged)?;
+    config.node = atoll_node::known_node(&config).map_err(CliError::unchanged)?.unwrap_or(from);
     if config.node != from {
         let message = format!(
             "{} is the configuration of {}, not of {from}",
@@ -81,7 +82,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     }
     let recovery = QuorumRecovery::open(config.clone(), profile.cluster)
         .map_err(|error| recovery_error(from, &error))?;
-    let epoch = recovery.view().epoch();
+    let (cluster, epoch) = (recovery.view().cluster(), recovery.view().epoch());
     let mut access = recovery.access().map_err(|error| recovery_error(from, &error))?;
     for file in [&profile.certificate, &config.key] {
         access.join(&removals::load_near(file, profile.cluster));
@@ -103,7 +104,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         "The membership log of cluster {} will continue from {from} at epoch {epoch}, without \
          {}.\nChanges known only to those voters will be discarded. Wipe them before they are ever \
          started again.",
-        profile.cluster,
+        cluster,
         if others.is_empty() { "any other voter".into() } else { others.join(", ") },
     );
     eprintln!(
@@ -120,7 +121,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     let epoch = epoch.map_err(|error| recovery_error(from, &error))?;
     let document = object! {
         schema: "atoll.cluster-recover/v1",
-        cluster: profile.cluster.to_string(),
+        cluster: cluster.to_string(),
         from: from.to_string(),
         epoch: epoch.0,
     };

@@ -146,7 +146,7 @@ pub async fn known_revocations(
              known; check `atoll cluster users` before you distribute these certificates",
         );
     }
-    let mut access = removals::load_near(&cluster.authority_key(), cluster.view().cluster());
+    let mut access = removals::load_near(&cluster.authority_key(), cluster.id());
     fetched.iter().for_each(|fetched| access.join(fetched));
     access
 }

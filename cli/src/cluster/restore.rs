@@ -25,6 +25,7 @@ use atoll_node::{
         set::BackupSet,
         verify::{FileSelection, RecordSelection},
     },
+    known_node,
     storage::directory::{DataDirectory, DirectoryError},
 };
 use atoll_wire::AccessControl;
@@ -137,8 +138,15 @@ async fn restore_one_node(
     path: &Path,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let config = NodeConfig::load(path).map_err(|error| {
+    let mut config = NodeConfig::load(path).map_err(|error| {
         refused(error.to_string()).hint("pass the node's configuration file with --config")
+    })?;
+    let known = known_node(&config).map_err(|error| refused(error.to_string()))?;
+    let mut members = set.view().members().iter();
+    let by_address = members.find(|member| member.address == config.advertise);
+    config.node = known.or(by_address.map(|member| member.id)).ok_or_else(|| {
+        refused(format!("the backup has no node at {}", config.advertise))
+            .hint("name the node to restore on this host, for example with ATOLL_NODE=n2")
     })?;
     let scope = if args.entire_cluster { RestoreScope::Cluster } else { RestoreScope::OneNode };
     if args.highest_revision.is_some() && !args.entire_cluster {
@@ -408,6 +416,7 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
         RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node} and retry")),
         RestoreError::View { .. }
+        | RestoreError::Config(_)
         | RestoreError::Ring(_)
         | RestoreError::Storage(_)
         | RestoreError::System(_) => failed,

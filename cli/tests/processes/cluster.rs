@@ -217,7 +217,8 @@ fn invalid_cluster_commands_exit_2_without_changes() {
 
     let cases: &[(&[&str], &str)] = &[
         (&init, "not empty"),
-        (&["cluster", "init", &missing_dir], "--node"),
+        (&["cluster", "init", &missing_dir, "--node", n1, "--join", n1], "--join"),
+        (&["cluster", "init", &missing_dir, "--join", "0.0.0.0:7400"], "0.0.0.0:7400"),
         (&["cluster", "init", &missing_dir, "--node", n1], "3 replicas"),
         (&["cluster", "init", &missing_dir, "--node", "127.0.0.1"], "HOST:PORT"),
         (&["cluster", "init", &missing_dir, "--node", n1, "--node", n1, "--replicas", "2"], n1),

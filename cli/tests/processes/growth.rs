@@ -170,9 +170,12 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     );
     assert_refused(&["cluster", "invite", &dir, "--out", &file], &["already exists", "--out"]);
 
-    // an invitation can be used only once
+    // an invitation registers only one address, and repeating the command changes nothing
     let registered = join(&file, &address, &host);
     testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
+    let before = epoch();
+    testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(epoch(), before);
     assert_join_refused(&file, &free_address(26_560), &["was already used", invite_hint]);
     // an expired invitation
     let late = path_for("late.join");

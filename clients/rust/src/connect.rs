@@ -115,11 +115,13 @@ impl Client {
     }
 
     fn new(
-        dialer: Dialer,
+        mut dialer: Dialer,
         seeds: Vec<Address>,
         seed_updater: SeedUpdater,
         Discovered { link, view, registry, dial_time }: Discovered,
     ) -> Client {
+        dialer.cluster = view.cluster(); // The profile may have a wildcard.
+        dialer.quic.expect_cluster(view.cluster());
         let (buckets, node_identity) = (BucketCache::new(registry), dialer.node_identity);
         let members = member_addresses(&view, node_identity);
         let routes =

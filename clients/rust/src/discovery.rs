@@ -173,7 +173,8 @@ impl Dialer {
         let link = self.quic.dial(seed, ExpectedPeer::AnyNode, role, self.node_identity).await;
         let link = link.map_err(|error| (connect_cause(&error), error.to_string()))?;
         let dial_time = started_at.elapsed();
-        if link.cluster() != self.cluster {
+        // A host that is not a member yet reports the wildcard, and says so in the next reply.
+        if !self.cluster.matches(link.cluster()) && link.cluster() != self.cluster.wildcard() {
             let reason = format!("belongs to cluster {}, not {}", link.cluster(), self.cluster);
             return Err((ConnectCause::Refused, reason));
         }

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// The cluster ID. The client refuses to connect to any other cluster.
+    /// The cluster ID. The client refuses to connect to any other cluster. An ID that ends in 22
+    /// zeros matches every cluster that was founded with the same credentials.
     pub cluster: ClusterId,
     /// The addresses of one or more nodes.
     pub seeds: Vec<Address>,

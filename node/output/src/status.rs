@@ -384,7 +384,14 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
         ));
     }
     if status.unverified_partitions > 0 {
-        let (partitions, reason) = (status.unverified_partitions, &status.recovery_reason);
+        let partitions = status.unverified_partitions;
+        let reason = match status.recovery_reason.as_str() {
+            "" => {
+                "too few owners have confirmed their strong keys (if most owners have lost their \
+                 data, run `atoll repair run --accept-loss`)"
+            }
+            reason => reason,
+        };
         problems.push(format!("unverified: {partitions} partitions need repair because {reason}"));
     }
     if status.unverified_keys > 0 {

@@ -14,6 +14,9 @@
 //!     └── client/                 may read and write
 //! ```
 //!
+//! If the hosts found the cluster themselves ([`ClusterDir::create_shared`]), a single `node/`
+//! replaces the view and the directories of the nodes.
+//!
 //! The directory is created once ([`ClusterDir::create`]) and never overwritten. It is then used to
 //! issue certificates ([`ClusterDir::issue_user`]) and renew them ([`ClusterDir::renew`]). It does
 //! not track the copies on the hosts, so the administrator must copy renewed certificates there.
@@ -32,7 +35,7 @@ use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
 
 use crate::{
-    ClusterError,
+    ClusterError, SharedSpec,
     credentials::{
         self, CA, CA_KEY, CLUSTER_SECRET, ISSUER_CERTIFICATE, ISSUER_KEY, NODE_CERTIFICATE,
         NODE_KEY, NodeCredentials, SHARED_NODE_DIR, USER_CERTIFICATE, USER_KEY, VIEW,
@@ -44,7 +47,8 @@ use crate::{
 #[derive(Debug)]
 pub struct ClusterDir {
     dir: PathBuf,
-    view: View,
+    id: ClusterId,
+    view: Option<View>,
 }
 
 /// The parameters of a new cluster.
@@ -122,13 +126,33 @@ impl ClusterDir {
         spec: ClusterSpec,
     ) -> Result<(ClusterDir, Vec<PlacementWarning>), ClusterError> {
         check_members(&spec)?;
-        let id = ClusterId(rand::random());
+        let secret = credentials::new_secret();
+        let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let id = wildcard(&secret).expect("a new secret is valid").instance(now_ms, rand::random());
         let (view, warnings) = View::create(id, spec.partitions, spec.replicas, spec.members)?;
         ensure_empty_dir(dir)?;
-        let cluster = ClusterDir { dir: dir.to_owned(), view };
+        let cluster = ClusterDir::with_view(dir, view);
         let authority = Authority::create(&id.to_string())?;
-        cluster.write_all(&authority, &credentials::new_secret(), spec.validity)?;
+        cluster.write_all(&authority, &secret, spec.validity, None)?;
         Ok((cluster, warnings))
+    }
+
+    /// Like [`ClusterDir::create`], for a cluster that its hosts found with shared credentials.
+    ///
+    /// # Errors
+    /// See [`ClusterError`].
+    pub fn create_shared(dir: &Path, spec: &SharedSpec) -> Result<ClusterDir, ClusterError> {
+        ensure_empty_dir(dir)?;
+        let secret = credentials::new_secret();
+        let id = wildcard(&secret).expect("a new secret is valid");
+        let cluster = ClusterDir { dir: dir.to_owned(), id, view: None };
+        let authority = Authority::create(&id.to_string())?;
+        cluster.write_all(&authority, &secret, spec.validity, Some(spec))?;
+        Ok(cluster)
+    }
+
+    fn with_view(dir: &Path, view: View) -> ClusterDir {
+        ClusterDir { dir: dir.to_owned(), id: view.cluster(), view: Some(view) }
     }
 
     /// Creates a copy of this cluster's directory with the members and addresses of another view,
@@ -156,8 +180,8 @@ impl ClusterDir {
         let secret = files::read(&path)?.ok_or_else(missing)?;
         let authority = self.authority()?;
         ensure_empty_dir(dir)?;
-        let cluster = ClusterDir { dir: dir.to_owned(), view };
-        cluster.write_all(&authority, &secret, validity)?;
+        let cluster = ClusterDir::with_view(dir, view);
+        cluster.write_all(&authority, &secret, validity, None)?;
         Ok(cluster)
     }
 
@@ -168,25 +192,40 @@ impl ClusterDir {
     pub fn open(dir: &Path) -> Result<ClusterDir, ClusterError> {
         let no_cluster = |missing| ClusterError::NoCluster { dir: dir.to_owned(), missing };
         let path = dir.join(VIEW);
-        let text = files::read(&path)?.ok_or_else(|| no_cluster(VIEW))?;
+        let Some(text) = files::read(&path)? else {
+            if !dir.join(credentials::SHARED_NODE_DIR).is_dir() {
+                return Err(no_cluster(VIEW));
+            }
+            let path = dir.join(CLUSTER_SECRET);
+            let secret = files::read(&path)?.ok_or_else(|| no_cluster(CLUSTER_SECRET))?;
+            let reason = "the cluster secret must be 64 hex digits".into();
+            let id = wildcard(&secret).ok_or(ClusterError::Corrupt { path, reason })?;
+            return Ok(ClusterDir { dir: dir.to_owned(), id, view: None });
+        };
         if !dir.join(CA).is_file() {
             return Err(no_cluster(CA));
         }
         let view = serde_json::from_str(&text)
             .map_err(|error| ClusterError::Corrupt { path, reason: error.to_string() })?;
-        Ok(ClusterDir { dir: dir.to_owned(), view })
+        Ok(ClusterDir::with_view(dir, view))
     }
 
-    /// Returns the cluster ID.
+    /// Returns the cluster ID. It is a wildcard if the hosts found the cluster themselves.
     #[must_use]
     pub fn id(&self) -> ClusterId {
-        self.view.cluster()
+        self.id
     }
 
-    /// Returns the initial view.
+    /// Returns the initial view, unless the hosts found the cluster themselves.
     #[must_use]
-    pub fn view(&self) -> &View {
-        &self.view
+    pub fn view(&self) -> Option<&View> {
+        self.view.as_ref()
+    }
+
+    /// Returns the members of the initial view, if there is one.
+    #[must_use]
+    pub fn members(&self) -> &[Member] {
+        self.view.as_ref().map_or(&[], View::members)
     }
 
     /// Returns the directory of a user.
@@ -202,7 +241,7 @@ impl ClusterDir {
     /// Fails if the directory cannot be read.
     pub fn seeds(&self) -> Result<BTreeSet<Address>, ClusterError> {
         let mut seeds: BTreeSet<Address> =
-            self.view.members().iter().map(|member| member.address_for_clients().clone()).collect();
+            self.members().iter().map(|member| member.address_for_clients().clone()).collect();
         let users = subdirectories(&self.dir.join(USERS))?;
         let users = users.iter().map(|name| self.user_dir(name));
         for dir in users.chain([self.dir.clone()]) {
@@ -295,7 +334,11 @@ impl ClusterDir {
             }
             error => error,
         })?;
-        self.write_user(&authority, &dir, name, roles, validity)?;
+        let seeds = match self.view {
+            Some(_) => self.initial_seeds(),
+            None => self.seeds()?.into_iter().collect(),
+        };
+        self.write_user(&authority, &dir, name, roles, validity, seeds)?;
         Ok(dir)
     }
 
@@ -360,8 +403,9 @@ impl ClusterDir {
     /// # Errors
     /// A file cannot be read or written.
     pub fn add_node_setting(&self, name: &str, value: &str) -> Result<(), ClusterError> {
-        for member in self.view.members() {
-            let path = self.node_dir(member.id).join(credentials::NODE);
+        let shared = self.view.is_none().then(|| self.dir.join(credentials::SHARED_NODE_DIR));
+        for dir in self.members().iter().map(|member| self.node_dir(member.id)).chain(shared) {
+            let path = dir.join(credentials::NODE);
             let text = format!("{}{name} = {value:?}\n", files::read(&path)?.unwrap_or_default());
             files::write(&path, &text, files::PUBLIC)?;
         }
@@ -374,8 +418,9 @@ impl ClusterDir {
         authority: &Authority,
         secret: &str,
         validity: ValidityDays,
+        shared: Option<&SharedSpec>,
     ) -> Result<(), ClusterError> {
-        self.try_write_all(authority, secret, validity).inspect_err(|_| self.remove_all())
+        self.try_write_all(authority, secret, validity, shared).inspect_err(|_| self.remove_all())
     }
 
     fn try_write_all(
@@ -383,17 +428,18 @@ impl ClusterDir {
         authority: &Authority,
         secret: &str,
         validity: ValidityDays,
+        shared: Option<&SharedSpec>,
     ) -> Result<(), ClusterError> {
-        let ClusterDir { dir, view } = self;
+        let dir = &self.dir;
         authority.write_key(&dir.join(CA_KEY))?;
         authority.write_certificate(&dir.join(CA))?;
         credentials::write_secret(dir, secret)?;
-        for member in view.members() {
+        for member in self.members() {
             let dir = self.node_dir(member.id);
             files::create_private_dir(&dir)?;
             authority.write_certificate(&dir.join(CA))?;
             credentials::write_secret(&dir, secret)?;
-            credentials::write_view(&dir, view)?;
+            self.view.iter().try_for_each(|view| credentials::write_view(&dir, view))?;
             let credentials = NodeCredentials {
                 node: member.id,
                 address: &member.address,
@@ -404,15 +450,24 @@ impl ClusterDir {
             credentials.write(&dir, authority, validity.duration())?;
         }
         files::create_private_dir(&dir.join(USERS))?;
+        let seeds = shared.map_or_else(|| self.initial_seeds(), |spec| spec.join.clone());
         for (name, roles) in
             [(OPERATOR, &[Role::Client, Role::Operator][..]), (CLIENT, &[Role::Client])]
         {
             let dir = self.user_dir(name);
             files::create_private_dir(&dir)?;
-            self.write_user(authority, &dir, name, roles, validity)?;
+            self.write_user(authority, &dir, name, roles, validity, seeds.clone())?;
         }
-        // Write the view last, because it marks the directory as complete.
-        Ok(credentials::write_view(dir, view)?)
+        // Write these last, because they mark the directory as complete.
+        if let Some(spec) = shared {
+            let dir = dir.join(credentials::SHARED_NODE_DIR);
+            spec.write_node_dir(&dir, authority, secret, validity.duration())?;
+        }
+        Ok(self.view.iter().try_for_each(|view| credentials::write_view(dir, view))?)
+    }
+
+    fn initial_seeds(&self) -> Vec<Address> {
+        self.members().iter().map(|member| member.address.clone()).collect()
     }
 
     fn write_user(
@@ -422,23 +477,29 @@ impl ClusterDir {
         name: &str,
         roles: &[Role],
         validity: ValidityDays,
+        seeds: Vec<Address>,
     ) -> Result<(), ClusterError> {
         authority.write_certificate(&dir.join(CA))?;
-        let seeds =
-            self.view.members().iter().map(|member| member.address_for_clients().clone()).collect();
-        let (validity, cluster) = (validity.duration(), self.view.cluster());
+        let (validity, cluster) = (validity.duration(), self.id);
         Ok(credentials::write_user(dir, authority, name, roles, validity, cluster, seeds)?)
     }
 
     /// Restores the directory to its initial empty state. Errors are ignored.
     fn remove_all(&self) {
-        let nodes = self.view.members().iter().map(|member| self.node_dir(member.id));
+        let nodes = self.members().iter().map(|member| self.node_dir(member.id));
         let others =
-            [CA, CA_KEY, REGISTER, VIEW, CLUSTER_SECRET, USERS].map(|name| self.dir.join(name));
+            [CA, CA_KEY, REGISTER, VIEW, CLUSTER_SECRET, USERS, credentials::SHARED_NODE_DIR]
+                .map(|name| self.dir.join(name));
         for path in nodes.chain(others) {
             let _ = files::remove(&path);
         }
     }
+}
+
+/// Returns the wildcard cluster ID for the text of a secret file, or `None` if it is malformed.
+fn wildcard(secret: &str) -> Option<ClusterId> {
+    let bytes = data_encoding::HEXLOWER_PERMISSIVE.decode(secret.trim().as_bytes()).ok()?;
+    Some(ClusterId::for_secret(&bytes.try_into().ok()?))
 }
 
 fn check_members(spec: &ClusterSpec) -> Result<(), ClusterError> {

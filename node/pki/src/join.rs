@@ -338,6 +338,16 @@ impl JoinFile {
         identity.check(SystemTime::now())
     }
 
+    /// Returns the directory if an earlier [`JoinFile::unpack`] has completed in it.
+    #[must_use]
+    pub fn unpacked(&self, dir: &Path) -> Option<NewNode> {
+        let secret = files::read(&dir.join(CLUSTER_SECRET)).ok()??;
+        let (Profile { ca, certificate, key, .. }, node) = (self.profile(dir), self.node);
+        let identity = Identity::load_for_node(&ca, &certificate, &key, node).ok()?;
+        (secret.trim() == self.cluster_secret && identity.is_for_node(node))
+            .then(|| NewNode { dir: dir.to_owned(), node })
+    }
+
     /// Returns a profile for connecting to the cluster with the new node's identity.
     #[must_use]
     pub fn profile(&self, dir: &Path) -> Profile {
@@ -361,11 +371,15 @@ pub struct NewNode {
 
 impl NewNode {
     /// Writes the view that includes the node, and then its configuration. Returns the path of the
-    /// configuration.
+    /// configuration. An existing configuration is kept.
     ///
     /// # Errors
     /// A file cannot be written.
     pub fn finish(&self, view: &View, address: &Address) -> Result<PathBuf, FileError> {
+        let path = self.dir.join(NODE);
+        if path.exists() {
+            return Ok(path);
+        }
         credentials::write_view(&self.dir, view)?;
         let settings = credentials::NodeCredentials {
             node: self.node,
@@ -374,7 +388,6 @@ impl NewNode {
             view_dir: "",
             written_by: "`atoll cluster join`",
         };
-        let path = self.dir.join(NODE);
         files::write(&path, &settings.settings(), PUBLIC)?;
         Ok(path)
     }

@@ -25,6 +25,7 @@ mod error;
 pub mod files;
 pub mod join;
 pub mod rotation;
+mod shared;
 pub mod state_dir;
 
 pub use cluster::{ClusterDir, ClusterSpec, RenewedCertificate, ValidityDays};
@@ -32,3 +33,4 @@ pub use credentials::WriteCredentialsError;
 pub use error::ClusterError;
 pub use files::FileError;
 pub use join::{ExternalCertificate, JoinFile, JoinFileError, NewNode};
+pub use shared::SharedSpec;

@@ -29,17 +29,21 @@ pub enum NodeCommand {
     /// SIGTERM and Ctrl-C trigger a graceful shutdown. Acknowledged writes are on disk however the
     /// node stops.
     #[command(after_help = "\
-Example:
-  atolld run --config /etc/atoll/n1/node.toml
+Examples:
+  atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
+      --join a:7400,b:7400,c:7400 --bootstrap-expect 3       on every host, at every start
+  atolld run --credentials prod/node --data data --bootstrap-expect 1      a single node
+  atolld run --config /etc/atoll/n1/node.toml                a node from `cluster init --node`
 
-`atoll testnet up` generates configuration files that show every setting.")]
+A host with data restarts. An empty host joins the cluster that --join leads to, or recovers if it
+was a member. Hosts found a cluster only if all that --join lists are running and empty.")]
     Run {
         /// The settings
         #[command(flatten)]
         settings: SettingArgs,
 
-        /// Start the node for the first time: accept an empty data directory without treating it as
-        /// data loss
+        /// Start a node that has a `view` for the first time: accept an empty data directory
+        /// without treating it as data loss
         #[arg(long)]
         first_start: bool,
 
@@ -100,8 +104,19 @@ pub fn run(command: NodeCommand) -> ExitCode {
     let ready = |node, address| tracing::info!(%node, %address, "ready");
     match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(NodeRunError::Superseded) => report(EXIT_OTHER, &restart()),
         Err(error) => report(exit_code(&error), &error),
     }
+}
+
+/// Replaces the process with a new one that has the same arguments. Returns only on failure.
+fn restart() -> std::io::Error {
+    use std::os::unix::process::CommandExt as _;
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let error = std::process::Command::new(program.unwrap_or(name.into())).args(arguments).exec();
+    std::io::Error::other(format!("cannot restart the node: {error}"))
 }
 
 /// Makes a panic in any thread abort the process before it unwinds. A node that continued could
@@ -124,11 +139,12 @@ fn exit_code(error: &NodeRunError) -> u8 {
         }
         NodeRunError::Config(_)
         | NodeRunError::Directory(_)
+        | NodeRunError::Conflict(_)
         | NodeRunError::Faults { .. }
         | NodeRunError::Listen(_)
         | NodeRunError::Duplicate(_)
         | NodeRunError::Copied { .. } => EXIT_REFUSED,
-        NodeRunError::Threads(_) => EXIT_OTHER,
+        NodeRunError::Threads(_) | NodeRunError::Superseded => EXIT_OTHER,
         NodeRunError::Removed { .. } => EXIT_REMOVED,
         NodeRunError::Storage(_) | NodeRunError::Engine { .. } | NodeRunError::Isolated(_) => {
             EXIT_STORAGE_FAILED

@@ -1,6 +1,9 @@
 //! The flags of the node's settings, generated from [`SETTINGS`].
 
-use std::{ffi::OsString, path::PathBuf};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
 use atoll_node::config::{SETTINGS, Setting, Sources};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
@@ -17,9 +20,16 @@ pub struct SettingArgs {
 impl SettingArgs {
     /// Reads the configuration file and the environment, and applies the flags on top of them.
     pub fn sources(&self) -> Sources {
-        let file = self.config.as_deref().map(|path| Sources::default().file(path));
-        let sources = file.unwrap_or_default().environment(std::env::vars_os());
-        self.flags.iter().fold(sources, |sources, (setting, text)| sources.flag(setting, text))
+        let with_overrides = |file: Sources| {
+            let sources = file.environment(std::env::vars_os());
+            self.flags.iter().fold(sources, |sources, (setting, text)| sources.flag(setting, text))
+        };
+        let without_file = with_overrides(Sources::default());
+        let default = without_file.text("credentials").map(|dir| Path::new(dir).join("node.toml"));
+        match self.config.clone().or(default.filter(|path| path.exists())) {
+            Some(path) => with_overrides(Sources::default().file(&path)),
+            None => without_file,
+        }
     }
 
     pub(crate) fn to_arguments(&self) -> impl Iterator<Item = OsString> {
@@ -55,7 +65,10 @@ impl Args for SettingArgs {
             .env("ATOLL_CONFIG")
             .value_name("FILE")
             .value_parser(value_parser!(PathBuf))
-            .help("Configuration file (TOML). Variables override it, and flags override both");
+            .help(
+                "Configuration file (TOML). Variables override it, and flags override both \
+                 [default: node.toml in the credentials directory, if it exists]",
+            );
         command.arg(config).args(SETTINGS.iter().map(flag))
     }
 

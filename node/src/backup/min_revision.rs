@@ -71,7 +71,8 @@ pub(super) async fn raise(
     disk: &CommitQueue,
 ) -> Result<RaisedMinRevision, RestoreError> {
     let name = format!("min-revision-{}.toml", set.manifest().cluster);
-    let files = [&set.node_dir(config.node), &config.data, &config.view]
+    let settings = config.view.as_ref().unwrap_or(&config.secret);
+    let files = [&set.node_dir(config.node), &config.data, settings]
         .map(|sibling| sibling.with_file_name(&name));
     let stored = read_min_revision(disk)?;
     let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros());

@@ -82,7 +82,7 @@ pub enum RestoreError {
         configured: ClusterId,
         /// The node.
         node: NodeId,
-        /// The path of the node's view.
+        /// The path of the node's view or cluster secret.
         view: PathBuf,
     },
     /// The backup does not include the node.
@@ -131,6 +131,9 @@ pub enum RestoreError {
         /// The cause.
         reason: String,
     },
+    /// The cluster secret cannot be read.
+    #[error(transparent)]
+    Config(#[from] crate::config::ConfigError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -177,13 +180,18 @@ impl<'a> RestorePlan<'a> {
     ) -> Result<RestorePlan<'a>, RestoreError> {
         DataDirectory::check_format(&config.data)?;
         let (node, listen) = (config.node, config.advertise.clone());
-        let path = config.view.clone();
-        let configured =
-            read_view(&path).map_err(|reason| RestoreError::View { path: path.clone(), reason })?;
+        let read = |path: &PathBuf| {
+            read_view(path).map_err(|reason| RestoreError::View { path: path.clone(), reason })
+        };
+        let configured = config.view.as_ref().map(read).transpose()?;
+        let expected = match &configured {
+            Some(view) => view.cluster(),
+            None => ClusterId::for_secret(&config.read_secret()?.0),
+        };
         let backup = set.manifest().cluster;
-        if configured.cluster() != backup {
-            let (configured, view) = (configured.cluster(), path);
-            return Err(RestoreError::OtherCluster { backup, configured, node, view });
+        if !expected.matches(backup) {
+            let view = config.view.clone().unwrap_or_else(|| config.secret.clone());
+            return Err(RestoreError::OtherCluster { backup, configured: expected, node, view });
         }
         if set.node(node).is_none() {
             let included = set.manifest().nodes.iter().map(|entry| entry.node.clone()).collect();
@@ -192,15 +200,17 @@ impl<'a> RestorePlan<'a> {
         // This also applies to a single-node restore, because an address change affects all nodes.
         // If the address changed after the node's configuration was written, the backup has the
         // right one.
-        let view = match configured.epoch() >= set.view().epoch() {
-            true => set.view().with_addresses(|member| {
+        let view = match configured.filter(|view| view.epoch() >= set.view().epoch()) {
+            Some(configured) => set.view().with_addresses(|member| {
                 configured.member(member).map(|member| member.address.clone())
             }),
-            false => set.view().clone(),
+            None => set.view().clone(),
         };
         let ring_address = view.member(node).map(|member| member.address.clone());
         // A node that is restored alone gets the current view from the others when it starts.
-        let is_elsewhere = ring_address.as_ref() != Some(&listen) && !config.is_advertise_guessed;
+        let is_elsewhere = ring_address.as_ref() != Some(&listen)
+            && !config.is_advertise_guessed
+            && config.view.is_some();
         if ring_address.is_none() || (is_elsewhere && scope == RestoreScope::Cluster) {
             return Err(RestoreError::Address { node, listen, ring_address });
         }
@@ -405,8 +415,7 @@ pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
 /// Returns true if a node has, or may have, served from this directory.
 #[must_use]
 pub fn contains_data(data: &Path) -> bool {
-    let has_store = fs::read_dir(data.join("store")).is_ok_and(|mut files| files.next().is_some());
-    data.join("identity").exists() || (has_store && !data.join("unsettled").exists())
+    DataDirectory::has_served(data)
 }
 
 fn read_view(path: &Path) -> Result<View, String> {

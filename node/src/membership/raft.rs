@@ -187,6 +187,8 @@ struct RaftInstance {
     initialized: Arc<OnceLock<()>>,
     /// No vote is granted to a log that ends before this; see [`rejoin`].
     min_log_id: Option<LogId>,
+    /// Set once the own log has reached `min_log_id`.
+    caught_up: Arc<OnceLock<()>>,
 }
 
 impl RaftInstance {
@@ -529,7 +531,13 @@ impl RaftShared {
         let raft =
             Raft::new(me.0, Arc::new(config()), network_factory, LogStore(durable_log), machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
-        let running = RaftInstance { me, raft, initialized, min_log_id: highest.last_log_id };
+        let running = RaftInstance {
+            me,
+            raft,
+            initialized,
+            min_log_id: highest.last_log_id,
+            caught_up: Arc::default(),
+        };
         if blank && is_founder(&membership.cluster, me) {
             let founders: BTreeSet<u64> = view
                 .voters()
@@ -543,7 +551,22 @@ impl RaftShared {
         }
         tracing::info!(node = %me.node(), voter_id = me.voter_id(), "started voting on the membership log");
         self.state.lock().running = Some(running.clone());
+        self.update_campaigning(&running);
         Ok(running)
+    }
+
+    /// Permits elections only once the log has reached `min_log_id`. Before that, the node cannot
+    /// win. Its term would keep rising and depose every leader that tries to send it the entries.
+    fn update_campaigning(&self, running: &RaftInstance) {
+        if running.caught_up.get().is_some() {
+            return;
+        }
+        let position = storage::position(&self.disk, running.me);
+        let has_caught_up = position.is_ok_and(|own| own.last_log_id >= running.min_log_id);
+        if has_caught_up {
+            let _ = running.caught_up.set(());
+        }
+        running.raft.runtime_config().elect(has_caught_up && !self.state.lock().is_leaving);
     }
 
     /// Shuts down the Raft instance, if it is running.
@@ -653,7 +676,10 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
         tokio::time::sleep(SUPERVISOR_INTERVAL).await;
         let should_vote = membership.cluster.view().voters().contains(&membership.cluster.id);
         let now = membership.clock.now();
-        if !should_vote || shared.has_leader(&membership) {
+        let running = shared.running().inspect(|running| shared.update_campaigning(running));
+        // A voter that does not campaign never notices that its leader is gone.
+        let is_behind = running.is_some_and(|running| running.caught_up.get().is_none());
+        if !should_vote || (shared.has_leader(&membership) && !is_behind) {
             leader_seen_at = now;
         } else if now - leader_seen_at > regroup::LEADERLESS_TIMEOUT {
             leader_seen_at = now; // Wait for the same timeout before the next attempt.

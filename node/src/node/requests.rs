@@ -80,6 +80,9 @@ impl Handler for Node {
         envelope: Envelope,
         request: Request,
     ) -> HandlerReply {
+        if let Some(inquiry) = membership::bootstrap::Inquiry::from_request(&request) {
+            return self.handle_inquiry(caller, inquiry);
+        }
         let scope = self.cluster.scope_of_request(envelope.bucket, &request);
         let accepted = match self.accept_unless_draining(envelope.role, &request) {
             Ok(accepted) => accepted,

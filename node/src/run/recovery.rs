@@ -48,7 +48,7 @@ pub struct QuorumRecovery {
 }
 
 impl QuorumRecovery {
-    /// Opens the data of a node of this cluster.
+    /// Opens the data of a node of this cluster, which may be a wildcard.
     ///
     /// # Errors
     /// See [`RecoveryError`].
@@ -57,6 +57,9 @@ impl QuorumRecovery {
             // Opening would create a new data directory.
             return Err(RecoveryError::NoData(config.data));
         }
+        let owner = DataDirectory::owner(&config.data).map_err(NodeRunError::from)?;
+        let stored = owner.map(|(stored, _)| stored).filter(|stored| cluster.matches(*stored));
+        let cluster = stored.unwrap_or(cluster);
         let directory = DataDirectory::open(&config.data, cluster, config.node, false)
             .map_err(|error: DirectoryError| NodeRunError::from(error))?;
         let engine = EngineStore::open(&directory.store())

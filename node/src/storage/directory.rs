@@ -7,6 +7,7 @@
 //! DATA/lock           held by the process that uses the directory
 //! DATA/durable-mark   the last fsynced commit, kept outside the engine's WAL; see `mark`
 //! DATA/faults.toml    injected faults, for a node started with --allow-faults; see `faults`
+//! DATA/bootstrap      the state of a host that is not a member yet; see `run/bootstrap`
 //! DATA/store/         the storage engine's files
 //! ```
 //!
@@ -30,6 +31,10 @@ use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::mark::DurableMark;
+
+mod bootstrap;
+
+pub(crate) use bootstrap::{BOOTSTRAP_STATE, SUPERSEDED_MARKER};
 
 /// Locks a data directory. Returns `None` if another process holds the lock.
 ///
@@ -226,19 +231,9 @@ impl DataDirectory {
         node: NodeId,
         first_start: bool,
     ) -> Result<Self, DirectoryError> {
-        DataDirectory::check_format(path)?;
+        let lock = DataDirectory::check_and_lock(path)?;
         let io = |source| DirectoryError::Io { path: path.into(), source };
-        let empty = match fs::read_dir(path) {
-            Ok(mut entries) => entries.next().is_none(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-            Err(error) => return Err(io(error)),
-        };
         let identity = path.join("identity");
-        if !identity.exists() && !empty && has_foreign_files(path) {
-            return Err(DirectoryError::Foreign { path: path.into() });
-        }
-        make_private(path).map_err(io)?;
-        let lock = lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })?;
         // Check only after locking: the previous lock holder may have written it.
         let has_identity = identity.exists();
         let expected = IdentityFile {
@@ -262,6 +257,20 @@ impl DataDirectory {
             if first_start { PriorDirectoryState::New } else { PriorDirectoryState::Empty }
         };
         Ok(DataDirectory { path: path.into(), expected, prior_state, _lock: lock })
+    }
+
+    fn check_and_lock(path: &Path) -> Result<File, DirectoryError> {
+        DataDirectory::check_format(path)?;
+        let io = |source| DirectoryError::Io { path: path.into(), source };
+        match fs::read_dir(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
+            Ok(_) | Err(_) => {}
+        }
+        if !path.join("identity").exists() && has_foreign_files(path) {
+            return Err(DirectoryError::Foreign { path: path.into() });
+        }
+        make_private(path).map_err(io)?;
+        lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })
     }
 
     /// Like [`DataDirectory::open`], for a starting node: also rejects an unfinished restore.
@@ -342,7 +351,7 @@ impl DataDirectory {
                 write_durably(&file, &self.expected).map_err(io)?;
             }
         }
-        for marker in [UNINITIALIZED_MARKER, RESTORING_MARKER] {
+        for marker in [UNINITIALIZED_MARKER, RESTORING_MARKER, BOOTSTRAP_STATE] {
             match fs::remove_file(self.path.join(marker)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
                 Ok(()) | Err(_) => {}
@@ -413,10 +422,18 @@ const KNOWN_FILES: [&str; 13] = [
 ];
 const ASIDE_PREFIX: &str = "store.aside-";
 
+/// The entries that file systems and file servers create in the root of an empty volume.
+const VOLUME_FILES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+
 fn has_foreign_files(path: &Path) -> bool {
     let Ok(entries) = fs::read_dir(path) else { return false };
     let names = entries.flatten().map(|entry| entry.file_name());
-    let is_known = |name: &str| KNOWN_FILES.contains(&name) || name.starts_with(ASIDE_PREFIX);
+    let is_known = |name: &str| {
+        KNOWN_FILES.contains(&name)
+            || bootstrap::FILES.contains(&name)
+            || VOLUME_FILES.contains(&name)
+            || name.starts_with(ASIDE_PREFIX)
+    };
     names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
 }
 

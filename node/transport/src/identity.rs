@@ -224,6 +224,25 @@ impl Identity {
         IdentityContents::read(files)?.into_node_identity(Some(node))
     }
 
+    /// Like [`Identity::load_for_node`], for a host that has no ID yet. An issuer signs the
+    /// identity of a candidate.
+    ///
+    /// # Errors
+    /// See [`IdentityError`].
+    pub fn load_for_host(
+        authority: &Path,
+        certificate: &Path,
+        key: &Path,
+    ) -> Result<Self, IdentityError> {
+        let files = IdentityFiles::new(authority, certificate, key);
+        IdentityContents::read(files)?.into_node_identity(None)
+    }
+
+    /// Returns true if a node issuer has signed this identity for a host without an ID.
+    pub fn is_candidate(&self) -> bool {
+        matches!(self.origin, Origin::Issuer(None))
+    }
+
     pub(crate) fn new(
         contents: IdentityContents,
         origin: Origin,

@@ -5,8 +5,8 @@
 //! operator's certificate and in the cluster's directory. It holds removals only, so applying an
 //! outdated record never grants a permission.
 //!
-//! The file is named `removed-access-<cluster ID>` and holds an encoded [`AccessControl`] followed
-//! by its BLAKE3 hash. It does not exist until something has been removed.
+//! The file is named `removed-access-<wildcard cluster ID>`. It holds an encoded [`AccessControl`]
+//! and its BLAKE3 hash. It does not exist until something has been removed.
 
 use std::{
     fs::{self, File},
@@ -37,7 +37,8 @@ pub fn parent_dir(file: &Path) -> &Path {
 
 /// Returns the path of a cluster's record in a directory.
 pub fn path(dir: &Path, cluster: ClusterId) -> PathBuf {
-    dir.join(format!("{PREFIX}{cluster}"))
+    // A profile may know only the wildcard, and certificates are valid wherever it matches.
+    dir.join(format!("{PREFIX}{}", cluster.wildcard()))
 }
 
 /// Reads a record. Returns `None` if the file does not exist.

@@ -58,6 +58,8 @@ pub struct Quic {
     client_identity: Arc<RwLock<ClientIdentity>>,
     /// True if the links that it dials send no keep-alives.
     is_quiet: bool,
+    /// See [`Quic::expect_cluster`].
+    cluster: Arc<std::sync::OnceLock<atoll_ring::ClusterId>>,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
@@ -193,6 +195,7 @@ impl Quic {
             inbound_trust: Arc::default(),
             client_identity: Arc::new(RwLock::new(client_identity)),
             is_quiet: false,
+            cluster: Arc::default(),
         })
     }
 
@@ -355,7 +358,20 @@ impl Quic {
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
         let link = result.unwrap_or(Err(timeout_error))?;
-        Ok(if self.is_quiet { link.close_on_silence() } else { link })
+        match (expected, self.cluster.get()) {
+            (ExpectedPeer::Node(_), Some(cluster)) if *cluster != link.cluster() => {
+                Err(DialError::Refused(format!("it is not a member of cluster {cluster}")))
+            }
+            _ if self.is_quiet => Ok(link.close_on_silence()),
+            _ => Ok(link),
+        }
+    }
+
+    /// Makes every later dial of a specific node, in all clones, fail unless the node belongs to
+    /// this cluster. A certificate does not prove that, because two clusters can share a CA. Only
+    /// the first call has an effect.
+    pub fn expect_cluster(&self, cluster: atoll_ring::ClusterId) {
+        let _ = self.cluster.set(cluster);
     }
 
     /// Closes all connections and waits up to `timeout` for the peers to be notified. Without this

@@ -61,7 +61,7 @@ fn read(path: PathBuf) -> Vec<u8> {
 fn new_cluster_directory_has_all_credentials() {
     let (dir, cluster) = create_cluster();
     let prod = dir.path().join("prod");
-    for member in cluster.view().members() {
+    for member in cluster.members() {
         let subdir = cluster.node_dir(member.id);
         assert!(identity(&subdir, "node").is_for_node(member.id));
         assert_eq!(read(subdir.join(VIEW)), read(prod.join(VIEW)));
@@ -88,7 +88,7 @@ key = \"node.key\"
         assert!(roles.contains(Role::Client) && !roles.contains(Role::Node));
         assert_eq!(roles.contains(Role::Operator), is_operator);
         let profile = Profile::load(&subdir.join(credentials::PROFILE)).unwrap();
-        assert_eq!(profile.cluster, cluster.view().cluster());
+        assert_eq!(profile.cluster, cluster.id());
         assert_eq!(profile.seeds.len(), 2);
     }
     for secret in ["ca.key", "cluster.secret", "n1/node.key", "n1/cluster.secret"] {
@@ -159,7 +159,7 @@ fn copy_with_new_addresses_keeps_authority_and_secret() {
     let (old, new) = (dir.path().join("prod"), dir.path().join("prod-new"));
     let validity = ValidityDays::days(365).unwrap();
     let moved = |port: u16| {
-        cluster.view().with_addresses(|node| {
+        cluster.view().unwrap().with_addresses(|node| {
             Some(([10, 1, 0, 1], port * u16::try_from(node.0).unwrap()).into())
         })
     };
@@ -167,7 +167,7 @@ fn copy_with_new_addresses_keeps_authority_and_secret() {
     for file in [CA, CA_KEY, CLUSTER_SECRET] {
         assert_eq!(read(old.join(file)), read(new.join(file)), "{file}");
     }
-    for member in copy.view().members() {
+    for member in copy.members() {
         let subdir = copy.node_dir(member.id);
         assert!(identity(&subdir, "node").is_for_node(member.id));
         assert_eq!(read(subdir.join(VIEW)), read(new.join(VIEW)));
@@ -193,7 +193,7 @@ fn users_can_be_added_after_creation() {
     assert_eq!(cluster.names().unwrap(), ["n1", "n2", "alice", CLIENT, OPERATOR]);
     // Seeds from existing profiles are available for new ones.
     let moved: atoll_ring::Address = "10.0.0.9:7400".parse().unwrap();
-    credentials::write_profile(&alice, cluster.view().cluster(), vec![moved.clone()]).unwrap();
+    credentials::write_profile(&alice, cluster.id(), vec![moved.clone()]).unwrap();
     fs::write(cluster.user_dir(CLIENT).join(credentials::PROFILE), "damaged").unwrap();
     assert!(cluster.seeds().unwrap().contains(&moved) && cluster.seeds().unwrap().len() == 3);
     for name in ["", "n3", "node", "7", "a b", "../up", ".hidden", "-o", &"x".repeat(65)] {

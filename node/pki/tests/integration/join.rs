@@ -44,9 +44,9 @@ fn join_file_transfers_credentials_to_new_host() {
     let (dir, cluster) = create_cluster();
     let (out, host) = (dir.path().join("n4.join"), dir.path().join("host"));
     let (node, validity) = (NodeId(4), ValidityDays::days(30).unwrap());
-    assert_eq!(cluster.next_node(cluster.view()).unwrap(), node);
+    assert_eq!(cluster.next_node(cluster.view().unwrap()).unwrap(), node);
     cluster.can_invite(&out, false).unwrap();
-    cluster.invite(node, [7; 16], 1000, cluster.view(), Some(validity), &out).unwrap();
+    cluster.invite(node, [7; 16], 1000, cluster.view().unwrap(), Some(validity), &out).unwrap();
     assert_eq!(fs::metadata(&out).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(!cluster.node_dir(node).join(NODE_KEY).exists());
     assert!(cluster.names().unwrap().contains(&"n4".to_owned()), "it can be renewed");
@@ -65,7 +65,7 @@ fn join_file_transfers_credentials_to_new_host() {
         fs::read(host.join(CLUSTER_SECRET)).unwrap(),
         fs::read(cluster.node_dir(NodeId(1)).join(CLUSTER_SECRET)).unwrap()
     );
-    let config = new.finish(cluster.view(), &"10.0.0.4:7400".parse().unwrap()).unwrap();
+    let config = new.finish(cluster.view().unwrap(), &"10.0.0.4:7400".parse().unwrap()).unwrap();
     assert!(fs::read_to_string(config).unwrap().contains("listen = \"10.0.0.4:7400\""));
     assert!(matches!(join_file.unpack(&host, None), Err(ClusterError::NotEmpty { .. })));
     new.remove();
@@ -82,11 +82,11 @@ fn node_ids_are_never_reused() {
         node: NodeId(node),
         expires_ms: 10,
     };
-    let invited = cluster.view().apply(&entry(2, invite(9))).unwrap();
+    let invited = cluster.view().unwrap().apply(&entry(2, invite(9))).unwrap();
     assert_eq!(cluster.next_node(&invited).unwrap(), NodeId(10));
     let validity = ValidityDays::days(1).unwrap();
     let out = dir.path().join("out");
-    cluster.invite(NodeId(11), [1; 16], 0, cluster.view(), Some(validity), &out).unwrap();
+    cluster.invite(NodeId(11), [1; 16], 0, cluster.view().unwrap(), Some(validity), &out).unwrap();
     assert_eq!(cluster.next_node(&invited).unwrap(), NodeId(12));
     for node in [1, 9, 11].map(NodeId) {
         let refused = cluster.check_unused(node, &invited);
@@ -100,7 +100,9 @@ fn malformed_exposed_or_expired_join_files_are_rejected() {
     let (dir, cluster) = create_cluster();
     let out = dir.path().join("out");
     let validity = ValidityDays::days(1).unwrap();
-    cluster.invite(NodeId(4), [1; 16], 5000, cluster.view(), Some(validity), &out).unwrap();
+    cluster
+        .invite(NodeId(4), [1; 16], 5000, cluster.view().unwrap(), Some(validity), &out)
+        .unwrap();
     let good = fs::read_to_string(&out).unwrap();
     let refused = |text: &str| {
         files::write(&out, text, SECRET).unwrap();

@@ -1,0 +1,255 @@
+//! The messages with which a host without data founds or enters a cluster, and a member's answers.
+//!
+//! Such a host is a *candidate*. [`decide`] contains its logic, and `run/bootstrap` performs the
+//! I/O. `docs/internals/membership.md` describes the protocol.
+//!
+//! The messages are carried like those of Raft, but any node certificate may send them:
+//!
+//! ```text
+//!   version u8 = 3 | postcard(Inquiry)          response: postcard(Response)
+//! ```
+
+use std::sync::Arc;
+
+use atoll_ring::{
+    Address, ClusterId, Member, MemberState, MembershipCommand, NodeId, Partitions, View,
+};
+use atoll_transport::{Caller, holder::CANDIDATE};
+use atoll_wire::{RaftReply, RaftRequest, Reply, Request};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::membership::Membership;
+
+pub(crate) mod decide;
+#[cfg(test)]
+mod model;
+
+/// The first byte of these messages.
+const VERSION: u8 = 3;
+
+/// The time for which the ID of an interrupted registration stays reserved for its host.
+const RESERVATION_MS: u64 = 7 * 86_400_000;
+
+/// A random number that stands for one candidate's offer to found a cluster. A candidate promises
+/// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces it.
+pub(crate) type Ticket = u128;
+
+/// The settings on which all founders must agree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Parameters {
+    pub(crate) expect: u32,
+    pub(crate) replicas: Option<u8>,
+    pub(crate) partitions: u32,
+    /// Derived from the cluster secret.
+    pub(crate) wildcard: ClusterId,
+    /// Each founder computes the initial placement, so all must run the same code.
+    pub(crate) version: String,
+}
+
+/// A host as a future member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Host {
+    pub(crate) ticket: Ticket,
+    /// The ID, if the certificate or the settings determine it.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) address: Address,
+    pub(crate) client_address: Option<Address>,
+    pub(crate) zone: String,
+    pub(crate) weight: u32,
+}
+
+/// A proposed cluster. It is founded once every founder has promised it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub(crate) cluster: ClusterId,
+    pub(crate) parameters: Parameters,
+    /// Sorted by address.
+    pub(crate) founders: Vec<Host>,
+}
+
+/// The replication factor of a new cluster, unless it has fewer founders.
+const DEFAULT_REPLICAS: u8 = 3;
+
+impl Proposal {
+    /// Returns each founder with its ID. Founders without one take the lowest unused IDs in order.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &Host)> {
+        let is_unused = |id: &NodeId| self.founders.iter().all(|host| host.node != Some(*id));
+        let mut unused = (1..).map(NodeId).filter(is_unused);
+        self.founders.iter().map(move |host| {
+            (host.node.or_else(|| unused.next()).expect("the sequence is infinite"), host)
+        })
+    }
+
+    /// Computes the initial view. The error is a human-readable reason.
+    pub(crate) fn view(&self) -> Result<View, String> {
+        let members = self.members().map(|(id, host)| Member {
+            id,
+            incarnation: 0,
+            address: host.address.clone(),
+            client_address: host.client_address.clone(),
+            zone: host.zone.clone(),
+            weight: host.weight,
+            state: MemberState::Active,
+        });
+        let founders = u8::try_from(self.founders.len()).unwrap_or(u8::MAX);
+        let replicas = self.parameters.replicas.unwrap_or(DEFAULT_REPLICAS.min(founders));
+        let partitions = Partitions::new(self.parameters.partitions).map_err(|e| e.to_string())?;
+        let created = View::create(self.cluster, partitions, replicas, members.collect());
+        created.map(|(view, _)| view).map_err(|error| error.to_string())
+    }
+}
+
+/// A cluster and the advertised address of one of its members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Contact {
+    pub(crate) cluster: ClusterId,
+    pub(crate) address: Address,
+}
+
+impl Contact {
+    /// Returns true if this cluster was founded before another one with the same credentials.
+    pub(crate) fn precedes(&self, other: ClusterId) -> bool {
+        self.cluster.wildcard() == other.wildcard() && self.cluster < other
+    }
+}
+
+/// The state of a candidate, all of which it reports to the others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    pub(crate) host: Host,
+    /// `None` if it must not found a cluster.
+    pub(crate) parameters: Option<Parameters>,
+    pub(crate) join: Vec<Address>,
+    /// The founders that its last survey found, or none if it found an obstacle.
+    pub(crate) founders: Vec<Ticket>,
+    /// Stored on disk with the ticket before it is reported.
+    pub(crate) promise: Option<Proposal>,
+    /// The oldest cluster that it has heard from. Stored on disk.
+    pub(crate) known: Option<Contact>,
+}
+
+/// A request of the bootstrap protocol.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Inquiry {
+    /// Asks for the receiver's state on behalf of the host that advertises this address.
+    State(Address),
+    /// Tells the receiver that the sender's cluster expects a member at `address`.
+    Expected { sender: Contact, address: Address },
+    /// Asks the leader of the membership log to register a new member.
+    Register(Host),
+}
+
+/// The response to an [`Inquiry`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Candidate(Box<Candidate>),
+    Member {
+        contact: Contact,
+        /// The encoded view; empty in the response to [`Inquiry::Expected`].
+        view: Vec<u8>,
+        /// True if a running member advertises the address in [`Inquiry::State`].
+        is_address_up: bool,
+    },
+    /// The ID of the new member, and an encoded view that contains it.
+    Registered(NodeId, Vec<u8>),
+    Refused(String),
+}
+
+impl Inquiry {
+    pub(crate) fn to_request(&self) -> Request {
+        let message = postcard::to_extend(self, vec![VERSION]).expect("serialization cannot fail");
+        Request::Raft(RaftRequest { message: message.into() })
+    }
+
+    /// Returns `None` for a request of another protocol, and for a malformed one.
+    pub(crate) fn from_request(request: &Request) -> Option<Inquiry> {
+        let Request::Raft(RaftRequest { message }) = request else { return None };
+        postcard::from_bytes(message.strip_prefix(&[VERSION])?).ok()
+    }
+}
+
+impl Response {
+    pub(crate) fn to_reply(&self) -> Reply {
+        let message = postcard::to_stdvec(self).expect("serialization cannot fail");
+        Reply::Raft(RaftReply { message: message.into() })
+    }
+}
+
+/// Answers an inquiry as a member. An older cluster that expects a member at this node's address is
+/// reported to `older_cluster`.
+pub(crate) async fn answer(
+    membership: Arc<Membership>,
+    older_cluster: watch::Sender<Option<Contact>>,
+    caller: Caller,
+    inquiry: Inquiry,
+) -> Response {
+    let (cluster, view) = (&membership.cluster, membership.cluster.view());
+    let Some(me) = view.member(cluster.id) else {
+        return Response::Refused(format!("{} was removed from the ring", cluster.id));
+    };
+    let contact = Contact { cluster: view.cluster(), address: me.address.clone() };
+    match inquiry {
+        Inquiry::State(address) => {
+            let is_up = |id| id == cluster.id || cluster.failure_detector.is_up(id);
+            let is_address_up =
+                view.members().iter().any(|member| member.address == address && is_up(member.id));
+            Response::Member { contact, view: view.encode(), is_address_up }
+        }
+        Inquiry::Expected { sender, address } => {
+            let is_removed =
+                caller.holder.name.parse().is_ok_and(|node| view.removal_epoch(node).is_some());
+            if sender.precedes(view.cluster()) && address == me.address && !is_removed {
+                older_cluster.send_replace(Some(sender));
+            }
+            Response::Member { contact, view: Vec::new(), is_address_up: false }
+        }
+        Inquiry::Register(host) => match register(&membership, &caller, host).await {
+            Ok(node) => Response::Registered(node, cluster.view().encode()),
+            Err(reason) => Response::Refused(reason),
+        },
+    }
+}
+
+/// Invites and registers a host. The invitation is derived from the address, so a repeated request
+/// continues an interrupted one under the same ID.
+///
+/// The certificate replaces the operator's invitation: it is either one for an ID that was never
+/// used, or that of a candidate, which only a node issuer signs. The certificate of a current or
+/// former member therefore cannot add a node.
+async fn register(membership: &Membership, caller: &Caller, host: Host) -> Result<NodeId, String> {
+    let Host { node: fixed, address, zone, weight, .. } = host;
+    if fixed != caller.node || (fixed.is_none() && caller.holder.name != CANDIDATE) {
+        return Err("the certificate does not permit this registration".into());
+    }
+    let view = membership.cluster.view();
+    if let Some(member) = view.members().iter().find(|member| member.address == address) {
+        return Err(format!("{} is registered at {address}", member.id));
+    }
+    let hash = blake3::hash(format!("{address} {fixed:?}").as_bytes());
+    let invitation: [u8; 16] = *hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
+    let now_ms = membership.clock.wall_ms();
+    let reserved = (view.invitations().iter())
+        .find(|pending| pending.id == invitation && pending.expires_ms > now_ms);
+    let node = match reserved {
+        Some(pending) => pending.node,
+        None => {
+            let node = fixed.or_else(|| next_id(&view)).ok_or("all node IDs are used")?;
+            let expires_ms = now_ms.saturating_add(RESERVATION_MS);
+            let invite = MembershipCommand::Invite { invitation, node, expires_ms };
+            membership.log.propose(invite).await.map_err(|error| error.to_string())?;
+            node
+        }
+    };
+    let command = MembershipCommand::Register { invitation, node, address, zone, weight };
+    membership.log.propose(command).await.map_err(|error| error.to_string())?;
+    membership.cluster.failure_detector.request_pings();
+    Ok(node)
+}
+
+fn next_id(view: &View) -> Option<NodeId> {
+    let members = view.members().iter().map(|member| member.id);
+    let removed = view.removed().iter().map(|node| node.id);
+    let invited = view.invitations().iter().map(|invitation| invitation.node);
+    members.chain(removed).chain(invited).max()?.0.checked_add(1).map(NodeId)
+}

@@ -1,0 +1,298 @@
+//! Runs a host without data as a candidate: answers the other hosts, surveys them, and carries out
+//! the steps that [`decide`] returns.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use atoll_ring::{Address, ClusterId, Epoch, Member, MemberState, NodeId, View};
+use atoll_transport::{Caller, Handler, HandlerReply, Identity, Renewal};
+use atoll_wire::{Envelope, ErrorCode, Failure, Request};
+use parking_lot::Mutex;
+use tokio::{task::JoinSet, time::Instant};
+
+use super::{
+    Start,
+    state::Stored,
+    survey::{Report, Surveyor},
+};
+use crate::{
+    config::{ConfigError, NodeConfig},
+    listen,
+    membership::bootstrap::{
+        Candidate, Contact, Host, Inquiry, Parameters, Response,
+        decide::{Step, decide},
+    },
+    request::failed,
+    run::{CLOSE_TIMEOUT, NodeRunError, check_removed},
+    storage::directory::{DataDirectory, DirectoryError},
+};
+
+/// The pause between two rounds.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+
+/// The time for which a candidate listens before it may found a cluster. A running member that no
+/// `join` list names calls within this time; see [`member`](super::member).
+const LISTEN_TIME: Duration = Duration::from_secs(5);
+
+/// The time for which a founder keeps answering, so that the others can see its promise. Without
+/// it, they would have to wait until it has started as a member.
+const FOUNDING_DELAY: Duration = Duration::from_secs(1);
+
+/// The interval at which an unchanged reason for waiting is logged again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The candidate's state, shared between its rounds and its listener.
+struct Listener {
+    state: Mutex<Candidate>,
+    wildcard: ClusterId,
+}
+
+impl Listener {
+    fn remember(&self, contact: Contact) {
+        let known = &mut self.state.lock().known;
+        if known.as_ref().is_none_or(|known| contact.cluster <= known.cluster) {
+            *known = Some(contact);
+        }
+    }
+}
+
+impl Handler for Listener {
+    fn node(&self) -> NodeId {
+        NodeConfig::UNASSIGNED
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.wildcard
+    }
+
+    fn epoch(&self) -> Epoch {
+        Epoch(0)
+    }
+
+    fn handle(self: Arc<Self>, _: Caller, _: Envelope, request: Request) -> HandlerReply {
+        let Some(inquiry) = Inquiry::from_request(&request) else {
+            let detail =
+                "this host is not a member of a cluster yet; its log says what it waits for";
+            let failure = Failure::refused(ErrorCode::Starting, detail);
+            return HandlerReply::Ready(failed(Failure { retry_after_ms: 1000, ..failure }));
+        };
+        if let Inquiry::Expected { sender, .. } = inquiry
+            && self.wildcard.matches(sender.cluster)
+        {
+            self.remember(sender);
+        }
+        HandlerReply::Ready(Response::Candidate(Box::new(self.state.lock().clone())).to_reply())
+    }
+}
+
+/// Listens as a candidate until the host has founded or entered a cluster. `node` is its ID, if
+/// that is already determined. The caller must hold the data directory's lock.
+pub(super) async fn run(
+    config: &NodeConfig,
+    identity: &Identity,
+    node: Option<NodeId>,
+    wildcard: ClusterId,
+    on_wait: &dyn Fn(&str),
+) -> Result<Start, NodeRunError> {
+    let address = listen::advertised(config, None).await;
+    tracing::info!(%address, "the data directory is empty; looking for a cluster");
+    let state = Mutex::new(initial_state(config, node, address, wildcard)?);
+    let listener = Arc::new(Listener { state, wildcard });
+    let quic = listen::bind(config, identity, None).await?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Renewal::for_client(quic.clone(), identity).run_with(|| {}));
+    tasks.spawn({
+        let (quic, listener) = (quic.clone(), listener.clone());
+        async move { quic.serve(listener).await }
+    });
+    let start = rounds(config, &listener, &Surveyor::new(quic.clone()), on_wait).await;
+    quic.close(CLOSE_TIMEOUT).await;
+    tasks.shutdown().await;
+    start
+}
+
+fn initial_state(
+    config: &NodeConfig,
+    node: Option<NodeId>,
+    address: Address,
+    wildcard: ClusterId,
+) -> Result<Candidate, DirectoryError> {
+    let settings = &config.bootstrap;
+    let may_found = !DataDirectory::has_served(&config.data);
+    let stored = Stored::load(&config.data)?;
+    let (ticket, promise) = stored.promise.filter(|_| may_found).unzip();
+    Ok(Candidate {
+        host: Host {
+            ticket: ticket.unwrap_or_else(rand::random),
+            node,
+            address,
+            client_address: config.advertise_clients.clone(),
+            zone: settings.zone.clone(),
+            weight: settings.weight,
+        },
+        parameters: settings.expect.filter(|_| may_found).map(|expect| Parameters {
+            expect,
+            replicas: settings.replicas,
+            partitions: settings.partitions.count(),
+            wildcard,
+            version: env!("CARGO_PKG_VERSION").into(),
+        }),
+        join: config.join.clone(),
+        founders: Vec::new(),
+        promise,
+        known: stored.known,
+    })
+}
+
+async fn rounds(
+    config: &NodeConfig,
+    listener: &Listener,
+    surveyor: &Surveyor,
+    on_wait: &dyn Fn(&str),
+) -> Result<Start, NodeRunError> {
+    let (started, mut logged) = (Instant::now(), (String::new(), Instant::now()));
+    let save = |me: &Candidate| {
+        let promise = me.promise.clone().map(|proposal| (me.host.ticket, proposal));
+        Stored { promise, known: me.known.clone() }.save(&config.data)
+    };
+    let mut saved_cluster = None;
+    loop {
+        // The default depends on names that may not have resolved before.
+        let address = listen::advertised(config, None).await;
+        let before = {
+            let mut me = listener.state.lock();
+            if me.promise.is_none() && me.host.address != address {
+                (me.host.address, me.host.ticket) = (address, rand::random());
+            }
+            me.clone()
+        };
+        let (survey, mut reports) = surveyor.survey(&before).await;
+        let mut me = listener.state.lock().clone(); // A member may have called in the meantime.
+        let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let new_cluster = (started.elapsed() >= LISTEN_TIME)
+            .then(|| listener.wildcard.instance(now_ms, rand::random()));
+        let reason = match decide(&me, &survey, new_cluster) {
+            Step::Wait { reason, founders } => {
+                listener.state.lock().founders = founders;
+                reason
+            }
+            step @ (Step::Promise(_) | Step::Withdraw) => {
+                me.promise = match step {
+                    Step::Promise(proposal) => Some(proposal),
+                    _ => None,
+                };
+                match &me.promise {
+                    // Every founder fails here, before any has promised an impossible cluster.
+                    Some(proposal) => drop(proposal.view().map_err(cannot_found)?),
+                    None => me.host.ticket = rand::random(),
+                }
+                save(&me)?;
+                let mut state = listener.state.lock();
+                (state.host, state.promise) = (me.host, me.promise);
+                continue;
+            }
+            Step::Found(proposal) => {
+                let own = proposal.members().find(|(_, host)| host.ticket == me.host.ticket);
+                let (node, _) = own.expect("a host promises only proposals that contain it");
+                let (cluster, founders) = (proposal.cluster, proposal.founders.len());
+                tracing::info!(%cluster, %node, founders, "founded the cluster");
+                if founders > 1 {
+                    tokio::time::sleep(FOUNDING_DELAY).await;
+                }
+                return Ok(Start::new(node, proposal.view().map_err(cannot_found)?, true));
+            }
+            Step::Enter(contact) => {
+                let report = reports.remove(&contact.cluster).expect("a member has answered");
+                listener.remember(contact);
+                match enter(config, &me, report, surveyor).await? {
+                    Ok(start) => return Ok(start),
+                    Err(reason) => reason,
+                }
+            }
+        };
+        let me = listener.state.lock().clone();
+        let known_cluster = me.known.as_ref().map(|contact| contact.cluster);
+        if known_cluster != saved_cluster {
+            save(&me)?;
+            saved_cluster = known_cluster;
+        }
+        on_wait(&reason);
+        if reason != logged.0 || logged.1.elapsed() >= REPORT_INTERVAL {
+            tracing::info!("{reason}");
+            logged = (reason, Instant::now());
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+fn cannot_found(reason: String) -> ConfigError {
+    ConfigError::Setting(format!("cannot found a cluster with these settings: {reason}"))
+}
+
+/// Takes the place of the member with this host's ID or address, or else registers a new member.
+/// The inner error is a reason to wait.
+async fn enter(
+    config: &NodeConfig,
+    me: &Candidate,
+    Report { view, is_address_up }: Report,
+    surveyor: &Surveyor,
+) -> Result<Result<Start, String>, NodeRunError> {
+    let (cluster, address) = (view.cluster(), &me.host.address);
+    let member = match me.host.node {
+        Some(node) => check_removed(&view, node).map(|()| view.member(node))?,
+        None => match find_own_member(config, me, &view, surveyor).await {
+            Ok(member) => member,
+            Err(reason) => return Ok(Err(reason)),
+        },
+    };
+    Ok(match member.map(|member| (member.id, member.state)) {
+        Some((node, MemberState::Dead)) => {
+            Err(format!("waiting for the removal of {node}, which was declared dead at {address}"))
+        }
+        Some((node, _)) if is_address_up => Err(format!(
+            "waiting for {node} to be reported as down; if it is running, give this host another \
+             `advertise` address"
+        )),
+        Some((node, _)) => {
+            tracing::warn!(%cluster, %node, "this host is a member whose data directory was lost");
+            Ok(Start::new(node, view, false))
+        }
+        None => surveyor.register(me, &view).await.map(|(node, view)| {
+            tracing::info!(%cluster, %node, "registered as a new member");
+            Start::new(node, view, true)
+        }),
+    })
+}
+
+/// Returns the member whose address is this host's or leads to it. The error is a reason to wait.
+async fn find_own_member<'a>(
+    config: &NodeConfig,
+    me: &Candidate,
+    view: &'a View,
+    surveyor: &Surveyor,
+) -> Result<Option<&'a Member>, String> {
+    let own = &me.host.address;
+    if let Some(member) = view.members().iter().find(|member| member.address == *own) {
+        return Ok(Some(member));
+    }
+    let mut silent_name = None;
+    for (member, answer) in view.members().iter().zip(surveyor.query_members(view, own).await) {
+        if answer.candidates.iter().any(|other| other.host.ticket == me.host.ticket) {
+            return Ok(Some(member));
+        }
+        let is_silent = answer.candidates.is_empty() && answer.members.is_empty();
+        if is_silent && member.address.name().is_some() && member.state != MemberState::Dead {
+            silent_name = Some(member);
+        }
+    }
+    // The name may be this host's own, with a DNS record that has not been updated yet.
+    match silent_name.filter(|_| config.is_advertise_guessed && !config.join.contains(own)) {
+        Some(Member { id, address, .. }) => Err(format!(
+            "waiting for {address} to respond, because this host could be {id}; to add it as a new \
+             member now, set `advertise`"
+        )),
+        None => Ok(None),
+    }
+}

@@ -1,0 +1,102 @@
+//! The files of the bootstrap protocol in the data directory.
+//!
+//! ```text
+//! DATA/bootstrap    a candidate's promise and the cluster that it has heard from
+//! DATA/superseded   the older cluster for which this node has stopped
+//! ```
+//!
+//! Each holds a postcard value followed by its BLAKE3 hash, and is replaced atomically.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::Path,
+};
+
+use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::ClusterConflict;
+use crate::{
+    membership::bootstrap::{Contact, Proposal, Ticket},
+    run::NodeRunError,
+    storage::{
+        Keyspace, Store as _,
+        directory::{BOOTSTRAP_STATE, DataDirectory, DirectoryError, SUPERSEDED_MARKER},
+        engine::EngineStore,
+    },
+};
+
+/// The part of a candidate's state that survives a restart.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Stored {
+    pub(super) promise: Option<(Ticket, Proposal)>,
+    pub(super) known: Option<Contact>,
+}
+
+impl Stored {
+    pub(super) fn load(data: &Path) -> Result<Stored, DirectoryError> {
+        Ok(read(&data.join(BOOTSTRAP_STATE))?.unwrap_or_default())
+    }
+
+    pub(super) fn save(&self, data: &Path) -> Result<(), DirectoryError> {
+        write(data, BOOTSTRAP_STATE, self)
+    }
+}
+
+/// Records that the node must not serve again, because an older cluster expects a member here.
+pub(super) fn mark_superseded(data: &Path, older: &Contact) -> Result<(), DirectoryError> {
+    write(data, SUPERSEDED_MARKER, older)
+}
+
+/// Turns a superseded node into a candidate for the older cluster, unless it holds client data. Its
+/// store is moved aside. The caller must hold the directory's lock.
+pub(super) fn leave_if_superseded(data: &Path) -> Result<(), NodeRunError> {
+    let marker = data.join(SUPERSEDED_MARKER);
+    let Some(older) = read::<Contact>(&marker)? else { return Ok(()) };
+    if DataDirectory::is_in_use(data) && holds_client_data(data)? {
+        let Contact { cluster, address } = older;
+        return Err(ClusterConflict { older: cluster, address, marker }.into());
+    }
+    tracing::warn!(cluster = %older.cluster, "leaving an empty cluster to rejoin the older one");
+    Stored { promise: None, known: Some(older) }.save(data)?;
+    DataDirectory::disown(data)?;
+    let removed = fs::remove_file(&marker).and_then(|()| File::open(data)?.sync_all());
+    Ok(removed.map_err(|source| DirectoryError::Io { path: marker, source })?)
+}
+
+fn holds_client_data(data: &Path) -> Result<bool, NodeRunError> {
+    let path = data.join("store");
+    let store = EngineStore::open(&path)
+        .map_err(|source| NodeRunError::Engine { store: path.clone(), source })?;
+    // Unreadable rows count as data.
+    let is_empty = |space| store.scan(space, &[], None, 1).is_ok_and(|rows| rows.is_empty());
+    Ok(![Keyspace::Data, Keyspace::Hints, Keyspace::Quarantine].into_iter().all(is_empty))
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DirectoryError> {
+    let failed = |source| DirectoryError::Io { path: path.into(), source };
+    let bytes = match small_file::read(path, VIEW_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(failed)?,
+    };
+    let value = bytes
+        .split_last_chunk::<{ blake3::OUT_LEN }>()
+        .filter(|(encoded, hash)| blake3::hash(encoded) == **hash)
+        .and_then(|(encoded, _)| postcard::from_bytes(encoded).ok());
+    let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the file is corrupt; delete it");
+    value.map(Some).ok_or_else(|| failed(corrupt()))
+}
+
+fn write(data: &Path, name: &str, value: &impl Serialize) -> Result<(), DirectoryError> {
+    let bytes = postcard::to_stdvec(value).expect("serialization cannot fail");
+    let (path, temporary) = (data.join(name), data.join(BOOTSTRAP_STATE).with_extension("new"));
+    let write = || {
+        let mut file = File::create(&temporary)?;
+        file.write_all(&[&bytes[..], blake3::hash(&bytes).as_bytes()].concat())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &path)?;
+        File::open(data)?.sync_all()
+    };
+    write().map_err(|source| DirectoryError::Io { path: path.clone(), source })
+}
