@@ -2,7 +2,7 @@
 
 use std::{
     io::ErrorKind,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     sync::Arc,
     time::Duration,
 };
@@ -96,30 +96,30 @@ pub(crate) async fn advertised(config: &NodeConfig, view: Option<&View>) -> Addr
     }
     let peers = members.iter().filter_map(|member| member.address.socket_addr());
     let targets = seeds.into_iter().flatten().chain(peers).chain(DEFAULT_ROUTES);
-    let listen = config.listen[0];
-    let mut sources =
-        targets.filter(|to| to.is_ipv4() || listen.is_ipv6()).filter_map(source_address);
-    match sources.find(|ip| !ip.is_loopback()) {
-        Some(ip) => (ip, listen.port()).into(),
-        None => config.advertise.clone(),
-    }
+    let mut sources = targets.filter_map(source_address).filter(|ip| !ip.is_loopback());
+    let found = sources.find_map(|ip| {
+        let mut wildcards = config.listen.iter().filter(|listen| listen.ip().is_unspecified());
+        let listen = wildcards.find(|listen| ip.is_ipv4() || listen.is_ipv6())?;
+        Some((ip, listen.port()).into())
+    });
+    found.unwrap_or_else(|| config.advertise.clone())
 }
 
 /// Addresses that are reserved for documentation, so that only a default route leads to them.
 const DEFAULT_ROUTES: [SocketAddr; 2] = [
-    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 1),
-    SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 1),
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 1),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 1),
 ];
 
 /// Returns true if the IP address belongs to this host.
 fn is_local(socket: SocketAddr) -> bool {
-    // With `ip_nonlocal_bind`, every address can be bound, so the route is checked too. A secondary
-    // address is reached from the primary one.
-    let can_bind = std::net::UdpSocket::bind((socket.ip(), 0)).is_ok();
-    let is_any_bindable =
-        std::net::UdpSocket::bind((DEFAULT_ROUTES[usize::from(socket.is_ipv6())].ip(), 0)).is_ok();
-    socket.ip().is_loopback()
-        || (can_bind && (!is_any_bindable || source_address(socket) == Some(socket.ip())))
+    let can_bind = |at: SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
+    // With `ip_nonlocal_bind`, every address can be bound. The route then decides, although it does
+    // not reveal secondary addresses.
+    match can_bind(DEFAULT_ROUTES[usize::from(socket.is_ipv6())]) {
+        false => can_bind(socket),
+        true => socket.ip().is_loopback() || source_address(socket) == Some(socket.ip()),
+    }
 }
 
 #[cfg(test)]

@@ -228,8 +228,10 @@ async fn serve(
         bound = binding => bound?,
         () = &mut stop => return Ok(()),
     };
-    let unverified_start = addresses::unverified_start(&view, &config, &advertised, &disk)?;
     quic.expect_cluster(view.cluster());
+    let is_copy = directory.copied_from().is_some();
+    let unverified_start =
+        addresses::unverified_start(&view, &config, &advertised, &disk, is_copy)?;
     let peers = Peers::new(quic.clone(), Role::Node, Some(config.node));
     addresses::advertise(&quic, &peers, advertised.clone());
     let members: Vec<_> =

@@ -71,21 +71,22 @@ pub(super) async fn refuse_duplicate(
 }
 
 /// Returns the mode of recovery for this start. A node that appears at a new address without a
-/// clean stop looks like the clone of a running machine whose original is out of reach. It does not
-/// count in strong and strict quorums until the other replicas have seen it.
+/// clean stop, or in a copied directory, looks like a clone whose original is out of reach. It does
+/// not count in strong and strict quorums until the other replicas have seen it.
 pub(super) fn unverified_start(
     view: &View,
     config: &NodeConfig,
     advertised: &Address,
     disk: &CommitQueue,
+    is_copy: bool,
 ) -> Result<UnverifiedStart, StoreError> {
     let has_row = |row| disk.get(Keyspace::Meta, &Bytes::from_static(row)).map(|row| row.is_some());
     let has_moved = view.member(config.node).is_some_and(|member| member.address != *advertised);
-    if has_moved && has_row(rows::START)? && !has_row(rows::CLEAN)? {
+    if has_moved && has_row(rows::START)? && (is_copy || !has_row(rows::CLEAN)?) {
         tracing::warn!(
             address = %advertised,
-            "starting at a new address after an unclean stop: this start uses unverified_start = \
-             wait"
+            "starting at a new address after an unclean stop or from a copied directory: this \
+             start uses unverified_start = wait"
         );
         return Ok(UnverifiedStart::Wait);
     }
