@@ -64,6 +64,7 @@ fn error_code_numbers_are_stable() {
         (201, "read-only"),
         (202, "stopping"),
         (204, "clock skew"),
+        (205, "draining"),
         (203, "internal error"),
     ];
     assert_eq!(all, frozen);
