@@ -23,11 +23,13 @@ use serde::{Deserialize, Serialize};
 mod addresses;
 mod bootstrap;
 mod environment;
+mod server;
 mod settings;
 #[cfg(test)]
 mod source_tests;
 
 pub use bootstrap::BootstrapSettings;
+pub use server::{MonitoringAddress, MonitoringListen, ServerSettings};
 pub use settings::{Setting, Sources};
 use settings::{missing, settings};
 
@@ -187,6 +189,8 @@ pub struct NodeConfig {
     pub log: Option<String>,
     /// The format of the log.
     pub log_format: LogFormat,
+    /// The monitoring port, the embedded gateways and the shutdown.
+    pub server: ServerSettings,
     /// Delays that tests shorten. The configuration file cannot set them.
     pub timers: Timers,
 }
@@ -290,6 +294,29 @@ struct NodeConfigFile {
     /// The format of standard error. With `json`, every line is one JSON object with at least the
     /// fields `timestamp`, `level` and `message`. Default: `text`.
     log_format: Option<LogFormat>,
+    /// The TCP address for /livez, /readyz and /metrics (plain HTTP, no token), or `off`.
+    /// Default: the first `listen` address, with the same port number.
+    monitoring_listen: Option<MonitoringListen>,
+    /// The time for which a stopping node reports that it is not ready but still serves, so that
+    /// load balancers can remove it. Default: `0s`.
+    drain_delay: Option<Duration>,
+    /// The TCP address of the embedded HTTP gateway and web console. Default: disabled.
+    http: Option<SocketAddr>,
+    /// The TCP address of the embedded Redis gateway. Default: disabled.
+    redis: Option<SocketAddr>,
+    /// The buckets to serve as Redis databases 0, 1 and so on. Default: redis, which is created.
+    redis_databases: Option<Vec<String>>,
+    /// The TLS certificate chain of the gateways, in PEM format. It is reloaded when it changes.
+    /// Default: no TLS.
+    gateway_certificate: Option<PathBuf>,
+    /// The private key of `gateway_certificate`, in PEM format. Default: no TLS.
+    gateway_key: Option<PathBuf>,
+    /// The host names and addresses that the HTTP gateway accepts in addition to those in its
+    /// certificate, such as that of a reverse proxy. Default: none.
+    gateway_hosts: Option<Vec<String>>,
+    /// Whether the gateways may listen without TLS on an address other than loopback. Tokens and
+    /// values then cross the network unencrypted. Default: `false`.
+    gateway_plaintext: Option<bool>,
 }
 }
 
@@ -393,6 +420,7 @@ impl NodeConfig {
             Some(dir) if dir.join("issuer.pem").exists() => ("issuer.pem", "issuer.key"),
             _ => ("node.pem", "node.key"),
         };
+        let server = ServerSettings::from_settings(&file)?;
         let credential = |path: Option<PathBuf>, setting: &str, name: &str| {
             let default = file.credentials.as_ref().map(|dir| dir.join(name));
             path.or(default).ok_or_else(|| format!("{}, or set `credentials`", missing(setting)))
@@ -451,6 +479,7 @@ impl NodeConfig {
             unverified_start: file.unverified_start.unwrap_or_default(),
             log: file.log,
             log_format: file.log_format.unwrap_or_default(),
+            server,
             timers: Timers::default(),
         })
     }

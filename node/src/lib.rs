@@ -65,7 +65,7 @@ pub use config::{
 pub use coordinate::READ_REPAIRS_MAX;
 pub use membership::startup::DATA_LOSS_MESSAGE;
 pub use membership::{FixedMembers, LogStatus, MembershipLog, MembershipProposeError};
-pub use node::{Node, NodeParts};
+pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
 pub use replica::lifecycle::DiskHistory;
 pub use request::load_shedding::IN_FLIGHT_LIMIT_MIN;
 pub use request::trace::TRACES_MAX;

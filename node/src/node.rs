@@ -45,7 +45,7 @@ use crate::{
     },
     request::{
         activity::Activity, fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
-        stats::RequestStats, trace::Traces,
+        outcomes::RequestOutcomes, stats::RequestStats, trace::Traces,
     },
     storage::{StoreError, commit::CommitQueue, disk_space, meta, rows},
     strong::StrongCoordinator,
@@ -59,10 +59,15 @@ mod addresses;
 mod bootstrap;
 mod heartbeat;
 mod history;
+mod metrics;
+mod monitor;
 mod requests;
 mod restart;
 mod status;
 mod views;
+
+pub use metrics::metric_descriptions;
+pub use monitor::{LocalNode, NodeMonitor, NodeState};
 
 /// The dependencies and settings from which a node is built.
 pub struct NodeParts {
@@ -120,6 +125,7 @@ pub struct Node {
     traces: Arc<Traces>,
     request_stats: Arc<RequestStats>,
     history: parking_lot::Mutex<history::History>,
+    request_outcomes: Arc<RequestOutcomes>,
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: Arc<FairShares>,
@@ -247,6 +253,7 @@ impl Node {
             tasks,
             traces,
             request_stats,
+            request_outcomes: Arc::default(),
             activity,
             load_shedder,
             fair_shares: Arc::default(),

@@ -11,6 +11,7 @@ pub(crate) mod activity;
 pub(crate) mod fair_share;
 pub(crate) mod hedge;
 pub(crate) mod load_shedding;
+pub(crate) mod outcomes;
 pub(crate) mod peer_latency;
 pub(crate) mod stats;
 pub(crate) mod trace;

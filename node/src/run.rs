@@ -10,7 +10,6 @@
 
 use std::{
     io,
-    net::SocketAddr,
     num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::Arc,
@@ -28,7 +27,7 @@ use crate::{
     config::{ConfigError, NodeConfig},
     listen::{self, BindError},
     membership::{MembershipLog as _, raft::RaftLog},
-    node::{Node, NodeParts},
+    node::{LocalNode, Node, NodeMonitor, NodeParts},
     replica::lifecycle::DiskHistory,
     storage::{
         Keyspace, Store, StoreError,
@@ -138,8 +137,7 @@ pub enum NodeRunError {
     Isolated(String),
 }
 
-/// Runs a node until `stop` resolves or its storage fails. `ready` is called when it accepts
-/// requests.
+/// Runs a node until `stop` resolves or its storage fails. It reports to `monitor`.
 ///
 /// With `faults`, faults can be injected through that handle, through the file at
 /// [`DataDirectory::faults`], and by operators. An injected storage fault stops the node in the
@@ -153,13 +151,13 @@ pub fn run(
     config: NodeConfig,
     first_start: bool,
     faults: Option<Arc<StoreFaults>>,
-    ready: fn(NodeId, SocketAddr),
+    monitor: Arc<NodeMonitor>,
     stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = config.threads.unwrap_or(cores);
     tracing::info!(threads, cores, "node process started");
-    let serving = serve(config, first_start, faults, ready, stop).boxed_local();
+    let serving = serve(config, first_start, faults, monitor, stop).boxed_local();
     threads::block_on(threads, serving).map_err(NodeRunError::Threads)?
 }
 
@@ -167,13 +165,14 @@ async fn serve(
     mut config: NodeConfig,
     first_start: bool,
     faults: Option<Arc<StoreFaults>>,
-    ready: fn(NodeId, SocketAddr),
+    monitor: Arc<NodeMonitor>,
     mut stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
     crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
+    let report_waiting = |reason: &str| monitor.set_starting(reason);
     let start = tokio::select! { biased;
-        start = bootstrap::resolve(&config, &secret, first_start, &|_| {}) => start?,
+        start = bootstrap::resolve(&config, &secret, first_start, &report_waiting) => start?,
         () = &mut stop => return Ok(()),
     };
     config.node = start.node;
@@ -183,6 +182,7 @@ async fn serve(
         check_view(view, &config, source, &identity, None).await?;
     }
 
+    monitor.set_starting("opening the data directory and replaying the write-ahead log");
     let directory =
         DataDirectory::open_to_serve(&config.data, start.cluster, config.node, start.is_first)?;
     let engine = EngineStore::open_for(config.node, &directory.store())
@@ -218,6 +218,7 @@ async fn serve(
         })?,
     };
 
+    monitor.set_starting("binding the listen addresses");
     let binding = async {
         let links = injectors.as_ref().map(|injectors| injectors.links.clone());
         let bound = listen::bind(&config, &identity, links).await;
@@ -240,6 +241,7 @@ async fn serve(
     let disk = Arc::new(disk);
     let renewal = Renewal::new(quic.clone(), &identity, config.node);
     let log = Arc::new(RaftLog::new(disk.clone()));
+    monitor.set_starting("loading the indexes");
     let node = Node::start(NodeParts {
         id: config.node,
         view: Arc::new(view),
@@ -265,6 +267,7 @@ async fn serve(
     .await
     .map_err(|error| storage_failed(store.clone(), error))?;
     directory.commit_identity()?;
+    node.attach_monitor(monitor.clone());
     let applied = removals::apply_and_follow(&node, &config).await;
     applied.map_err(|error| storage_failed(store.clone(), error))?;
     peers.enforce_revocations(node.access());
@@ -304,7 +307,8 @@ async fn serve(
         let synchronizing = node.clone();
         let synchronized = async move { synchronizing.synchronized().await };
         let _ = tokio::spawn(Scope::Background.wrap(synchronized)).await;
-        ready(config.node, config.listen[0]);
+        tracing::info!(node = %config.node, address = %config.listen[0], "ready");
+        monitor.set_ready(LocalNode::new(&node, &quic, &config.listen));
         std::future::pending().await
     };
 

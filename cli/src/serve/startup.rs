@@ -1,97 +1,112 @@
-//! The start of `atoll serve`: signals, and waiting for a cluster that is not up yet.
+//! The start of `atoll serve`: its settings, and waiting for a cluster that is not up yet.
 
-use std::{io, os::fd::AsFd as _, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use atoll_client::{Client, ConnectCause, ConnectError};
-use atoll_transport::Https;
-use futures_util::{FutureExt as _, future::BoxFuture};
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-    sync::oneshot,
-    time::{Instant, sleep},
-};
+use atoll_client::{Client, ConnectCause, ConnectError, RequestError};
+use atoll_gateway::service::{GatewayOwner, GatewayService, GatewayStartError};
+use atolld::{MonitoringAddress, MonitoringListen, Process, ProcessError, ServerSettings, Sources};
+use tokio::time::{Instant, sleep};
 
+use super::{HTTP_DEFAULT, ServeArgs};
 use crate::{
     exit::{CliError, CliResult, Exit},
-    output,
+    failure::read_error,
+    output::{self, OutputFormat, object},
     request::{cannot_connect, profile},
 };
-
-/// The time for which connections stay in the listen queue at startup. If the cluster is up, the
-/// gateway is normally ready before any client is rejected.
-const QUEUE_TIME: Duration = Duration::from_secs(1);
 
 /// The delay between attempts, and the interval at which an unchanged cause is logged again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Returns a future that completes on SIGINT or SIGTERM. SIGHUP is ignored: service managers send
-/// it to request a reload, and the gateway reloads its files without being asked.
-pub fn stop_signal() -> CliResult<impl Future<Output = ()> + use<>> {
-    let listen = |kind| signal(kind).map_err(|error| os_error("listen for signals", &error));
-    // the handler stays installed when the listener is dropped
-    drop(listen(SignalKind::hangup())?);
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! { biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
+/// Runs the gateways until SIGTERM or SIGINT.
+pub async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    atolld::logging::init_from_environment().map_err(CliError::refused)?;
+    let settings = settings(args)?;
+    let gateways = atolld::gateway_settings(&settings).map_err(CliError::refused)?;
+    let monitoring = match settings.monitoring_listen {
+        Some(MonitoringListen::At(address)) => {
+            Some(MonitoringAddress { address, is_default: false })
         }
-    })
-}
-
-/// A function that rejects the clients of a listener until the given future completes.
-pub type RejectClients =
-    fn(TcpListener, Option<Https>, BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
-
-/// A listener that rejects requests with a retryable error until the gateway takes it over.
-pub struct WaitingListener {
-    listener: TcpListener,
-    /// Dropping this stops the rejections.
-    _stop: oneshot::Sender<()>,
-}
-
-impl WaitingListener {
-    /// Runs `reject` on a duplicate of the listener.
-    pub fn start(
-        listener: TcpListener,
-        tls: Option<Https>,
-        reject: RejectClients,
-    ) -> CliResult<WaitingListener> {
-        let duplicate = listener.as_fd().try_clone_to_owned();
-        let duplicate = duplicate.and_then(|socket| TcpListener::from_std(socket.into()));
-        let duplicate = duplicate.map_err(|error| os_error("duplicate the listener", &error))?;
-        let (_stop, mut stopped) = oneshot::channel();
-        tokio::spawn(async move {
-            if tokio::time::timeout(QUEUE_TIME, &mut stopped).await.is_err() {
-                reject(duplicate, tls, stopped.map(drop).boxed()).await;
+        Some(MonitoringListen::Off) | None => None,
+    };
+    let process =
+        Process::start(monitoring, settings.drain_delay).map_err(|error| match &error {
+            ProcessError::Listen { source, .. } => {
+                CliError::new(bind_exit(source), error.to_string())
             }
-        });
-        Ok(WaitingListener { listener, _stop })
-    }
+            ProcessError::Threads(_) => CliError::new(Exit::Other, error.to_string()),
+        })?;
+    let service = GatewayService::bind(gateways)?;
+    process.set_starting("waiting for the cluster");
+    process.watch_runtime("gateway", tokio::runtime::Handle::current());
+    process.add_metrics(|| Box::pin(async { atoll_gateway::metrics::text() }));
+    let mut owner = ServeOwner {
+        process: process.clone(),
+        cluster,
+        format,
+        http_url: service.http_url(),
+        redis_url: service.redis_url(),
+        urls: service.urls(),
+        last_report: None,
+    };
+    service.run(&mut owner, process.shutdown()).await
+}
 
-    /// Stops the rejections and returns the listener.
-    pub fn into_listener(self) -> TcpListener {
-        self.listener
+/// Returns the settings from the environment, overridden by the flags.
+fn settings(args: ServeArgs) -> CliResult<ServerSettings> {
+    let sources = Sources::default().environment(std::env::vars_os());
+    let mut settings = ServerSettings::from_sources(sources).map_err(CliError::refused)?;
+    settings.redis = args.redis.or(settings.redis);
+    settings.http =
+        args.http.or(settings.http).or(settings.redis.is_none().then_some(HTTP_DEFAULT));
+    settings.redis_databases = args.databases.unwrap_or(settings.redis_databases);
+    settings.gateway_certificate = args.cert.or(settings.gateway_certificate);
+    settings.gateway_key = args.key.or(settings.gateway_key);
+    settings.gateway_hosts = args.host.unwrap_or(settings.gateway_hosts);
+    settings.gateway_plaintext |= args.plaintext;
+    settings.monitoring_listen = args.monitoring_listen.or(settings.monitoring_listen);
+    settings.drain_delay = args.drain_delay.unwrap_or(settings.drain_delay);
+    settings.drain_timeout = args.drain_timeout.unwrap_or(settings.drain_timeout);
+    Ok(settings)
+}
+
+fn bind_exit(error: &io::Error) -> Exit {
+    if atolld::is_temporary(error) { Exit::Other } else { Exit::Refused }
+}
+
+impl From<GatewayStartError> for CliError {
+    fn from(error: GatewayStartError) -> CliError {
+        match &error {
+            GatewayStartError::Certificate(_) => CliError::refused(error),
+            GatewayStartError::Plaintext { .. } => CliError::refused(error).hint(
+                "pass --cert FILE --key FILE or, if the network is private or a reverse proxy \
+                 terminates TLS, --plaintext; see docs/operate/deploy.md#gateways",
+            ),
+            GatewayStartError::Listen { protocol, source, .. } => {
+                let is_in_use = source.kind() == io::ErrorKind::AddrInUse;
+                let hint = format!("use --{protocol} 127.0.0.1:0 to pick a free port");
+                let failed = CliError::new(bind_exit(source), error.to_string());
+                failed.hint_if(is_in_use.then_some(hint))
+            }
+        }
     }
 }
 
-/// Logs why the gateway is waiting, and paces its attempts.
-pub struct StartupProgress {
+/// Connects with a profile, and reports the progress of the start.
+struct ServeOwner<'a> {
+    process: Arc<Process>,
+    cluster: Option<&'a str>,
+    format: OutputFormat,
+    http_url: Option<String>,
+    redis_url: Option<String>,
     urls: String,
     last_report: Option<(String, Instant)>,
 }
 
-impl StartupProgress {
-    /// `urls` describes the addresses on which the gateway listens.
-    pub fn new(urls: String) -> StartupProgress {
-        StartupProgress { urls, last_report: None }
-    }
-
+impl ServeOwner<'_> {
     /// Logs the cause of a failed attempt unless it was logged recently, then sleeps.
-    pub async fn wait(&mut self, cause: CliError) {
+    async fn wait(&mut self, cause: CliError) {
         let is_known = |(message, at): &(String, Instant)| {
             *message == cause.message && at.elapsed() < REPORT_INTERVAL
         };
@@ -103,15 +118,16 @@ impl StartupProgress {
         }
         sleep(RETRY_DELAY).await;
     }
+}
 
-    /// Connects to the cluster, however long that takes. Every attempt rereads the profile and its
-    /// certificate.
-    ///
-    /// # Errors
-    /// Fails if the first attempt finds unusable files or a revoked certificate.
-    pub async fn connect(&mut self, cluster: Option<&str>) -> CliResult<Client> {
+impl GatewayOwner for ServeOwner<'_> {
+    type Error = CliError;
+
+    /// Every attempt rereads the profile and its certificate. Fails if the first attempt finds
+    /// unusable files or a revoked certificate.
+    async fn connect(&mut self) -> CliResult<Client> {
         loop {
-            let (error, is_temporary) = match profile(cluster) {
+            let (error, is_temporary) = match profile(self.cluster) {
                 Err(error) => (error, false),
                 Ok(profile) => match Client::connect(&profile).await {
                     Ok(client) => return Ok(client),
@@ -128,8 +144,22 @@ impl StartupProgress {
             self.wait(error).await;
         }
     }
-}
 
-fn os_error(operation: &str, error: &io::Error) -> CliError {
-    CliError::new(Exit::Other, format!("cannot {operation}: {error}"))
+    async fn retry_databases(&mut self, cause: RequestError) -> CliResult<()> {
+        if matches!(cause, RequestError::Limit(_)) {
+            return Err(read_error(cause)); // the bucket has the wrong kind
+        }
+        self.process.set_starting("waiting for the buckets of the Redis databases");
+        self.wait(read_error(cause)).await;
+        Ok(())
+    }
+
+    fn started(&mut self) {
+        self.process.set_ready();
+        let (url, redis) = (self.http_url.as_deref(), self.redis_url.as_deref());
+        let urls: Vec<&str> = url.into_iter().chain(redis).collect();
+        let document = object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis };
+        let summary = format!("serving {}", self.urls);
+        output::print_result(self.format, &document, urls.join("\t"), summary);
+    }
 }

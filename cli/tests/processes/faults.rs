@@ -188,7 +188,7 @@ fn node_with_full_disk_is_read_only_until_space_is_freed() {
     });
     let gateway = crate::http::HttpTestClient::for_testnet(&testnet);
     crate::testnet::until("the gateway is ready but reports that writes have no majority", || {
-        gateway.metric("atoll_partitions_without_write_majority") == Some(1024)
+        gateway.metric("atoll_cluster_partitions_without_write_majority") == Some(1024)
             && gateway.status_code("/readyz") == 200
     });
 

@@ -425,7 +425,7 @@ fn invalid_requests_return_problem_documents() {
     gateway
         .request("GET", &path, &[("Host", "evil.example")], b"")
         .assert_problem(403, "foreign host");
-    gateway.get("http://evil.example/livez").assert_problem(403, "foreign host");
+    gateway.get("http://evil.example/openapi.json").assert_problem(403, "foreign host");
     let origin = [("Origin", "http://evil.example")];
     gateway.request("GET", &path, &origin, b"").assert_problem(403, "foreign origin");
 
@@ -446,7 +446,8 @@ fn invalid_requests_return_problem_documents() {
     until("the token is rejected", || reader.get(&path).status == 401);
 
     for path in ["/livez", "/readyz"] {
-        gateway.request("GET", path, &[("Authorization", "")], b"").assert_status(200);
+        let headers = [("Authorization", ""), ("Host", "10.0.0.1:7480")];
+        gateway.request("GET", path, &headers, b"").assert_status(200);
     }
     let metrics = String::from_utf8(gateway.get("/metrics").assert_status(200).body).expect("text");
     assert!(metrics.contains("atoll_up{node=\"n1\"} 1"), "{metrics}");
@@ -646,10 +647,10 @@ impl HttpTestClient {
         self.get(path).status
     }
 
-    /// Returns the value of a metric of n1, or `None` if the node did not respond.
+    /// Returns the value of a metric without labels.
     pub fn metric(&self, name: &str) -> Option<u64> {
         let text = String::from_utf8(self.get("/metrics").assert_status(200).body).expect("text");
-        let prefix = format!("{name}{{node=\"n1\"}} ");
+        let prefix = format!("{name} ");
         text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 

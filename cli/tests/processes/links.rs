@@ -60,7 +60,7 @@ fn client_avoids_an_isolated_coordinator() {
     testnet.ok(&["testnet", "fault", "add", "partition", "n1", "n2", "n3"]);
     until("the cluster is not ready", || readiness() == [503; 3]);
     until("the metric counts every partition", || {
-        gateway.metric("atoll_partitions_without_majority") == Some(1024)
+        gateway.metric("atoll_cluster_partitions_without_majority") == Some(1024)
     });
 }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, env, fs, path::Path};
 
 use atoll_cli::{failure::failure, receipt::RequestClass};
 use atoll_client::RequestError;
-use atoll_gateway::http::{GATEWAY_PROBLEMS, metric_descriptions, status_for_code};
+use atoll_gateway::http::{GATEWAY_PROBLEMS, status_for_code};
 use atoll_node::config::SETTINGS;
 use atoll_wire::{ErrorCode, Failure};
 use clap::{Arg, Command};
@@ -125,15 +125,25 @@ fn errors_page_is_current() {
 
 #[test]
 fn metrics_page_is_current() {
-    let metrics = metric_descriptions()
-        .map(|(name, kind, help)| [format!("`{name}`"), kind.into(), help.into()]);
+    let [process, node, gateway, cluster] = atolld::metric_descriptions().map(|metrics| {
+        let rows = metrics
+            .into_iter()
+            .map(|metric| [format!("`{}`", metric.name), metric.kind.into(), metric.help.into()]);
+        table(["Metric", "Type", "Meaning"], rows)
+    });
     let page = format!(
         "# Metrics\n\n\
-         The HTTP gateway [exports](../operate/monitoring.md#prometheus) these metrics. Every\n\
-         series has the label `node`. Request counts and durations also have the label `op`\n\
-         (`read` or `write`), and metrics about another node have the label `peer`. An\n\
-         unreachable node has only the series `atoll_up`.\n\n{}",
-        table(["Metric", "Type", "Meaning"], metrics)
+         Each node and each gateway [exports](../operate/monitoring.md#prometheus) its own metrics\n\
+         on its monitoring port. Every histogram has the same 19 buckets, from 100 µs to 60 s and\n\
+         `+Inf`.\n\n\
+         ## Every process\n\n{process}\n\
+         ## Nodes\n\n\
+         These appear once the node has opened its data directory.\n\n{node}\n\
+         ## Gateways\n\n\
+         These are exported by `atoll serve`, and by a node with embedded gateways.\n\n{gateway}\n\
+         ## Cluster summary\n\n\
+         These are exported only at `/metrics` on the port of the HTTP gateway, which queries all\n\
+         nodes for them.\n\n{cluster}"
     );
     check("metrics.md", &page);
 }

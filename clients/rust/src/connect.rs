@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{Address, Epoch, Member, NodeId, View};
-use atoll_transport::{Identity, Link, Quic, Renewal, tls::DIAL_TIMEOUT};
+use atoll_transport::{CertificateState, Identity, Link, Quic, Renewal, tls::DIAL_TIMEOUT};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -14,6 +14,7 @@ use crate::{
     ConnectCause, ConnectError, Profile,
     buckets::BucketCache,
     discovery::{Dialer, Discovered, SeedFailure, fetch_view},
+    embedded::HostNode,
     in_flight::InFlight,
     log::AppendGroups,
     retries::RetryBudget,
@@ -43,7 +44,9 @@ pub struct Client {
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
     /// The tasks that reload the certificate and maintain the links. Dropping the set ends them.
-    tasks: Mutex<JoinSet<()>>,
+    pub(crate) tasks: Mutex<JoinSet<()>>,
+    certificate: Arc<CertificateState>,
+    host: Option<HostNode>,
 }
 
 impl Client {
@@ -104,26 +107,28 @@ impl Client {
         let dialer = Dialer { quic, cluster: profile.cluster, node_identity };
         let discovered = dialer.discover(&profile.seeds, false).await.map_err(unreachable)?;
         let seeds = SeedUpdater::for_profile(profile);
-        let client = Client::new(dialer, profile.seeds.clone(), seeds, discovered);
-        let renewal =
-            renew_certificate(client.dialer.quic.clone(), identity, client.routes.clone());
-        client.tasks.lock().spawn(renewal);
+        let mut client = Client::new(dialer, profile.seeds.clone(), seeds, None, discovered);
+        let renewal = Renewal::for_client(client.dialer.quic.clone(), &identity);
+        client.certificate = renewal.state();
+        let routes = client.routes.clone();
+        client.tasks.lock().spawn(renewal.run_with(move || routes.replace_links()));
         if node_identity.is_none() {
             client.seeds.follow(&client.routes, client.view(), client.routes.head_start()).await;
         }
         Ok(client)
     }
 
-    fn new(
+    pub(crate) fn new(
         mut dialer: Dialer,
         seeds: Vec<Address>,
         seed_updater: SeedUpdater,
+        host: Option<HostNode>,
         Discovered { link, view, registry, dial_time }: Discovered,
     ) -> Client {
         dialer.cluster = view.cluster(); // The profile may have a wildcard.
         dialer.quic.expect_cluster(view.cluster());
         let (buckets, node_identity) = (BucketCache::new(registry), dialer.node_identity);
-        let members = member_addresses(&view, node_identity);
+        let members = member_addresses(&view, node_identity, host.as_ref());
         let routes =
             Routes::new(dialer.clone(), seeds, buckets.access(), &members, (link, dial_time));
         let mut tasks = JoinSet::new();
@@ -142,12 +147,19 @@ impl Client {
             append_groups: AppendGroups::default(),
             strong_context: Mutex::default(),
             tasks: Mutex::new(tasks),
+            certificate: Arc::default(),
+            host,
         }
     }
 
     /// Returns the client's current view of the cluster.
     pub fn view(&self) -> Arc<View> {
         self.view.read().clone()
+    }
+
+    /// Returns the state of the certificate in the client's profile, which follows its renewals.
+    pub fn certificate(&self) -> Arc<CertificateState> {
+        self.certificate.clone()
     }
 
     /// Closes the connections to all nodes.
@@ -181,22 +193,31 @@ impl Client {
         let is_newer = view.epoch() > current.epoch();
         if is_newer {
             *current = view;
-            self.routes.set_members(&member_addresses(&current, self.node_identity));
+            self.routes.set_members(&member_addresses(
+                &current,
+                self.node_identity,
+                self.host.as_ref(),
+            ));
         }
         is_newer
     }
 }
 
 /// Returns the members and the addresses at which a client dials them.
-fn member_addresses(view: &View, node_identity: Option<NodeId>) -> Vec<(NodeId, Address)> {
-    let address = |member: &Member| match node_identity {
-        Some(_) => (member.id, member.address.clone()),
-        None => (member.id, member.address_for_clients().clone()),
+fn member_addresses(
+    view: &View,
+    node_identity: Option<NodeId>,
+    host: Option<&HostNode>,
+) -> Vec<(NodeId, Address)> {
+    let address = |member: &Member| match (host, node_identity) {
+        (Some(host), _) => (member.id, host.address_of(member)),
+        (None, Some(_)) => (member.id, member.address.clone()),
+        (None, None) => (member.id, member.address_for_clients().clone()),
     };
     view.members().iter().map(address).collect()
 }
 
-fn unreachable(failures: BTreeMap<Address, SeedFailure>) -> ConnectError {
+pub(crate) fn unreachable(failures: BTreeMap<Address, SeedFailure>) -> ConnectError {
     let cause = failures.values().map(|(cause, _)| *cause).max();
     let tried = failures.into_iter().map(|(seed, (_, reason))| (seed.to_string(), reason));
     let cause = cause.unwrap_or(ConnectCause::NoResponse);
@@ -205,8 +226,3 @@ fn unreachable(failures: BTreeMap<Address, SeedFailure>) -> ConnectError {
 
 /// Enough time to send the close frames. The client does not wait for acknowledgements.
 const CLOSE_GRACE: Duration = Duration::from_millis(5);
-
-/// Reloads the client's certificate, and replaces the links after each renewal.
-async fn renew_certificate(quic: Quic, identity: Identity, routes: Arc<Routes>) {
-    Renewal::for_client(quic, &identity).run_with(|| routes.replace_links()).await;
-}

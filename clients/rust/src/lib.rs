@@ -23,6 +23,7 @@ mod bulk;
 mod connect;
 mod contention;
 mod discovery;
+mod embedded;
 mod error;
 mod history;
 mod idempotency;

@@ -54,6 +54,10 @@ const MAX_NON_MEMBER_SEEDS: usize = 4;
 const MAX_DIALED_MEMBERS: usize = 16;
 
 impl SeedUpdater {
+    pub(crate) fn without_file(cluster: ClusterId) -> Self {
+        SeedUpdater { cluster, file: None }
+    }
+
     pub(crate) fn for_profile(profile: &Profile) -> Self {
         let file = |ProfileFile { path, seeds }| SeedFile { path, seeds, view: None };
         let file = profile.file.clone().map(|loaded| Arc::new(Mutex::new(file(loaded))));

@@ -32,7 +32,7 @@ HTTP_REQUESTS = [
     ("DELETE", "strong/logs/k?before=2", "", ""),
 ]
 HTTP_PATHS = """
-    /v1/buckets /v1/buckets/map /v1/status /v1/ring /v1/explain/default/k /metrics /targets /readyz
+    /v1/buckets /v1/buckets/map /v1/status /v1/ring /v1/explain/default/k /metrics /readyz
     /openapi.json /ui/ http://localhost/livez
 """.split()
 

@@ -1,6 +1,6 @@
 //! The HTTP gateway: a REST API for the cluster, and Prometheus metrics.
 //!
-//! The gateway runs as a separate process on top of the Rust client. [`serve`](serve()) accepts
+//! The gateway runs on top of the Rust client. [`serve`](serve()) accepts
 //! connections and limits the resources of unauthenticated peers. `resources.rs` defines the
 //! endpoints. `gateway.rs` handles a request: it authenticates the caller (`guard.rs`,
 //! [`crate::tokens`]), parses the query (`query.rs`) and calls the handler (`keys.rs`,
@@ -37,7 +37,7 @@ mod token_lookup;
 mod transaction;
 
 pub use gateway::HttpGateway;
-pub use metrics::metric_descriptions;
+pub use metrics::cluster_metric_descriptions;
 pub use problem::{GATEWAY_PROBLEMS, status_for_code};
 pub use serve::{serve, serve_socket};
 pub use starting::serve_starting;

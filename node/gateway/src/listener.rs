@@ -10,6 +10,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     panic::AssertUnwindSafe,
     pin::{Pin, pin},
     task::{Context, Poll},
@@ -17,7 +18,7 @@ use std::{
 };
 
 use atoll_transport::Https;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -33,7 +34,7 @@ use crate::quota::{
 };
 
 /// The length of the kernel's queue of connections that have not been accepted yet.
-const BACKLOG: i32 = 4096;
+pub(crate) const BACKLOG: i32 = 4096;
 
 /// TCP keepalive probes start after half of this time. A connection is closed when probes or data
 /// have not been acknowledged for this long.
@@ -50,8 +51,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which a connection is closed if the client reads nothing.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The grace period for requests in progress at shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which open connections still accept requests after the port has closed. It covers
+/// requests that are in transit, and lets busy HTTP clients learn that their connection ends.
+pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// The delay after a failed accept, e.g. when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -62,21 +64,34 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
 /// Runs `serve` for each connection until `stop` completes. It then stops accepting, sets `closing`
-/// and waits briefly for the connections to end.
-pub(crate) async fn accept<Served: Future<Output = ()> + Send>(
+/// and waits for the connections to end. Dropping the future closes them.
+pub(crate) async fn accept<Served: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     tls: Option<Https>,
     closing: &watch::Sender<bool>,
     stop: impl Future<Output = ()>,
-    serve: impl FnOnce(Box<dyn Socket>, ConnectionHandle) -> Served + Clone + Send + 'static,
+    serve: impl FnOnce(Box<dyn Socket>, ConnectionHandle) -> Served + Clone + Send + Sync + 'static,
 ) {
-    let quotas = Quotas::of_process();
-    let _ = SockRef::from(&listener).listen(BACKLOG); // a failure leaves the default
     let mut connections = JoinSet::new();
     let mut renewal = JoinSet::new(); // aborted when this function returns
     if let Some(tls) = &tls {
         renewal.spawn(tls.clone().watch_files());
     }
+    let start = |socket: TcpStream, peer: SocketAddr| {
+        let (tls, serve) = (tls.clone(), serve.clone());
+        async move {
+            if let Err(error) = configure(&socket) {
+                tracing::debug!(%error, "cannot set the options of a connection");
+            }
+            let slot = Quotas::of_process().admit(peer.ip()).await;
+            let connection = slot.handle();
+            Box::pin(supervise(slot, async move {
+                if let Some(socket) = handshake(tls, WriteTimeoutStream::new(socket)).await {
+                    serve(socket, connection).await;
+                }
+            })) as BoxFuture<'static, ()>
+        }
+    };
     let mut stop = pin!(stop);
     loop {
         let accepted = tokio::select! { biased;
@@ -85,28 +100,31 @@ pub(crate) async fn accept<Served: Future<Output = ()> + Send>(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((socket, peer)) => {
-                if let Err(error) = configure(&socket) {
-                    tracing::debug!(%error, "cannot set the options of a connection");
-                }
-                let slot = quotas.admit(peer.ip()).await;
-                let (tls, serve, connection) = (tls.clone(), serve.clone(), slot.handle());
-                connections.spawn(supervise(slot, async move {
-                    if let Some(socket) = handshake(tls, WriteTimeoutStream::new(socket)).await {
-                        serve(socket, connection).await;
-                    }
-                }));
-            }
+            Ok((socket, peer)) => drop(connections.spawn(start(socket, peer).await)),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
-    drop(listener);
+    let queued = close_listener(listener);
     closing.send_replace(true);
-    let _ =
-        timeout(SHUTDOWN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
+    for (socket, peer) in queued {
+        connections.spawn(start(socket, peer).await);
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+/// Closes a listener and returns the connections in its queue. The kernel would reset them,
+/// although their clients may already have sent a request.
+fn close_listener(listener: TcpListener) -> Vec<(TcpStream, SocketAddr)> {
+    let Ok(listener) = listener.into_std() else { return Vec::new() };
+    let accept = || {
+        let (socket, peer) = listener.accept().ok()?;
+        socket.set_nonblocking(true).ok()?;
+        Some((TcpStream::from_std(socket).ok()?, peer))
+    };
+    std::iter::from_fn(accept).take(BACKLOG as usize).collect()
 }
 
 /// Runs the future that owns a connection until it completes or panics, or until the connection is

@@ -5,18 +5,27 @@
 
 use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
+use atoll_metrics::MetricDescription;
 use atoll_node::{NodeConfig, NodeRunError};
 use clap::Subcommand;
-use futures_util::FutureExt as _;
-use tokio::signal::unix::{SignalKind, signal};
 
+mod embedded;
 mod faults;
 pub mod logging;
+mod monitoring;
+mod notify;
+pub mod probe;
+mod process;
 mod settings;
+mod supervise;
 mod timers;
 
+pub use atoll_node::config::{MonitoringAddress, MonitoringListen, ServerSettings, Sources};
+pub use embedded::gateway_settings;
 pub use faults::{FaultArgs, FaultsNotAllowed};
+pub use process::{Process, ProcessError};
 pub use settings::SettingArgs;
+pub use supervise::is_temporary;
 pub use timers::TimerArgs;
 
 /// Run a node.
@@ -26,8 +35,8 @@ pub enum NodeCommand {
     ///
     /// Each setting is a flag, an environment variable and a key in the configuration file. The
     /// items of a list are separated by commas. Logs are written to standard error.
-    /// SIGTERM and Ctrl-C trigger a graceful shutdown. Acknowledged writes are on disk however the
-    /// node stops.
+    /// SIGTERM and Ctrl-C trigger a graceful shutdown, and a second signal stops the node at once.
+    /// Acknowledged writes are on disk however the node stops.
     #[command(after_help = "\
 Examples:
   atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
@@ -101,11 +110,12 @@ pub fn run(command: NodeCommand) -> ExitCode {
         return report(EXIT_REFUSED, &error);
     }
     config.timers = timers.timers();
-    let ready = |node, address| tracing::info!(%node, %address, "ready");
-    match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {
+    match supervise::run(config, first_start, faults) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(NodeRunError::Superseded) => report(EXIT_OTHER, &restart()),
-        Err(error) => report(exit_code(&error), &error),
+        Err(supervise::ServerError::Node(NodeRunError::Superseded)) => {
+            report(EXIT_OTHER, &restart())
+        }
+        Err(error) => report(error.exit_code(), &error),
     }
 }
 
@@ -119,13 +129,27 @@ fn restart() -> std::io::Error {
     std::io::Error::other(format!("cannot restart the node: {error}"))
 }
 
-/// Makes a panic in any thread abort the process before it unwinds. A node that continued could
-/// acknowledge writes from state that was left half-updated.
+/// Returns the descriptions of all metrics: those of every process, of a node, of the gateways, and
+/// of the HTTP gateway's summary of the cluster.
+pub fn metric_descriptions() -> [Vec<MetricDescription>; 4] {
+    [
+        process::metric_descriptions(),
+        atoll_node::metric_descriptions(),
+        atoll_gateway::metrics::descriptions(),
+        atoll_gateway::http::cluster_metric_descriptions(),
+    ]
+}
+
+/// Makes a panic abort the process before it unwinds. A node that continued could acknowledge
+/// writes from state that was left half-updated. The threads of the embedded gateways are exempt:
+/// they reach the node only through a socket, and a panic there ends one connection.
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print_message(panic);
-        std::process::abort();
+        if !atoll_gateway::embedded::is_gateway_thread() {
+            std::process::abort();
+        }
     }));
 }
 
@@ -178,18 +202,6 @@ pub fn report_usage(error: &clap::Error) -> ExitCode {
     }
 }
 
-async fn stop_signal() {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return std::future::pending().await;
-    };
-    tokio::select! { biased;
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -209,5 +221,39 @@ mod tests {
         child.arg("panic_in_any_thread").env(IS_CHILD, "1").current_dir(dir);
         let signal = child.output().unwrap().status.signal();
         assert_eq!(signal, Some(rustix::process::Signal::ABORT.as_raw()));
+    }
+
+    #[test]
+    fn panic_in_an_embedded_gateway_does_not_abort_the_process() {
+        const IS_CHILD: &str = "ATOLL_TEST_IS_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            abort_on_panic();
+            for threads in [1, 2] {
+                let (sender, receiver) = std::sync::mpsc::channel();
+                let main = move || async move {
+                    let task = tokio::spawn(async { panic!("deliberate") });
+                    sender.send(task.await.is_err()).unwrap();
+                };
+                atoll_gateway::embedded::spawn(threads.try_into().unwrap(), main).unwrap();
+                assert_eq!(receiver.recv(), Ok(true));
+            }
+            return;
+        }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.arg("panic_in_an_embedded").env(IS_CHILD, "1").current_dir(std::env::temp_dir());
+        let output = child.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    /// These are the conventions that `promtool check metrics` enforces.
+    #[test]
+    fn metric_names_are_unique_and_follow_prometheus_conventions() {
+        let mut seen = std::collections::BTreeSet::new();
+        for MetricDescription { name, kind, help } in metric_descriptions().concat() {
+            assert!(seen.insert(name), "duplicate metric {name}");
+            assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
+            assert!(help.ends_with('.') && !help.contains(['\n', '\\']), "{name}: {help}");
+            assert!(!["_ms", "_micros", "_count", "_sum"].iter().any(|end| name.ends_with(end)));
+        }
     }
 }

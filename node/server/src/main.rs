@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 
 /// With the C library's allocator, a node spends a fifth of its CPU time on allocation.
 #[global_allocator]
@@ -16,13 +16,21 @@ Exit codes: 0 stopped on request, 1 other error, 2 invalid arguments, settings o
 10 storage error, 12 the node was removed from the ring.")]
 struct Arguments {
     #[command(subcommand)]
-    command: atolld::NodeCommand,
+    command: ServerCommand,
+}
+
+#[derive(Subcommand)]
+enum ServerCommand {
+    #[command(flatten)]
+    Node(atolld::NodeCommand),
+    Probe(atolld::probe::ProbeArgs),
 }
 
 fn main() -> ExitCode {
     atolld::logging::select_early_format();
     match Arguments::try_parse() {
-        Ok(arguments) => atolld::run(arguments.command),
+        Ok(Arguments { command: ServerCommand::Node(command) }) => atolld::run(command),
+        Ok(Arguments { command: ServerCommand::Probe(args) }) => atolld::probe::run(&args),
         Err(error) => atolld::report_usage(&error),
     }
 }

@@ -66,19 +66,21 @@ pub(crate) enum AuthorizationDecision {
     Refused(Failure),
 }
 
-/// Authorizes a request against the local view. Clients are always allowed here, because their
-/// permissions do not depend on the view.
+/// Authorizes a request against the local view. Users are always allowed here, because their
+/// permissions do not depend on the view. The gateway inside a node is allowed only while that node
+/// is a member.
 pub(crate) fn authorize(
     cluster: &Cluster,
     caller: &Caller,
     envelope: &Envelope,
     request: &Request,
 ) -> AuthorizationDecision {
-    if envelope.role != Role::Node {
+    let host = caller.holder.host;
+    if envelope.role != Role::Node && host.is_none() {
         return AuthorizationDecision::Allowed;
     }
     let refused = |code, detail| AuthorizationDecision::Refused(Failure::refused(code, detail));
-    let Some(peer) = caller.node else {
+    let Some(peer) = host.or(caller.node) else {
         return refused(
             ErrorCode::NotPermitted,
             "a request in the node role requires a node ID in the hello".into(),
@@ -86,10 +88,14 @@ pub(crate) fn authorize(
     };
     let view = cluster.view();
     match (SenderStatus::from_view(&view, peer, || cluster.clock.wall_ms()), request) {
-        (SenderStatus::Member, _)
-        | (_, Request::Hello(_))
+        (SenderStatus::Member, _) => AuthorizationDecision::Allowed,
+        (_, Request::Hello(_))
         | (SenderStatus::Removed(_) | SenderStatus::Invited, Request::View(_))
-        | (SenderStatus::Invited, Request::Propose(_)) => AuthorizationDecision::Allowed,
+        | (SenderStatus::Invited, Request::Propose(_))
+            if host.is_none() =>
+        {
+            AuthorizationDecision::Allowed
+        }
         (SenderStatus::Removed(since), _) => {
             let detail = format!("{peer} was removed from the ring in epoch {since}");
             refused(ErrorCode::Removed, detail)

@@ -14,7 +14,9 @@ use std::{
 use atoll_ring::{Address, NodeId};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 
-use super::{ConfigError, FORMAT, LogFormat, SETTINGS, UnverifiedStart, environment};
+use super::{
+    ConfigError, FORMAT, LogFormat, MonitoringListen, SETTINGS, UnverifiedStart, environment,
+};
 
 /// The description of one setting.
 #[derive(Debug)]
@@ -111,6 +113,7 @@ from_str_values! {
     String => "TEXT",
     Address => "HOST:PORT",
     LogFormat => "text|json",
+    MonitoringListen => "IP:PORT|off",
     NodeId => "NODE",
     SocketAddr => "IP:PORT",
     UnverifiedStart => "serve|wait",

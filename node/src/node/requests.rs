@@ -84,9 +84,14 @@ impl Handler for Node {
             return self.handle_inquiry(caller, inquiry);
         }
         let scope = self.cluster.scope_of_request(envelope.bucket, &request);
+        let measured = self.request_outcomes.begin(&envelope, &request);
+        let counted = |reply| match measured {
+            Some(measured) => measured.finish(reply),
+            None => reply,
+        };
         let accepted = match self.accept_unless_draining(envelope.role, &request) {
             Ok(accepted) => accepted,
-            Err(refusal) => return HandlerReply::Ready(failed(refusal)),
+            Err(refusal) => return counted(HandlerReply::Ready(failed(refusal))),
         };
         let reply = scope.run(|| {
             self.observe_caller(&caller, &envelope);
@@ -102,7 +107,7 @@ impl Handler for Node {
                 },
             )
         });
-        super::restart::hold_until_reply(accepted, reply)
+        counted(super::restart::hold_until_reply(accepted, reply))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Collects the node's status report.
 
+use atoll_metrics::process;
 use atoll_transport::Handler as _;
 use atoll_wire::NodeStatus;
 
@@ -18,8 +19,8 @@ impl Node {
             wall_ms: self.clock.wall_ms(),
             clock_ahead_ms: self.cluster.hybrid_clock.ahead_ms(&*self.clock),
             clock_problem: self.cluster.hybrid_clock.skew_problem(&*self.clock),
-            resident_bytes: resident_bytes(),
-            cpu_micros: cpu_micros(),
+            resident_bytes: process::resident_bytes().unwrap_or(0),
+            cpu_micros: process::cpu_time().map_or(0, |time| time.as_micros() as u64),
             keys: self.replica.trees.all_keys(),
             disk_bytes: self.replica.disk.disk_bytes(),
             free_bytes: self.replica.disk_space.free_bytes(),
@@ -73,24 +74,4 @@ impl Node {
             gc_blockers: gc_status.blockers,
         }
     }
-}
-
-/// Returns the resident memory of this process in bytes, or 0 if unavailable.
-fn resident_bytes() -> u64 {
-    const PAGE_BYTES: u64 = 4096;
-    let Ok(text) = std::fs::read_to_string("/proc/self/statm") else { return 0 };
-    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    pages.unwrap_or(0) * PAGE_BYTES
-}
-
-/// Returns the user plus system CPU time of this process in microseconds, or 0 if unavailable.
-/// Linux reports it in ticks of 10 ms.
-fn cpu_micros() -> u64 {
-    const TICK_MICROS: u64 = 10_000;
-    let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return 0 };
-    // The program name, in parentheses, may contain spaces. User and system time are the 12th and
-    // 13th fields after it.
-    let Some((_, fields)) = text.rsplit_once(')') else { return 0 };
-    let times = fields.split_whitespace().skip(11).take(2);
-    times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * TICK_MICROS
 }

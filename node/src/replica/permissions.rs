@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_transport::{Caller, CertificateHolder};
+use atoll_transport::{Caller, CertificateHolder, holder::EMBEDDED_GATEWAY};
 use atoll_wire::{
     AccessChange, AccessControl, BucketId, CertificateSelector, ErrorCode, Failure, Grant,
     NodeStatus, Privilege, RegistryChange, Revocation, Right, Role, TokenChange, WriteRequest,
@@ -31,6 +31,10 @@ const CACHE_ENTRIES_MAX: usize = 1 << 14;
 /// Maximum number of active buckets under one `manage` grant. A cluster holds about a thousand
 /// ([`atoll_wire::limits::BUCKETS_MAX`]), so only operators can use more than an eighth.
 const BUCKETS_PER_GRANT_MAX: usize = 128;
+
+/// The default bucket of the Redis gateway. An embedded gateway that may write it may also create
+/// it, so that enabling Redis needs no further step.
+const EMBEDDED_REDIS_BUCKET: &str = "redis";
 
 /// Checks the permissions of users, and records denials in the audit log.
 pub(crate) struct Permissions {
@@ -195,6 +199,12 @@ pub(crate) fn check_bucket_change(
                 // Nothing is created: the bucket already exists, as requested or in conflict.
                 return Ok(());
             }
+            if holder.host.is_some()
+                && name == EMBEDDED_REDIS_BUCKET
+                && access.right(&holder.name, name) >= Some(Right::Write)
+            {
+                return Ok(());
+            }
             // IDs of dropped buckets are retained permanently; the second half of that capacity is
             // reserved for operators.
             let is_crowded = registry.retired().len() >= RETIRED_BUCKETS_MAX / 2;
@@ -258,6 +268,12 @@ fn check_revocation(
         return Err(format!(
             "{me} cannot revoke its own certificates; send the request to another node, or remove \
              it: atoll cluster leave {me}"
+        ));
+    }
+    if certificates.to_string() == EMBEDDED_GATEWAY {
+        return Err(format!(
+            "{EMBEDDED_GATEWAY} has no certificate of its own; remove its grants, or revoke the \
+             node in which it runs"
         ));
     }
     if revocation.only_if_known && !permissions.is_known(certificates) {

@@ -27,6 +27,7 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
+use atoll_metrics::Histogram;
 use atoll_wire::AckLevel;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -100,6 +101,7 @@ struct CommitState {
     last_durable: AtomicU64,
     /// The last commit on stable storage.
     fsynced: Mutex<u64>,
+    sync_times: Histogram,
     mark: Option<DurableMark>,
     /// The channel to the task that wakes a commit's waiters. Set only if the writer is a thread.
     wakes: OnceLock<mpsc::UnboundedSender<Vec<Waiter>>>,
@@ -244,6 +246,7 @@ impl CommitQueue {
             last_assigned: AtomicU64::new(0),
             last_durable: AtomicU64::new(0),
             fsynced: Mutex::new(last_commit),
+            sync_times: Histogram::new(),
             mark,
             wakes: OnceLock::new(),
             failure: OnceLock::new(),
@@ -430,6 +433,11 @@ impl CommitQueue {
         *self.shared.fsynced.lock()
     }
 
+    /// Returns the durations of the syncs since startup.
+    pub(crate) fn sync_times(&self) -> &Histogram {
+        &self.shared.sync_times
+    }
+
     /// Returns a description of the data loss detected when the store was opened, if any.
     pub fn lost(&self) -> Option<&str> {
         self.lost.as_deref()
@@ -553,7 +561,9 @@ impl CommitState {
         AppliedGroup { commit, group }: AppliedGroup,
     ) -> Result<(), StoreError> {
         if !mutation::is_on(Mutation::SkipFsync) {
+            let started = std::time::Instant::now();
             self.store.sync().inspect_err(|error| self.fail(error.clone()))?;
+            self.sync_times.record(started.elapsed());
         }
         *self.fsynced.lock() = commit;
         if let Some(mark) = &self.mark {

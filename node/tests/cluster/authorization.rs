@@ -209,3 +209,26 @@ async fn only_an_isolated_node_fetches_views_from_unknown_peers() {
     advertise_epoch().await;
     assert!(impostor.0.load(Ordering::Relaxed) > 0, "no member is reachable");
 }
+
+/// The gateway inside a node has that node's certificate, which stays valid after a removal.
+#[tokio::test(start_paused = true)]
+async fn embedded_gateway_is_served_only_while_its_node_is_a_member() {
+    let cluster = TestCluster::start(3).await;
+    let [member, other] = [0, 1].map(|index| cluster.owners(KEY)[index]);
+    cluster.log.set_leader(Some(member));
+    invite(&cluster, member).await;
+    for (host, expected) in [
+        (other, None),
+        (REMOVED, Some(ErrorCode::Removed)),
+        (INVITED, Some(ErrorCode::NotPermitted)),
+        (UNKNOWN_NODE, Some(ErrorCode::NotPermitted)),
+    ] {
+        let user = CertificateHolder::named("embedded-gateway", Roles::new(&[Role::Client]));
+        let holder = Arc::new(CertificateHolder { host: Some(host), ..(*user).clone() });
+        let view = Request::View(ViewQuery { known_epoch: 0 });
+        for request in [view, crate::permissions::get(KEY)] {
+            let reply = crate::permissions::send_as(&cluster, member, &holder, request).await;
+            assert_eq!(reply.err().map(|refusal| refusal.code), expected, "{host}");
+        }
+    }
+}

@@ -23,6 +23,9 @@ pub(crate) const SUBJECT: &str = "atoll ";
 /// joined yet. It is not a valid user name.
 pub const CANDIDATE: &str = "node candidate";
 
+/// The user as which the gateways inside the nodes act. No certificate may have this name.
+pub const EMBEDDED_GATEWAY: &str = "embedded-gateway";
+
 /// Length of the serial numbers that Atoll issues.
 const SERIAL_BYTES: usize = 16;
 
@@ -43,6 +46,8 @@ pub struct CertificateHolder {
     pub aliases: Vec<String>,
     /// The revocations that the certificate lists, and that therefore do not apply to it.
     pub issued_after: Vec<RevocationId>,
+    /// For [`EMBEDDED_GATEWAY`], the node in which it runs and whose certificate it presents.
+    pub host: Option<NodeId>,
     /// A hash of the name.
     pub id: u128,
 }
@@ -59,6 +64,7 @@ impl CertificateHolder {
             issuers: Vec::new(),
             aliases,
             issued_after,
+            host: None,
             id,
         })
     }
@@ -104,7 +110,7 @@ impl CertificateHolder {
         // Name constraints do not cover the common name, so a node issuer could put a user's name
         // there. It counts only together with a user role, which a node issuer cannot sign.
         let name = match () {
-            () if first_name.starts_with('@') => return None,
+            () if first_name.starts_with('@') || first_name == EMBEDDED_GATEWAY => return None,
             () if roles.contains(Role::Client) || roles.contains(Role::Operator) => {
                 first_name.clone()
             }
@@ -122,6 +128,22 @@ impl CertificateHolder {
             issuers: Vec::new(),
             aliases,
             issued_after,
+            host: None,
+        })
+    }
+
+    /// Returns the identity of the gateway inside the node that holds `certificate`, or `None` if
+    /// that is not a node. It has only the client role, and is revoked together with the node.
+    pub(crate) fn of_embedded_gateway(self, certificate: &CertificateDer<'_>) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let host = *nodes_in(&parsed).first().filter(|_| self.roles.contains(Role::Node))?;
+        Some(CertificateHolder {
+            name: EMBEDDED_GATEWAY.into(),
+            id: name_hash(EMBEDDED_GATEWAY),
+            roles: Roles::new(&[Role::Client]),
+            aliases: self.names().map(String::from).collect(),
+            host: Some(host),
+            ..self
         })
     }
 

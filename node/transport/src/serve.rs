@@ -42,7 +42,7 @@ use crate::{
     inbound_trust::{InboundTrust, InboundTrustEntry},
     link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream, silence::NodeConnections},
     relay,
-    tls::DIAL_TIMEOUT,
+    tls::{DIAL_TIMEOUT, gateway},
     trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
@@ -133,7 +133,11 @@ impl Listener {
                 return connection.close(UNTRUSTED.into(), reason.as_bytes());
             }
         };
-        let Some(holder) = CertificateHolder::from_chain(&chain) else {
+        let mut holder = CertificateHolder::from_chain(&chain);
+        if gateway::is_gateway(&connection) {
+            holder = holder.and_then(|node| node.of_embedded_gateway(chain.leaf()));
+        }
+        let Some(holder) = holder else {
             connection.close(2u32.into(), b"the certificate does not name a valid user or node");
             return;
         };

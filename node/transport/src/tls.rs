@@ -43,6 +43,7 @@ use crate::{
     trust::Trust,
 };
 
+pub(crate) mod gateway;
 pub(crate) mod outbound;
 
 /// A QUIC endpoint with an identity. It dials peers and, given a handler, accepts connections.
@@ -60,11 +61,15 @@ pub struct Quic {
     is_quiet: bool,
     /// See [`Quic::expect_cluster`].
     cluster: Arc<std::sync::OnceLock<atoll_ring::ClusterId>>,
+    renewals: watch::Sender<()>,
+    /// Set by [`Quic::for_embedded_gateway`].
+    is_gateway: bool,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
 struct ClientIdentity {
-    config: quinn::ClientConfig,
+    /// For a node or client, and for an embedded gateway.
+    config: [quinn::ClientConfig; 2],
     expires: SystemTime,
 }
 
@@ -196,6 +201,8 @@ impl Quic {
             client_identity: Arc::new(RwLock::new(client_identity)),
             is_quiet: false,
             cluster: Arc::default(),
+            renewals: watch::Sender::new(()),
+            is_gateway: false,
         })
     }
 
@@ -222,6 +229,7 @@ impl Quic {
         }
         let client_identity = ClientIdentity { config, expires: identity.expires() };
         *self.client_identity.write() = client_identity;
+        self.renewals.send_replace(());
         Ok(())
     }
 
@@ -338,7 +346,7 @@ impl Quic {
         };
         let (mut config, expires) = {
             let client_identity = self.client_identity.read();
-            (client_identity.config.clone(), client_identity.expires)
+            (client_identity.config[usize::from(self.is_gateway)].clone(), client_identity.expires)
         };
         if self.is_quiet {
             config.transport_config(Arc::new(quiet_transport_config()));
@@ -488,7 +496,8 @@ fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
 
 fn configs(
     identity: &Identity,
-) -> Result<(quinn::ServerConfig, quinn::ClientConfig), Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<(quinn::ServerConfig, [quinn::ClientConfig; 2]), Box<dyn std::error::Error + Send + Sync>>
+{
     let key = || -> PrivateKeyDer<'static> { identity.contents.key.clone_key() };
     let chain = || identity.contents.chain.clone();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -504,7 +513,7 @@ fn configs(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(), key())?;
-    server.alpn_protocols = vec![ALPN.to_vec()];
+    server.alpn_protocols = vec![ALPN.to_vec(), gateway::alpn()];
     server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     server.max_early_data_size = 0;
@@ -522,12 +531,18 @@ fn configs(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain(), key())?;
-    client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
     client.enable_early_data = false;
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client)?));
-    client.transport_config(Arc::new(transport_config()));
-    Ok((server, client))
+    let with_alpn = |alpn| {
+        let mut client = client.clone();
+        client.alpn_protocols = vec![alpn];
+        QuicClientConfig::try_from(client).map(|client| {
+            let mut client = quinn::ClientConfig::new(Arc::new(client));
+            client.transport_config(Arc::new(transport_config()));
+            client
+        })
+    };
+    Ok((server, [with_alpn(ALPN.to_vec())?, with_alpn(gateway::alpn())?]))
 }
 
 /// The number of packets that may share one acknowledgement. Almost every packet gets a response

@@ -1,6 +1,9 @@
 //! The shared state of the HTTP gateway, and request dispatch.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use crate::quota::{Pool, connections::ConnectionHandle};
 use crate::tokens::TokenStore;
@@ -48,6 +51,8 @@ pub struct HttpGateway {
     pub(crate) history: HistoryCache,
     /// The sessions for prepared increments.
     pub(crate) counter_sessions: CounterSessionPool,
+    /// Set to true as soon as a shutdown is requested.
+    pub(crate) is_draining: Arc<AtomicBool>,
     /// Set to true at shutdown, which ends all streams.
     pub(crate) closing: watch::Sender<bool>,
 }
@@ -71,8 +76,15 @@ impl HttpGateway {
             tokens,
             hosts: AllowedHosts::new(hosts, https.clone()),
             https,
+            is_draining: Arc::default(),
             closing: watch::Sender::new(false),
         })
+    }
+
+    /// Makes `/readyz` fail and ends each connection after its next response, so that clients move
+    /// to other gateways.
+    pub(crate) fn begin_drain(&self) {
+        self.is_draining.store(true, Relaxed);
     }
 
     /// Builds the router, which passes every resource to [`HttpGateway::handle`].
@@ -152,7 +164,10 @@ impl HttpGateway {
             let host = host.map_err(|_| HttpProblem::bad_request("invalid host in the URL"))?;
             parts.headers.insert(header::HOST, host);
         }
-        self.hosts.check(&parts.headers)?;
+        // Probes come by IP address. They need no token and return no data.
+        if !matches!(resource.endpoint, Endpoint::Live | Endpoint::Ready) {
+            self.hosts.check(&parts.headers)?;
+        }
         let mut target =
             PathTarget::parse(resource.path, parts.uri.path()).map_err(HttpProblem::bad_request)?;
         let grant =
@@ -243,8 +258,7 @@ impl HttpGateway {
             Endpoint::Explain => cluster::explain(&request).await,
             Endpoint::Status => cluster::status(&request).await,
             Endpoint::Ring => Ok(cluster::ring(&request)),
-            Endpoint::Metrics => metrics::scrape(&request).await,
-            Endpoint::Targets => Ok(metrics::targets(&request)),
+            Endpoint::Metrics => Ok(metrics::scrape(&request).await),
             Endpoint::Live => Ok("ok\n".into_response()),
             Endpoint::Ready => health::ready(&request).await,
             Endpoint::OpenApi => Ok(openapi::handle()),

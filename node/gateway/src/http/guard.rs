@@ -36,7 +36,8 @@ impl AllowedHosts {
         let name = host_name(host).unwrap_or_default();
         if !self.is_allowed(&name) {
             let detail = format!(
-                "host `{host}` is not allowed; to allow it, start the gateway with --host {name}"
+                "host `{host}` is not allowed; to allow it, add {name} to the node's \
+                 `gateway_hosts`, or run `atoll serve` with --host {name}"
             );
             return Err(forbidden("foreign host", detail));
         }

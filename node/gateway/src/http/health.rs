@@ -2,6 +2,8 @@
 //!
 //! It requires no token, so it reveals node names and counts but no addresses.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use atoll_client::Options;
 use axum::{
     http::StatusCode,
@@ -15,15 +17,18 @@ use crate::http::{
 
 /// Handles `GET /readyz`, which succeeds if every partition has enough connected, serving owners
 /// for the default quorum. With `?node=`, that node must be serving, and only the peers that are
-/// connected to it count.
+/// connected to it count. It fails once the gateway is shutting down.
 ///
 /// Read-only nodes count, so that a load balancer keeps sending reads and the deletes that free
 /// disk space.
 pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let requested_node = request.node()?;
-    let cluster = request.gateway.status_cache.status().await;
     let not_ready =
         |reason: String| HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", reason);
+    if request.gateway.is_draining.load(Relaxed) {
+        return Err(not_ready("the gateway is shutting down".into()));
+    }
+    let cluster = request.gateway.status_cache.status().await;
     if let Some(node) = requested_node {
         let report = cluster.nodes.iter().find(|report| report.member.id == node);
         let status = report.and_then(|report| report.status.as_ref());

@@ -58,7 +58,6 @@ pub(crate) enum Endpoint {
     Status,
     Ring,
     Metrics,
-    Targets,
     Live,
     Ready,
     OpenApi,
@@ -390,19 +389,13 @@ pub(crate) const RESOURCES: &[Resource] = &[
     cluster_resource("/v1/status", Endpoint::Status, "Get the status of all nodes"),
     cluster_resource("/v1/ring", Endpoint::Ring, "List the members and their partition ownership"),
     Resource {
-        parameter_groups: &[&["node"]],
         responses: &[ResponseSpec(200, "text/plain", "Metrics in the Prometheus text format")],
         ..cluster_resource(
             "/metrics",
             Endpoint::Metrics,
-            "Get the metrics of all nodes or of one node",
+            "Get the gateway's metrics and a summary of the cluster",
         )
     },
-    cluster_resource(
-        "/targets",
-        Endpoint::Targets,
-        "List scrape targets for Prometheus `http_sd_configs`",
-    ),
     Resource {
         access: RequiredAccess::Public,
         responses: &[ResponseSpec(200, "text/plain", "The gateway is running")],

@@ -9,11 +9,20 @@
 //! Connections are limited in [`crate::listener`], request bodies in `request.rs` and responses in
 //! `response.rs`.
 
-use std::{convert::Infallible, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use axum::{
     Router,
-    http::{HeaderValue, Request, StatusCode, Version, header},
+    http::{HeaderValue, Method, Request, StatusCode, Version, header},
     response::{IntoResponse as _, Response},
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -26,11 +35,16 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{
+    net::TcpListener,
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{
     http::{HttpGateway, gateway::with_standard_headers, problem::HttpProblem, response},
-    listener::{Socket, accept},
+    listener::{CLOSE_GRACE, Socket, accept},
+    metrics::GATEWAY_METRICS,
     quota::{Quotas, connections::ConnectionHandle},
 };
 
@@ -44,7 +58,7 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Serves requests until `stop` completes. It then stops accepting connections, ends event streams
-/// and waits briefly for requests in progress.
+/// and waits for requests in progress. Dropping the future closes the remaining connections.
 ///
 /// The futures are boxed so that the gateway is compiled in this crate, which is optimized, and not
 /// in the caller's.
@@ -54,8 +68,8 @@ pub fn serve(
     stop: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, ()> {
     let router = gateway.clone().router();
-    let closing = gateway.closing.subscribe();
-    let serve = move |socket, connection| serve_connection(socket, connection, router, closing);
+    let signals = gateway.signals();
+    let serve = move |socket, connection| serve_connection(socket, connection, router, signals);
     Box::pin(
         async move { accept(listener, gateway.https.clone(), &gateway.closing, stop, serve).await },
     )
@@ -65,9 +79,22 @@ pub fn serve(
 pub fn serve_socket(gateway: Arc<HttpGateway>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let slot = Quotas::of_process().admit([127, 0, 0, 1].into()).await;
-        let closing = gateway.closing.subscribe();
-        serve_connection(socket, slot.handle(), gateway.router(), closing).await;
+        let signals = gateway.signals();
+        serve_connection(socket, slot.handle(), gateway.router(), signals).await;
     })
+}
+
+/// The stages of a shutdown, as a connection sees them.
+#[derive(Clone)]
+struct ShutdownSignals {
+    is_draining: Arc<AtomicBool>,
+    closing: watch::Receiver<bool>,
+}
+
+impl HttpGateway {
+    fn signals(&self) -> ShutdownSignals {
+        ShutdownSignals { is_draining: self.is_draining.clone(), closing: self.closing.subscribe() }
+    }
 }
 
 /// Serves all requests on one connection.
@@ -75,10 +102,18 @@ async fn serve_connection(
     socket: Box<dyn Socket>,
     connection: ConnectionHandle,
     router: Router,
-    mut closing: watch::Receiver<bool>,
+    ShutdownSignals { is_draining, mut closing }: ShutdownSignals,
 ) {
     let service = service_fn(move |request| {
-        respond(router.clone(), connection.clone(), request).map(Ok::<_, Infallible>)
+        let is_draining = is_draining.clone();
+        respond(router.clone(), connection.clone(), request).map(move |mut response| {
+            // A client that is told so reconnects without losing a request.
+            if is_draining.load(Relaxed) {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(header::CONNECTION, close);
+            }
+            Ok::<_, Infallible>(response)
+        })
     });
     let connection_future = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -87,10 +122,14 @@ async fn serve_connection(
         .writev(true) // hyper must hold the charged bytes of a response, not a copy
         .serve_connection(TokioIo::new(socket), service);
     let mut connection_future = pin!(connection_future);
+    let grace_ended = async {
+        let _ = closing.wait_for(|is_closing| *is_closing).await;
+        sleep(CLOSE_GRACE).await;
+    };
     // disconnects and protocol errors affect only this client
     tokio::select! { biased;
         _ = connection_future.as_mut() => return,
-        _ = closing.wait_for(|is_closing| *is_closing) => {}
+        () = grace_ended => {}
     }
     connection_future.as_mut().graceful_shutdown();
     let _ = connection_future.await;
@@ -103,6 +142,7 @@ async fn respond(
     mut request: Request<Incoming>,
 ) -> Response {
     let (busy, is_read) = (connection.busy(), request.method().is_safe());
+    let measured = MeasuredRequest::begin(&request);
     let is_proxied = request.version() == Version::HTTP_10; // the default of nginx
     request.extensions_mut().insert(connection.clone());
     let routed = async { TowerToHyperService::new(router).call(request).await };
@@ -122,7 +162,24 @@ async fn respond(
     if is_proxied {
         response::fit_headers_to_proxy(response.headers_mut());
     }
+    measured.finish(&response);
     response
+}
+
+/// A request that is counted in the metrics when its response is ready, unless it is a probe.
+pub(super) struct MeasuredRequest(Option<(Method, Instant)>);
+
+impl MeasuredRequest {
+    pub(super) fn begin(request: &Request<Incoming>) -> MeasuredRequest {
+        let is_probe = matches!(request.uri().path(), "/livez" | "/readyz");
+        MeasuredRequest((!is_probe).then(|| (request.method().clone(), Instant::now())))
+    }
+
+    pub(super) fn finish(self, response: &Response) {
+        if let Some((method, started)) = self.0 {
+            GATEWAY_METRICS.record_request(&method, response.status(), started.elapsed());
+        }
+    }
 }
 
 #[cfg(test)]

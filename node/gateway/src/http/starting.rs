@@ -20,6 +20,7 @@ use crate::{
         problem::HttpProblem,
         request::drain,
         response::EVENT_STREAM,
+        serve::MeasuredRequest,
     },
     listener::accept,
 };
@@ -49,6 +50,7 @@ pub fn serve_starting(
 }
 
 async fn respond(request: Request<Incoming>) -> Result<Response, Infallible> {
+    let measured = MeasuredRequest::begin(&request);
     let (parts, body) = request.into_parts();
     if !parts.headers.contains_key(header::EXPECT) {
         drain(&mut Body::new(body)).await;
@@ -56,7 +58,7 @@ async fn respond(request: Request<Incoming>) -> Result<Response, Infallible> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD);
     let problem = HttpProblem::waiting_for_cluster(is_read);
     let accepted = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    Ok(with_standard_headers(if is_read && parts.uri.path() == "/livez" {
+    let response = with_standard_headers(if is_read && parts.uri.path() == "/livez" {
         "ok\n".into_response()
     } else if is_read && accepted.is_some_and(|types| types.contains(EVENT_STREAM)) {
         // a browser reconnects when a stream ends, but never after an error status
@@ -64,5 +66,7 @@ async fn respond(request: Request<Incoming>) -> Result<Response, Infallible> {
         ([(header::CONTENT_TYPE, EVENT_STREAM)], events).into_response()
     } else {
         problem.into_response()
-    }))
+    });
+    measured.finish(&response);
+    Ok(response)
 }

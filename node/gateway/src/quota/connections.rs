@@ -26,6 +26,7 @@ use tokio::{
 };
 
 use super::{ClientAccount, ClientId, Quotas};
+use crate::embedded;
 
 /// The maximum number of connections. It bounds the memory of their fixed buffers.
 const CONNECTIONS_MAX: u64 = 8192;
@@ -41,14 +42,16 @@ const LOGIN_GRACE: Duration = Duration::from_secs(2);
 
 /// Raises the soft limit on open files as far as possible and returns the connection limit.
 pub(super) fn limit_of_process() -> usize {
-    let wanted = CONNECTIONS_MAX + RESERVED_DESCRIPTORS;
+    // A node that ran out of descriptors could not write its files.
+    let reserved = if embedded::is_embedded() { CONNECTIONS_MAX } else { RESERVED_DESCRIPTORS };
+    let wanted = CONNECTIONS_MAX + reserved;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current.is_some_and(|current| current < wanted) {
         let current = Some(maximum.map_or(wanted, |maximum| maximum.min(wanted)));
         let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum }); // read back below
     }
     let files = getrlimit(Resource::Nofile).current.map_or(wanted, |files| files.min(wanted));
-    let limit = (files - RESERVED_DESCRIPTORS.min(files / 2)).max(1);
+    let limit = (files - reserved.min(files / 2)).max(1);
     if limit < CONNECTIONS_MAX {
         tracing::warn!(
             "the limit of {files} open files allows only {limit} connections; raise it to {wanted}"

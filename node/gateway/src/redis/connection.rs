@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use tokio::{
     task::consume_budget,
     time::{Instant, sleep_until},
@@ -23,6 +23,7 @@ use tokio::{
 
 use crate::{
     listener::Socket,
+    metrics::GATEWAY_METRICS,
     quota::connections::ConnectionHandle,
     redis::{
         RedisGateway,
@@ -51,7 +52,7 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 struct RedisConnection<'a> {
     session: RedisSession<'a>,
     parser: RespParser,
-    stream: ClientStream,
+    stream: ClientStream<'a>,
 }
 
 #[derive(Default)]
@@ -87,7 +88,7 @@ pub(crate) async fn serve(
     handle: ConnectionHandle,
 ) -> io::Result<()> {
     let mut connection = RedisConnection {
-        stream: ClientStream::new(socket, MemoryReservation::new(&handle)),
+        stream: ClientStream::new(socket, MemoryReservation::new(&handle), &gateway.closing),
         session: RedisSession::new(gateway, handle),
         parser: RespParser::default(),
     };
@@ -97,7 +98,7 @@ pub(crate) async fn serve(
     while connection.is_open() && !connection.stream.is_at_end() {
         let is_unauthenticated = connection.session.login.is_none();
         tokio::select! { biased;
-            _ = closing.changed() => break,
+            () = closing.wait_for(|is_closing| *is_closing).map(drop) => break,
             () = sleep_until(auth_deadline), if is_unauthenticated => return Ok(()),
             _ = token_changes.changed() => {
                 if connection.session.has_token_ended() {
@@ -119,7 +120,7 @@ pub(crate) async fn serve(
 
 impl RedisConnection<'_> {
     fn is_open(&self) -> bool {
-        !self.session.has_quit && !self.stream.is_gone() && !*self.session.gateway.closing.borrow()
+        !self.session.has_quit && !self.stream.is_gone()
     }
 
     /// Runs all complete commands in the input. An error closes the connection.
@@ -150,8 +151,10 @@ impl RedisConnection<'_> {
                     if self.stream.is_gone() {
                         break;
                     }
-                    let run = Box::pin(self.session.run_alone(other));
+                    let right = other.as_ref().ok().and_then(CommandCall::right);
+                    let (started, run) = (Instant::now(), Box::pin(self.session.run_alone(other)));
                     let reply = self.stream.transfer_during(run).await;
+                    GATEWAY_METRICS.record_command(right, reply.is_err(), started.elapsed());
                     self.stream.track(&self.session, self.parser.bytes);
                     self.stream.push(&reply.into(), false)?;
                     self.stream.wait_for_capacity().await?;
@@ -171,7 +174,7 @@ impl RedisConnection<'_> {
         stream.track(session, parser.bytes + bytes);
         let (session, lanes) = (&*session, &lanes);
         let mut progress: Vec<_> = lanes.iter().map(|_| LaneProgress::default()).collect();
-        let mut running = FuturesUnordered::new();
+        let (mut running, started) = (FuturesUnordered::new(), Instant::now());
         for next in order {
             while progress[next].replies.is_empty() && !stream.is_gone() {
                 for (index, lane) in progress.iter_mut().enumerate() {
@@ -188,7 +191,10 @@ impl RedisConnection<'_> {
             let lane = &mut progress[next];
             let position = lane.completed - lane.replies.len();
             let Some(reply) = lane.replies.pop_front() else { break };
-            stream.push(&reply, lanes[next].calls[position].is_evaluation())?;
+            let (call, is_error) =
+                (&lanes[next].calls[position], matches!(reply, RespReply::Error(_)));
+            GATEWAY_METRICS.record_command(call.right(), is_error, started.elapsed());
+            stream.push(&reply, call.is_evaluation())?;
             if stream.is_full() {
                 // commands in progress must not time out while the client is slow to read
                 while let Some((index, replies)) = stream.transfer_during(running.next()).await {

@@ -11,10 +11,10 @@ use atoll_client::{
 };
 use atoll_transport::Https;
 use futures_util::future::BoxFuture;
-use tokio::{net::TcpListener, sync::watch, task::JoinSet};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 
 use crate::{
-    listener::accept,
+    listener::{CLOSE_GRACE, accept},
     redis::{
         connection,
         error::RedisError,
@@ -43,7 +43,8 @@ pub struct RedisGateway {
     pub(crate) started: Instant,
     pub(crate) connections_total: AtomicUsize,
     pub(crate) commands_total: AtomicUsize,
-    /// Set to true at shutdown. Each connection holds one receiver.
+    /// Set to true at shutdown, when no further commands are to be read. Each connection holds one
+    /// receiver.
     pub(crate) closing: watch::Sender<bool>,
 }
 
@@ -104,7 +105,9 @@ impl RedisGateway {
     }
 }
 
-/// Serves commands until `stop` completes. Commands in progress are allowed to finish.
+/// Serves commands until `stop` completes. It then stops accepting connections, stops reading
+/// commands a second later, and answers all that it has read. Dropping the future closes the
+/// remaining connections.
 ///
 /// The futures are boxed so that the gateway is compiled in this crate, which is optimized, and not
 /// in the caller's.
@@ -122,7 +125,13 @@ pub fn serve(
     Box::pin(async move {
         let (mut maintenance, maintained) = (JoinSet::new(), gateway.clone()); // aborted on drop
         maintenance.spawn(async move { maintained.maintain().await });
-        accept(listener, tls, &gateway.closing, stop, serve).await;
+        let (port_closed, mut is_port_closed) = watch::channel(false);
+        maintenance.spawn(async move {
+            let _ = is_port_closed.changed().await;
+            sleep(CLOSE_GRACE).await;
+            gateway.closing.send_replace(true);
+        });
+        accept(listener, tls, &port_closed, stop, serve).await;
     })
 }
 
@@ -130,7 +139,7 @@ async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError
     match client.bucket_named(name).await.map(|(_, definition)| definition.kind) {
         Ok(kind @ (Kind::Flag | Kind::Max)) => Err(RequestError::Limit(format!(
             "bucket kind `{kind}` has no Redis equivalent; remove bucket `{name}` from \
-                 --databases"
+                 --databases or `redis_databases`"
         ))),
         Err(RequestError::Bucket(ResolveBucketError::Unknown { .. }))
             if name == DEFAULT_DATABASE =>

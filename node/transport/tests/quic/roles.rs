@@ -35,6 +35,26 @@ async fn permissions_hold_for_every_kind_role_and_certificate() {
     }
 }
 
+/// An embedded gateway gives up the role of its node, and only a node can have one.
+#[tokio::test]
+async fn embedded_gateway_acts_only_as_a_client_and_keeps_the_names_of_its_node() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let dial_as_gateway = async |identity: Identity, role| {
+        let quic = Quic::bind_outbound(&identity).unwrap().for_embedded_gateway().unwrap();
+        quic.dial(server.address, ExpectedPeer::AnyNode, role, None).await
+    };
+    assert!(dial_as_gateway(pki.user(&[Role::Client]), Role::Client).await.is_err());
+    assert!(dial_as_gateway(pki.node(2), Role::Node).await.is_err());
+    let link = dial_as_gateway(pki.node(2), Role::Client).await.unwrap();
+    for role in Role::ALL {
+        check(&link, role, &sample_request(MessageKind::Get), role == Role::Client).await;
+    }
+    let [(_, _, caller)] = &server.stub.requests()[..] else { panic!("expected one request") };
+    assert_eq!(caller.holder.names().collect::<Vec<_>>(), ["embedded-gateway", "n2"]);
+    assert_eq!((caller.holder.host, caller.node), (Some(NodeId(2)), None));
+}
+
 /// The same checks apply to requests on dedicated streams.
 #[tokio::test]
 async fn permissions_apply_to_large_requests() {

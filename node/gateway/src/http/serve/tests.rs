@@ -1,12 +1,7 @@
 //! Tests of panics, response accounting and timeouts, on in-memory connections.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use axum::{Extension, body::Body, routing::any};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
-    time::{Instant, sleep},
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::*;
 use crate::{
@@ -65,7 +60,8 @@ async fn send(quotas: &Arc<Quotas>, token: &str, request_line: &str) -> DuplexSt
     connection.identify(Some(token));
     tokio::spawn(supervise(slot, async move {
         let (_open, closing) = watch::channel(false);
-        serve_connection(Box::new(server), connection, router(), closing).await;
+        let signals = ShutdownSignals { is_draining: Arc::default(), closing };
+        serve_connection(Box::new(server), connection, router(), signals).await;
     }));
     client.write_all(format!("{request_line}\r\n\r\n").as_bytes()).await.expect("open");
     client
@@ -139,4 +135,25 @@ async fn idle_connection_is_closed_later_than_proxies_close_it() {
     let started = Instant::now();
     read_all(send(&Quotas::new(1), "a", "GET /small HTTP/1.1").await).await;
     assert_eq!(started.elapsed().as_secs(), 75);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_in_transit_at_shutdown_is_answered_and_an_idle_connection_is_closed() {
+    let (quotas, (_sender, closing)) = (Quotas::new(2), watch::channel(true));
+    let signals = ShutdownSignals { is_draining: Arc::new(true.into()), closing };
+    let connect = async || {
+        let (client, server) = tokio::io::duplex(4096);
+        let (slot, signals) = (quotas.admit([127, 0, 0, 1].into()).await, signals.clone());
+        let served = serve_connection(Box::new(server), slot.handle(), router(), signals);
+        tokio::spawn(supervise(slot, served));
+        client
+    };
+    let (mut late, idle, started) = (connect().await, connect().await, Instant::now());
+    sleep(CLOSE_GRACE / 2).await;
+    late.write_all(b"GET /small HTTP/1.1\r\n\r\n").await.expect("open");
+    let response = read_all(late).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(response.contains("connection: close\r\n"), "{response}");
+    assert_eq!(read_all(idle).await, "");
+    assert_eq!(started.elapsed(), CLOSE_GRACE);
 }

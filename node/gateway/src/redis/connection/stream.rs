@@ -19,8 +19,10 @@ use std::{
 };
 
 use bytes::BytesMut;
+use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf},
+    sync::watch,
     time::timeout,
 };
 
@@ -51,7 +53,7 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 /// would discard that reply.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct ClientStream {
+pub(super) struct ClientStream<'a> {
     reader: ReadHalf<Box<dyn Socket>>,
     writer: WriteHalf<Box<dyn Socket>>,
     pub(super) input: BytesMut,
@@ -61,6 +63,8 @@ pub(super) struct ClientStream {
     is_flushed: bool,
     is_at_end: bool,
     memory: MemoryReservation,
+    /// Becomes true at shutdown, which ends reading ahead.
+    closing: &'a watch::Sender<bool>,
     /// The following fields are copies of the session's state; see [`ClientStream::track`].
     is_gone: Arc<AtomicBool>,
     protocol: RespVersion,
@@ -69,8 +73,12 @@ pub(super) struct ClientStream {
     command_bytes: usize,
 }
 
-impl ClientStream {
-    pub(super) fn new(socket: Box<dyn Socket>, memory: MemoryReservation) -> Self {
+impl<'a> ClientStream<'a> {
+    pub(super) fn new(
+        socket: Box<dyn Socket>,
+        memory: MemoryReservation,
+        closing: &'a watch::Sender<bool>,
+    ) -> Self {
         let (reader, writer) = tokio::io::split(socket);
         ClientStream {
             reader,
@@ -81,6 +89,7 @@ impl ClientStream {
             is_flushed: true,
             is_at_end: false,
             memory,
+            closing,
             is_gone: Arc::default(),
             protocol: RespVersion::Resp2,
             is_authenticated: false,
@@ -144,6 +153,7 @@ impl ClientStream {
         loop {
             let read_ahead = async {
                 let may_read = self.input.len() < READ_AHEAD_BYTES_MAX
+                    && !*self.closing.borrow()
                     && self.reserve(self.input.len() + READ_BYTES).is_ok();
                 self.transfer(may_read).await;
             };
@@ -196,9 +206,14 @@ impl ClientStream {
         if let Some(fatal) = fatal {
             RespReply::Error(fatal).encode(self.protocol, &mut self.output);
         }
-        send(&mut self.writer, &mut self.output).await?;
-        self.writer.shutdown().await?;
         let mut sink = tokio::io::sink();
+        // A client may read no reply before it has sent its whole pipeline.
+        let discard = tokio::io::copy(&mut self.reader, &mut sink).then(|_| pending());
+        tokio::select! { biased;
+            sent = send(&mut self.writer, &mut self.output) => sent?,
+            () = discard => {}
+        }
+        self.writer.shutdown().await?;
         timeout(LINGER_TIMEOUT, tokio::io::copy(&mut self.reader, &mut sink)).await?.map(drop)
     }
 

@@ -67,6 +67,9 @@ impl ReservedWorker {
 fn spawn() -> io::Result<WorkerQueue> {
     let (queue, jobs): (WorkerQueue, _) = mpsc::channel();
     let thread = thread::Builder::new().name("lua".into()).stack_size(STACK_BYTES);
-    thread.spawn(move || jobs.into_iter().for_each(|job| job()))?;
+    thread.spawn(move || {
+        crate::embedded::enter_script_thread();
+        jobs.into_iter().for_each(|job| job());
+    })?;
     Ok(queue)
 }

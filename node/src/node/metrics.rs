@@ -1,0 +1,250 @@
+//! The Prometheus metrics of a node. They are computed from local state alone, so a scrape sends no
+//! message and succeeds while all other nodes are down.
+
+use std::sync::Arc;
+
+use atoll_metrics::{Metric, MetricDescription, counter, gauge, histogram, seconds};
+use atoll_ring::{NodeId, View};
+use atoll_wire::NodeStatus;
+
+use super::Node;
+use crate::membership::LogStatus;
+
+/// The state from which one scrape is computed.
+struct NodeSnapshot {
+    node: Arc<Node>,
+    view: Arc<View>,
+    status: NodeStatus,
+    raft: LogStatus,
+}
+
+const METRICS: &[Metric<NodeSnapshot>] = &[
+    gauge(
+        "atoll_node_info",
+        "Always 1. The labels `node`, `zone` and `cluster` identify the node.",
+        |NodeSnapshot { node, view, .. }, out| {
+            let zone = view.member(node.id()).map_or("", |member| &member.zone);
+            let (node, cluster) = (node.id().to_string(), view.cluster().to_string());
+            out.add(&[("node", &node), ("zone", zone), ("cluster", &cluster)], 1);
+        },
+    ),
+    counter(
+        "atoll_requests_total",
+        "Requests received from clients, by `op` (read, write, strong_write, transaction, list, \
+         batch, watch) and `outcome` (ok, conflict, invalid, denied, overloaded, redirected, \
+         unavailable, error).",
+        |source, out| source.node.request_outcomes.export_counts(out),
+    ),
+    histogram(
+        "atoll_request_duration_seconds",
+        "Time from the arrival of a client's request to its reply, by `op`, for all outcomes.",
+        |source, out| source.node.request_outcomes.export_latencies(out),
+    ),
+    histogram(
+        "atoll_fsync_duration_seconds",
+        "Duration of the fsync of a commit.",
+        |source, out| {
+            out.histogram(&[], source.node.disk().sync_times());
+        },
+    ),
+    counter(
+        "atoll_reads_behind_total",
+        "Reads in which an owner returned stale data.",
+        |source, out| out.set(source.status.reads_behind),
+    ),
+    counter(
+        "atoll_hedges_total",
+        "Hedged (speculative) requests sent because an owner was slow.",
+        |source, out| out.set(source.status.hedges),
+    ),
+    counter(
+        "atoll_repaired_keys_total",
+        "Keys repaired, `by` read (read repair) or comparison (anti-entropy).",
+        |source, out| {
+            out.add(&[("by", "read")], source.status.repaired);
+            out.add(&[("by", "comparison")], source.status.exchanged);
+        },
+    ),
+    gauge(
+        "atoll_compared_age_seconds",
+        "Time since every partition was last in sync with all other owners; absent if that has \
+         not happened yet.",
+        |source, out| {
+            if source.status.compared_ms_ago != u64::MAX {
+                out.set(seconds(source.status.compared_ms_ago));
+            }
+        },
+    ),
+    gauge("atoll_peers", "Other members, by `state` (up, down).", |source, out| {
+        let up = source.status.peers.iter().filter(|peer| peer.up).count();
+        out.add(&[("state", "up")], up);
+        out.add(&[("state", "down")], source.status.peers.len() - up);
+    }),
+    gauge("atoll_peer_up", "Whether the node considers the `peer` up.", |source, out| {
+        for peer in &source.status.peers {
+            out.add(&[("peer", &NodeId(peer.node).to_string())], u8::from(peer.up));
+        }
+    }),
+    gauge(
+        "atoll_peer_round_trip_seconds",
+        "Smoothed round-trip time to the `peer`, if it has been measured.",
+        |source, out| {
+            for peer in source.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
+                let seconds = f64::from(peer.round_trip_micros) / 1e6;
+                out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
+            }
+        },
+    ),
+    gauge("atoll_hints", "Hints stored for the `peer`.", |source, out| {
+        for peer in &source.status.peers {
+            out.add(&[("peer", &NodeId(peer.node).to_string())], peer.hints);
+        }
+    }),
+    gauge("atoll_hint_bytes", "Total size of stored hints.", |source, out| {
+        out.set(source.status.hint_bytes);
+    }),
+    counter(
+        "atoll_hints_refused_total",
+        "Hints rejected because a limit was reached.",
+        |source, out| out.set(source.status.hints_refused),
+    ),
+    gauge(
+        "atoll_keys",
+        "Estimated number of keys on the node, including tombstones.",
+        |source, out| out.set(source.status.keys),
+    ),
+    gauge("atoll_tombstones", "Tombstones stored on the node.", |source, out| {
+        out.set(source.status.tombstones);
+    }),
+    counter(
+        "atoll_tombstones_collected_total",
+        "Tombstones removed by garbage collection.",
+        |source, out| out.set(source.status.collected),
+    ),
+    counter("atoll_expired_values_total", "Values removed after their TTL.", |source, out| {
+        out.set(source.status.expired);
+    }),
+    gauge(
+        "atoll_gc_lag_seconds",
+        "Age of the oldest tombstones awaiting garbage collection.",
+        |source, out| out.set(seconds(source.status.gc_lag_ms)),
+    ),
+    gauge("atoll_disk_bytes", "Disk space used by the node.", |source, out| {
+        out.set(source.status.disk_bytes);
+    }),
+    gauge("atoll_disk_free_bytes", "Free space on the node's disk.", |source, out| {
+        out.set(source.status.free_bytes);
+    }),
+    counter(
+        "atoll_disk_reads_total",
+        "Rows that were not cached and were read from disk.",
+        |source, out| out.set(source.status.disk_reads),
+    ),
+    counter(
+        "atoll_blocking_reads_total",
+        "Disk reads that blocked a thread that serves requests.",
+        |source, out| out.set(source.status.blocking_reads),
+    ),
+    counter("atoll_corrupt_records_total", "Corrupt records detected.", |source, out| {
+        out.set(source.status.corrupt_records);
+    }),
+    counter("atoll_scrubs_total", "Completed scans for corruption.", |source, out| {
+        out.set(source.status.scrubs);
+    }),
+    gauge(
+        "atoll_unverified_partitions",
+        "Partitions for which the node does not count toward quorums until they are repaired.",
+        |source, out| out.set(source.status.unverified_partitions),
+    ),
+    gauge(
+        "atoll_unverified_keys",
+        "Keys for which the node does not count toward quorums because their records were corrupt.",
+        |source, out| out.set(source.status.unverified_keys),
+    ),
+    gauge(
+        "atoll_quarantined_ranges",
+        "Key ranges quarantined on the node because of data corruption.",
+        |source, out| out.set(source.status.quarantined_ranges),
+    ),
+    gauge("atoll_serving", "Whether the node has started to serve requests.", |source, out| {
+        out.flag(source.status.starting_reason.is_empty());
+    }),
+    gauge("atoll_writable", "Whether the node accepts writes.", |source, out| {
+        out.flag(source.status.read_only.is_empty());
+    }),
+    gauge("atoll_recovering", "Whether the node is recovering from data loss.", |source, out| {
+        out.flag(!source.status.recovery_reason.is_empty());
+    }),
+    gauge(
+        "atoll_unsynchronized_peers",
+        "Reachable peers with which the node has not synchronized since its start.",
+        |source, out| out.set(source.status.unconfirmed.len()),
+    ),
+    gauge("atoll_ring_epoch", "The epoch of the node's view of the ring.", |source, out| {
+        out.set(source.status.epoch);
+    }),
+    gauge("atoll_ring_members", "Members in the node's view, including itself.", |source, out| {
+        out.set(source.view.members().len());
+    }),
+    gauge("atoll_moves", "Partitions being moved in the cluster.", |source, out| {
+        out.set(source.view.moves().len());
+    }),
+    gauge("atoll_raft_has_leader", "Whether the node knows a Raft leader.", |source, out| {
+        out.flag(source.raft.leader.is_some());
+    }),
+    gauge(
+        "atoll_raft_is_leader",
+        "Whether the node is the Raft leader and a majority has recently confirmed it.",
+        |source, out| out.flag(source.raft.is_leader),
+    ),
+    gauge(
+        "atoll_partitions_without_majority",
+        "Partitions for which the node considers no majority of the default bucket's replicas up.",
+        |source, out| out.set(source.partitions_without_majority()),
+    ),
+    gauge(
+        "atoll_clock_offset_seconds",
+        "Offset of the node's clock from the cluster median; positive means ahead.",
+        |source, out| {
+            let ahead = seconds(source.status.clock_ahead_ms.unsigned_abs());
+            out.set(if source.status.clock_ahead_ms < 0 { -ahead } else { ahead });
+        },
+    ),
+    gauge(
+        "atoll_certificate_expiry_timestamp_seconds",
+        "Expiry as a Unix timestamp, by `certificate`: node (the earliest in the node's chain, \
+         including a node issuer) or ca.",
+        |NodeSnapshot { node, .. }, out| {
+            out.add(&[("certificate", "node")], node.certificate.expires_ms() / 1000);
+            out.add(&[("certificate", "ca")], node.certificate.ca_expires_ms() / 1000);
+        },
+    ),
+];
+
+impl NodeSnapshot {
+    fn partitions_without_majority(&self) -> usize {
+        let up = self.status.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node));
+        let is_serving = self.status.starting_reason.is_empty();
+        let up: Vec<NodeId> = up.chain(is_serving.then(|| self.node.id())).collect();
+        let lacks_majority = |owners: &[NodeId]| {
+            owners.iter().filter(|owner| up.contains(owner)).count() <= owners.len() / 2
+        };
+        let partitions = self.view.partitions().all();
+        let owners = partitions.map(|partition| self.view.owners(partition));
+        let sets = owners.map(|owners| owners.first(self.view.bucket_n()).sets());
+        sets.filter(|sets| sets.iter().any(|set| lacks_majority(set))).count()
+    }
+}
+
+/// Returns the descriptions of a node's metrics.
+pub fn metric_descriptions() -> Vec<MetricDescription> {
+    atoll_metrics::describe(METRICS)
+}
+
+impl Node {
+    /// Returns the metrics in the Prometheus text format.
+    pub(super) fn metrics(self: &Arc<Self>) -> String {
+        let (view, status, raft) = (self.view(), self.status(), self.membership.log.status());
+        atoll_metrics::render(METRICS, &NodeSnapshot { node: self.clone(), view, status, raft })
+    }
+}
