@@ -40,8 +40,11 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
 
     let is_clock_skewed = || {
         let output = testnet.run(&["status"]).stdout;
-        output.contains("forwarding `lww` writes to other owners: its clock is 36")
-            && output.contains("behind")
+        let offset_ms = output
+            .split_once("forwarding `lww` writes to other owners: its clock is ")
+            .and_then(|(_, rest)| rest.split_once(" ms behind")?.0.parse::<u64>().ok());
+        // A node subtracts the delay of the reply, which the ping timeout of 2 s bounds.
+        offset_ms.is_some_and(|offset_ms| offset_ms.abs_diff(3_600_000) <= 2000)
     };
     assert!(!is_clock_skewed());
     inject(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
