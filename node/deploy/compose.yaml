@@ -1,40 +1,47 @@
-# An example of three Atoll nodes on one host. Copy this file and `atolld` into a directory made by
-# `atoll cluster init`. See "Docker Compose" in docs/operate/deploy.md.
+# Three Atoll nodes on one host, for development. Each serves HTTP, Redis and the console.
+# Copy this file into a directory made by `atoll cluster init`. See docs/operate/deploy.md.
 name: atoll
 
+x-environment: &environment
+  ATOLL_JOIN: atoll-1:7400,atoll-2:7400,atoll-3:7400
+  ATOLL_BOOTSTRAP_EXPECT: "3"
+  ATOLL_HTTP: 0.0.0.0:7480
+  ATOLL_REDIS: 0.0.0.0:6379
+  # The ports are published on loopback only. Otherwise, set ATOLL_GATEWAY_CERTIFICATE and _KEY.
+  ATOLL_GATEWAY_PLAINTEXT: "true"
+
 x-node: &node
-  # Any image whose C library is compatible with your build of atolld.
-  image: debian:stable-slim
-  # Set ATOLLD_OPTIONS=--first-start for the first start only.
-  command: atolld run --config /atoll/node.toml ${ATOLLD_OPTIONS:-}
-  # The owner of the node directories, which contain private keys.
-  user: ${ATOLL_USER:?set ATOLL_USER to UID:GID}
-  init: true
-  restart: on-failure:5
-  stop_grace_period: 30s
+  image: ${IMAGE:-atoll:0.1.0}
+  # The owner of ./node, which holds private keys. Group 0 may write to the data volume.
+  user: ${OWNER:?set OWNER to the output of id -u}:0
+  environment: *environment
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+  restart: unless-stopped
+  stop_grace_period: 60s
+  healthcheck:
+    test: [CMD, atolld, probe, --ready]
+    interval: 5s
+    start_period: 2m
 
+# A node advertises its host name, which must be the name of its service.
 services:
-  n1:
+  atoll-1:
     <<: *node
-    volumes: ["./atolld:/usr/local/bin/atolld:ro", "./n1:/atoll"]
-    networks:
-      ring:
-        ipv4_address: 172.28.74.11
-  n2:
+    hostname: atoll-1
+    volumes: ["./node:/etc/atoll/node:ro", "data-1:/var/lib/atoll"]
+    ports: ["127.0.0.1:7400:7400/udp", "127.0.0.1:7480:7480", "127.0.0.1:6379:6379"]
+  atoll-2:
     <<: *node
-    volumes: ["./atolld:/usr/local/bin/atolld:ro", "./n2:/atoll"]
-    networks:
-      ring:
-        ipv4_address: 172.28.74.12
-  n3:
+    hostname: atoll-2
+    volumes: ["./node:/etc/atoll/node:ro", "data-2:/var/lib/atoll"]
+  atoll-3:
     <<: *node
-    volumes: ["./atolld:/usr/local/bin/atolld:ro", "./n3:/atoll"]
-    networks:
-      ring:
-        ipv4_address: 172.28.74.13
+    hostname: atoll-3
+    volumes: ["./node:/etc/atoll/node:ro", "data-3:/var/lib/atoll"]
 
-networks:
-  ring:
-    ipam:
-      config:
-        - subnet: 172.28.74.0/24
+volumes:
+  data-1:
+  data-2:
+  data-3:

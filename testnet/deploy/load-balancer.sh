@@ -3,7 +3,7 @@
 # without health checks. Data and operator commands work, no request fails in a rolling restart, the
 # client continues after a crash, and the profile keeps its seeds.
 . "$(dirname "$0")/lib.sh"
-. "$REPOSITORY/testnet/deploy/load.sh"
+. "$REPOSITORY/testnet/deploy/mixed-load.sh"
 
 for i in 1 2 3; do host "h$i" "10.0.0.$i"; done
 host lb 10.0.0.4

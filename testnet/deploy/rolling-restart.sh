@@ -2,7 +2,7 @@
 # Each node is restarted as soon as `ok-to-stop` allows it, under load of every kind. No request
 # fails. A backup continues after the restart of a node, and a frozen client does not block a stop.
 . "$(dirname "$0")/lib.sh"
-. "$REPOSITORY/testnet/deploy/load.sh"
+. "$REPOSITORY/testnet/deploy/mixed-load.sh"
 
 for i in 1 2 3; do host "h$i" "10.0.0.$i"; done
 host app 10.0.0.100

@@ -61,6 +61,7 @@ Next steps:
   2. Run the same command on every host, at every start:
        atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
            --join {join} --bootstrap-expect {expect}
+     For systemd, use {dir}/systemd/atolld.service; see docs/operate/deploy.md.
   3. Check the cluster:
        export ATOLL_CLUSTER={operator}{seeds}
        atoll status

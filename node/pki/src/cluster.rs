@@ -8,6 +8,7 @@
 //! ├── n1/ n2/ …                   one directory per host, with all files that its node needs
 //! │   ├── node.toml, node.pem, node.key
 //! │   └── ca.pem, view.json, cluster.secret
+//! ├── systemd/                    units for a node and for a separate gateway
 //! └── users/
 //!     ├── operator/               may do everything
 //!     │   └── profile.toml, user.pem, user.key, ca.pem
@@ -41,6 +42,7 @@ use crate::{
         NODE_KEY, NodeCredentials, SHARED_NODE_DIR, USER_CERTIFICATE, USER_KEY, VIEW,
     },
     files::{self, FileError},
+    systemd,
 };
 
 /// The directory that holds a cluster's authority and credentials.
@@ -458,6 +460,7 @@ impl ClusterDir {
             files::create_private_dir(&dir)?;
             self.write_user(authority, &dir, name, roles, validity, seeds.clone())?;
         }
+        systemd::write_units(dir)?;
         // Write these last, because they mark the directory as complete.
         if let Some(spec) = shared {
             let dir = dir.join(credentials::SHARED_NODE_DIR);
@@ -490,7 +493,7 @@ impl ClusterDir {
         let others =
             [CA, CA_KEY, REGISTER, VIEW, CLUSTER_SECRET, USERS, credentials::SHARED_NODE_DIR]
                 .map(|name| self.dir.join(name));
-        for path in nodes.chain(others) {
+        for path in nodes.chain(others).chain([self.dir.join(systemd::UNITS_DIR)]) {
             let _ = files::remove(&path);
         }
     }

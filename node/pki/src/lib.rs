@@ -27,6 +27,7 @@ pub mod join;
 pub mod rotation;
 mod shared;
 pub mod state_dir;
+mod systemd;
 
 pub use cluster::{ClusterDir, ClusterSpec, RenewedCertificate, ValidityDays};
 pub use credentials::WriteCredentialsError;
