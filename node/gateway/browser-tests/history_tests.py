@@ -1,5 +1,6 @@
 """Tests of the charts and events on the Cluster page."""
 
+import json
 import re
 
 from browser import HOME, RIGHT, Browser, atoll
@@ -89,7 +90,7 @@ def test_restart(browser: Browser) -> None:
     assert any(fetch_history(browser, "nodes")["nodes"]["n2"]), "the past of n2 is still shown"
     assert fetch_history(browser)["cluster"][-1]["hints"] > 0
     atoll("testnet", "start", "n2")
-    events = expect_events(browser, "n2 stopped", "n2 restarted", "n2 is up")
+    events = expect_events(browser, "n2 began to drain", "n2 stopped", "n2 restarted", "n2 is up")
     assert not any("unclean" in event for event in events), events
     wait_for_sample(browser)
 
@@ -118,4 +119,15 @@ def test_events(browser: Browser) -> None:
     browser.execute("scrollTo(0, 0)")
 
 
-TESTS = [test_charts, test_restart, test_events]
+def test_new_leader(browser: Browser) -> None:
+    def count() -> int:
+        return sum("became the leader" in event for event in browser.texts(".events p"))
+
+    leader, before = json.loads(atoll("status", "-o", "json"))["leader"], count()
+    atoll("testnet", "kill", leader)
+    browser.wait_until("a new leader", lambda: count() > before)
+    atoll("testnet", "start", leader)
+    expect_events(browser, f"{leader} restarted after an unclean stop")
+
+
+TESTS = [test_charts, test_restart, test_events, test_new_leader]

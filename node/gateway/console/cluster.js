@@ -166,7 +166,7 @@ function linkCell(from, to) {
   if (from === to) return html("td");
   // The state of a link is unknown while a node at either end is not serving.
   const absent = [from, to].find(({ condition }) =>
-    ["unreachable", "starting"].includes(condition),
+    ["unreachable", "starting", "draining"].includes(condition),
   );
   const peer = from.status?.peers.find(({ node }) => node === to.node);
   if (absent || !peer) {

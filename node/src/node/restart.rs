@@ -63,7 +63,9 @@ impl Node {
     /// Reports the node as draining in its status. It continues to serve until
     /// [`Node::drain_requests`].
     pub fn announce_drain(&self) {
-        self.restart.is_announced.store(true, Ordering::Relaxed);
+        if !self.restart.is_announced.swap(true, Ordering::Relaxed) {
+            self.record_own_event(atoll_wire::history::HistoryEventKind::Draining, "");
+        }
     }
 
     /// Sends the clients and peers to other nodes and finishes the accepted requests. Returns false

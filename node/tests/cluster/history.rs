@@ -58,11 +58,12 @@ async fn history_continues_after_a_crash_with_a_gap_and_counts_each_request_once
 #[tokio::test(start_paused = true)]
 async fn saved_history_is_ignored_if_it_is_corrupt_or_from_another_node() {
     let cluster = TestCluster::start(3).await;
+    (0..2).for_each(|_| cluster.node(NodeId(1)).announce_drain());
     let saved = cluster.node(NodeId(1)).save_history(true);
     for (id, saved, expected) in [
         (2, saved.clone(), vec![(Kind::Started, 2, "")]),
         (1, saved.slice(1..), vec![(Kind::Started, 1, "")]),
-        (1, saved, vec![(Kind::Stopped, 1, ""), (Kind::Restarted, 1, "")]),
+        (1, saved, vec![(Kind::Draining, 1, ""), (Kind::Stopped, 1, ""), (Kind::Restarted, 1, "")]),
     ] {
         cluster.node(NodeId(id)).record_history(Some(saved));
         assert_eq!(events(&history(&cluster, NodeId(id)).await), expected);

@@ -1,8 +1,8 @@
 //! The charts and events of the Cluster page.
 //!
 //! Each node records its own history (see [`atoll_wire::history`]). The gateway fetches the new
-//! part only when a console asks for it, so it sends nothing while no console is open. It keeps what
-//! it has fetched, which lets the console show the past of a node that has failed since.
+//! part only when a console asks for it, so it sends nothing while no console is open. It keeps
+//! what it has fetched, which lets the console show the past of a node that has failed since.
 
 mod charts;
 mod events;
