@@ -3,7 +3,7 @@
 # value that the alerts and the dashboard select must exist, every panel must return data, no alert
 # may be pending in a healthy cluster, and the alerts must notice each way of losing metrics.
 source "$(dirname "$0")/lib.sh"
-command -v prometheus >/dev/null && command -v jq >/dev/null || skip "needs prometheus and jq"
+hash prometheus curl jq openssl || skip "the test needs prometheus, curl, jq and openssl"
 files=$REPOSITORY/node/deploy/monitoring
 
 host monitor 10.0.0.9
@@ -14,8 +14,11 @@ for i in 1 2 3; do
 done
 atoll cluster init prod --node 10.0.0.1:7400 --node 10.0.0.2:7400 --node 10.0.0.3:7400 \
     >init.log 2>&1 || fail "cluster init"
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=localhost \
+    -addext subjectAltName=DNS:localhost -keyout tls.key -out tls.pem 2>openssl.log || fail openssl
 for i in 1 2 3; do
-    node "h$i" "prod/n$i" --first-start --http 127.0.0.1:7480 --redis 127.0.0.1:6379
+    node "h$i" "prod/n$i" --first-start --http 127.0.0.1:7480 --redis 127.0.0.1:6379 \
+        --gateway-certificate "$T/tls.pem" --gateway-key "$T/tls.key"
     nodes[i]=$last
 done
 within 60 on monitor atoll --cluster prod/users/operator/profile.toml status || fail "no cluster"
@@ -27,7 +30,7 @@ spawn monitor prometheus.log prometheus --config.file prometheus.yml --storage.t
 prometheus=$last
 
 api() { on monitor curl -fsS "http://127.0.0.1:9090/api/v1/$1" "${@:2}"; }
-has_data() { api query --data-urlencode "query=$1" | jq -e '.data.result | length > 0'; }
+has_data() { [ "$(api query --data-urlencode "query=$1" | jq '.data.result != []')" = true ]; }
 # Succeeds if exactly the given alerts are pending or firing.
 alerts_are() {
     local active
@@ -44,13 +47,13 @@ grep -ohE '\b(atoll|process)_[a-z_]+' "$files"/{alerts.yml,alerts_test.yml,grafa
 missing=$(comm -23 used scraped)
 [ -z "$missing" ] || fail "no node exports" $missing
 while read -r selector; do
-    has_data "$selector" >/dev/null || fail "nothing matches $selector"
+    has_data "$selector" || fail "nothing matches $selector"
 done < <(grep -oE 'atoll_[a-z_]+\{[^}]*\}' alerts.yml)
 for outcome in $(grep -oP 'outcome=~"\K[^"]*' alerts.yml | tr '|' ' '); do
-    has_data "atoll_requests_total{outcome=\"$outcome\"}" >/dev/null || fail "no outcome $outcome"
+    has_data "atoll_requests_total{outcome=\"$outcome\"}" || fail "no outcome $outcome"
 done
 while read -r query; do
-    has_data "$query" >/dev/null || fail "a panel has no data: $query"
+    has_data "$query" || fail "a panel has no data: $query"
 done < <(jq -r '.panels[].targets[]?.expr' "$files/grafana.json" |
     sed 's/\$__rate_interval/1m/g; s/\$job\|\$instance/.*/g')
 within 30 alerts_are || fail "alerts in a healthy cluster: $(cat out)"
@@ -65,7 +68,7 @@ within 60 alerts_are AtollNodeVanished AtollTargetWithoutMetrics || fail "lost t
 kill -KILL "${nodes[1]}"
 within 60 alerts_are AtollMetricsAbsent AtollTargetDown AtollTargetWithoutMetrics ||
     fail "no metrics at all: $(cat out)"
-api rules | jq -e 'all(.data.groups[].rules[];
-    .health == "ok" and .annotations.summary and .annotations.remedy)' >/dev/null ||
+api rules | jq 'all(.data.groups[].rules[];
+    .health == "ok" and .annotations.summary and .annotations.remedy)' | grep -qx true ||
     fail "a rule cannot be evaluated, or lacks a summary or a remedy"
 pass "the alerts and the dashboard match the metrics of a running cluster"
