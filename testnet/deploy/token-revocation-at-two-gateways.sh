@@ -56,7 +56,7 @@ result=$(expect 200 "a second token") || fail "$result"
 kill -KILL "$n3"
 wait "$n3" 2>/dev/null
 as client serve token revoke shop -o json >revoke.json
-[ $? = 5 ] && python3 -c 'import json; assert json.load(open("revoke.json"))["missing"] == ["n3"]' ||
+[ $? = 5 ] && tr -d ' \n' <revoke.json | grep -qF '"missing":["n3"]' ||
     fail "the revocation is not reported as incomplete: $(cat revoke.json)"
 within 10 expect 401 "a token revoked without n3" || fail "$(cat out)"
 node h3 c/n3

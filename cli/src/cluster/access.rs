@@ -257,7 +257,7 @@ async fn check_not_an_issuer_in_use(client: &Arc<Client>, serial: Serial) -> Cli
     let message =
         format!("{serial} is the issuer of {}; nothing was revoked", dependent.join(", "));
     Err(CliError::refused(message).hint(
-        "replace it first with `atoll cluster renew DIR node`, or add --force to cut these nodes off",
+        "replace it first with `atoll cluster renew DIR node`, or add --force to disconnect them",
     ))
 }
 

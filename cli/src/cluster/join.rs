@@ -154,7 +154,7 @@ async fn from_file(
     });
     if file.is_external() && external.is_none() {
         return Err(CliError::unchanged("the join file contains no certificate").hint(format!(
-            "pass --certificate FILE --key FILE, with the DNS names node.atoll and {node}.node.atoll"
+            "pass --certificate FILE --key FILE, valid for node.atoll and {node}.node.atoll"
         )));
     }
     let unpacked = file.unpacked(dir);

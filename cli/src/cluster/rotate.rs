@@ -151,28 +151,28 @@ async fn wait_until_loaded(
     step: RotationStep,
     new: CaId,
 ) -> CliResult<()> {
-    let obstacles = match access::connect_for_dir(cluster, profile).await {
-        Some(client) => poll_obstacles(client.into(), step, new).await,
+    let blockers = match access::connect_for_dir(cluster, profile).await {
+        Some(client) => poll_blockers(client.into(), step, new).await,
         None => vec!["the cluster is unreachable".to_owned()],
     };
-    if obstacles.is_empty() {
+    if blockers.is_empty() {
         return Ok(());
     }
     let message = format!(
         "cannot confirm that the previous step is in effect everywhere; nothing was changed\n  {}",
-        obstacles.join("\n  ")
+        blockers.join("\n  ")
     );
     Err(CliError::refused(message).hint(
-        "copy the files of the previous step and repeat; --force continues and cuts these off",
+        "copy the files of the previous step and repeat; --force continues and disconnects them",
     ))
 }
 
-async fn poll_obstacles(client: Arc<Client>, step: RotationStep, new: CaId) -> Vec<String> {
+async fn poll_blockers(client: Arc<Client>, step: RotationStep, new: CaId) -> Vec<String> {
     let deadline = Instant::now() + LOAD_TIMEOUT;
     loop {
         let statuses = statuses(&client, &client.view()).await;
         let found =
-            statuses.iter().flat_map(|(node, status)| obstacles(*node, status.as_ref(), step, new));
+            statuses.iter().flat_map(|(node, status)| blockers(*node, status.as_ref(), step, new));
         let found: Vec<String> = found.collect();
         if found.is_empty() || Instant::now() >= deadline {
             client.close().await;
@@ -183,7 +183,7 @@ async fn poll_obstacles(client: Arc<Client>, step: RotationStep, new: CaId) -> V
 }
 
 /// Describes what a step would cut off at one node.
-fn obstacles(
+fn blockers(
     node: NodeId,
     status: Option<&NodeStatus>,
     step: RotationStep,

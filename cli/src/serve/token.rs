@@ -124,7 +124,13 @@ async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliR
     let (token, Replication { stored_on, missing }) =
         tokens::create(client, spec).await.map_err(read_error)?;
     let (known_on, missing) = (names_of(&stored_on), names_of(&missing));
-    let document = object! { schema: "atoll.serve-token/v1", name, token: &token, known_on, missing: &missing };
+    let document = object! {
+        schema: "atoll.serve-token/v1",
+        name,
+        token: &token,
+        known_on,
+        missing: &missing,
+    };
     output::print_result(format, &document, &token, &token);
     if !missing.is_empty() {
         let missing = missing.join(", ");

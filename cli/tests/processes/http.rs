@@ -539,7 +539,7 @@ fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
     serve.wait().expect("the command can be awaited");
 }
 
-/// The commands in the banner work, and the file with the token is private. Each testnet has its own
+/// The commands in the banner work, and the curl file is private. Each testnet has its own
 /// gateway, which stops with it. A gateway whose port is taken does not prevent the nodes from
 /// starting.
 #[test]
