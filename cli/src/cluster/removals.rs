@@ -1,7 +1,11 @@
 //! Stores and loads [removal records](atoll_transport::removal_record): local files that list
 //! revoked certificates and removed grants, so that a restore does not reinstate them.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use atoll_client::Profile;
 use atoll_pki::cluster::OPERATOR;
@@ -49,11 +53,47 @@ pub fn load_near(file: &Path, cluster: ClusterId) -> AccessControl {
         dirs.extend([dir.join("users").join(OPERATOR), dir]);
     }
     let mut all = AccessControl::default();
-    for dir in dirs {
-        match removal_record::load(&removal_record::path(&dir, cluster)) {
+    for record in dirs.iter().flat_map(|dir| records_in(dir, cluster)) {
+        match removal_record::load(&record) {
             Ok(recorded) => recorded.iter().for_each(|recorded| all.join(recorded)),
             Err(error) => output::warn(error),
         }
     }
     all
+}
+
+/// Returns the paths of a cluster's records in a directory. A profile or a cluster directory may
+/// know only the wildcard of the cluster's ID, so either form finds the records named by the other.
+fn records_in(dir: &Path, cluster: ClusterId) -> BTreeSet<PathBuf> {
+    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let found =
+        names.filter_map(|name| name.to_str()?.rsplit('-').next()?.parse::<ClusterId>().ok());
+    let ids = found.filter(|id| cluster.matches(*id)).chain([cluster, cluster.wildcard()]);
+    ids.map(|id| removal_record::path(dir, id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use atoll_wire::{AccessChange, Revocation, RevocationId};
+
+    use super::*;
+
+    #[test]
+    fn record_is_found_by_the_cluster_id_and_by_its_wildcard() {
+        let (certificates, id) = ("ann".parse().unwrap(), RevocationId(7));
+        let revocation = Revocation { certificates, id, only_if_known: false };
+        let mut access = AccessControl::default();
+        access.apply_change(&AccessChange::Revoke(revocation), 1, 0).unwrap();
+        let (cluster, other) = (ClusterId([7; 16]), ClusterId([8; 16]));
+        for (saved_as, loaded_as, expected) in [
+            (cluster.wildcard(), cluster, 1),
+            (cluster, cluster.wildcard(), 1),
+            (cluster, other.wildcard(), 0),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            save_in(dir.path(), saved_as, &access);
+            let loaded = load_near(&dir.path().join("ca.key"), loaded_as);
+            assert_eq!(loaded.revoked().count(), expected, "{saved_as}, {loaded_as}");
+        }
+    }
 }
