@@ -143,7 +143,7 @@ async fn list(client: &Client, format: OutputFormat) -> CliResult<()> {
     let access = tokens::list(client).await.map_err(read_error)?;
     let now_ms = tokens::to_ms(SystemTime::now()).unwrap_or(0);
     let mut listed: Vec<&ApiToken> = access.tokens().values().collect();
-    listed.retain(|token| !token.is_revoked && !(token.spec.is_link && token.is_expired(now_ms)));
+    listed.retain(|token| !(token.is_revoked || token.spec.is_link && token.is_expired(now_ms)));
     listed.sort_by_key(|token| &token.spec.name);
     let buckets = |spec: &TokenSpec| -> Vec<String> {
         spec.buckets.iter().map(|pattern| pattern.as_str().to_owned()).collect()

@@ -77,6 +77,7 @@ pub(crate) async fn accept<Served: Future<Output = ()> + Send + 'static>(
     if let Some(tls) = &tls {
         renewal.spawn(tls.clone().watch_files());
     }
+    #[expect(clippy::async_yields_async, reason = "the caller spawns the admitted connection")]
     let start = |socket: TcpStream, peer: SocketAddr| {
         let (tls, serve) = (tls.clone(), serve.clone());
         async move {

@@ -52,7 +52,7 @@ pub(crate) async fn find(view: &View, config: &NodeConfig, identity: &Identity) 
         let is_duplicate = link.node() == me || reaches_other_process(&link, me).await;
         Some((link.node(), expected, is_duplicate))
     };
-    let mut queries: FuturesUnordered<_> = members.chain(seeds).map(|to| query(to)).collect();
+    let mut queries: FuturesUnordered<_> = members.chain(seeds).map(query).collect();
     let (mut deadline, mut witness) = (Instant::now() + TIMEOUT, None);
     while let Ok(Some(response)) = timeout_at(deadline, queries.next()).await {
         let Some((node, expected, is_duplicate)) = response else { continue };

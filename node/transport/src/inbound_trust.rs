@@ -41,7 +41,9 @@ impl InboundTrust {
     }
 
     pub(crate) fn report(&self) -> Vec<ConnectionTrust> {
-        let mut groups: BTreeMap<(CaId, &[CaId]), (u32, Vec<&str>)> = BTreeMap::new();
+        // The number of connections and the names of their holders.
+        type Group<'a> = (u32, Vec<&'a str>);
+        let mut groups: BTreeMap<(CaId, &[CaId]), Group> = BTreeMap::new();
         let table = self.0.lock();
         for ((signed_by, trusted, name), connections) in table.iter() {
             let key = Some((*signed_by, &trusted[..]))

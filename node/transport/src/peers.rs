@@ -198,7 +198,7 @@ impl Peers {
             keep
         });
         self.changed.notify_waiters(); // A caller may be waiting for a node that was removed.
-        for (node, address) in peers.iter().cloned().filter(|(node, _)| Some(*node) != self.me) {
+        for (node, address) in peers.iter().filter(|(node, _)| Some(*node) != self.me).cloned() {
             let slot = slots.entry(node).or_insert_with(|| self.slot(node, address, false));
             if !is_large {
                 slot.connect();

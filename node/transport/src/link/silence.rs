@@ -70,8 +70,8 @@ impl NodeConnections {
         let mut by_node = self.0.lock();
         let connections = by_node.entry(node).or_default();
         connections.retain(|older| older.close_reason().is_none());
-        for older in connections.iter().cloned() {
-            let newer = connection.clone();
+        for older in connections.iter() {
+            let (older, newer) = (older.clone(), connection.clone());
             tokio::spawn(async move {
                 // Of two parallel dials, the node may have kept the older connection.
                 if !receives_within(&older, IDLE_TIMEOUT).await && newer.close_reason().is_none() {

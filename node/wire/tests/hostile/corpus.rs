@@ -504,7 +504,7 @@ fn framed(view: &[u8]) -> Vec<u8> {
 /// The offset of the members, after the format, cluster, epoch, partitions, replicas and bucket N.
 const MEMBERS_OFFSET: usize = 1 + 16 + 4;
 /// The encoded size of the first member of [`view`].
-const MEMBER_BYTES: usize = 21;
+const MEMBER_BYTES: usize = 22;
 
 fn named(name: &str, bytes: Vec<u8>) -> (String, Vec<u8>) {
     (name.to_owned(), bytes)
