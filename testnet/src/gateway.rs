@@ -8,7 +8,7 @@
 //! └── url             the gateway's address, for `atoll console`
 //! ```
 //!
-//! The gateway's TCP port has the same number as n1's UDP port, so its URL never changes. It starts
+//! The gateway listens on the port before n1's, so its URL never changes. The gateway starts
 //! with `up` and stops with `down`. The nodes keep running if it fails to start.
 
 use std::{
@@ -81,7 +81,7 @@ impl TestnetGateway {
     pub fn for_testnet(testnet: &Testnet) -> TestnetGateway {
         let profile = testnet.profile();
         TestnetGateway {
-            address: (Ipv4Addr::LOCALHOST, testnet.spec().first_port).into(),
+            address: (Ipv4Addr::LOCALHOST, ports::gateway_port(testnet.spec().first_port)).into(),
             dir: testnet.dir().join(DIR),
             profile,
         }

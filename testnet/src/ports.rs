@@ -1,5 +1,5 @@
-//! Allocates ports for a testnet: consecutive UDP ports, one per node. The first is also used for
-//! TCP.
+//! Allocates ports for a testnet: consecutive ports, one per node, for UDP and for monitoring over
+//! TCP. The HTTP gateway uses the TCP port before the first.
 //!
 //! Blocks start at the base port and then every 10 ports, or every 100 for more than ten nodes.
 //! With the default base of 7401, n3 listens on 7403, or on 7413 in a second testnet. A block is
@@ -38,8 +38,8 @@ pub(crate) struct PortReservation {
 }
 
 impl PortReservation {
-    /// Reserves a port that is free for UDP and TCP. A testnet needs both, because its gateway uses
-    /// n1's port number. Returns `None` if the port is in use or already reserved.
+    /// Reserves a port that is free for UDP and TCP. Returns `None` if the port is in use or
+    /// already reserved.
     pub(crate) fn acquire(port: u16) -> Option<PortReservation> {
         // Probe only under the reservation, because a probe would make a starting node's bind fail.
         PortReservation::exclude_others(port).filter(|_| is_free(port) && is_free_for_tcp(port))
@@ -75,7 +75,7 @@ pub(crate) fn first_free<R>(
     let is_taken = |port| taken.iter().any(|block| block.contains(&port));
     (base_port..=u16::MAX)
         .step_by(stride(nodes))
-        .filter(|first| !block(*first, nodes).any(is_taken))
+        .filter(|first| !block(gateway_port(*first), nodes + 1).any(is_taken))
         .find_map(|first| {
             let reservations = block(first, nodes).map(|port| reserve(port.try_into().ok()?));
             Some((first, reservations.collect::<Option<_>>()?))
@@ -86,6 +86,11 @@ pub(crate) fn first_free<R>(
 /// Returns the ports of a testnet that starts at port `first`.
 pub(crate) fn block(first: u16, nodes: u32) -> Range<u32> {
     u32::from(first)..u32::from(first) + nodes
+}
+
+/// Returns the TCP port of the HTTP gateway of a testnet that starts at port `first`.
+pub(crate) fn gateway_port(first: u16) -> u16 {
+    first.saturating_sub(1)
 }
 
 /// Returns the distance between blocks.
@@ -121,6 +126,8 @@ mod tests {
         // a stopped testnet keeps its ports
         check(5, &[], &[block(7401, 5)], Some(7411));
         check(5, &[7411], &[block(7401, 5)], Some(7421));
+        // the gateway's port belongs to n10 of another testnet
+        check(3, &[], &[block(7401, 10)], Some(7421));
         // a large testnet spans several blocks
         check(3, &[], &[block(7401, 25)], Some(7431));
         check(11, &[], &[block(7411, 3)], Some(7501));

@@ -350,7 +350,7 @@ pub(crate) fn ports_of_other_testnets(
     for other in state_dir.names()?.into_iter().filter(|other| other != name) {
         // Skip unreadable testnets, whose ports are unknown.
         if let Ok(Some(spec)) = TestnetSpec::load(&state_dir.entry(&other)?) {
-            taken.push(ports::block(spec.first_port, spec.nodes));
+            taken.push(ports::block(ports::gateway_port(spec.first_port), spec.nodes + 1));
             let changes = MembershipChanges::load(&state_dir.entry(&other)?).unwrap_or_default();
             taken.extend(changes.added.iter().map(|added| ports::block(added.port, 1)));
         }

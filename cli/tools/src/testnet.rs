@@ -114,8 +114,9 @@ pub enum TestnetCommand {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A new testnet uses the first free block of UDP ports at or above the base port: n3 listens on 7403,
-or on 7413 in a second testnet. The settings and ports are saved and cannot be changed. To change the
-membership, use `testnet add`, `testnet decommission` or `cluster leave`.")]
+or on 7413 in a second testnet. The HTTP gateway listens on the TCP port before n1's. The settings
+and ports are saved and cannot be changed. To change the membership,
+use `testnet add`, `testnet decommission` or `cluster leave`.")]
 pub struct UpArgs {
     /// Number of nodes, 1 to 64 [default: 5]
     #[arg(short = 'n', long, value_name = "N")]
