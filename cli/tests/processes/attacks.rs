@@ -19,6 +19,7 @@ use atoll_wire::{
     bucket::{BucketSpec, Kind, Properties, Registry},
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::testnet::ProcessTestnet;
 
@@ -293,28 +294,26 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
 
     // a member is authorized, so its random requests reach the handlers
     let member = node("member", Some(1));
-    let mut rng = SeededRng::from_seed(22);
-    for attacker in outsiders.iter().chain([&member]) {
-        for node in 1..NODES {
-            let mut link = attacker.link(node).await;
-            for _ in 0..RANDOM_REQUESTS {
-                if attacker.send(&link, &random_request(&mut rng)).await.is_none() {
-                    link = attacker.link(node).await;
-                }
+    let attack = async |seed: u64, attacker: &Attacker, node: u16| {
+        let mut rng = SeededRng::from_seed(seed);
+        let mut link = attacker.link(node).await;
+        for _ in 0..RANDOM_REQUESTS {
+            if attacker.send(&link, &random_request(&mut rng)).await.is_none() {
+                link = attacker.link(node).await;
             }
-            let view = attacker.send(&link, &Request::View(ViewQuery { known_epoch: 0 })).await;
-            assert!(
-                view.is_some(),
-                "n{node} does not respond after the attack by {}",
-                attacker.name
-            );
         }
-    }
+        let view = attacker.send(&link, &Request::View(ViewQuery { known_epoch: 0 })).await;
+        assert!(view.is_some(), "n{node} does not respond after the attack by {}", attacker.name);
+    };
+    // Many requests wait for a timeout, so the attacks run concurrently.
+    let attackers = outsiders.iter().chain([&member]);
+    let attacks = attackers.flat_map(|attacker| (1..NODES).map(move |node| (attacker, node)));
+    join_all(attacks.zip(22..).map(|((attacker, node), seed)| attack(seed, attacker, node))).await;
     assert_eq!(observable_state(&testnet), before);
     for node in 1..NODES {
         let log = testnet.log(node.into());
         assert!(!log.contains("panicked"), "n{node}: {log}");
-        assert_eq!(log.matches("ready").count(), 1, "n{node} was restarted");
+        assert_eq!(log.matches("node process started").count(), 1, "n{node} was restarted");
     }
     let audit =
         std::fs::read_to_string(dir.join("n1/data/audit.jsonl")).expect("the audit log exists");
