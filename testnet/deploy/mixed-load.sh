@@ -51,6 +51,8 @@ start_load() {
     repeat lock atoll lock job --bucket strong --wait -- true
     repeat keys atoll keys --bucket registers --timeout 10s
     within 60 test -e gateways-ready || fail "the gateways do not serve"
+    # This benchmark has the most keys, so it is the last to finish its preload.
+    within 60 on app atoll get bench:0000000199 --bucket batches || fail "no preload: $(cat out)"
 }
 
 # Stops the load, fails the test if any request has failed, and stores a summary in $summary.

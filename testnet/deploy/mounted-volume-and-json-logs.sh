@@ -46,7 +46,7 @@ install -d -m 777 volume
 install -d -m 700 volume/lost+found
 ATOLL_DATA=volume ATOLL_LISTEN=10.0.0.1:7400 on h atoll cluster restore backup --whole-cluster \
     --config prod/node/node.toml >out 2>&1 || fail "restore: $(cat out)"
-find volume -mindepth 1 -not -name lost+found -exec chown 65534 {} +
+find volume -not -name lost+found -exec chown 65534 {} +
 spawn h node.log "${server[@]}" atolld run
 within 60 on h atoll cluster grants --confirm && within 60 on h atoll get k ||
     fail "the restored node does not serve: $(cat out)"

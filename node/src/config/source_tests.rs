@@ -4,8 +4,7 @@ use std::path::Path;
 
 use super::{ConfigError, NodeConfig, SETTINGS, Setting, Sources};
 
-const FILE: &str = "format = 1\nnode = 'n1'\nlisten = '127.0.0.1:7401'\ndata = 'data'\n\
-                    view = 'view.json'\ncredentials = '.'";
+const FILE: &str = "format = 1\nnode = 'n1'\ndata = 'data'\nview = 'view.json'\ncredentials = '.'";
 
 fn sources(file: &str, variables: &[(&str, &str)]) -> Sources {
     let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));

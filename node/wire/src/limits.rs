@@ -76,9 +76,10 @@ pub const STATE_BYTES_MAX: usize = 16 << 20;
 /// repairable and deletable. The limit allows for fifteen sides.
 pub const STATE_TAIL_BYTES_MAX: usize = 15 * STATE_BYTES_MAX;
 
-/// Maximum tail size of a frame that carries a view. The largest valid view takes 18 MiB: 65,536
-/// partitions with 16 owners, a move and a planned move each, and node IDs of five bytes.
-pub const VIEW_TAIL_BYTES_MAX: usize = 20 << 20;
+/// Maximum tail size of a frame that carries a view. The largest valid view takes 20 MiB: 65,536
+/// partitions with 16 owners, a move and a planned move each, node IDs of five bytes, and 4,096
+/// members with two names of the maximum length.
+pub const VIEW_TAIL_BYTES_MAX: usize = 22 << 20;
 
 /// Maximum tail size of a frame that carries a membership command or a report on all partitions.
 pub const PARTITIONS_TAIL_BYTES_MAX: usize = 4 << 20;

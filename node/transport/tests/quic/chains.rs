@@ -12,7 +12,7 @@ use atoll_transport::{
     CloseReason, DialError, ExpectedPeer, Identity, IssuedCertificate, Link, NodeIssuer, Quic,
     Renewal, authority::NODE_ISSUER, holder::CANDIDATE, issued::REGISTER, renewal::ReloadOutcome,
 };
-use atoll_wire::{Channel, RevocationId, Role};
+use atoll_wire::{Channel, Reply, Request, RevocationId, Role, StatusQuery};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
 };
@@ -20,8 +20,7 @@ use rcgen::{
 use crate::{
     revocation::revoke,
     support::{
-        DAY, TestPki, TestServer, assert_responsive, loopback, ping, send, serve, serve_as,
-        with_timeout,
+        DAY, TestPki, TestServer, envelope, loopback, ping, send, serve, serve_as, with_timeout,
     },
 };
 
@@ -236,5 +235,7 @@ async fn slow_removing_a_ca_closes_only_the_connections_that_depend_on_it() {
     assert!(dial(&server, &old_user, Role::Client, None).await.is_err());
     assert_eq!(with_timeout(from_old_user.closed()).await, CloseReason::Untrusted);
     assert_eq!(with_timeout(to_old_server.closed()).await, CloseReason::Local);
-    assert_responsive(&from_new_user).await;
+    let (envelope, status) = (envelope(Role::Client), Request::Status(StatusQuery {}));
+    let reply = with_timeout(from_new_user.call(Channel::Control, &envelope, &status)).await;
+    assert!(matches!(reply, Ok((_, Reply::Status(_)))), "{reply:?}");
 }

@@ -306,7 +306,7 @@ fn views() -> CorpusEntries {
         named("view-json-members-1000-deep", [&br#"{"members":"#[..], &b"[".repeat(1000)].concat()),
         named(
             "view-json-owners-of-empty-lists",
-            format!("{{\"owners\":[{}[]]}}", "[],".repeat(8000)).into_bytes(),
+            format!("{{\"owners\":[{}[]]}}", "[],".repeat(5000)).into_bytes(),
         ),
         named("view-of-empty-owner-lists", {
             // 16,384 partitions, no members, removed, invitations and voters.
