@@ -63,6 +63,7 @@ pub use config::{
     UnverifiedStart,
 };
 pub use coordinate::READ_REPAIRS_MAX;
+pub use listen::advertised as advertised_address;
 pub use membership::startup::DATA_LOSS_MESSAGE;
 pub use membership::{FixedMembers, LogStatus, MembershipLog, MembershipProposeError};
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};

@@ -67,7 +67,7 @@ async fn retry<T>(mut bind: impl FnMut() -> Result<T, BindError>) -> Result<T, B
 /// 3. its name in the view, whose DNS record may not have been updated yet
 /// 4. the IP address from which this host reaches the other nodes
 /// 5. the host name, which comes last because other hosts often cannot resolve it
-pub(crate) async fn advertised(config: &NodeConfig, view: Option<&View>) -> Address {
+pub async fn advertised(config: &NodeConfig, view: Option<&View>) -> Address {
     if !config.is_advertise_guessed {
         return config.advertise.clone();
     }

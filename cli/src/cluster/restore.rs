@@ -143,9 +143,10 @@ async fn restore_one_node(
     })?;
     let known = known_node(&config).map_err(|error| refused(error.to_string()))?;
     let mut members = set.view().members().iter();
-    let by_address = members.find(|member| member.address == config.advertise);
+    let address = atoll_node::advertised_address(&config, None).await;
+    let by_address = members.find(|member| member.address == address);
     config.node = known.or(by_address.map(|member| member.id)).ok_or_else(|| {
-        refused(format!("the backup has no node at {}", config.advertise))
+        refused(format!("the backup has no node at {address}"))
             .hint("name the node to restore on this host, for example with ATOLL_NODE=n2")
     })?;
     let scope = if args.entire_cluster { RestoreScope::Cluster } else { RestoreScope::OneNode };
@@ -168,10 +169,11 @@ async fn restore_one_node(
         mark_restoring(&config)?;
     }
     let restored = restore(set, &config, scope, args, &access).await?;
+    let data = config.data.clone();
     let results = vec![(config, restored)];
     print_result(set, None, &results, format);
     if format == OutputFormat::Table {
-        let start = format!("atolld run --config {}", path.display());
+        let start = format!("atolld run --config {} --data {}", path.display(), data.display());
         match scope {
             RestoreScope::OneNode => println!("Start the node as usual: {start}"),
             RestoreScope::Cluster => {

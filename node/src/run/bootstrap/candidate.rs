@@ -247,6 +247,9 @@ async fn enter(
             Err(reason) => return Ok(Err(reason)),
         },
     };
+    // If the ID is known, another member that was last registered at this address is irrelevant.
+    let is_address_up = is_address_up
+        && (me.host.node.is_none() || member.is_some_and(|member| member.address == *address));
     Ok(match member.map(|member| (member.id, member.state)) {
         Some((node, MemberState::Dead)) => {
             Err(format!("waiting for the removal of {node}, which was declared dead at {address}"))
@@ -275,6 +278,11 @@ async fn find_own_member<'a>(
 ) -> Result<Option<&'a Member>, String> {
     let own = &me.host.address;
     if let Some(member) = view.members().iter().find(|member| member.address == *own) {
+        let is_stable =
+            own.name().is_some() || !config.is_advertise_guessed || config.join.contains(own);
+        if !is_stable {
+            check_others_present(member, view, surveyor).await?;
+        }
         return Ok(Some(member));
     }
     let mut silent_name = None;
@@ -295,4 +303,26 @@ async fn find_own_member<'a>(
         )),
         None => Ok(None),
     }
+}
+
+/// Checks that every member except `member` responds at its registered address. Otherwise the IP
+/// addresses may have been reassigned: this host could be one of the absent members, and taking the
+/// ID of `member` would lock out a replica that still has its data. The error is a reason to wait.
+async fn check_others_present(
+    member: &Member,
+    view: &View,
+    surveyor: &Surveyor,
+) -> Result<(), String> {
+    let Member { id, address, .. } = member;
+    for (other, answer) in view.members().iter().zip(surveyor.query_members(view, address).await) {
+        let is_present = answer.members.iter().any(|contact| contact.address == other.address);
+        if other.id != *id && other.state != MemberState::Dead && !is_present {
+            return Err(format!(
+                "waiting for {} to return, because this host has the last IP address of {id} but \
+                 could be either node; to replace one of them now, set `node` to its ID",
+                other.id
+            ));
+        }
+    }
+    Ok(())
 }
