@@ -270,11 +270,19 @@ fn diagnose(
     let statuses = responses.iter().flatten().map(|status| (NodeId(status.node), status));
     let availability = Availability::new(view, bucket_ns, &statuses.collect(), &links);
     let owned = ownership(view);
+    // A lookup can take longer than the status request, but the other nodes know its result.
+    let unresolved: BTreeMap<NodeId, String> = responses
+        .iter()
+        .flatten()
+        .flat_map(|status| &status.peers)
+        .filter(|peer| peer.reason.starts_with("cannot resolve"))
+        .map(|peer| (NodeId(peer.node), peer.reason.clone()))
+        .collect();
     let reports = view.members().iter().zip(responses).map(|(member, response)| {
         let is_isolated = links.is_isolated(member.id);
         let (reason, status) = match response {
             Ok(status) => (health_problems(&status, is_isolated), Some(status)),
-            Err(reason) => (Some(reason), None),
+            Err(reason) => (Some(unresolved.get(&member.id).cloned().unwrap_or(reason)), None),
         };
         MemberReport {
             member: member.clone(),
