@@ -90,7 +90,7 @@ spec:
               value: atoll-nodes.$(NAMESPACE).svc
             - name: ATOLL_ADVERTISE
               value: $(POD).$(DOMAIN):7400
-            # Keep these two unchanged when you add replicas.
+            # Further replicas need no entry. Remove ATOLL_BOOTSTRAP_EXPECT before you add any.
             - name: ATOLL_JOIN
               value: atoll-0.$(DOMAIN):7400,atoll-1.$(DOMAIN):7400,atoll-2.$(DOMAIN):7400
             - name: ATOLL_BOOTSTRAP_EXPECT

@@ -153,7 +153,8 @@ pub struct NodeConfig {
     pub join: Vec<Address>,
     /// The data directory.
     pub data: PathBuf,
-    /// The JSON file with the initial cluster view. Without one, the host founds or joins a cluster.
+    /// The JSON file with the initial cluster view. Without one, the host founds or joins a
+    /// cluster.
     pub view: Option<PathBuf>,
     /// The settings for founding or joining a cluster.
     pub bootstrap: BootstrapSettings,
@@ -214,7 +215,8 @@ impl Default for Timers {
 settings! {
 struct NodeConfigFile {
     /// The node ID, such as `n1`. An ID is never reused, not even for a replacement node.
-    /// Default: the ID in the data directory or the certificate, or else one that the cluster assigns.
+    /// Default: the ID in the data directory or the certificate, or else one that the cluster
+    /// assigns.
     node: Option<NodeId>,
     /// The UDP addresses to listen on. `0.0.0.0:7400` stands for all IPv4 interfaces, and
     /// `[::]:7400` for all interfaces, including IPv4. Default: `[::]:7400`.

@@ -18,10 +18,12 @@ start 1 --first-start --listen 172.16.0.1:7500,10.0.0.1:7400 --advertise 10.0.0.
 start 2 --first-start --listen 0.0.0.0:7400 --advertise-clients 172.16.0.2:7400
 start 3 --first-start --listen '[::]:7400' --advertise-clients 172.16.0.3:7400
 ATOLL_SEEDS=172.16.0.1:7500 expect_cluster first 10.0.0.{1,2,3}:7400
+# The profile is updated once the nodes have announced their addresses for clients.
+has_seed() { ask get first && grep -F "$1" c/users/operator/profile.toml; }
+for seed in 172.16.0.1:7500 172.16.0.{2,3}:7400; do
+    ATOLL_SEEDS=172.16.0.1:7500 within 20 has_seed "$seed" || fail "the profile lacks $seed"
+done
 for i in 1 2 3; do
     within 20 ask get first -r all --via "n$i" || fail "n$i as the coordinator: $(cat out)"
-done
-for seed in 172.16.0.1:7500 172.16.0.{2,3}:7400; do
-    grep -qF "$seed" c/users/operator/profile.toml || fail "the profile lacks $seed"
 done
 pass "clients use their own network"

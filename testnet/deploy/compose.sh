@@ -34,6 +34,7 @@ trap 'status=$?; engine podman rm -af -t 0 >/dev/null 2>&1; (exit $status); clea
 ATOLL_STATIC=$T/bin ATOLL_CONTAINER_TOOL=podman engine "$REPOSITORY/node/deploy/build" atoll:0.1.0 \
     >out 2>&1 || fail "cannot build the image: $(tail -3 out)"
 engine podman system service --time 0 "$DOCKER_HOST" >podman.log 2>&1 &
+disown
 within 20 test -S podman.sock || skip "podman did not start"
 
 atoll cluster init prod --join 127.0.0.1:7400 --partitions 16 >out 2>&1 || fail "$(cat out)"
@@ -60,12 +61,18 @@ get() {
 [ "$(get)" = hello ] || fail "the HTTP gateway did not return the value"
 [ "$(REDISCLI_AUTH=$token on h redis-cli ping)" = PONG ] || fail "the Redis gateway did not answer"
 
+restart() {
+    # Without an explicit timeout, Podman's API kills the container at once.
+    compose restart --timeout 60 "$1" >out 2>&1 || fail "$(cat out)"
+    within 90 is_healthy "$1" || fail "$1 is not healthy after a restart"
+}
 start_load h
-for i in 1 2 3; do
-    compose restart "atoll-$i" >out 2>&1 || fail "$(cat out)"
-    within 90 is_healthy "atoll-$i" || fail "atoll-$i is not healthy after a restart"
-done
+restart atoll-2
+restart atoll-3
 finish_load
+# Only atoll-1 has published ports, so the host cannot reach the cluster while it restarts.
+restart atoll-1
+within 30 on h atoll get greeting || fail "after the restart of atoll-1: $(cat out)"
 
 # New containers get new addresses.
 compose down >out 2>&1 || fail "$(cat out)"

@@ -25,7 +25,7 @@ publish 0 1 2
 for i in 1 2; do start "$i" --first-start; done
 within 30 reports_name || fail "status does not report the unresolvable name"
 start 3 --first-start # Its own name does not resolve either.
-within 30 grep -q 'ready' c/n3.log || fail "n3 does not start without its name"
+within 30 grep -q ' ready node=' c/n3.log || fail "n3 does not start without its name"
 publish 0 1 2 3
 expect_cluster first atoll-{1,2,3}.test:7400
 warnings=$(grep -c 'cannot resolve a name' c/n1.log)

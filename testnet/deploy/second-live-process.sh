@@ -34,7 +34,7 @@ for i in 2 3; do ip -n "$P-other" route add blackhole "10.0.0.$i/32"; done
 cp -a c/n1/data copy/
 node other copy --advertise 10.0.0.9:7400
 copy=$last
-within 30 grep -q 'ready' copy.log || fail "the isolated copy does not start"
+within 30 grep -q ' ready node=' copy.log || fail "the isolated copy does not start"
 grep -q 'unverified_start = wait' copy.log || fail "the isolated copy trusts its disk"
 for i in 2 3; do ip -n "$P-other" route del blackhole "10.0.0.$i/32"; done
 within 30 eval '! kill -0 "$copy"' || fail "the copy keeps running"

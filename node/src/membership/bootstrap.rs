@@ -32,7 +32,8 @@ const VERSION: u8 = 3;
 const RESERVATION_MS: u64 = 7 * 86_400_000;
 
 /// A random number that stands for one candidate's offer to found a cluster. A candidate promises
-/// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces it.
+/// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces
+/// it.
 pub(crate) type Ticket = u128;
 
 /// The settings on which all founders must agree.

@@ -89,7 +89,8 @@ impl AddressBook {
         (peer, advertised): (NodeId, &Address),
         source: SocketAddr,
     ) -> Vec<(NodeId, Address)> {
-        // Recording precedes listing, so of two nodes that arrive together, one learns of the other.
+        // Recording precedes listing, so of two nodes that arrive together, one learns of the
+        // other.
         self.learn(peer, advertised, |known| {
             known.inbound = Some(source.into());
             known.advertised.replace(advertised.clone())
