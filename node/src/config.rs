@@ -225,7 +225,7 @@ struct NodeConfigFile {
     /// Default: the first `listen` address or, for a wildcard, a name or address of this host.
     advertise: Option<Address>,
     /// The address at which clients reach this node, for a second network or a NAT.
-    /// Default: `advertise`.
+    /// Default: the same as `advertise`.
     advertise_clients: Option<Address>,
     /// The addresses of the hosts that found the cluster, or of some members. A name stands for all
     /// of its IP addresses. A host with an empty data directory joins the cluster through them, and

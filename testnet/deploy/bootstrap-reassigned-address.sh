@@ -1,7 +1,7 @@
 #!/bin/bash
 # One name stands for all hosts. Two nodes stop, one is wiped, and they swap IP addresses. The empty
-# host must not take the ID of the node that still has its data. A backup is then restored on a host
-# that finds its ID from its address.
+# host must not take the ID of the node that still has its data. A new host then keeps its ID across a
+# crash, and a backup is restored on a host that finds its ID from its address.
 . "$(dirname "$0")/address-lib.sh"
 
 host client 10.0.0.100
@@ -31,6 +31,18 @@ within 30 grep -q ' ready node=n2' h2.log || fail "the intact replica does not s
 ATOLL_NODE=n1 run 1
 within 60 grep -q ' ready node=n1' h1.log || fail "the empty host does not replace n1"
 within 30 ask get first -r 2 --strict || fail "$(cat out)"
+
+# A new host crashes as soon as it has registered, and returns at another address.
+host h4 10.0.0.4
+run 4
+timeout 60 grep -qm 1 'INFO registered' < <(tail -F -s 0.01 -n +1 --pid "$last" h4.log) ||
+    fail "h4 has not registered"
+kill -KILL "$last"
+wait "$last" 2>/dev/null
+renumber h4 10.0.0.14
+run 4
+within 60 grep ' ready node=' h4.log || fail "h4 does not start"
+grep -q 'node=n4' out || fail "h4 has registered twice"
 
 stop 3
 rm -r data3

@@ -87,6 +87,7 @@ pub(super) async fn resolve(
         );
         return Err(ConfigError::Setting(reason).into());
     }
+    let node = node.or(state::Stored::load(&config.data)?.node);
     let identity = match node {
         Some(node) => load_identity(config, node)?,
         None => identity,

@@ -155,7 +155,7 @@ async fn rounds(
     let (started, mut logged) = (Instant::now(), (String::new(), Instant::now()));
     let save = |me: &Candidate| {
         let promise = me.promise.clone().map(|proposal| (me.host.ticket, proposal));
-        Stored { promise, known: me.known.clone() }.save(&config.data)
+        Stored { promise, known: me.known.clone(), node: me.host.node }.save(&config.data)
     };
     let mut saved_cluster = None;
     loop {
@@ -207,7 +207,16 @@ async fn rounds(
                 let report = reports.remove(&contact.cluster).expect("a member has answered");
                 listener.remember(contact);
                 match enter(config, &me, report, surveyor).await? {
-                    Ok(start) => return Ok(start),
+                    Ok(start) => {
+                        let mut me = listener.state.lock().clone();
+                        me.host.node = Some(start.node);
+                        save(&me)?;
+                        if start.is_first {
+                            let Start { cluster, node, .. } = start;
+                            tracing::info!(%cluster, %node, "registered as a new member");
+                        }
+                        return Ok(start);
+                    }
                     Err(reason) => reason,
                 }
             }
@@ -262,10 +271,7 @@ async fn enter(
             tracing::warn!(%cluster, %node, "this host is a member whose data directory was lost");
             Ok(Start::new(node, view, false))
         }
-        None => surveyor.register(me, &view).await.map(|(node, view)| {
-            tracing::info!(%cluster, %node, "registered as a new member");
-            Start::new(node, view, true)
-        }),
+        None => surveyor.register(me, &view).await.map(|(node, view)| Start::new(node, view, true)),
     })
 }
 

@@ -1,7 +1,7 @@
 //! The files of the bootstrap protocol in the data directory.
 //!
 //! ```text
-//! DATA/bootstrap    a candidate's promise and the cluster that it has heard from
+//! DATA/bootstrap    a candidate's promise, the cluster that it has heard from, and its ID
 //! DATA/superseded   the older cluster for which this node has stopped
 //! ```
 //!
@@ -13,6 +13,7 @@ use std::{
     path::Path,
 };
 
+use atoll_ring::NodeId;
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -32,6 +33,9 @@ use crate::{
 pub(super) struct Stored {
     pub(super) promise: Option<(Ticket, Proposal)>,
     pub(super) known: Option<Contact>,
+    /// The ID that the cluster has assigned. Without it, a host that crashed before its first start
+    /// and returned at another address would register a second time.
+    pub(super) node: Option<NodeId>,
 }
 
 impl Stored {
@@ -59,7 +63,7 @@ pub(super) fn leave_if_superseded(data: &Path) -> Result<(), NodeRunError> {
         return Err(ClusterConflict { older: cluster, address, marker }.into());
     }
     tracing::warn!(cluster = %older.cluster, "leaving an empty cluster to rejoin the older one");
-    Stored { promise: None, known: Some(older) }.save(data)?;
+    Stored { promise: None, known: Some(older), node: None }.save(data)?;
     DataDirectory::disown(data)?;
     let removed = fs::remove_file(&marker).and_then(|()| File::open(data)?.sync_all());
     Ok(removed.map_err(|source| DirectoryError::Io { path: marker, source })?)
