@@ -2,40 +2,17 @@
 
 durations=()
 selected=("$@")
-# The process group of each step that `start_early` has started.
-declare -A early=()
-
-is_selected() {
-    [ "${#selected[@]}" -eq 0 ] || [[ " ${selected[*]} " == *" $1 "* ]]
-}
-
-# start_early NAME: starts the function NAME in the background at the lowest priority, so that it
-# uses the CPU time that the following steps leave idle. `step NAME` waits for it.
-start_early() {
-    is_selected "$1" || return 0
-    mkdir -p target
-    set -m
-    (renice -n 19 -p "$BASHPID" >/dev/null; "$1") >"target/ci-$1.log" 2>&1 </dev/null &
-    set +m
-    early[$1]=$!
-}
 
 # step NAME DESCRIPTION: runs the function NAME and prints how long it took. A failure ends the
 # script. If the script has arguments, only the steps that they name are run.
 step() {
-    is_selected "$1" || return 0
+    if [ "${#selected[@]}" -gt 0 ] && [[ " ${selected[*]} " != *" $1 "* ]]; then
+        return
+    fi
     printf '\n== %s: %s\n' "$1" "$2"
     current=$1
     started=$SECONDS
-    if [ -n "${early[$1]:-}" ]; then
-        local status=0
-        wait "${early[$1]}" || status=$?
-        unset "early[$1]"
-        cat "target/ci-$1.log"
-        [ "$status" -eq 0 ] || exit "$status"
-    else
-        "$1"
-    fi
+    "$1"
     record ok
 }
 
@@ -46,8 +23,7 @@ record() {
 }
 
 summary() {
-    local status=$? group
-    for group in "${early[@]}"; do kill -- "-$group" 2>/dev/null || true; done
+    local status=$?
     [ -z "${current:-}" ] || record FAILED
     printf '\n== summary\n'
     [ "${#durations[@]}" -eq 0 ] || printf '%s\n' "${durations[@]}"
