@@ -223,7 +223,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
 fn observable_state(testnet: &ProcessTestnet) -> Vec<String> {
     let commands: [&[&str]; 4] = [
         &["get", SECRET_KEY, "-o", "json"],
-        &["keys", "-o", "plain"],
+        &["keys", "--all", "-o", "plain"],
         &["bucket", "list", "-o", "json"],
         &["cluster", "grants", "-o", "json"],
     ];

@@ -306,7 +306,10 @@ fn idempotency_keys_apply_once_however_long_the_history_is() {
     assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
     assert_eq!([read("ann").body, read("ben").body], [&b"73"[..], b"998"]);
 
-    assert_eq!(testnet.ok(&["keys", "--bucket", "bank", "-o", "plain"]).lines().count(), 2);
+    assert_eq!(
+        testnet.ok(&["keys", "--all", "--bucket", "bank", "-o", "plain"]).lines().count(),
+        2
+    );
     gateway.put("/v1/buckets/bank/keys/%FF%FFatoll%2Foperations%2F1", b"x").assert_status(400);
 }
 

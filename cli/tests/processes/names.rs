@@ -55,8 +55,10 @@ fn listed_key_names_identify_the_same_keys() {
     let listed = list("tmp");
     assert_eq!(listed.lines().count(), KEYS.len(), "a line for each: {listed:?}");
     assert!(!listed.contains(|c: char| c.is_control() && c != '\n'), "{listed:?}");
-    let raw =
-        testnet.command(&["keys", "--prefix", "tmp", "-0"]).output().expect("the command runs");
+    let raw = testnet
+        .command(&["keys", "--all", "--prefix", "tmp", "-0"])
+        .output()
+        .expect("the command runs");
     for key in KEYS.iter().filter(|key| !key.contains(&0)) {
         assert!(
             raw.stdout.split(|byte| *byte == 0).any(|listed_key| listed_key == *key),

@@ -202,7 +202,10 @@ fn nodes_delete_expired_keys_without_a_gateway() {
         for key in ["string", "count", "hash"] {
             testnet.until_ok(&["debug", "residuals", key, "--bucket", bucket]);
         }
-        assert_eq!(testnet.ok(&["keys", "--bucket", bucket, "-o", "plain"]).trim(), "kept");
+        assert_eq!(
+            testnet.ok(&["keys", "--all", "--bucket", bucket, "-o", "plain"]).trim(),
+            "kept"
+        );
     }
 }
 

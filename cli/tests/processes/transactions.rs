@@ -287,7 +287,7 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     }
     let done = || {
         testnet
-            .ok(&["keys", "--bucket", "logs", "--prefix", "done/", "-o", "plain"])
+            .ok(&["keys", "--all", "--bucket", "logs", "--prefix", "done/", "-o", "plain"])
             .lines()
             .count()
     };
