@@ -551,6 +551,7 @@ fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
             incarnation: 0,
             address: node.address,
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: node.zone,
             weight: node.weight,
             state: MemberState::Active,

@@ -232,6 +232,8 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
     let (exit, hint) = match failure.code {
         // the message already includes the next step
         E::BadQuorum
+        | E::BadDatacenter
+        | E::BadStaleness
         | E::KeyLength
         | E::ValueTooLarge
         | E::UnknownBucket
@@ -248,7 +250,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::OutcomeForgotten => (Exit::Other, ""),
         E::PositionLost => (Exit::PositionLost, ""),
         E::PositionTrimmed => (Exit::PositionTrimmed, ""),
-        E::SessionNotSatisfied => (Exit::QuorumNotMet, ""),
+        E::SessionNotSatisfied | E::StalenessBoundNotMet => (Exit::QuorumNotMet, ""),
         E::NothingToDelete => (Exit::NotFound, ""), // no action is needed
         E::ContextMalformed => {
             (Exit::Refused, "copy the complete context from `atoll get KEY -o json`")
@@ -466,6 +468,7 @@ mod tests {
             repaired: vec![],
             trace: None,
             consensus: None,
+            staleness: None,
         };
         let code = ErrorCode::WriteQuorumNotMet;
         let receipt = Some(Box::new(receipt));

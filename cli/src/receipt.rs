@@ -293,6 +293,7 @@ mod tests {
             repaired: vec![],
             trace: None,
             consensus: None,
+            staleness: None,
         }
     }
 

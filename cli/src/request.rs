@@ -67,7 +67,7 @@ impl QuorumFlags {
     pub fn request(self) -> QuorumRequest {
         let QuorumFlags { n, r, w, pr, pw, dw, sloppy, strict } = self;
         let sloppy = (sloppy || strict).then_some(sloppy);
-        QuorumRequest { n, r, w, pr, pw, dw, sloppy }
+        QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: None }
     }
 }
 

@@ -111,7 +111,7 @@ impl Coordinator {
 /// Resolves a request's quorum, using the bucket's defaults for unspecified values.
 pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum, Failure> {
     let Definition { n, properties, .. } = route.definition();
-    Quorum::new(&properties.fill(request, *n), *n)
+    Quorum::resolve(&properties.fill(request, *n), &route.view, route.definition().replication())
         .map_err(|error| Failure::refused(ErrorCode::BadQuorum, error.to_string()))
 }
 

@@ -211,7 +211,7 @@ impl Rebalance {
         for partition in view.moves().keys() {
             let PartitionOwners::Joint { old, new } = view.owners(*partition) else { continue };
             let is_joining = job::required_copies(view, *partition).iter().any(|(_, to)| *to == me);
-            if is_joining || leaving(old, new).contains(&me) {
+            if is_joining || leaving(&old, &new).contains(&me) {
                 let session = view.last_changed(*partition);
                 state
                     .moves

@@ -394,7 +394,7 @@ pub(crate) fn recovery_status_since_start(
         return RecoveryStatus::Verified;
     }
     let (view, is_strong) = (replica.cluster.view(), strong::is_strong(replica, bucket));
-    let owners = view.owners(partition).first(replica.buckets.copies(bucket));
+    let owners = view.owners(partition).of(replica.buckets.replication(bucket));
     match recovery.status(partition, owners) {
         _ if is_strong && !replica.lifecycle.has_lost_data() && recovery.is_witnessed(owners) => {
             RecoveryStatus::Verified
@@ -573,7 +573,7 @@ pub(crate) fn joined_hints(
     let view = replica.cluster.view();
     let mut joined: Option<CrdtState> = None;
     let owners = view.owners(partition);
-    for owner in owners.first(replica.buckets.copies(bucket)).all() {
+    for owner in owners.of(replica.buckets.replication(bucket)).all() {
         match replica.hints.read(owner, &row)? {
             LocalCopy::Missing => {}
             LocalCopy::Present(StoredRecord { state: hint, .. }) => match &mut joined {

@@ -93,9 +93,9 @@ impl StrongCoordinator {
 }
 
 /// Returns the majority that a change needs.
-fn majority(owners: PartitionOwners<'_>) -> Majority {
+fn majority(owners: PartitionOwners) -> Majority {
     match mutation::is_on(Mutation::OneMajority) {
-        true => Majority::new(PartitionOwners::One(&owners.all())),
+        true => Majority::new(PartitionOwners::single(&owners.all())),
         false => Majority::new(owners),
     }
 }

@@ -307,6 +307,7 @@ impl View {
                 self.set_addresses(*node, address, client_address.as_ref())?;
             }
         }
+        self.update_presence();
         Ok(())
     }
 
@@ -404,7 +405,9 @@ impl View {
         self.check_address(address, id)?;
         let (address, client_address) = (address.clone(), None);
         let (zone, state) = (zone.to_owned(), MemberState::Joining);
-        let member = Member { id, incarnation: 0, address, client_address, zone, weight, state };
+        let datacenter = self.datacenters[0].name;
+        let member =
+            Member { id, incarnation: 0, address, client_address, datacenter, zone, weight, state };
         let index = self.members.partition_point(|member| member.id < id);
         self.members.insert(index, member);
         Ok(())
@@ -486,7 +489,7 @@ impl View {
                 if !(min..=max).contains(replicas) {
                     return Err(Rejected::Replicas { replicas: *replicas, min, max });
                 }
-                self.replicas = *replicas;
+                self.datacenters[0].replicas = *replicas;
             }
             TopologyChange::Rebalance => {}
         }
@@ -536,7 +539,7 @@ impl View {
             return Err(Rejected::WrongState { node, state, advice });
         }
         member.state = new_state;
-        let (remaining, replicas) = (self.eligible().count(), self.replicas);
+        let (remaining, replicas) = (self.eligible().count(), self.replicas());
         if remaining < usize::from(replicas) {
             return Err(Rejected::TooFewLeft { left: remaining, replicas });
         }
@@ -569,11 +572,11 @@ impl View {
             if !self.partitions.contains(*partition) {
                 return Err(bad("no such partition".into()));
             }
-            if target.len() != usize::from(self.replicas) {
+            if target.len() != usize::from(self.replicas()) {
                 return Err(bad(format!(
                     "the move has {} target owners, expected {}",
                     target.len(),
-                    self.replicas
+                    self.replicas()
                 )));
             }
             for (index, owner) in target.iter().enumerate() {
@@ -600,8 +603,8 @@ impl View {
             let final_owners = self.wanted.get(&partition);
             let final_owners =
                 final_owners.map_or_else(|| self.target_owners(partition), Vec::as_slice);
-            if final_owners.len() != usize::from(self.replicas) {
-                let (owners, replicas) = (final_owners.len(), self.replicas);
+            if final_owners.len() != usize::from(self.replicas()) {
+                let (owners, replicas) = (final_owners.len(), self.replicas());
                 return Err(bad(format!(
                     "the plan leaves it with {owners} owners, expected {replicas}"
                 )));

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::change::{INVITATIONS_MAX, VOTERS_MAX};
-use crate::placement::{self, MEMBERS_MAX, PlacementError, REPLICAS_MAX};
+use crate::placement::{MEMBERS_MAX, PlacementError, REPLICAS_MAX};
 use crate::token::PARTITIONS_MAX;
+use crate::view::Presence;
 use crate::{
-    ClusterId, Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove,
-    Partitions, Preference, RemovedMember, View, bounded,
+    ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Invitation, Member,
+    MemberState, NodeId, Partition, PartitionMove, Partitions, Preference, RemovedMember, View,
+    bounded,
 };
 
 /// The reason why a view is invalid. From [`View::create`], it indicates invalid operator input.
@@ -22,6 +24,28 @@ pub enum ViewError {
     /// The members cannot hold the requested number of replicas.
     #[error(transparent)]
     Placement(#[from] PlacementError),
+    /// A datacenter has fewer members than replicas.
+    #[error(
+        "{replicas} replicas in datacenter {name} require at least as many members there, but it \
+         has {members}"
+    )]
+    DatacenterTooSmall {
+        /// The datacenter.
+        name: Datacenter,
+        /// Its replica count.
+        replicas: u8,
+        /// The number of its active members.
+        members: usize,
+    },
+    /// A datacenter is missing from the table, listed twice or has the wrong ID.
+    #[error("the datacenter table has no valid entry for {name}")]
+    DatacenterTable {
+        /// The datacenter.
+        name: Datacenter,
+    },
+    /// There are too many datacenter names.
+    #[error("a cluster has at most {DATACENTERS_MAX} datacenters")]
+    TooManyDatacenters,
     /// The epoch is 0.
     #[error("invalid epoch 0: epochs start at 1")]
     EpochZero,
@@ -121,7 +145,8 @@ pub(crate) struct ViewDocument {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) partitions: Partitions,
-    pub(crate) replicas: u8,
+    #[serde(deserialize_with = "bounded::list::<_, _, DATACENTERS_MAX>")]
+    pub(crate) datacenters: Vec<DatacenterEntry>,
     pub(crate) bucket_n: u8,
     #[serde(deserialize_with = "bounded::list::<_, _, MEMBERS_MAX>")]
     pub(crate) members: Vec<Member>,
@@ -155,7 +180,7 @@ impl TryFrom<ViewDocument> for View {
             cluster,
             epoch,
             partitions,
-            replicas,
+            datacenters,
             bucket_n,
             members,
             removed,
@@ -168,11 +193,11 @@ impl TryFrom<ViewDocument> for View {
         } = document;
         let eligible = members.iter().filter(|member| member.state == MemberState::Active);
         let preference = Preference::new(partitions, eligible.map(|member| member.id));
-        let view = View {
+        let mut view = View {
             cluster,
             epoch,
             partitions,
-            replicas,
+            datacenters,
             bucket_n,
             members,
             removed,
@@ -183,8 +208,10 @@ impl TryFrom<ViewDocument> for View {
             moves,
             wanted,
             preference,
+            presence: Presence::NONE,
         };
         view.check()?;
+        view.update_presence();
         Ok(view)
     }
 }
@@ -196,7 +223,7 @@ impl View {
             cluster: self.cluster,
             epoch: self.epoch,
             partitions: self.partitions,
-            replicas: self.replicas,
+            datacenters: self.datacenters.clone(),
             bucket_n: self.bucket_n,
             members: self.members.clone(),
             removed: self.removed.clone(),
@@ -214,10 +241,9 @@ impl View {
         if self.epoch == Epoch(0) {
             return Err(ViewError::EpochZero);
         }
-        let eligible: Vec<Member> = self.eligible().cloned().collect();
-        placement::check_members(&eligible, self.replicas)?;
-        if !(1..=self.replicas).contains(&self.bucket_n) {
-            let (replicas, bucket_n) = (self.replicas, self.bucket_n);
+        self.check_datacenters()?;
+        if !(1..=self.max_replicas()).contains(&self.bucket_n) {
+            let (replicas, bucket_n) = (self.max_replicas(), self.bucket_n);
             return Err(ViewError::Copies { replicas, bucket_n });
         }
         if let Some(pair) = self.members.windows(2).find(|pair| pair[0].id >= pair[1].id) {
@@ -288,7 +314,7 @@ impl View {
     fn check_owners(&self, partition: Partition, owners: &[NodeId]) -> Result<(), ViewError> {
         let valid_lengths = usize::from(self.bucket_n)..=usize::from(REPLICAS_MAX);
         if !valid_lengths.contains(&owners.len()) {
-            let replicas = self.replicas;
+            let replicas = self.replicas();
             return Err(ViewError::OwnerCount { partition, owners: owners.len(), replicas });
         }
         for (index, &owner) in owners.iter().enumerate() {

@@ -13,7 +13,7 @@ use crate::View;
 use crate::document::{ViewDocument, ViewError};
 
 /// The first byte of an encoded view.
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 impl View {
     /// Returns the canonical binary form of the view.

@@ -4,6 +4,7 @@
 //! of the current [`Epoch`] lists the nodes that own the partition.
 //!
 //! - [`token`](Token), [`member`](Member) and [`address`](Address) define the basic types.
+//! - `datacenter` names datacenters, and `owners` selects the owners that store a bucket.
 //! - `view` is the state that the cluster agrees on. `document` and `encoding` serialize it.
 //! - `placement` computes the owner table, using the hash ring in `preference`.
 //! - `quorum` validates consistency levels, `tally` counts responses, and `tolerance` derives the
@@ -18,9 +19,11 @@
 mod address;
 mod bounded;
 mod change;
+mod datacenter;
 mod document;
 mod encoding;
 mod member;
+mod owners;
 mod placement;
 mod plan;
 mod preference;
@@ -39,19 +42,27 @@ pub use bounded::list as bounded_list;
 pub use change::{
     INVITATIONS_MAX, MembershipCommand, MembershipEntry, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,
 };
+pub use datacenter::{
+    DATACENTER_BYTES_MAX, DATACENTERS_MAX, Datacenter, DatacenterEntry, DatacenterError,
+    DatacenterId, DatacenterSet, Replicas, Replication,
+};
 pub use document::ViewError;
 pub use encoding::RingDecodeError;
 pub use member::{ClusterId, Epoch, IdError, Member, MemberState, NodeId};
+pub use owners::{OwnerList, OwnerSet, PartitionOwners};
 pub use placement::{MEMBERS_MAX, Placement, PlacementError, PlacementWarning, REPLICAS_MAX};
 pub use plan::{
     Balance, MoveLimits, NodeShare, RebalancePlan, changed_slots, copies, leaving, next_moves,
 };
 pub use preference::Preference;
-pub use quorum::{ConsistencyLevel, LevelError, Quorum, QuorumError, QuorumRequest};
+pub use quorum::{
+    ConsistencyLevel, LevelError, Quorum, QuorumClause, QuorumClauses, QuorumError, QuorumRequest,
+    QuorumRequirements, QuorumScope, QuorumSize, Threshold,
+};
 pub use rejected::Rejected;
-pub use tally::{QuorumOutcome, QuorumRequirements, QuorumTally, ReplicaVote};
+pub use tally::{QuorumOutcome, QuorumTally, ReplicaVote};
 pub use token::{Partition, Partitions, PartitionsError, Token};
 pub use tolerance::{Consistency, EventualReason, LossTolerance, Tolerance, quorum_time};
 pub use update::{ViewUpdate, ViewUpdateError};
-pub use view::{Invitation, OwnerSet, PartitionMove, PartitionOwners, RemovedMember, View};
+pub use view::{Invitation, PartitionMove, RemovedMember, View};
 pub use voters::voters;

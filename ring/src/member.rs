@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::Address;
+use crate::{Address, Datacenter};
 
 /// A node as recorded in the view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -19,8 +19,10 @@ pub struct Member {
     pub address: Address,
     /// The address at which clients reach the node, if it differs from `address`.
     pub client_address: Option<Address>,
-    /// The failure domain, such as a rack, data center or region. The owners of a partition are
-    /// spread over zones. To disable this, give all nodes the same zone.
+    /// The datacenter, which never changes.
+    pub datacenter: Datacenter,
+    /// The failure domain within the datacenter, such as a rack or an availability zone. The owners
+    /// of a partition are spread over zones. To disable this, give all nodes the same zone.
     pub zone: String,
     /// The node's share of the data relative to the other nodes. At least 1.
     pub weight: u32,

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::placement::{Placement, PlacementError, PlacementWarning};
+use crate::placement::{PlacementError, PlacementWarning};
 use crate::token::PARTITIONS_MAX;
 use crate::{
     Epoch, Member, MemberState, MembershipCommand, NodeId, Partition, Rejected, TopologyChange,
@@ -336,16 +336,14 @@ impl View {
         change: &TopologyChange,
         before: &[Vec<NodeId>],
     ) -> Result<(Vec<Vec<NodeId>>, Vec<PlacementWarning>), Rejected> {
-        let members: Vec<Member> = self.eligible().cloned().collect();
         let mut previous = before.to_vec();
         if let TopologyChange::Replace { old, new, .. } = change {
             for owner in previous.iter_mut().flatten().filter(|owner| **owner == *old) {
                 *owner = *new;
             }
         }
-        let Placement { mut table, warnings, .. } =
-            Placement::plan(&members, self.partitions, self.replicas, Some(&previous))
-                .map_err(|error| self.to_rejection(&error))?;
+        let (mut table, warnings) =
+            self.plan_placement(Some(&previous)).map_err(|error| self.to_rejection(&error))?;
         if self.is_equivalent_replacement(change) && self.is_complete(&previous) {
             table = previous;
         }
@@ -366,7 +364,7 @@ impl View {
         let stays = |node: &NodeId| {
             self.member(*node).is_some_and(|member| member.state == MemberState::Active)
         };
-        let is_full = |owners: &Vec<NodeId>| owners.len() == usize::from(self.replicas);
+        let is_full = |owners: &Vec<NodeId>| owners.len() == usize::from(self.replicas());
         table.iter().all(|owners| is_full(owners) && owners.iter().all(stays))
     }
 
@@ -375,7 +373,7 @@ impl View {
         match error {
             PlacementError::MoreReplicasThanMembers { .. }
             | PlacementError::ReplicasOutOfRange { .. } => {
-                Rejected::TooFewLeft { left: remaining, replicas: self.replicas }
+                Rejected::TooFewLeft { left: remaining, replicas: self.replicas() }
             }
             PlacementError::TooManyMembers { .. } => Rejected::TooManyMembers,
             PlacementError::MemberTwice { id } => Rejected::IdTaken { node: *id },

@@ -23,6 +23,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Datacenter;
+
+mod clauses;
+mod resolve;
+
+pub use clauses::{
+    QuorumClause, QuorumClauses, QuorumRequirements, QuorumScope, QuorumSize, Threshold,
+};
+
 /// The quorum settings requested by a caller. [`Quorum::new`] fills in the defaults.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -45,6 +54,9 @@ pub struct QuorumRequest {
     /// Whether fallbacks may substitute for unreachable owners. Defaults to true. If false, all
     /// responses come from owners, so pr = r and pw = w.
     pub sloppy: Option<bool>,
+    /// The datacenter to which local levels refer. It is part of the request, so that failover to
+    /// a coordinator in another datacenter cannot change the quorum.
+    pub datacenter: Option<Datacenter>,
 }
 
 /// Validated quorum settings: 1 ≤ r ≤ n, 1 ≤ w ≤ n, pr ≤ r, pw ≤ w and dw ≤ w. In a strict quorum,
@@ -52,49 +64,74 @@ pub struct QuorumRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedQuorum")]
 pub struct Quorum {
-    n: NonZeroU8,
-    r: NonZeroU8,
-    w: NonZeroU8,
-    pr: u8,
-    pw: u8,
-    dw: u8,
+    n: u8,
+    replicas: u8,
+    r: Threshold,
+    w: Threshold,
+    pr: Threshold,
+    pw: Threshold,
+    dw: Threshold,
     sloppy: bool,
 }
 
 impl Quorum {
-    /// Applies the defaults and validates the settings for a bucket with `bucket_n` replicas.
+    /// Applies the defaults and validates the settings for a bucket with `bucket_n` replicas in one
+    /// datacenter, where a local level equals the corresponding global one. A caller that has a
+    /// view uses [`Quorum::resolve`].
     pub fn new(request: &QuorumRequest, bucket_n: u8) -> Result<Quorum, QuorumError> {
         let n = NonZeroU8::new(request.n.unwrap_or(bucket_n)).ok_or(QuorumError::ZeroN)?;
         if n.get() > bucket_n {
             return Err(QuorumError::NAboveBucket { n: n.get(), bucket_n });
         }
-        let r = NonZeroU8::new(request.r.unwrap_or(ConsistencyLevel::Quorum).resolve(n))
-            .ok_or(QuorumError::ZeroR)?;
-        let w = NonZeroU8::new(request.w.unwrap_or(ConsistencyLevel::Quorum).resolve(n))
-            .ok_or(QuorumError::ZeroW)?;
-        let sloppy = request.sloppy.unwrap_or(true);
-        let at_least = |level: Option<ConsistencyLevel>| level.map_or(0, |level| level.resolve(n));
-        let (mut pr, mut pw) = (at_least(request.pr), at_least(request.pw));
-        let dw = request.dw.map_or(w.get(), |level| level.resolve(n));
-        if r > n {
-            return Err(QuorumError::RAboveN { r: r.get(), n: n.get() });
+        let count = |level: ConsistencyLevel| Threshold::count(level.resolve(n));
+        let w = count(request.w.unwrap_or(ConsistencyLevel::Quorum));
+        Quorum {
+            n: n.get(),
+            replicas: n.get(),
+            r: count(request.r.unwrap_or(ConsistencyLevel::Quorum)),
+            w,
+            pr: request.pr.map_or(Threshold::ZERO, count),
+            pw: request.pw.map_or(Threshold::ZERO, count),
+            dw: request.dw.map_or(w, count),
+            sloppy: request.sloppy.unwrap_or(true),
         }
-        if w > n {
-            return Err(QuorumError::WAboveN { w: w.get(), n: n.get() });
+        .validated()
+    }
+
+    /// Checks the totals against each other, and raises pr and pw in a strict quorum.
+    fn validated(mut self) -> Result<Quorum, QuorumError> {
+        let (n, r, w) = (self.replicas, self.r(), self.w());
+        let (pr, pw, dw) = (self.pr(), self.pw(), self.dw());
+        let violations = [
+            (self.n == 0, QuorumError::ZeroN),
+            (r == 0, QuorumError::ZeroR),
+            (w == 0, QuorumError::ZeroW),
+            (r > n, QuorumError::RAboveN { r, n }),
+            (w > n, QuorumError::WAboveN { w, n }),
+            (pr > r, QuorumError::PrAboveR { pr, r }),
+            (pw > w, QuorumError::PwAboveW { pw, w }),
+            (dw > w, QuorumError::DwAboveW { dw, w }),
+        ];
+        if let Some((_, error)) = violations.into_iter().find(|(is_violated, _)| *is_violated) {
+            return Err(error);
         }
-        if pr > r.get() {
-            return Err(QuorumError::PrAboveR { pr, r: r.get() });
+        if !self.sloppy {
+            // Raising pr or pw must not drop a requirement that r or w does not imply.
+            let is_implied = |part: Threshold, whole: Threshold| {
+                part.scope == whole.scope
+                    || matches!(
+                        (part.scope, part.size),
+                        (QuorumScope::Global, QuorumSize::Count(_))
+                    )
+                    || whole.scope == QuorumScope::Each
+                    || whole.size == QuorumSize::All
+            };
+            if !is_implied(self.pr, self.r) || !is_implied(self.pw, self.w) {
+                return Err(QuorumError::MixedScopes);
+            }
+            (self.pr, self.pw) = (self.r, self.w);
         }
-        if pw > w.get() {
-            return Err(QuorumError::PwAboveW { pw, w: w.get() });
-        }
-        if dw > w.get() {
-            return Err(QuorumError::DwAboveW { dw, w: w.get() });
-        }
-        if !sloppy {
-            (pr, pw) = (r.get(), w.get());
-        }
-        Ok(Quorum { n, r, w, pr, pw, dw, sloppy })
+        Ok(self)
     }
 
     /// Validates the settings that do not depend on the bucket, so that a client can fail without a
@@ -106,7 +143,7 @@ impl Quorum {
             // Every other rule compares with this n alone.
             return Quorum::new(request, n).map(|_| ());
         }
-        let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy: _ } = *request;
+        let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy: _, datacenter: _ } = *request;
         if r == Some(ConsistencyLevel::Count(0)) {
             return Err(QuorumError::ZeroR);
         }
@@ -134,40 +171,58 @@ impl Quorum {
         Ok(())
     }
 
-    /// Returns the number of participating owners.
+    /// Returns the number of participating owners per datacenter.
     #[must_use]
     pub fn n(&self) -> u8 {
-        self.n.get()
+        self.n
+    }
+
+    /// Returns the number of participating owners in all datacenters together.
+    #[must_use]
+    pub fn replicas(&self) -> u8 {
+        self.replicas
+    }
+
+    /// Returns the requirements of a read.
+    #[must_use]
+    pub fn read_requirements(&self) -> QuorumRequirements {
+        QuorumRequirements { acks: self.r, owners: self.pr, durable: Threshold::ZERO }
+    }
+
+    /// Returns the requirements of a write.
+    #[must_use]
+    pub fn write_requirements(&self) -> QuorumRequirements {
+        QuorumRequirements { acks: self.w, owners: self.pw, durable: self.dw }
     }
 
     /// Returns the number of responses that a read needs.
     #[must_use]
     pub fn r(&self) -> u8 {
-        self.r.get()
+        self.r.total
     }
 
     /// Returns the number of acks that a write needs.
     #[must_use]
     pub fn w(&self) -> u8 {
-        self.w.get()
+        self.w.total
     }
 
     /// Returns the number of read responses that must come from owners.
     #[must_use]
     pub fn pr(&self) -> u8 {
-        self.pr
+        self.pr.total
     }
 
     /// Returns the number of write acks that must come from owners.
     #[must_use]
     pub fn pw(&self) -> u8 {
-        self.pw
+        self.pw.total
     }
 
     /// Returns the number of write acks that must be fsynced.
     #[must_use]
     pub fn dw(&self) -> u8 {
-        self.dw
+        self.dw.total
     }
 
     /// Returns true if fallbacks may substitute for owners.
@@ -179,25 +234,41 @@ impl Quorum {
 
 /// A consistency level: a replica count, either explicit or derived from n.
 ///
-/// Parsed from `one`, `two`, `three`, `quorum`, `all` or a decimal number.
+/// Parsed from `one`, `two`, `three`, `quorum`, `all`, `local-one`, `local-quorum`, `each-quorum`
+/// or a decimal number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum ConsistencyLevel {
     /// An explicit count. Zero is representable so that [`Quorum::new`] can report a specific
     /// error.
     Count(u8),
-    /// The majority: n / 2 + 1.
+    /// A majority of the owners in all datacenters together.
     Quorum,
     /// All n owners.
     All,
+    /// One owner in the request's datacenter.
+    LocalOne,
+    /// A majority of the owners in the request's datacenter.
+    LocalQuorum,
+    /// A majority of the owners in each datacenter.
+    EachQuorum,
 }
 
 impl ConsistencyLevel {
-    /// Returns the replica count for n owners. An explicit count is not capped at n.
+    /// Returns true if the level refers to the request's datacenter.
+    #[must_use]
+    pub fn is_local(self) -> bool {
+        matches!(self, ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum)
+    }
+
+    /// Returns the replica count for n owners in one datacenter. An explicit count is not capped at n.
     fn resolve(self, n: NonZeroU8) -> u8 {
         match self {
             ConsistencyLevel::Count(count) => count,
-            ConsistencyLevel::Quorum => n.get() / 2 + 1,
+            ConsistencyLevel::LocalOne => 1,
+            ConsistencyLevel::Quorum
+            | ConsistencyLevel::LocalQuorum
+            | ConsistencyLevel::EachQuorum => n.get() / 2 + 1,
             ConsistencyLevel::All => n.get(),
         }
     }
@@ -209,6 +280,9 @@ impl fmt::Display for ConsistencyLevel {
             ConsistencyLevel::Count(count) => write!(f, "{count}"),
             ConsistencyLevel::Quorum => f.write_str("quorum"),
             ConsistencyLevel::All => f.write_str("all"),
+            ConsistencyLevel::LocalOne => f.write_str("local-one"),
+            ConsistencyLevel::LocalQuorum => f.write_str("local-quorum"),
+            ConsistencyLevel::EachQuorum => f.write_str("each-quorum"),
         }
     }
 }
@@ -217,12 +291,15 @@ impl FromStr for ConsistencyLevel {
     type Err = LevelError;
 
     fn from_str(text: &str) -> Result<Self, LevelError> {
-        match text.to_ascii_lowercase().as_str() {
+        match text.to_ascii_lowercase().replace('_', "-").as_str() {
             "one" => Ok(ConsistencyLevel::Count(1)),
             "two" => Ok(ConsistencyLevel::Count(2)),
             "three" => Ok(ConsistencyLevel::Count(3)),
             "quorum" => Ok(ConsistencyLevel::Quorum),
             "all" => Ok(ConsistencyLevel::All),
+            "local-one" => Ok(ConsistencyLevel::LocalOne),
+            "local-quorum" => Ok(ConsistencyLevel::LocalQuorum),
+            "each-quorum" => Ok(ConsistencyLevel::EachQuorum),
             number if number.bytes().all(|byte| byte.is_ascii_digit()) => number
                 .parse()
                 .map(ConsistencyLevel::Count)
@@ -235,8 +312,8 @@ impl FromStr for ConsistencyLevel {
 /// An error from parsing a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid consistency level {text:?}: use a number from 1 to n, or one, two, three, quorum or \
-     all"
+    "invalid consistency level {text:?}: use a number from 1 to n, or one, two, three, quorum, \
+     all, local-one, local-quorum or each-quorum"
 )]
 pub struct LevelError {
     /// The rejected input.
@@ -244,8 +321,67 @@ pub struct LevelError {
 }
 
 /// The reason why quorum settings are unsatisfiable. The request was not sent to any replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum QuorumError {
+    /// The request names a datacenter that the cluster does not have.
+    #[error("unknown datacenter {name}; the cluster's datacenters are: {choices}")]
+    UnknownDatacenter {
+        /// The requested datacenter.
+        name: Datacenter,
+        /// The valid names, separated by commas.
+        choices: String,
+    },
+    /// The request has a local level but names no datacenter.
+    #[error("{level} requires the request to name its datacenter; use one of: {choices}")]
+    NoDatacenter {
+        /// The local level.
+        level: ConsistencyLevel,
+        /// The datacenters in which the level is available, separated by commas.
+        choices: String,
+    },
+    /// The bucket has no replica in the request's datacenter.
+    #[error(
+        "{level} cannot be used in datacenter {name}, where the bucket has no replica; use \
+         quorum, or one of these datacenters: {choices}"
+    )]
+    NoLocalReplica {
+        /// The local level.
+        level: ConsistencyLevel,
+        /// The requested datacenter.
+        name: Datacenter,
+        /// The datacenters in which the level is available, separated by commas.
+        choices: String,
+    },
+    /// The request's datacenter is being added or removed.
+    #[error(
+        "{level} cannot be used in datacenter {name} while it is being added or removed; use \
+         quorum, or one of these datacenters: {choices}"
+    )]
+    DatacenterNotServing {
+        /// The local level.
+        level: ConsistencyLevel,
+        /// The requested datacenter.
+        name: Datacenter,
+        /// The datacenters in which the level is available, separated by commas.
+        choices: String,
+    },
+    /// The request sets n for a bucket that several datacenters store.
+    #[error(
+        "n={n} cannot be used with a bucket that is stored in several datacenters \
+         ({datacenters}); use local-one or local-quorum to restrict the request"
+    )]
+    NWithDatacenters {
+        /// The requested n.
+        n: u8,
+        /// The bucket's datacenters, separated by commas.
+        datacenters: String,
+    },
+    /// In a strict request, pr or pw refers to other owners than r or w.
+    #[error(
+        "pr and pw of a strict request must refer to the same datacenters as r and w; omit them, \
+         because every response already comes from an owner"
+    )]
+    MixedScopes,
     /// n is 0.
     #[error("n=0: at least one owner must participate")]
     ZeroN,
@@ -324,11 +460,12 @@ pub enum QuorumError {
 #[serde(rename = "Quorum")]
 struct UncheckedQuorum {
     n: u8,
-    r: u8,
-    w: u8,
-    pr: u8,
-    pw: u8,
-    dw: u8,
+    replicas: u8,
+    r: Threshold,
+    w: Threshold,
+    pr: Threshold,
+    pw: Threshold,
+    dw: Threshold,
     sloppy: bool,
 }
 
@@ -336,17 +473,7 @@ impl TryFrom<UncheckedQuorum> for Quorum {
     type Error = QuorumError;
 
     fn try_from(unchecked: UncheckedQuorum) -> Result<Self, QuorumError> {
-        let UncheckedQuorum { n, r, w, pr, pw, dw, sloppy } = unchecked;
-        let count = |count| Some(ConsistencyLevel::Count(count));
-        let request = QuorumRequest {
-            n: Some(n),
-            r: count(r),
-            w: count(w),
-            pr: count(pr),
-            pw: count(pw),
-            dw: count(dw),
-            sloppy: Some(sloppy),
-        };
-        Quorum::new(&request, n)
+        let UncheckedQuorum { n, replicas, r, w, pr, pw, dw, sloppy } = unchecked;
+        Quorum { n, replicas, r, w, pr, pw, dw, sloppy }.validated()
     }
 }

@@ -21,52 +21,34 @@
 
 use smallvec::SmallVec;
 
-use crate::{NodeId, OwnerSet, PartitionOwners, Quorum};
+use crate::{NodeId, PartitionOwners, QuorumClause, QuorumClauses, QuorumRequirements};
 
 /// The votes of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumTally {
-    sets: SmallVec<[OwnerSet; 1]>,
+    owners: PartitionOwners,
+    clauses: QuorumClauses,
     /// Sorted by owner. Slots without any response are absent.
     slots: SmallVec<[(NodeId, SlotVotes); 4]>,
     requirements: QuorumRequirements,
     sloppy: bool,
 }
 
-/// The responses that a request needs from each owner set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct QuorumRequirements {
-    /// The number of acks: r or w.
-    pub acks: u8,
-    /// The number of acks that must come from owners: pr or pw.
-    pub owners: u8,
-    /// The number of acks that must be fsynced: dw, or 0 for reads.
-    pub durable: u8,
-}
-
-impl Quorum {
-    /// Returns the requirements of a read.
-    #[must_use]
-    pub fn read_requirements(&self) -> QuorumRequirements {
-        QuorumRequirements { acks: self.r(), owners: self.pr(), durable: 0 }
-    }
-
-    /// Returns the requirements of a write.
-    #[must_use]
-    pub fn write_requirements(&self) -> QuorumRequirements {
-        QuorumRequirements { acks: self.w(), owners: self.pw(), durable: self.dw() }
-    }
-}
-
 impl QuorumTally {
     /// Creates a tally without votes. If `sloppy` is true, fallbacks may fill the owners' slots.
     #[must_use]
     pub fn new(
-        owners: PartitionOwners<'_>,
+        owners: PartitionOwners,
         requirements: QuorumRequirements,
         sloppy: bool,
     ) -> QuorumTally {
-        QuorumTally { sets: owners.sets(), slots: SmallVec::new(), requirements, sloppy }
+        QuorumTally {
+            owners,
+            clauses: requirements.clauses(owners),
+            slots: SmallVec::new(),
+            requirements,
+            sloppy,
+        }
     }
 
     /// Records an owner's vote and returns the current outcome.
@@ -92,12 +74,12 @@ impl QuorumTally {
         self.outcome()
     }
 
-    /// Returns the outcome: reached in every owner set, failed in any, or pending.
+    /// Returns the outcome: reached in every clause, failed in any, or pending.
     #[must_use]
     pub fn outcome(&self) -> QuorumOutcome {
         let mut all_reached = true;
-        for set in &self.sets {
-            match self.outcome_in(set) {
+        for clause in &self.clauses {
+            match self.outcome_in(clause) {
                 QuorumOutcome::Failed => return QuorumOutcome::Failed,
                 QuorumOutcome::Pending => all_reached = false,
                 QuorumOutcome::Reached => {}
@@ -131,15 +113,21 @@ impl QuorumTally {
         self.slot(owner).any(AckState::acked)
     }
 
-    /// Returns the requirements for each owner set.
+    /// Returns the clauses that must all be met.
+    #[must_use]
+    pub fn clauses(&self) -> &[QuorumClause] {
+        &self.clauses
+    }
+
+    /// Returns the requirements from which the clauses are derived.
     #[must_use]
     pub fn requirements(&self) -> QuorumRequirements {
         self.requirements
     }
 
-    fn outcome_in(&self, set: &[NodeId]) -> QuorumOutcome {
-        let slots = || set.iter().map(|owner| self.slot(*owner));
-        let QuorumRequirements { acks, owners, durable } = self.requirements;
+    fn outcome_in(&self, clause: &QuorumClause) -> QuorumOutcome {
+        let slots = || clause.owners.iter().map(|owner| self.slot(*owner));
+        let QuorumClause { acks, owner_acks: owners, durable, .. } = *clause;
         let is_durable = |state| state == AckState::Durable;
         let has = |needed: u8, predicate: &dyn Fn(&SlotVotes) -> bool| {
             count(slots(), predicate) >= needed
@@ -166,7 +154,7 @@ impl QuorumTally {
     }
 
     fn slot_mut(&mut self, owner: NodeId) -> Option<&mut SlotVotes> {
-        if !self.sets.iter().any(|set| set.contains(&owner)) {
+        if !self.owners.contains(owner) {
             return None;
         }
         let index = self.index_of(owner).unwrap_or_else(|index| {

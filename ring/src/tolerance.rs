@@ -152,7 +152,7 @@ impl Tolerance {
     /// `fallbacks` is the number of reachable fallbacks.
     #[must_use]
     pub fn for_owners(
-        owners: PartitionOwners<'_>,
+        owners: PartitionOwners,
         quorum: &Quorum,
         fallbacks: usize,
         is_down: impl Fn(NodeId) -> bool,
@@ -162,7 +162,7 @@ impl Tolerance {
         let fallbacks = if quorum.sloppy() { fallbacks } else { 0 };
         let mut read = Some(u8::MAX);
         let mut write = Some(u8::MAX);
-        for set in sets(owners) {
+        for set in owners.lists() {
             let reachable = set.iter().filter(|owner| !is_down(**owner)).count();
             // Unreachable owners that are only in the other set may use up the fallbacks first.
             let elsewhere = all.iter().filter(|owner| is_down(**owner) && !set.contains(owner));
@@ -183,7 +183,7 @@ impl Tolerance {
 }
 
 impl LossTolerance {
-    fn for_owners(owners: PartitionOwners<'_>, quorum: &Quorum) -> LossTolerance {
+    fn for_owners(owners: PartitionOwners, quorum: &Quorum) -> LossTolerance {
         let tolerated_losses = |needed: u8| min_holders(owners, needed).saturating_sub(1);
         LossTolerance {
             running: tolerated_losses(quorum.w()),
@@ -193,7 +193,7 @@ impl LossTolerance {
 }
 
 /// Returns the minimum number of distinct nodes that fill `needed` slots in each owner set.
-fn min_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
+fn min_holders(owners: PartitionOwners, needed: u8) -> u8 {
     match owners {
         PartitionOwners::One(_) => needed,
         PartitionOwners::Joint { old, new } => {
@@ -214,7 +214,7 @@ fn spare_count(available: usize, needed: u8) -> Option<u8> {
 /// response time. Returns `None` if too few response times are known.
 #[must_use]
 pub fn quorum_time<T: Ord + Copy>(
-    owners: PartitionOwners<'_>,
+    owners: PartitionOwners,
     needed: u8,
     time_of: impl Fn(NodeId) -> Option<T>,
 ) -> Option<T> {
@@ -224,14 +224,7 @@ pub fn quorum_time<T: Ord + Copy>(
         times.get(usize::from(needed).checked_sub(1)?).copied()
     };
     match owners {
-        PartitionOwners::One(set) => nth(set),
-        PartitionOwners::Joint { old, new } => Some(nth(old)?.max(nth(new)?)),
-    }
-}
-
-fn sets(owners: PartitionOwners<'_>) -> Vec<&[NodeId]> {
-    match owners {
-        PartitionOwners::One(set) => vec![set],
-        PartitionOwners::Joint { old, new } => vec![old, new],
+        PartitionOwners::One(set) => nth(&set),
+        PartitionOwners::Joint { old, new } => Some(nth(&old)?.max(nth(&new)?)),
     }
 }

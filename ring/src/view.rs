@@ -8,15 +8,19 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
 use crate::document::ViewError;
-use crate::placement::{self, Placement, PlacementWarning};
+use crate::placement::{MEMBERS_MAX, PlacementError, PlacementWarning};
 use crate::voters;
 use crate::{Address, bounded};
 use crate::{
-    ClusterId, Epoch, Member, MemberState, NodeId, Partition, Partitions, Preference, Token,
+    ClusterId, DATACENTERS_MAX, DatacenterEntry, DatacenterId, Epoch, Member, MemberState, NodeId,
+    Partition, PartitionOwners, Partitions, Preference, Replicas, Token,
 };
+
+mod datacenters;
+
+pub(crate) use datacenters::Presence;
 
 /// The membership and partition ownership of the cluster at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +28,8 @@ pub struct View {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) partitions: Partitions,
-    pub(crate) replicas: u8,
+    /// Indexed by ID. Entries are never removed.
+    pub(crate) datacenters: Vec<DatacenterEntry>,
     pub(crate) bucket_n: u8,
     /// Sorted by ID.
     pub(crate) members: Vec<Member>,
@@ -39,45 +44,77 @@ pub struct View {
     pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
     /// Derived from the members and not serialized.
     pub(crate) preference: Preference,
+    /// Derived from the owners and not serialized.
+    pub(crate) presence: Presence,
 }
 
 impl View {
-    /// Creates the view of a new cluster at epoch 1, and returns it with any placement warnings.
+    /// Creates the view of a new cluster with `replicas` replicas in each datacenter of its
+    /// members. See [`View::create_with`].
     pub fn create(
         cluster: ClusterId,
         partitions: Partitions,
         replicas: u8,
+        members: Vec<Member>,
+    ) -> Result<(View, Vec<PlacementWarning>), ViewError> {
+        let mut counts =
+            Replicas(members.iter().map(|member| (member.datacenter, replicas)).collect());
+        if members.is_empty() {
+            counts.0.insert(crate::Datacenter::default(), replicas);
+        }
+        View::create_with(cluster, partitions, &counts, members)
+    }
+
+    /// Creates the view of a new cluster at epoch 1, and returns it with any placement warnings.
+    /// Members of a datacenter that `replicas` does not list own no partitions.
+    ///
+    /// # Errors
+    /// A datacenter has fewer members than replicas, or a count or a member is invalid.
+    pub fn create_with(
+        cluster: ClusterId,
+        partitions: Partitions,
+        replicas: &Replicas,
         mut members: Vec<Member>,
     ) -> Result<(View, Vec<PlacementWarning>), ViewError> {
+        if members.len() > MEMBERS_MAX {
+            return Err(PlacementError::TooManyMembers { members: members.len() }.into());
+        }
         members.sort_by_key(|member| member.id);
-        let placement = Placement::plan(&members, partitions, replicas, None)?;
+        let mut datacenters: Vec<DatacenterEntry> = Vec::new();
+        let names = members.iter().map(|member| member.datacenter);
+        for name in names.chain(replicas.0.keys().copied()) {
+            if datacenters.iter().all(|entry| entry.name != name) {
+                let id = u8::try_from(datacenters.len()).ok();
+                let id = id.filter(|id| usize::from(*id) < DATACENTERS_MAX);
+                let id = DatacenterId(id.ok_or(ViewError::TooManyDatacenters)?);
+                let replicas = replicas.0.get(&name).copied().unwrap_or(0);
+                datacenters.push(DatacenterEntry { id, name, replicas });
+            }
+        }
         let epoch = Epoch(1);
-        let view = View {
+        let mut view = View {
             cluster,
             epoch,
             partitions,
-            replicas,
-            bucket_n: replicas,
-            voters: initial_voters(&members),
+            datacenters,
+            bucket_n: replicas.0.values().copied().max().unwrap_or(0),
+            voters: Vec::new(),
+            preference: Preference::new(partitions, members.iter().map(|member| member.id)),
             members,
             removed: Vec::new(),
             invitations: Vec::new(),
-            last_changed: vec![epoch; placement.table.len()],
-            owners: placement.table,
+            last_changed: vec![epoch; partitions.count() as usize],
+            owners: Vec::new(),
             moves: BTreeMap::new(),
             wanted: BTreeMap::new(),
-            preference: placement.preference,
+            presence: Presence::NONE,
         };
-        Ok((view, placement.warnings))
-    }
-
-    /// Returns the planner's warnings for the current members. This costs about as much as a plan
-    /// without moves: 0.1 s for 1000 nodes.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<PlacementWarning> {
-        let members: Vec<Member> = self.eligible().cloned().collect();
-        placement::warnings(&members, self.partitions, self.replicas, &self.owners)
-            .expect("a view has valid members and tables")
+        view.check_datacenters()?;
+        let (owners, warnings) = view.plan_placement(None)?;
+        (view.owners, view.voters) = (owners, initial_voters(&view.members));
+        view.update_presence();
+        view.check()?;
+        Ok((view, warnings))
     }
 
     /// Returns the cluster ID.
@@ -111,14 +148,8 @@ impl View {
         self.partitions
     }
 
-    /// Returns the number of owners per partition once all moves have completed.
-    #[must_use]
-    pub fn replicas(&self) -> u8 {
-        self.replicas
-    }
-
-    /// Returns the replication factor of the default bucket, which is the cluster's initial replica
-    /// count. It is part of the bucket's storage keys, so it never changes.
+    /// Returns the replication factor of the default bucket, which is the largest initial replica
+    /// count of a datacenter. It is part of the bucket's storage keys, so it never changes.
     #[must_use]
     pub fn bucket_n(&self) -> u8 {
         self.bucket_n
@@ -182,17 +213,19 @@ impl View {
     /// # Panics
     /// If the partition does not exist; see [`Partitions::contains`].
     #[must_use]
-    pub fn owners(&self, partition: Partition) -> PartitionOwners<'_> {
-        let owners = &self.owners[partition.index()];
+    pub fn owners(&self, partition: Partition) -> PartitionOwners {
+        let owners = self.owner_list(&self.owners[partition.index()]);
         match self.moves.get(&partition) {
             None => PartitionOwners::One(owners),
-            Some(PartitionMove { target }) => PartitionOwners::Joint { old: owners, new: target },
+            Some(PartitionMove { target }) => {
+                PartitionOwners::Joint { old: owners, new: self.owner_list(target) }
+            }
         }
     }
 
     /// Returns the owners in either set that have not been declared dead.
     #[must_use]
-    pub fn live_owners(&self, owners: PartitionOwners<'_>) -> Vec<NodeId> {
+    pub fn live_owners(&self, owners: PartitionOwners) -> Vec<NodeId> {
         let is_dead = |node: &NodeId| {
             self.member(*node).is_some_and(|member| member.state == MemberState::Dead)
         };
@@ -230,7 +263,7 @@ impl View {
                 .wanted
                 .get(partition)
                 .map_or_else(|| self.target_owners(*partition), Vec::as_slice);
-            final_owners.len() != usize::from(self.replicas)
+            final_owners.len() != usize::from(self.replicas())
                 || final_owners.iter().any(|owner| {
                     self.member(*owner).is_none_or(|member| member.state != MemberState::Active)
                 })
@@ -273,94 +306,6 @@ pub struct PartitionMove {
     /// The ordered owners after the move.
     #[serde(deserialize_with = "bounded::owners")]
     pub target: Vec<NodeId>,
-}
-
-/// A set of owners. Up to four are stored inline, because these sets would otherwise account for
-/// half of a request's allocations.
-pub type OwnerSet = SmallVec<[NodeId; 4]>;
-
-/// The ordered owners of a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum PartitionOwners<'a> {
-    /// The partition is not moving.
-    One(&'a [NodeId]),
-    /// The partition is moving. Reads and writes need a quorum in both sets.
-    Joint {
-        /// The owners before the move.
-        old: &'a [NodeId],
-        /// The owners after it.
-        new: &'a [NodeId],
-    },
-}
-
-impl<'a> PartitionOwners<'a> {
-    /// Returns the sets that each require a quorum: one, or two while the partition moves.
-    #[must_use]
-    pub fn sets(self) -> SmallVec<[OwnerSet; 1]> {
-        match self {
-            PartitionOwners::One(set) => SmallVec::from([set.into()]),
-            PartitionOwners::Joint { old, new } => SmallVec::from_vec(vec![old.into(), new.into()]),
-        }
-    }
-
-    /// Returns the first `n` owners of each set, which store the keys of a bucket with that N.
-    #[must_use]
-    pub fn first(self, n: u8) -> PartitionOwners<'a> {
-        let prefix = |set: &'a [NodeId]| &set[..set.len().min(usize::from(n))];
-        match self {
-            PartitionOwners::One(set) => PartitionOwners::One(prefix(set)),
-            PartitionOwners::Joint { old, new } => {
-                PartitionOwners::Joint { old: prefix(old), new: prefix(new) }
-            }
-        }
-    }
-
-    /// Returns the smallest N for which this node stores a bucket's keys: its lowest 1-based
-    /// position in either set. Returns `None` if it is not an owner.
-    #[must_use]
-    pub fn min_n(self, node: NodeId) -> Option<u8> {
-        let position_in = |set: &[NodeId]| set.iter().position(|owner| *owner == node);
-        let position = match self {
-            PartitionOwners::One(set) => position_in(set),
-            PartitionOwners::Joint { old, new } => match (position_in(old), position_in(new)) {
-                (Some(before), Some(after)) => Some(before.min(after)),
-                (before, after) => before.or(after),
-            },
-        };
-        position
-            .map(|position| u8::try_from(position + 1).expect("a partition has at most 16 owners"))
-    }
-
-    /// Returns the size of the larger set. A bucket with a greater N is stored on all owners.
-    #[must_use]
-    pub fn max_len(self) -> u8 {
-        let len = match self {
-            PartitionOwners::One(set) => set.len(),
-            PartitionOwners::Joint { old, new } => old.len().max(new.len()),
-        };
-        u8::try_from(len).expect("a partition has at most 16 owners")
-    }
-
-    /// Returns true if the node is in either set.
-    #[must_use]
-    pub fn contains(self, node: NodeId) -> bool {
-        match self {
-            PartitionOwners::One(set) => set.contains(&node),
-            PartitionOwners::Joint { old, new } => old.contains(&node) || new.contains(&node),
-        }
-    }
-
-    /// Returns each owner once, with the old owners first.
-    #[must_use]
-    pub fn all(self) -> Vec<NodeId> {
-        match self {
-            PartitionOwners::One(set) => set.to_vec(),
-            PartitionOwners::Joint { old, new } => {
-                let joining = new.iter().filter(|node| !old.contains(node));
-                old.iter().chain(joining).copied().collect()
-            }
-        }
-    }
 }
 
 /// Selects the voters of a new cluster: an odd number up to five, spread over the zones.

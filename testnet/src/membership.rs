@@ -100,6 +100,7 @@ impl MembershipChanges {
             incarnation: 0,
             address: Address::from((Ipv4Addr::LOCALHOST, added.port)),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: added.zone.clone(),
             weight: 1,
             state: MemberState::Active,

@@ -108,6 +108,7 @@ mod tests {
             incarnation: 2,
             address: ([10, 0, 0, 1], u16::try_from(*id).unwrap()).into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: (*zone).into(),
             weight: 1,
             state: MemberState::Active,

@@ -336,6 +336,7 @@ impl TestnetSpec {
                     incarnation: 0,
                     address: Address::from((Ipv4Addr::LOCALHOST, port)),
                     client_address: None,
+                    datacenter: atoll_ring::Datacenter::default(),
                     zone: format!("z{}", index % self.zones + 1),
                     weight: 1,
                     state: MemberState::Active,

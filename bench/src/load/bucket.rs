@@ -120,6 +120,7 @@ mod tests {
             name: BucketName::try_from("b".to_owned()).unwrap(),
             kind,
             n: 3,
+            datacenters: atoll_wire::bucket::PinnedDatacenters::default(),
             generation: 0,
             properties,
         };

@@ -81,6 +81,7 @@ impl FakeCluster {
             incarnation: 0,
             address: quic.address().unwrap().into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -381,6 +382,7 @@ impl FakeClusterNode {
             repaired: Vec::new(),
             trace: None,
             consensus: None,
+            staleness: None,
         }
     }
 }

@@ -220,6 +220,7 @@ mod tests {
             incarnation: 0,
             address: atoll_ring::Address::from(([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

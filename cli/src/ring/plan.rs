@@ -161,6 +161,7 @@ mod tests {
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + id).into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

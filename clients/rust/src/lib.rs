@@ -57,15 +57,15 @@ pub use atoll_antientropy::{
 pub use atoll_export::{ExportEntry, ExportSibling, ExportValue};
 pub use atoll_paxos::{ChangeCondition, LockNumber};
 pub use atoll_ring::{
-    Consistency, ConsistencyLevel, EventualReason, LossTolerance, NodeId, QuorumRequest, Tolerance,
-    View,
+    Consistency, ConsistencyLevel, Datacenter, EventualReason, LossTolerance, NodeId,
+    QuorumRequest, Tolerance, View,
 };
 pub use atoll_wire::{
     BucketChangeReply, BucketId, ConsensusResult, DumpReply, DumpRequest, DumpedRow, ErrorCode,
     ExplainReply, Failure, GcBlocker, Guarantee, HopLatencyReport, LatencyEstimate, LatencySummary,
     MoveReport, MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus,
     ReadRepairMode, Receipt, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport,
-    ResidualReport, RowKind, SparseHistogram, Trace, TraceEvent, TraceStep, WriteEffect,
+    ResidualReport, RowKind, SparseHistogram, Staleness, Trace, TraceEvent, TraceStep, WriteEffect,
 };
 
 pub use atoll_wire::bucket;

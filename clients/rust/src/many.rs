@@ -59,7 +59,14 @@ pub(crate) enum Failover {
 impl BatchedRequest {
     pub(crate) fn get(key: &Bytes, repair: ReadRepairMode, options: &Options) -> Self {
         let quorum = options.quorum;
-        let get = GetRequest { key: key.clone(), session: None, quorum, repair, newer_than: None };
+        let get = GetRequest {
+            key: key.clone(),
+            session: None,
+            quorum,
+            repair,
+            newer_than: None,
+            max_staleness_ms: options.max_staleness_ms(),
+        };
         let operation = options.operation.unwrap_or_else(rand::random);
         BatchedRequest { key: key.clone(), operation, request: KeyRequest::Get(get) }
     }

@@ -19,6 +19,9 @@ pub struct Options {
     pub quorum: QuorumRequest,
     /// The read repair mode. Default: stale owners are repaired after the reply.
     pub repair: Option<ReadRepairMode>,
+    /// The staleness bound of a read. One replica answers alone if it can prove that its copy is at
+    /// most this much older than the result of a strict read. Default: none.
+    pub max_staleness: Option<Duration>,
     /// The timeout for the entire request, including forwarding. Default: 1 s. Maximum: 60 s.
     pub timeout: Option<Duration>,
     /// The time to live of a written value. For a counter, set, flag, max or map it applies to the
@@ -89,6 +92,11 @@ impl Ttl {
 }
 
 impl Options {
+    /// Returns the staleness bound in whole milliseconds, rounded down.
+    pub(crate) fn max_staleness_ms(&self) -> Option<u32> {
+        self.max_staleness.map(|bound| u32::try_from(bound.as_millis()).unwrap_or(u32::MAX))
+    }
+
     /// Returns the time to live in its wire representation.
     pub(crate) fn ttl_ms(&self) -> Option<u64> {
         self.ttl.to_wire()

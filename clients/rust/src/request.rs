@@ -224,6 +224,7 @@ impl Client {
             quorum: options.quorum,
             repair: ReadRepairMode::default(),
             newer_than: None,
+            max_staleness_ms: options.max_staleness_ms(),
         };
         self.send_get(get, options).await
     }
@@ -237,7 +238,14 @@ impl Client {
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
         let (quorum, repair) = (options.quorum, ReadRepairMode::default());
-        let get = GetRequest { key: key.clone(), session: None, quorum, repair, newer_than };
+        let get = GetRequest {
+            key: key.clone(),
+            session: None,
+            quorum,
+            repair,
+            newer_than,
+            max_staleness_ms: None,
+        };
         self.send_get(get, options).await
     }
 

@@ -224,6 +224,7 @@ mod tests {
             incarnation: 0,
             address: at(*port),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

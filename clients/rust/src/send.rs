@@ -396,6 +396,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::ReadOnly
         | ErrorCode::ClockSkew
         | ErrorCode::SessionNotSatisfied
+        | ErrorCode::StalenessBoundNotMet
         | ErrorCode::ReadQuorumNotMet
         | ErrorCode::WriteQuorumNotMet
         | ErrorCode::Stopping
@@ -433,6 +434,8 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::TokenTooOld
         | ErrorCode::PositionLost
         | ErrorCode::PositionTrimmed
+        | ErrorCode::BadDatacenter
+        | ErrorCode::BadStaleness
         | ErrorCode::TransactionAborted
         | ErrorCode::OutcomeForgotten
         | ErrorCode::DeadlinePassed

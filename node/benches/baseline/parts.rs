@@ -39,6 +39,7 @@ fn view() -> View {
         incarnation: 0,
         address: address.into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,

@@ -116,8 +116,8 @@ impl MoveDocument {
         waits_for.dedup();
         MoveDocument {
             partition: partition.0,
-            from: difference(old, new),
-            to: difference(new, old),
+            from: difference(&old, &new),
+            to: difference(&new, &old),
             keys,
             keys_estimated,
             bytes,

@@ -13,7 +13,7 @@ pub const QUORUM: &[&str] = &["n", "r", "w", "pr", "pw", "dw", "strict", "timeou
 /// Parses `text` and sets the option `name`, which must be one of [`QUORUM`].
 pub fn set_option(options: &mut Options, name: &str, text: &str) -> Result<(), String> {
     let level = || text.parse::<ConsistencyLevel>().map(Some).map_err(|error| error.to_string());
-    let QuorumRequest { n, r, w, pr, pw, dw, sloppy } = &mut options.quorum;
+    let QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: _ } = &mut options.quorum;
     match name {
         "n" => {
             *n = Some(text.parse().map_err(|_| format!("`{text}` is not a valid replica count"))?)

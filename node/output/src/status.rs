@@ -351,7 +351,7 @@ fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
             .scheduled_moves()
             .get(&partition)
             .map_or(view.target_owners(partition), Vec::as_slice);
-        for owner in current {
+        for owner in &current {
             let node = nodes.entry(*owner).or_default();
             node.partitions += 1;
             node.partitions_outgoing += u32::from(!target.contains(owner));

@@ -44,7 +44,7 @@
 //! use atoll_ring::{Epoch, NodeId, PartitionOwners};
 //!
 //! let ids = [NodeId(1), NodeId(2), NodeId(3)];
-//! let majority = || Majority::new(PartitionOwners::One(&ids));
+//! let majority = || Majority::new(PartitionOwners::single(&ids));
 //! let mut owners: [Acceptor; 3] = Default::default();
 //!
 //! // n1 has not changed the key before, so it starts with a prepare round.

@@ -27,7 +27,7 @@ pub enum MajorityVerdict {
 impl Majority {
     /// Starts a vote among `owners`.
     #[must_use]
-    pub fn new(owners: PartitionOwners<'_>) -> Majority {
+    pub fn new(owners: PartitionOwners) -> Majority {
         Majority { sets: owners.sets(), agreed: OwnerSet::new(), refused: OwnerSet::new() }
     }
 
@@ -84,7 +84,7 @@ impl AcceptorRecovery {
     /// Starts recovery. It must restart in each partition epoch, because only responses from owners
     /// in the current epoch count.
     #[must_use]
-    pub fn new(owner: NodeId, owners: PartitionOwners<'_>) -> AcceptorRecovery {
+    pub fn new(owner: NodeId, owners: PartitionOwners) -> AcceptorRecovery {
         let sets = owners.sets().into_iter().filter(|set| set.contains(&owner));
         let others = sets.map(|set| set.into_iter().filter(|other| *other != owner).collect());
         AcceptorRecovery { others: others.collect(), sources: OwnerSet::new() }

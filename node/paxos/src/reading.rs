@@ -37,7 +37,7 @@ pub enum ReadStep<R = RegisterRecord> {
 impl<R: Stamped> PaxosRead<R> {
     /// Starts a read. `oldest` is the record of an owner that has accepted nothing.
     #[must_use]
-    pub fn new(owners: PartitionOwners<'_>, oldest: R) -> Self {
+    pub fn new(owners: PartitionOwners, oldest: R) -> Self {
         let empty = Majority::new(owners);
         let (responded, holders) = (empty.clone(), empty.clone());
         PaxosRead { empty, responded, holders, newest: oldest, is_writing_back: false }

@@ -293,8 +293,8 @@ impl BackupBucket {
             missing < if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() }
         };
         match self.set.view().owners(partition).first(self.definition.n) {
-            PartitionOwners::One(owners) => is_enough(owners),
-            PartitionOwners::Joint { old, new } => is_enough(old) && is_enough(new),
+            PartitionOwners::One(owners) => is_enough(&owners),
+            PartitionOwners::Joint { old, new } => is_enough(&old) && is_enough(&new),
         }
     }
 

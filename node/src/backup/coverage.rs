@@ -59,11 +59,11 @@ impl BackupCoverage {
             for partition in view.partitions().all() {
                 match view.owners(partition).first(n) {
                     PartitionOwners::One(owners) => {
-                        self.check_owners(partition, owners, &mut uncovered)
+                        self.check_owners(partition, &owners, &mut uncovered)
                     }
                     PartitionOwners::Joint { old, new } => {
-                        self.check_owners(partition, old, &mut uncovered);
-                        self.check_owners(partition, new, &mut uncovered);
+                        self.check_owners(partition, &old, &mut uncovered);
+                        self.check_owners(partition, &new, &mut uncovered);
                     }
                 }
             }

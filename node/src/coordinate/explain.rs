@@ -37,8 +37,8 @@ fn build_explanation(
     let fallbacks = Fallbacks::for_route(&route).all();
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<u32>>();
     let (old, joining) = match owners {
-        PartitionOwners::One(set) => (ids(set), None),
-        PartitionOwners::Joint { old, new } => (ids(old), Some(ids(new))),
+        PartitionOwners::One(set) => (ids(&set), None),
+        PartitionOwners::Joint { old, new } => (ids(&old), Some(ids(&new))),
     };
     let all = owners.all().into_iter().chain(fallbacks.iter().copied());
     Ok(ExplainReply {

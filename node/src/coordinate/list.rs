@@ -276,9 +276,7 @@ fn is_counted(route: &KeyRoute, quorum: &Quorum, response: &ScanReply) -> bool {
     match response.recovery_status {
         RecoveryStatus::Verified => true,
         RecoveryStatus::Partial if route.meets_only_majorities(quorum) => true,
-        RecoveryStatus::Partial | RecoveryStatus::Unconfirmed => {
-            quorum.read_requirements().owners == 0
-        }
+        RecoveryStatus::Partial | RecoveryStatus::Unconfirmed => quorum.pr() == 0,
         RecoveryStatus::Recovering | RecoveryStatus::Corrupt => false,
     }
 }

@@ -203,7 +203,7 @@ impl Replication {
     /// Returns true if the quorum is met but may include an owner that has restarted since it
     /// acknowledged. This matters only if the write requires more than one owner.
     fn is_fenced(&self) -> bool {
-        self.quorum.write_requirements().owners > 1
+        self.quorum.pw() > 1
             && self.tracker.tally.outcome() == TallyOutcome::Reached
             && self.coordinator.cluster.restart_fence.has_changed_since(self.fence)
     }

@@ -270,6 +270,7 @@ impl ResponseTracker {
             repaired: Vec::new(),
             trace: None,
             consensus: None,
+            staleness: None,
         }
     }
 }

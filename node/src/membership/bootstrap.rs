@@ -89,6 +89,7 @@ impl Proposal {
             incarnation: 0,
             address: host.address.clone(),
             client_address: host.client_address.clone(),
+            datacenter: atoll_ring::Datacenter::default(),
             zone: host.zone.clone(),
             weight: host.weight,
             state: MemberState::Active,

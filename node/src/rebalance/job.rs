@@ -82,7 +82,7 @@ impl CopyJob {
 /// means every old owner.
 pub(crate) fn required_copies(view: &View, partition: Partition) -> Vec<(Option<NodeId>, NodeId)> {
     let PartitionOwners::Joint { old, new } = view.owners(partition) else { return Vec::new() };
-    let mut needed = copies(old, new);
+    let mut needed = copies(&old, &new);
     if mutation::is_on(Mutation::CountBeforeCopy) {
         needed.retain(|(from, to)| from.is_some() && !old.contains(to));
     }
@@ -115,6 +115,7 @@ mod tests {
             address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
                 .into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,

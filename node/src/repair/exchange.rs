@@ -558,7 +558,7 @@ impl<'a> MerkleExchange<'a> {
 fn is_copied(cluster: &Cluster, peer: NodeId, partition: Partition) -> bool {
     match cluster.view().owners(partition) {
         PartitionOwners::One(_) => false,
-        PartitionOwners::Joint { old, new } => changed_slots(old, new)
+        PartitionOwners::Joint { old, new } => changed_slots(&old, &new)
             .iter()
             .any(|(_, joining)| *joining == cluster.id || *joining == peer),
     }

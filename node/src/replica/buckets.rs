@@ -28,6 +28,7 @@ use std::{
 
 use atoll_antientropy::Kind;
 use atoll_ring::NodeId;
+use atoll_ring::Replication;
 use atoll_wire::{
     AccessControl, AckLevel, BucketId, ErrorCode, Failure,
     bucket::{MinRevision, Registry, RegistryEntry},
@@ -227,6 +228,16 @@ impl BucketCatalog {
         self.read(|state| match state.registry.entry(bucket) {
             Some(entry) => entry.definition.n,
             None => state.registry.retired().get(&bucket).copied().unwrap_or(0),
+        })
+    }
+
+    /// Returns which owners store a bucket. Its N is 0 if the bucket is unknown.
+    pub(crate) fn replication(&self, bucket: BucketId) -> Replication {
+        self.read(|state| match state.registry.entry(bucket) {
+            Some(entry) => entry.definition.replication(),
+            None => {
+                Replication::everywhere(state.registry.retired().get(&bucket).copied().unwrap_or(0))
+            }
         })
     }
 

@@ -121,7 +121,7 @@ impl StartupRecovery {
 
     /// Returns true if the witnesses prove that no vote on a strong key with these owners was lost.
     /// They must form a majority with this node, so that any recovery includes one of them.
-    pub(crate) fn is_witnessed(&self, owners: PartitionOwners<'_>) -> bool {
+    pub(crate) fn is_witnessed(&self, owners: PartitionOwners) -> bool {
         let is_witness =
             |owner: &&NodeId| **owner == self.cluster.id || self.witnesses.contains(owner);
         self.has_witness_acks()
@@ -155,11 +155,7 @@ impl StartupRecovery {
 
     /// Returns the recovery status (verified, partial or unconfirmed) of a partition's keys that
     /// have these owners.
-    pub(crate) fn status(
-        &self,
-        partition: Partition,
-        owners: PartitionOwners<'_>,
-    ) -> RecoveryStatus {
+    pub(crate) fn status(&self, partition: Partition, owners: PartitionOwners) -> RecoveryStatus {
         let partitions = self.partitions.lock();
         let Some(pending) = partitions.get(&partition) else { return RecoveryStatus::Verified };
         let (missing, mut done): (Vec<_>, Vec<_>) =

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use atoll_antientropy::{CausalContext, ContextToken, Dot, INTERVALS_MAX, Kind, TokenError};
-use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Token, View};
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Replication, Token, View};
 use atoll_wire::{
     BucketId, Envelope, ErrorCode, Failure, RESERVED_KEY_PREFIX,
     bucket::{Definition, RegistryEntry},
@@ -120,16 +120,16 @@ impl KeyRoute {
     /// Returns true if every write that a read with this quorum must see was acknowledged by a
     /// majority of the bucket's owners.
     pub(crate) fn meets_only_majorities(&self, quorum: &atoll_ring::Quorum) -> bool {
-        quorum.n() == self.bucket_n() && quorum.read_requirements().owners <= quorum.n().div_ceil(2)
+        quorum.n() == self.bucket_n() && quorum.pr() <= quorum.n().div_ceil(2)
     }
 
-    /// Returns the first `n` owners.
-    pub(crate) fn owners(&self, n: u8) -> PartitionOwners<'_> {
-        self.view.owners(self.partition).first(n)
+    /// Returns the first `n` owners in each datacenter that stores the bucket.
+    pub(crate) fn owners(&self, n: u8) -> PartitionOwners {
+        self.view.owners(self.partition).of(Replication { n, ..self.definition().replication() })
     }
 
     /// Returns the owners that a read may query: all of the first `n`.
-    pub(crate) fn owners_to_read(&self, n: u8) -> PartitionOwners<'_> {
+    pub(crate) fn owners_to_read(&self, n: u8) -> PartitionOwners {
         match self.owners(n) {
             PartitionOwners::Joint { old, .. } if mutation::is_on(Mutation::ReadOldOnly) => {
                 PartitionOwners::One(old)

@@ -128,7 +128,7 @@ impl PartitionTrees {
 }
 
 /// Returns [`PartitionTrees::n`] for a node, or `None` if it is not an owner.
-fn stored_factors(owners: PartitionOwners<'_>, me: NodeId) -> Option<(u8, u8)> {
+fn stored_factors(owners: PartitionOwners, me: NodeId) -> Option<(u8, u8)> {
     Some((owners.min_n(me)?, owners.max_len()))
 }
 

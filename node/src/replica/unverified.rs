@@ -229,7 +229,7 @@ impl UnverifiedSet {
         &self,
         me: NodeId,
         partition: Partition,
-        owners: PartitionOwners<'_>,
+        owners: PartitionOwners,
     ) -> bool {
         let state = self.state.lock();
         let Some(unconfirmed) = state.unconfirmed.get(&partition) else { return true };

@@ -71,6 +71,7 @@ impl RequestStats {
                 | ErrorCode::DeadlinePassed
                 | ErrorCode::StaleView
                 | ErrorCode::SessionNotSatisfied
+                | ErrorCode::StalenessBoundNotMet
         );
         if unmet {
             self.unmet.fetch_add(1, Ordering::Relaxed);

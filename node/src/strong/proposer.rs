@@ -707,6 +707,7 @@ pub(super) fn receipt(
         repaired: Vec::new(),
         trace: None,
         consensus: Some(Box::new(consensus)),
+        staleness: None,
     }
 }
 

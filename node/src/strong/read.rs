@@ -161,6 +161,7 @@ pub(super) async fn force_new_round(
             quorum: Default::default(),
             repair: Default::default(),
             newer_than: None,
+            max_staleness_ms: None,
         };
         let call = strong.cluster.transport.call(
             owner,

@@ -182,6 +182,7 @@ async fn poll_key(
             quorum: Default::default(),
             repair: ReadRepairMode::default(),
             newer_than: None,
+            max_staleness_ms: None,
         };
         let response = read::get(&strong, get, ctx).await;
         let is_notified = response.is_ok() && is_acceptor(&strong.replica, bucket, &key);

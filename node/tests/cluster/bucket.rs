@@ -188,6 +188,7 @@ impl TestBucket {
             quorum: options.quorum(),
             repair: options.repair,
             newer_than: None,
+            max_staleness_ms: None,
         };
         match self.client.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),

@@ -140,6 +140,7 @@ impl RequestOptions {
             pw: level(self.pw),
             dw: level(self.dw),
             sloppy: Some(self.sloppy),
+            datacenter: None,
         }
     }
 }
@@ -183,6 +184,7 @@ impl TestCluster {
                 incarnation: 0,
                 address: address.into(),
                 client_address: None,
+                datacenter: atoll_ring::Datacenter::default(),
                 zone: "z1".into(),
                 weight: 1,
                 state: MemberState::Active,
@@ -824,6 +826,7 @@ impl TestClient {
             quorum: options.quorum(),
             repair: options.repair,
             newer_than: None,
+            max_staleness_ms: None,
         };
         match self.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),

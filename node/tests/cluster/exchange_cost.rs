@@ -55,6 +55,7 @@ fn view(partitions: u32) -> Arc<View> {
         incarnation: 0,
         address: address.into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,

@@ -710,6 +710,7 @@ async fn clients_with_an_old_view_are_served() {
                     quorum,
                     repair: ReadRepairMode::Async,
                     newer_than: None,
+                    max_staleness_ms: None,
                 });
                 let port = fixture.cluster.network.port(NodeId(98));
                 let (_, reply) = port

@@ -38,8 +38,14 @@ pub fn write(
 
 pub fn get(bucket: &TestBucket, key: &str, options: &RequestOptions) -> ManyItem {
     let (key, quorum) = (Bytes::copy_from_slice(key.as_bytes()), options.quorum());
-    let get =
-        GetRequest { key, session: None, quorum, repair: ReadRepairMode::Async, newer_than: None };
+    let get = GetRequest {
+        key,
+        session: None,
+        quorum,
+        repair: ReadRepairMode::Async,
+        newer_than: None,
+        max_staleness_ms: None,
+    };
     ManyItem { operation: bucket.client().next_operation(), request: KeyRequest::Get(get) }
 }
 

@@ -50,6 +50,7 @@ fn first_view(addresses: [SocketAddr; 2]) -> View {
         incarnation: 0,
         address: address.into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,
@@ -62,7 +63,7 @@ fn first_view(addresses: [SocketAddr; 2]) -> View {
 /// Returns the view in which all partitions of n1 are moving to n2, and those partitions.
 fn joint_view(view: &View) -> (View, Vec<Partition>) {
     let is_owned_by_n1 =
-        |partition: &Partition| view.owners(*partition) == PartitionOwners::One(&[NodeId(1)]);
+        |partition: &Partition| view.owners(*partition) == PartitionOwners::single(&[NodeId(1)]);
     let partitions: Vec<Partition> = view.partitions().all().filter(is_owned_by_n1).collect();
     let moves: BTreeMap<_, _> =
         partitions.iter().map(|partition| (*partition, vec![NodeId(2)])).collect();
@@ -90,7 +91,7 @@ fn fill(store: &EngineStore, view: &View, value_bytes: usize) -> u64 {
         let key = format!("key-{number:012}");
         let token = Token::for_key(&bucket.0, key.as_bytes());
         let partition = view.partition(token);
-        if view.owners(partition) != PartitionOwners::One(&[NodeId(1)]) {
+        if view.owners(partition) != PartitionOwners::single(&[NodeId(1)]) {
             continue;
         }
         keys += 1;

@@ -108,6 +108,7 @@ pub fn get_request(key: &str) -> GetRequest {
         quorum: DEFAULT.quorum(),
         repair: DEFAULT.repair,
         newer_than: None,
+        max_staleness_ms: None,
     }
 }
 

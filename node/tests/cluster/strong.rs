@@ -113,6 +113,7 @@ impl StrongBucket {
             quorum,
             repair: ReadRepairMode::Async,
             newer_than: None,
+            max_staleness_ms: None,
         };
         match self.0.client().call(via, Request::Get(get), 2000).await? {
             Reply::Found(found) => {
@@ -138,8 +139,14 @@ impl StrongBucket {
     ) -> Result<(u64, u64, Option<String>), ErrorCode> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let (quorum, repair) = (QuorumRequest::default(), ReadRepairMode::Async);
-        let get =
-            GetRequest { key, session: None, quorum, repair, newer_than: Some(after_revision) };
+        let get = GetRequest {
+            key,
+            session: None,
+            quorum,
+            repair,
+            newer_than: Some(after_revision),
+            max_staleness_ms: None,
+        };
         let found = match self.0.client().call(via, Request::Get(get), 20_000).await {
             Ok(Reply::Found(found)) => found,
             Ok(other) => panic!("unexpected reply to a get: {other:?}"),

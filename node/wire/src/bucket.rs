@@ -19,7 +19,7 @@ pub mod registry;
 
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
-pub use definition::{BucketName, BucketSpec, Definition, DefinitionError};
+pub use definition::{BucketName, BucketSpec, Definition, DefinitionError, PinnedDatacenters};
 pub use min_revision::MinRevision;
 pub use properties::{BucketProperty, Compression, Properties, PropertyUpdate};
 pub use registry::{

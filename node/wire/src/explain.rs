@@ -207,12 +207,12 @@ impl ExplainReply {
         self.is_reachable(node) && !self.replica(node).is_some_and(is_recovering)
     }
 
-    fn with_owners<T>(&self, visit: impl FnOnce(PartitionOwners<'_>) -> T) -> T {
+    fn with_owners<T>(&self, visit: impl FnOnce(PartitionOwners) -> T) -> T {
         let ids = |nodes: &[u32]| nodes.iter().copied().map(NodeId).collect::<Vec<NodeId>>();
         let old = ids(&self.owners);
         match self.joining.as_deref().map(ids) {
-            None => visit(PartitionOwners::One(&old)),
-            Some(new) => visit(PartitionOwners::Joint { old: &old, new: &new }),
+            None => visit(PartitionOwners::single(&old)),
+            Some(new) => visit(PartitionOwners::joint(&old, &new)),
         }
     }
 

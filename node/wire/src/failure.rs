@@ -127,6 +127,10 @@ codes! {
     PositionLost = 40, "position lost";
     /// Log entries after the given offset were trimmed before the reader saw them.
     PositionTrimmed = 41, "position trimmed";
+    /// The datacenter is unknown, or a local level is not available in it.
+    BadDatacenter = 42, "bad datacenter";
+    /// The staleness bound is out of range or cannot be used with this bucket or quorum.
+    BadStaleness = 43, "bad staleness bound";
     /// Fewer owners than needed stored the write in time.
     WriteQuorumNotMet = 100, "write quorum not met";
     /// Fewer owners than needed answered the read in time.
@@ -151,6 +155,8 @@ codes! {
     /// The strong key has changed so often since the request that its owners no longer know whether
     /// it was applied.
     OutcomeForgotten = 110, "outcome forgotten";
+    /// No replica could prove that it is fresh enough, and too few owners answered for a quorum.
+    StalenessBoundNotMet = 111, "staleness bound not met";
     /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt";
     /// The node accepts no writes.

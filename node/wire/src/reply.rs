@@ -443,6 +443,20 @@ pub struct Receipt {
     pub trace: Option<Box<Trace>>,
     /// The consensus result, for a strong key.
     pub consensus: Option<Box<ConsensusResult>>,
+    /// The proven freshness, for a read with a staleness bound.
+    pub staleness: Option<Staleness>,
+}
+
+/// The proven freshness of a read with a staleness bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Staleness {
+    /// The requested bound in milliseconds.
+    pub bound_ms: u32,
+    /// The proven age in microseconds: the result contains everything that a strict read begun this
+    /// much earlier had to return. It is 0 if a quorum answered.
+    pub age_micros: u64,
+    /// True if the coordinator answered from its own copy without contacting another owner.
+    pub from_one_replica: bool,
 }
 
 /// The result of consensus on a strong key.

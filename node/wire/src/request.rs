@@ -252,6 +252,9 @@ pub struct GetRequest {
     /// For a strong key: wait until the revision exceeds this value or the deadline is near. `None`
     /// does not wait.
     pub newer_than: Option<u64>,
+    /// The staleness bound in milliseconds. If it is set, one replica may answer alone when it can
+    /// prove that its copy is at most this much older than the result of a strict read.
+    pub max_staleness_ms: Option<u32>,
 }
 
 /// The way in which a read repairs stale owners.

@@ -340,7 +340,7 @@ fn table(view: &View) -> Vec<Vec<NodeId>> {
     view.partitions().all().map(|partition_id| sets(view.owners(partition_id)).remove(0)).collect()
 }
 
-fn sets(owners: PartitionOwners<'_>) -> Vec<Vec<NodeId>> {
+fn sets(owners: PartitionOwners) -> Vec<Vec<NodeId>> {
     match owners {
         PartitionOwners::One(set) => vec![set.to_vec()],
         PartitionOwners::Joint { old, new } => vec![old.to_vec(), new.to_vec()],
@@ -350,12 +350,12 @@ fn sets(owners: PartitionOwners<'_>) -> Vec<Vec<NodeId>> {
 /// Returns all node subsets that form a quorum, as bit masks.
 fn quorum_sets(node_ids: &[NodeId], sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<u32> {
     let owners = match sets {
-        [one] => PartitionOwners::One(one),
-        [old, new] => PartitionOwners::Joint { old, new },
+        [one] => PartitionOwners::single(one),
+        [old, new] => PartitionOwners::joint(old, new),
         _ => panic!("one or two sets"),
     };
     let is_quorum = |chosen: &u32| {
-        let needs = QuorumRequirements { acks: needed, owners: needed, durable: 0 };
+        let needs = QuorumRequirements::counts(needed, needed, 0);
         let mut tally = QuorumTally::new(owners.first(n), needs, false);
         for (index, node) in node_ids.iter().enumerate() {
             if chosen >> index & 1 == 1 {

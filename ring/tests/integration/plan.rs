@@ -15,6 +15,7 @@ fn member(id: u32, zone: &str) -> Member {
         incarnation: 1,
         address: ([10, 0, (id >> 8) as u8, id as u8], 4000).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: zone.to_owned(),
         weight: 1,
         state: MemberState::Active,
@@ -60,7 +61,7 @@ fn finish_all_moves(mut view: View) -> View {
 
 fn owners(view: &View, partition: Partition) -> &[NodeId] {
     match view.owners(partition) {
-        PartitionOwners::One(owners) => owners,
+        PartitionOwners::One(_) => view.target_owners(partition),
         PartitionOwners::Joint { .. } => panic!("{partition} moves"),
     }
 }
@@ -332,9 +333,9 @@ fn next_moves_respects_the_per_node_limit() {
             let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
             for partition in view.moves().keys() {
                 let PartitionOwners::Joint { old, new } = view.owners(*partition) else { panic!() };
-                let joining = changed_slots(old, new).into_iter().map(|(_, new_owner)| new_owner);
+                let joining = changed_slots(&old, &new).into_iter().map(|(_, new_owner)| new_owner);
                 let nodes: BTreeSet<NodeId> =
-                    leaving(old, new).into_iter().chain(joining).collect();
+                    leaving(&old, &new).into_iter().chain(joining).collect();
                 for node in nodes {
                     *busy.entry(node).or_default() += 1;
                 }

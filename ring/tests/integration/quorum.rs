@@ -75,8 +75,12 @@ fn unsatisfiable_settings_are_rejected() {
                  is_bucket_independent: bool,
                  error: QuorumError,
                  message: &str| {
-        assert_eq!(Quorum::new(&request(text), bucket_n), Err(error), "N={bucket_n} {text}");
-        let expected = if is_bucket_independent { Err(error) } else { Ok(()) };
+        assert_eq!(
+            Quorum::new(&request(text), bucket_n),
+            Err(error.clone()),
+            "N={bucket_n} {text}"
+        );
+        let expected = if is_bucket_independent { Err(error.clone()) } else { Ok(()) };
         assert_eq!(Quorum::check(&request(text)), expected, "{text}");
         assert_eq!(error.to_string(), message);
     };

@@ -16,6 +16,7 @@ fn cluster(nodes: u32) -> View {
         incarnation: 4,
         address: ([10, 0, (id >> 8) as u8, id as u8], 7400).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "a".to_owned(),
         weight: 1,
         state: MemberState::Active,

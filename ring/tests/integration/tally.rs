@@ -26,10 +26,10 @@ fn owner_sets() -> Vec<Vec<Vec<NodeId>>> {
     .collect()
 }
 
-fn owners(sets: &[Vec<NodeId>]) -> PartitionOwners<'_> {
+fn owners(sets: &[Vec<NodeId>]) -> PartitionOwners {
     match sets {
-        [set] => PartitionOwners::One(set),
-        [old, new] => PartitionOwners::Joint { old, new },
+        [set] => PartitionOwners::single(set),
+        [old, new] => PartitionOwners::joint(old, new),
         _ => panic!("one set or two"),
     }
 }
@@ -90,8 +90,8 @@ impl NaiveTally<'_> {
 }
 
 /// Creates a strict tally.
-fn strict(owners: PartitionOwners<'_>, needed: u8, durable: u8) -> QuorumTally {
-    QuorumTally::new(owners, QuorumRequirements { acks: needed, owners: needed, durable }, false)
+fn strict(owners: PartitionOwners, needed: u8, durable: u8) -> QuorumTally {
+    QuorumTally::new(owners, QuorumRequirements::counts(needed, needed, durable), false)
 }
 
 /// Tries every sequence of up to four votes, including duplicates and votes from a non-owner, for
@@ -139,7 +139,7 @@ fn tally_matches_naive_count_for_every_vote_order() {
         for needed in 1..=sets[0].len() {
             for durable in 0..=needed {
                 let tally = strict(owners(&sets), needed as u8, durable as u8);
-                assert_eq!(tally.requirements().acks, needed as u8);
+                assert_eq!(tally.requirements().acks.total, needed as u8);
                 let naive = NaiveTally { sets: &sets, needed, durable };
                 explore(&tally, &naive, &mut Vec::new(), &voters);
             }
@@ -167,7 +167,9 @@ fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
             let among = |acked: &BTreeSet<NodeId>, needed: u8| {
                 set.iter().filter(|owner| acked.contains(owner)).count() >= usize::from(needed)
             };
-            among(&acks, needs.acks) && among(&own, needs.owners) && among(&durable, needs.durable)
+            among(&acks, needs.acks.total)
+                && among(&own, needs.owners.total)
+                && among(&durable, needs.durable.total)
         })
     }
     fn explore(
@@ -216,7 +218,7 @@ fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
     for sets in sets.map(|sets| sets.iter().map(|set| nodes(set)).collect::<Vec<_>>()) {
         for acks in 1..=sets[0].len() as u8 {
             for (owned, durable) in [(0, 0), (0, acks), (acks, 0), (1, 1)] {
-                let needs = QuorumRequirements { acks, owners: owned, durable };
+                let needs = QuorumRequirements::counts(acks, owned, durable);
                 let tally = QuorumTally::new(owners(&sets), needs, true);
                 explore(&tally, &sets, &mut Vec::new(), needs);
             }
@@ -227,7 +229,7 @@ fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
 #[test]
 fn strict_quorum_ignores_fallback_votes() {
     let set = nodes(&[1, 2, 3]);
-    let mut tally = strict(PartitionOwners::One(&set), 2, 2);
+    let mut tally = strict(PartitionOwners::single(&set), 2, 2);
     for owner in &set {
         tally.add_fallback(*owner, ReplicaVote::Durable);
     }
@@ -240,8 +242,8 @@ fn strict_quorum_ignores_fallback_votes() {
 #[test]
 fn impossible_quorum_fails_immediately() {
     let set = nodes(&[1, 2]);
-    assert_eq!(strict(PartitionOwners::One(&set), 3, 0).outcome(), QuorumOutcome::Failed);
-    assert_eq!(strict(PartitionOwners::One(&set), 2, 3).outcome(), QuorumOutcome::Failed);
+    assert_eq!(strict(PartitionOwners::single(&set), 3, 0).outcome(), QuorumOutcome::Failed);
+    assert_eq!(strict(PartitionOwners::single(&set), 2, 3).outcome(), QuorumOutcome::Failed);
 }
 
 /// Returns all node sets that form a quorum of `needed` among the first `n` owners.
@@ -303,7 +305,7 @@ fn sloppy_quorums_overlap_iff_pw_plus_pr_exceeds_n() {
             chosen.map(|(_, node)| *node).collect::<BTreeSet<NodeId>>()
         });
         let is_quorum = |chosen: &BTreeSet<NodeId>| {
-            let needs = QuorumRequirements { acks: needed, owners: owned, durable: 0 };
+            let needs = QuorumRequirements::counts(needed, owned, 0);
             let mut tally = QuorumTally::new(owners(&sets), needs, true);
             for owner in &all {
                 tally.add_fallback(*owner, ReplicaVote::Durable);

@@ -33,6 +33,7 @@ impl QuorumSettings {
             pw: count(pw),
             dw: count(dw),
             sloppy: Some(sloppy),
+            datacenter: None,
         };
         Quorum::new(&request, n).ok()
     }
@@ -51,7 +52,7 @@ fn common_settings_have_the_expected_tolerance() {
         let quorum = config.quorum().expect("a quorum");
         let is_down = |node: NodeId| down.contains(&node);
         let actual =
-            Tolerance::for_owners(PartitionOwners::One(&owners), &quorum, fallbacks, is_down);
+            Tolerance::for_owners(PartitionOwners::single(&owners), &quorum, fallbacks, is_down);
         let loss = LossTolerance { running, after_power_loss };
         assert_eq!(actual, Tolerance { read, write, loss }, "{quorum:?} without {down:?}");
     };
@@ -78,7 +79,7 @@ fn tolerance_accounts_for_both_owner_sets_during_a_move() {
     let check = |new: &[u32], down: &[u32], read, write, running| {
         let (old, new, down) = (nodes(&[1, 2, 3]), nodes(new), nodes(down));
         let quorum = STRICT.quorum().expect("a quorum");
-        let owners = PartitionOwners::Joint { old: &old, new: &new };
+        let owners = PartitionOwners::joint(&old, &new);
         let actual = Tolerance::for_owners(owners, &quorum, 0, |node| down.contains(&node));
         assert_eq!((actual.read, actual.write), (read, write), "{new:?} without {down:?}");
         assert_eq!(
@@ -113,8 +114,8 @@ fn tolerance_matches_brute_force() {
     for (old, new) in sets {
         let (old, new) = (nodes(old), new.map(nodes));
         let owners = match &new {
-            None => PartitionOwners::One(&old),
-            Some(new) => PartitionOwners::Joint { old: &old, new },
+            None => PartitionOwners::single(&old),
+            Some(new) => PartitionOwners::joint(&old, new),
         };
         let n = u8::try_from(old.len()).expect("fits in u8");
         for quorum in quorums(n) {
@@ -170,7 +171,7 @@ fn subsets(items: &[NodeId]) -> Vec<Vec<NodeId>> {
 
 /// Returns the number of additional arbitrary failures that reads and writes tolerate.
 fn brute_force_tolerance(
-    owners: PartitionOwners<'_>,
+    owners: PartitionOwners,
     quorum: &Quorum,
     spare: &[NodeId],
     down: &[NodeId],
@@ -209,7 +210,7 @@ fn brute_force_tolerance(
 
 /// Returns true if the surviving nodes reach the quorum, whichever vacant slots the fallbacks fill.
 fn is_quorum_reached(
-    owners: PartitionOwners<'_>,
+    owners: PartitionOwners,
     needs: QuorumRequirements,
     sloppy: bool,
     spare: &[NodeId],
@@ -232,8 +233,8 @@ fn is_quorum_reached(
 }
 
 /// Returns the size of the smallest node set that forms a quorum of `needed`.
-fn fewest_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
-    let needs = QuorumRequirements { acks: needed, owners: 0, durable: needed };
+fn fewest_holders(owners: PartitionOwners, needed: u8) -> u8 {
+    let needs = QuorumRequirements::counts(needed, 0, needed);
     let quorum_sets = subsets(&owners.all()).into_iter().filter(|voters| {
         let mut tally = QuorumTally::new(owners, needs, false);
         for owner in voters {
@@ -356,9 +357,9 @@ fn quorum_time_is_that_of_the_slowest_required_owner() {
         id => Some(id * 10),
     };
     let (old, new) = (nodes(&[3, 1, 2]), nodes(&[1, 4, 9]));
-    assert_eq!(quorum_time(PartitionOwners::One(&old), 1, time), Some(10));
-    assert_eq!(quorum_time(PartitionOwners::One(&old), 3, time), Some(30));
-    assert_eq!(quorum_time(PartitionOwners::One(&old), 4, time), None);
-    assert_eq!(quorum_time(PartitionOwners::Joint { old: &old, new: &new }, 2, time), Some(40));
-    assert_eq!(quorum_time(PartitionOwners::Joint { old: &old, new: &new }, 3, time), None);
+    assert_eq!(quorum_time(PartitionOwners::single(&old), 1, time), Some(10));
+    assert_eq!(quorum_time(PartitionOwners::single(&old), 3, time), Some(30));
+    assert_eq!(quorum_time(PartitionOwners::single(&old), 4, time), None);
+    assert_eq!(quorum_time(PartitionOwners::joint(&old, &new), 2, time), Some(40));
+    assert_eq!(quorum_time(PartitionOwners::joint(&old, &new), 3, time), None);
 }

@@ -11,6 +11,7 @@ fn member(id: u32) -> Member {
         incarnation: id % 3,
         address: format!("10.1.{}.{}:7400", id >> 8, id & 255).parse().unwrap(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: format!("zone-{}", id % 5),
         weight: 1 + id % 2,
         state: MemberState::Active,

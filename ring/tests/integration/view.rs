@@ -12,6 +12,7 @@ fn members() -> Vec<Member> {
         incarnation: 1,
         address: ([10, 0, 0, id as u8], 4000).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: format!("z{}", id % 3),
         weight: 1,
         state: MemberState::Active,
@@ -79,10 +80,10 @@ fn deserialization_does_not_replan_the_owner_table() {
     let mut document = moving();
     document["owners"][4] = json!([2, 3, 4]);
     let original: View = serde_json::from_value(document.clone()).unwrap();
-    assert_eq!(original.owners(Partition(4)), PartitionOwners::One(&[2, 3, 4].map(NodeId)));
+    assert_eq!(original.owners(Partition(4)), PartitionOwners::single(&[2, 3, 4].map(NodeId)));
     document["owners"][4] = json!([4, 2, 3]);
     let reordered: View = serde_json::from_value(document).unwrap();
-    assert_eq!(reordered.owners(Partition(4)), PartitionOwners::One(&[4, 2, 3].map(NodeId)));
+    assert_eq!(reordered.owners(Partition(4)), PartitionOwners::single(&[4, 2, 3].map(NodeId)));
 }
 
 /// A bucket with a smaller N uses the leading owners of each set.
@@ -94,7 +95,7 @@ fn a_moving_partition_has_two_owner_sets() {
     assert_eq!((old[0], old[2]), (new[0], new[2]));
     assert_eq!(owners.all(), [old[0], old[1], old[2], new[1]]);
     assert!(owners.contains(old[1]) && owners.contains(new[1]) && !owners.contains(NodeId(9)));
-    assert_eq!(owners.first(2), PartitionOwners::Joint { old: &old[..2], new: &new[..2] });
+    assert_eq!(owners.first(2), PartitionOwners::joint(&old[..2], &new[..2]));
     assert_eq!(owners.first(1).all(), [old[0]]);
     assert_eq!(owners.first(9), owners);
     assert_eq!(view.last_changed(Partition(2)), Epoch(5));
@@ -179,7 +180,7 @@ fn min_n_matches_position_among_owners() {
         .flat_map(|from| (from + 1..=5).map(move |to| (from, to)))
         .map(|(from, to)| &nodes[from..to])
         .collect();
-    let check = |owners: PartitionOwners<'_>| {
+    let check = |owners: PartitionOwners| {
         for node in (1..=6).map(NodeId) {
             let holds = |n: &u8| owners.first(*n).contains(node);
             assert_eq!(owners.min_n(node), (1..=owners.max_len()).find(holds), "{owners:?} {node}");
@@ -189,9 +190,9 @@ fn min_n_matches_position_among_owners() {
         assert_ne!(owners.first(owners.max_len() - 1), owners);
     };
     for old in &sets {
-        check(PartitionOwners::One(old));
+        check(PartitionOwners::single(old));
         for new in &sets {
-            check(PartitionOwners::Joint { old, new });
+            check(PartitionOwners::joint(old, new));
         }
     }
 }

@@ -11,6 +11,7 @@ fn view(zones: &[&str]) -> View {
         incarnation: 0,
         address: format!("127.0.0.1:{}", 7000 + index).parse().unwrap(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: (*zone).to_owned(),
         weight: 1,
         state: MemberState::Active,

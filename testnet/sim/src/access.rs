@@ -185,7 +185,16 @@ impl AccessRound<'_> {
     /// Reads or watches a key through one node until the future is dropped.
     async fn read(&self, via: NodeId, key: &str, newer_than: Option<u64>) -> Infallible {
         let (quorum, repair) = (QuorumRequest::default(), ReadRepairMode::Async);
-        let get = |key| Request::Get(GetRequest { key, session: None, quorum, repair, newer_than });
+        let get = |key| {
+            Request::Get(GetRequest {
+                key,
+                session: None,
+                quorum,
+                repair,
+                newer_than,
+                max_staleness_ms: None,
+            })
+        };
         loop {
             if let Some(Reply::Found(found)) = call(self.world, self.port(), via, key, get).await
                 && found.reading.windows(SECRET.len()).any(|bytes| bytes == SECRET)

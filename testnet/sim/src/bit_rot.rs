@@ -411,6 +411,7 @@ impl BitRotScenario {
             quorum,
             repair,
             newer_than: None,
+            max_staleness_ms: None,
         };
         let id = self.world.get_mut().next_op();
         match self.call(via, key, id, Request::Get(get)).await? {

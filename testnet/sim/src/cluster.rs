@@ -132,6 +132,7 @@ impl SimCluster {
             incarnation: 0,
             address: node_address(NodeId(id)),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -254,6 +254,7 @@ impl TypedClient {
                     quorum: planned.quorum,
                     repair: planned.repair,
                     newer_than: None,
+                    max_staleness_ms: None,
                 }),
                 Some(change) => {
                     let context = planned.context.clone();

@@ -435,6 +435,7 @@ impl RegisterRequest {
                     quorum,
                     repair: self.repair,
                     newer_than: None,
+                    max_staleness_ms: None,
                 });
             }
         };

@@ -395,6 +395,7 @@ fn request(
             quorum,
             repair: ReadRepairMode::Async,
             newer_than: None,
+            max_staleness_ms: None,
         });
     };
     let (write, condition) =

@@ -112,6 +112,7 @@ impl Watcher {
                 quorum: QuorumRequest::default(),
                 repair: ReadRepairMode::Async,
                 newer_than: Some(self.revision()),
+                max_staleness_ms: None,
             };
             let envelope = Envelope {
                 epoch: Epoch(0),

@@ -201,8 +201,8 @@ impl SimWorld {
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
             let is_lost = match head.owners(*partition).first(cluster.replicas(strong)) {
-                PartitionOwners::One(set) => is_lost(set),
-                PartitionOwners::Joint { old, new } => is_lost(old) || is_lost(new),
+                PartitionOwners::One(set) => is_lost(&set),
+                PartitionOwners::Joint { old, new } => is_lost(&old) || is_lost(&new),
             };
             if is_lost && !in_use.contains(partition) {
                 cluster.accept_loss(*node, *partition);

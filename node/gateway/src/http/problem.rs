@@ -213,6 +213,8 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
     use ErrorCode as E;
     match code {
         E::BadQuorum
+        | E::BadDatacenter
+        | E::BadStaleness
         | E::KeyLength
         | E::ContextMalformed
         | E::ContextOtherKey
@@ -248,6 +250,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::Starting
         | E::RingFrozen
         | E::SessionNotSatisfied
+        | E::StalenessBoundNotMet
         | E::Corrupt
         | E::ReadOnly
         | E::Stopping

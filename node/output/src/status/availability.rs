@@ -161,7 +161,7 @@ pub(super) fn partitions_below_quorum(
 /// Returns true if enough owners count for one of the coordinators. `needed` maps the size of an
 /// owner set to its quorum. A moving partition needs a quorum of both the old and the new owners.
 fn has_quorum(
-    owners: PartitionOwners<'_>,
+    owners: PartitionOwners,
     coordinators: &[NodeId],
     needed: impl Fn(usize) -> usize,
     counts_for: impl Fn(NodeId, NodeId) -> bool,

@@ -125,7 +125,7 @@ impl Remaining {
     }
 
     /// Returns true if one of the owners could coordinate reads and writes.
-    fn meets(&self, owners: PartitionOwners<'_>, requirement: Requirement) -> bool {
+    fn meets(&self, owners: PartitionOwners, requirement: Requirement) -> bool {
         let n = match requirement {
             Requirement::Majority { n } => n,
             Requirement::Quorum(quorum) => quorum.n(),
@@ -153,7 +153,9 @@ impl Remaining {
         let loses_quorum = |partition: &_| {
             let scheduled = view.scheduled_moves().get(partition);
             !self.meets(view.owners(*partition), requirement)
-                || scheduled.is_some_and(|new| !self.meets(PartitionOwners::One(new), requirement))
+                || scheduled.is_some_and(|new| {
+                    !self.meets(PartitionOwners::One(view.owner_list(new)), requirement)
+                })
         };
         let count = view.partitions().all().filter(loses_quorum).count();
         let quorum = match requirement {

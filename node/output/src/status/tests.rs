@@ -22,6 +22,7 @@ impl TestCluster {
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap()).into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,

@@ -9,8 +9,8 @@ fn a_majority_is_needed_in_both_sets() {
     let check = |old: &[u32], new: &[u32], agreed: &[u32], refused: &[u32]| {
         let (old, new) = (nodes(old), nodes(new));
         let owners = match new.is_empty() {
-            true => PartitionOwners::One(&old),
-            false => PartitionOwners::Joint { old: &old, new: &new },
+            true => PartitionOwners::single(&old),
+            false => PartitionOwners::joint(&old, &new),
         };
         let mut majority = Majority::new(owners);
         for owner in nodes(agreed) {

@@ -110,7 +110,7 @@ struct RecoveryModel {
 impl RecoveryModel {
     fn new(rule: RecoveryRule, n: usize, seed: u64) -> RecoveryModel {
         let owners: Vec<NodeId> = (0..).take(n).map(NodeId).collect();
-        let mut recovery = AcceptorRecovery::new(owners[0], PartitionOwners::One(&owners));
+        let mut recovery = AcceptorRecovery::new(owners[0], PartitionOwners::single(&owners));
         owners.iter().for_each(|owner| recovery.copied(*owner));
         let node = RecoveryNode {
             disk: Acceptor::default(),
@@ -306,7 +306,7 @@ impl RecoveryModel {
         (node.process, node.token, node.synchronized) = (self.rng.random(), self.rng.random(), 0);
         node.tokens.clear();
         node.recovery =
-            AcceptorRecovery::new(self.owners[index], PartitionOwners::One(&self.owners));
+            AcceptorRecovery::new(self.owners[index], PartitionOwners::single(&self.owners));
         for peer in (0..self.owners.len()).filter(|peer| *peer != index) {
             self.start_round(index, RecoveryRequest::Announce, 0, Some(peer));
         }

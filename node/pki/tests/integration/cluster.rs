@@ -23,6 +23,7 @@ fn member(id: u32, address: &str) -> Member {
         incarnation: 0,
         address: address.parse().unwrap(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,

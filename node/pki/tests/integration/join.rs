@@ -23,6 +23,7 @@ fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
         incarnation: 0,
         address: Address::from(([10, 0, 0, 1], 7400 + u16::try_from(id).unwrap())),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z1".into(),
         weight: 1,
         state: MemberState::Active,

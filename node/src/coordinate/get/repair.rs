@@ -119,7 +119,7 @@ impl QuorumRead {
         let sets = self.sets.clone();
         while tally.is_pending() {
             for set in &sets {
-                while repairs.potential_acks(&tally, set) < usize::from(needs.acks)
+                while repairs.potential_acks(&tally, set) < usize::from(needs.acks.total)
                     && self.repair_next_replica(set, &mut repairs, joined, &state)
                 {}
             }
@@ -191,13 +191,13 @@ impl QuorumRead {
                     code,
                     effect: WriteEffect::NotApplied,
                     received: tally.acks(),
-                    needed: needs.acks,
+                    needed: needs.acks.total,
                     retry_after_ms: 0,
                     detail: format!(
                         "blocking read repair with r={} requires {} replicas, but only {} \
                          confirmed it; the key can be read without repair=blocking",
                         self.options.quorum.r(),
-                        needs.acks,
+                        needs.acks.total,
                         tally.acks()
                     ),
                     receipt: Some(Box::new(self.receipt())),
@@ -216,13 +216,13 @@ impl QuorumRead {
     }
 
     fn blocking_repair_quorum(&self) -> QuorumRequirements {
-        let (n, QuorumRequirements { acks, owners, durable }) =
-            (self.options.quorum.n(), self.options.quorum.read_requirements());
+        let quorum = &self.options.quorum;
+        let (n, acks, owners) = (quorum.replicas(), quorum.r(), quorum.pr());
         let owners = match owners {
             0 => 0,
             owners => owners.max(n + 1 - owners),
         };
-        QuorumRequirements { acks: acks.max(n + 1 - acks).max(owners), owners, durable }
+        QuorumRequirements::counts(acks.max(n + 1 - acks).max(owners), owners, 0)
     }
 
     /// Starts verifying the next unqueried owner in `set`. If there is none, repairs a fallback for

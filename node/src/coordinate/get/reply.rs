@@ -145,6 +145,7 @@ impl QuorumRead {
             repaired: self.repaired.clone(),
             trace: None,
             consensus: None,
+            staleness: None,
         }
     }
 

@@ -128,6 +128,7 @@ mod tests {
             address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
                 .into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,

@@ -23,6 +23,7 @@ fn view(nodes: &[u16]) -> View {
         incarnation: 0,
         address: ([127, 0, 0, 1], *id).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: "z".into(),
         weight: 1,
         state: MemberState::Active,

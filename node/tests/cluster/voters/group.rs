@@ -71,6 +71,7 @@ impl RaftGroup {
             incarnation: 0,
             address: address(id),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -304,6 +305,7 @@ impl RaftGroup {
             quorum,
             repair: ReadRepairMode::None,
             newer_than: None,
+            max_staleness_ms: None,
         });
         match self.call(id, Role::Client, get).await {
             Reply::Found(found) => {

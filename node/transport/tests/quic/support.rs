@@ -358,6 +358,7 @@ fn receipt() -> Receipt {
         repaired: Vec::new(),
         consensus: None,
         trace: None,
+        staleness: None,
     }
 }
 
@@ -432,6 +433,7 @@ pub fn get(length: usize) -> Request {
         quorum,
         repair: ReadRepairMode::Async,
         newer_than: None,
+        max_staleness_ms: None,
     })
 }
 

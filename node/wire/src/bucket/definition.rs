@@ -3,13 +3,13 @@
 use std::fmt;
 
 use atoll_antientropy::Kind;
-use atoll_ring::QuorumError;
+use atoll_ring::{Datacenter, DatacenterId, DatacenterSet, QuorumError, Replication};
 use serde::{Deserialize, Serialize};
 
 use super::{BucketId, DEFAULT_BUCKET, Properties};
 use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 
-/// The definition of a bucket. The first four fields determine its ID and never change.
+/// The definition of a bucket. The first five fields determine its ID and never change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Definition {
     /// The bucket name.
@@ -19,6 +19,8 @@ pub struct Definition {
     /// The replication factor, from 1 to the cluster's. The first `n` owners of a partition store
     /// the bucket's keys.
     pub n: u8,
+    /// The datacenters that store the bucket.
+    pub datacenters: PinnedDatacenters,
     /// The number of earlier, dropped buckets with this name.
     pub generation: u32,
     /// Request defaults and limits.
@@ -36,6 +38,7 @@ impl Definition {
             name: BucketName(DEFAULT_BUCKET.into()),
             kind: Kind::Register,
             n: replicas,
+            datacenters: PinnedDatacenters::default(),
             generation: 0,
             properties: Properties::default(),
         }
@@ -44,6 +47,11 @@ impl Definition {
     /// Returns the ID under which the bucket's data is stored.
     pub fn id(&self) -> BucketId {
         BucketId::new(self.name.as_str(), self.kind.as_str(), self.n, self.generation)
+    }
+
+    /// Returns which owners of a partition store the bucket's keys.
+    pub fn replication(&self) -> Replication {
+        Replication { n: self.n, datacenters: self.datacenters.ids() }
     }
 
     /// Returns true for the default bucket, which cannot be dropped.
@@ -66,6 +74,21 @@ impl Definition {
             return Err(DefinitionError::Default);
         }
         self.properties.check(self.kind, self.n)
+    }
+}
+
+/// The datacenters to which a bucket is pinned, sorted by ID. A bucket with none is stored in every
+/// datacenter, including those that are added later.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PinnedDatacenters(pub Vec<(DatacenterId, Datacenter)>);
+
+impl PinnedDatacenters {
+    /// Returns the datacenters that store the bucket.
+    pub fn ids(&self) -> DatacenterSet {
+        match self.0.as_slice() {
+            [] => DatacenterSet::ALL,
+            pinned => pinned.iter().map(|(id, _)| *id).collect(),
+        }
     }
 }
 

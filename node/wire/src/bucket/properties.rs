@@ -122,7 +122,7 @@ impl Properties {
     /// Returns the quorum settings of these properties.
     fn quorum(&self) -> QuorumRequest {
         let Properties { r, w, pr, pw, dw, sloppy, .. } = *self;
-        QuorumRequest { n: None, r, w, pr, pw, dw, sloppy }
+        QuorumRequest { n: None, r, w, pr, pw, dw, sloppy, datacenter: None }
     }
 
     /// Returns `request` with its unset fields filled in from these properties.
@@ -139,6 +139,7 @@ impl Properties {
             pw: request.pw.or(self.pw),
             dw: request.dw.or(self.dw),
             sloppy: request.sloppy.or(self.sloppy),
+            datacenter: request.datacenter,
         };
         // Each iteration fixes one of the five levels.
         loop {

@@ -285,7 +285,14 @@ impl Registry {
             None => 0,
             Some(last) => last.checked_add(1).ok_or(BucketChangeError::TooMany)?,
         };
-        let mut definition = Definition { name, kind, n, generation, properties };
+        let mut definition = Definition {
+            name,
+            kind,
+            n,
+            datacenters: crate::bucket::PinnedDatacenters::default(),
+            generation,
+            properties,
+        };
         definition.check()?;
         while self.retired.contains_key(&definition.id()) {
             definition.generation =

@@ -701,6 +701,7 @@ fn view(partitions: u32) -> View {
         incarnation: 1,
         address: ([10, 0, 0, 1], 4000).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: format!("z{id}"),
         weight: 1,
         state: MemberState::Active,

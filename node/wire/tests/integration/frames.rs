@@ -586,6 +586,7 @@ fn empty_receipt() -> Receipt {
         repaired: Vec::new(),
         trace: None,
         consensus: None,
+        staleness: None,
     }
 }
 
@@ -627,7 +628,7 @@ fn quorum() -> BoxedStrategy<QuorumRequest> {
     (option::of(any::<u8>()), levels, option::of(any::<bool>()))
         .prop_map(|(n, levels, sloppy)| {
             let (r, w, pr, pw, dw) = levels;
-            QuorumRequest { n, r, w, pr, pw, dw, sloppy }
+            QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: None }
         })
         .boxed()
 }
@@ -725,7 +726,8 @@ fn request() -> impl Strategy<Value = Request> {
                 session,
                 quorum,
                 repair,
-                newer_than: None
+                newer_than: None,
+                max_staleness_ms: None
             })
         ),
         (bytes(), ack, option::of(any::<u32>()), bytes()).prop_map(
@@ -791,7 +793,7 @@ fn properties() -> BoxedStrategy<Properties> {
     let limits = any::<(Option<u32>, Option<u64>, Option<u32>, Option<u16>)>();
     (quorum(), option::of(select(&ReadRepairMode::ALL[..])), limits)
         .prop_map(|(quorum, repair, (timeout_ms, ttl_ms, value_bytes_max, elements_max))| {
-            let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy } = quorum;
+            let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy, datacenter: _ } = quorum;
             Properties {
                 r,
                 w,
@@ -960,6 +962,7 @@ fn receipt() -> BoxedStrategy<Receipt> {
                             round_trips: needed,
                         })
                     }),
+                    staleness: None,
                 }
             },
         )

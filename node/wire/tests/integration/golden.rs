@@ -212,6 +212,7 @@ fn requests() -> Vec<Request> {
         pw: Some(ConsistencyLevel::Count(3)),
         dw: Some(ConsistencyLevel::All),
         sloppy: Some(true),
+        datacenter: None,
     };
     let key = Bytes::from_static(b"the key");
     let context = Bytes::from_static(b"what was seen");
@@ -222,6 +223,7 @@ fn requests() -> Vec<Request> {
         quorum: QuorumRequest { r: None, ..quorum },
         repair: ReadRepairMode::Blocking,
         newer_than: None,
+        max_staleness_ms: None,
     };
     vec![
         Request::Hello(Hello {
@@ -761,6 +763,7 @@ fn receipt() -> Receipt {
             ballot: ballot(),
             round_trips: 2,
         })),
+        staleness: None,
     }
 }
 

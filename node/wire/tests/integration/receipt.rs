@@ -26,6 +26,7 @@ fn write_violation_names_the_unmet_requirement() {
             repaired: vec![],
             trace: None,
             consensus: None,
+            staleness: None,
         };
         assert_eq!(receipt.write_violation(&quorum), expected, "{reports:?}");
     };

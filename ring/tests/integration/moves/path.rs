@@ -46,6 +46,7 @@ impl ViewHistory {
             incarnation: 1,
             address: ([10, 0, 0, id as u8], 7400).into(),
             client_address: None,
+            datacenter: atoll_ring::Datacenter::default(),
             zone: "a".to_owned(),
             weight: 1,
             state: MemberState::Active,
@@ -164,7 +165,7 @@ impl ViewHistory {
         let index = |node: NodeId| self.index(node);
         match self.views[view].owners(P) {
             PartitionOwners::One(_) => Vec::new(),
-            PartitionOwners::Joint { old, new } => copies(old, new)
+            PartitionOwners::Joint { old, new } => copies(&old, &new)
                 .into_iter()
                 .map(|(from, to)| (from.map(index), index(to)))
                 .collect(),
@@ -214,9 +215,11 @@ impl ViewHistory {
             (PartitionOwners::Joint { old, .. }, JointCounting::OldOnly) => {
                 PartitionOwners::One(old)
             }
-            (PartitionOwners::Joint { .. }, JointCounting::SingleSet) => PartitionOwners::One(&all),
+            (PartitionOwners::Joint { .. }, JointCounting::SingleSet) => {
+                PartitionOwners::single(&all)
+            }
         };
-        let needs = QuorumRequirements { acks: needed, owners: needed, durable: 0 };
+        let needs = QuorumRequirements::counts(needed, needed, 0);
         let targets = all.iter().fold(0, |bits, node| bits | 1 << self.index(*node));
         let is_quorum = |responses: usize| {
             let mut tally = QuorumTally::new(counted, needs, false);

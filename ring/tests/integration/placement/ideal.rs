@@ -14,6 +14,7 @@ pub fn member(id: u32, zone: usize, weight: u32) -> Member {
         incarnation: 1,
         address: ([127, 0, 0, 1], 4000).into(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: format!("z{zone}"),
         weight,
         state: MemberState::Active,

@@ -150,7 +150,7 @@ impl Nemesis {
             let slots = partitions.filter_map(|at| match head.owners(*at) {
                 PartitionOwners::One(_) => None,
                 PartitionOwners::Joint { old, new } => {
-                    let slots = old.iter().zip(new).filter(|(old, new)| old != new);
+                    let slots = old.iter().zip(&new).filter(|(old, new)| old != new);
                     slots.map(|(old, new)| (*old, *new)).next()
                 }
             });

@@ -92,7 +92,7 @@ impl RingDiagram {
             .map(|report| report.node.id)
             .filter(|node| snapshot.is_reachable(*node))
             .collect();
-        let slice = |owners: PartitionOwners<'_>| {
+        let slice = |owners: PartitionOwners| {
             let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) =
                 owners;
             let owner =

@@ -27,12 +27,10 @@ impl ModelView {
         ModelView { old: NODES[..3].to_vec(), new: None }
     }
 
-    pub fn owners(&self) -> PartitionOwners<'_> {
+    pub fn owners(&self) -> PartitionOwners {
         match &self.new {
-            None => PartitionOwners::One(&self.old),
-            Some(active_move) => {
-                PartitionOwners::Joint { old: &self.old, new: &active_move.owners }
-            }
+            None => PartitionOwners::single(&self.old),
+            Some(active_move) => PartitionOwners::joint(&self.old, &active_move.owners),
         }
     }
 

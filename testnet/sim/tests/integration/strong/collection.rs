@@ -59,7 +59,14 @@ impl StrongFixture {
         newer_than: Option<u64>,
     ) -> Result<((u64, Option<Bytes>), Bytes), Failure> {
         let (quorum, repair) = (QuorumRequest::default(), ReadRepairMode::Async);
-        let get = GetRequest { key: key.clone(), session: None, quorum, repair, newer_than };
+        let get = GetRequest {
+            key: key.clone(),
+            session: None,
+            quorum,
+            repair,
+            newer_than,
+            max_staleness_ms: None,
+        };
         let reply = self.call(via, Request::Get(get)).await?;
         let Reply::Found(found) = reply else { panic!("{reply:?}") };
         match ReadValue::decode(&found.reading).expect("a valid read value") {

@@ -66,6 +66,7 @@ impl StrongFixture {
             quorum,
             repair: ReadRepairMode::Async,
             newer_than: None,
+            max_staleness_ms: None,
         };
         let reply = self.call(via, Request::Get(get)).await?;
         let Reply::Found(response) = reply else { panic!("{reply:?}") };

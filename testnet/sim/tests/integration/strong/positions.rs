@@ -86,8 +86,14 @@ fn watch_from_a_lost_revision_is_rejected() {
     check(Mutation::WatchLostRevision, async || {
         let (fixture, via, lost) = lose_a_write().await;
         let (quorum, repair) = (QuorumRequest::default(), ReadRepairMode::Async);
-        let get =
-            GetRequest { key: KEY.into(), session: None, quorum, repair, newer_than: Some(lost) };
+        let get = GetRequest {
+            key: KEY.into(),
+            session: None,
+            quorum,
+            repair,
+            newer_than: Some(lost),
+            max_staleness_ms: None,
+        };
         let reply = fixture.call(via, Request::Get(get)).await;
         reply.is_err_and(|failure| failure.code == ErrorCode::PositionLost)
     });

@@ -22,6 +22,7 @@ fn healthy_snapshot(nodes: u32, uptime_ms: u64) -> TestnetSnapshot {
         incarnation: 0,
         address: format!("127.0.0.1:{}", 7400 + node).parse().unwrap(),
         client_address: None,
+        datacenter: atoll_ring::Datacenter::default(),
         zone: format!("z{}", (node - 1) % 3 + 1),
         weight: 1,
         state: MemberState::Active,

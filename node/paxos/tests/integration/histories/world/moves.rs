@@ -15,7 +15,7 @@ impl RegisterModel {
     pub(super) fn majority(&self, partition_epoch: Epoch) -> Majority {
         let view = self.view(partition_epoch);
         match self.has_bug(RegisterBug::OldMajority) {
-            true => Majority::new(PartitionOwners::One(view.old())),
+            true => Majority::new(PartitionOwners::single(view.old())),
             false => Majority::new(view.owners()),
         }
     }
