@@ -80,7 +80,7 @@ pub use reply::{
     BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
     FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,
     Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport, ReplicateReply, Reply,
-    ReturnedValue, ViewReply, WriteResponse,
+    ReturnedValue, Staleness, ViewReply, WriteResponse,
 };
 pub use request::{
     AckLevel, BucketChange, BucketsQuery, Channel, CompareRequest, CompareRootsRequest,
