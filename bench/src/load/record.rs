@@ -266,11 +266,7 @@ pub(crate) async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) 
 
 /// Returns the history's quorum levels for reads and for writes.
 pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
-    let n = quorum.n();
-    let (need, owners) = (quorum.r(), quorum.pr());
-    let read = Levels { n, need, owners, durable: 0, blocking: false };
-    let (need, owners) = (quorum.w(), quorum.pw());
-    (read, Levels { n, need, owners, durable: quorum.dw(), blocking: false })
+    (Levels::for_read(quorum), Levels::for_write(quorum))
 }
 
 fn write_all(

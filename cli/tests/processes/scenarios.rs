@@ -85,7 +85,7 @@ fn failing_scenario_reports_the_failure_and_keeps_its_logs() {
     fixture.assert_stopped();
 
     let history = fixture.dir().join("lie.jsonl");
-    let levels = Levels { n: 2, need: 1, owners: 1, durable: 0, blocking: false };
+    let levels = Levels { n: 2, need: 1, owners: 1, durable: 0, ..Levels::NONE };
     let mut lines = Vec::new();
     for event in [
         HistoryEvent::Begin {

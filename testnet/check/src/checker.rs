@@ -107,8 +107,9 @@ impl Checker {
                 ),
             }
         }
-        let Findings { violations, violation_counts, guaranteed_reads, steps } = findings;
-        let stats = CheckStats { guaranteed_reads, steps, ..history.stats() };
+        let Findings { violations, violation_counts, guaranteed_reads, bounded_reads, steps } =
+            findings;
+        let stats = CheckStats { guaranteed_reads, bounded_reads, steps, ..history.stats() };
         let faults = history.faults.clone();
         CheckResult {
             has_final_state: history.has_final_state(),

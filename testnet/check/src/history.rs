@@ -7,6 +7,7 @@
 //! | `begin`, `end` | a register request is about to be sent; its response was received |
 //! | `crdt_begin`, `crdt_end` | the same for other kinds of value; see [`kinds`] |
 //! | `strong_begin`, `strong_end` | the same for strong keys; see [`strong`] |
+//! | `proven_age` | the age that the receipt of a read with a staleness bound states |
 //! | `in_session` | a client uses session guarantees |
 //! | `exempt` | a write may be lost, e.g. it had dw = 0 and all its holders lost power |
 //! | `fault` | a fault was injected or healed |
@@ -30,11 +31,13 @@ use self::{
     strong::{StrongCompletion, StrongInvocation},
 };
 
+pub use crate::levels::{Levels, NamedQuorum};
+
 pub mod kinds;
 pub mod strong;
 
 /// The only history format that this version reads and writes.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 
 /// The ID of an operation, assigned from 1 in start order. Also the value that a put writes.
 pub type Op = u64;
@@ -51,7 +54,7 @@ pub enum HistoryEvent {
         /// The operation ID.
         op: Op,
         /// Microseconds since an arbitrary origin that is the same for all events. Only the order
-        /// matters.
+        /// matters, except for reads with a staleness bound.
         at_us: u64,
         /// The client. Its operations are sequential.
         session: u32,
@@ -73,6 +76,13 @@ pub enum HistoryEvent {
         at_us: u64,
         /// The result.
         reply: RegisterReply,
+    },
+    /// The age that the receipt of a successful read with a staleness bound states.
+    ProvenAge {
+        /// The operation ID.
+        op: Op,
+        /// The age in microseconds.
+        age_us: u64,
     },
     /// A write, or the values returned by a blocking read, may be lost without a violation: either
     /// no fsync was requested and all holders lost power, or all disks were restored from older
@@ -137,22 +147,6 @@ pub enum RegisterOperation {
     Delete,
     /// Reads all siblings.
     Get,
-}
-
-/// The numeric consistency levels of a request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Levels {
-    /// N: the number of owners.
-    pub n: u8,
-    /// R or W: the number of responses required.
-    pub need: u8,
-    /// PR or PW: the number that must come from owners. Equals `need` in strict requests.
-    pub owners: u8,
-    /// DW: the number of acknowledgements that must be fsynced.
-    pub durable: u8,
-    /// True for a read that returns only when a read quorum of replicas stores its result.
-    #[serde(default)]
-    pub blocking: bool,
 }
 
 /// The result of a register operation.

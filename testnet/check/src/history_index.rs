@@ -81,6 +81,10 @@ pub(crate) struct RegisterEntry {
     pub context_from: Option<EntryIndex>,
     pub levels: Levels,
     pub started: EventTime,
+    /// The start in microseconds, on the recorder's clock.
+    pub started_us: u64,
+    /// The age that the receipt of a bounded read states, in microseconds.
+    pub proven_age_us: Option<u64>,
     /// [`NEVER`] if no response was recorded.
     pub ended: EventTime,
     pub reply: RegisterReply,
@@ -173,6 +177,8 @@ pub(crate) struct HistoryIndex {
     pub strong: StrongIndex,
     /// The clients that use session guarantees.
     pub in_session: BTreeSet<u32>,
+    /// For each event of the timeline, the latest timestamp so far, in microseconds.
+    times_us: Vec<u64>,
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
 }
@@ -180,7 +186,7 @@ pub(crate) struct HistoryIndex {
 impl HistoryIndex {
     pub fn observe(&mut self, event: &HistoryEvent) -> Result<(), InvalidHistory> {
         match event {
-            HistoryEvent::Begin { op, at_us: _, session, key, operation, context_from, levels } => {
+            HistoryEvent::Begin { op, at_us, session, key, operation, context_from, levels } => {
                 self.require_not_converged("the beginning of an operation")?;
                 if let Some(last) = self.entries.last().filter(|last| last.op >= *op) {
                     return Err(InvalidHistory::NotIncreasing { op: *op, last: last.op });
@@ -197,13 +203,15 @@ impl HistoryIndex {
                     context_from,
                     levels: *levels,
                     started: self.now(),
+                    started_us: *at_us,
+                    proven_age_us: None,
                     ended: NEVER,
                     reply: RegisterReply::NoResponse,
                     is_exempt: false,
                 });
-                self.timeline.push((self.entries.len() - 1, false));
+                self.push_event(self.entries.len() - 1, false, *at_us);
             }
-            HistoryEvent::End { op, at_us: _, reply } => {
+            HistoryEvent::End { op, at_us, reply } => {
                 self.require_not_converged("the end of an operation")?;
                 let (index, now) = (self.index_of(*op)?, self.now());
                 let entry = &mut self.entries[index];
@@ -223,7 +231,15 @@ impl HistoryIndex {
                     | RegisterReply::NoResponse => Ok(()),
                 }?;
                 (entry.ended, entry.reply) = (now, reply.clone());
-                self.timeline.push((index, true));
+                self.push_event(index, true, *at_us);
+            }
+            HistoryEvent::ProvenAge { op, age_us } => {
+                let index = self.index_of(*op)?;
+                let entry = &mut self.entries[index];
+                if entry.levels.max_staleness_ms.is_none() || !entry.is_successful_read() {
+                    return Err(InvalidHistory::MismatchedResponse(*op));
+                }
+                entry.proven_age_us = Some(*age_us);
             }
             HistoryEvent::Exempt { op, reason: _ } => {
                 let index = self.index_of(*op)?;
@@ -278,6 +294,20 @@ impl HistoryIndex {
             }
         }
         Ok(())
+    }
+
+    fn push_event(&mut self, index: EntryIndex, is_end: bool, at_us: u64) {
+        self.timeline.push((index, is_end));
+        self.times_us.push(self.times_us.last().map_or(at_us, |last| at_us.max(*last)));
+    }
+
+    /// Returns the time before which a write must have been acknowledged for this read to be
+    /// required to observe it: its start, less its staleness bound or the smaller proven age.
+    pub fn visibility_horizon(&self, read: &RegisterEntry) -> EventTime {
+        let Some(bound_ms) = read.levels.max_staleness_ms else { return read.started };
+        let age_us = (u64::from(bound_ms) * 1000).min(read.proven_age_us.unwrap_or(u64::MAX));
+        let horizon_us = read.started_us.saturating_sub(age_us);
+        read.started.min(self.times_us.partition_point(|at_us| *at_us < horizon_us) as EventTime)
     }
 
     pub fn has_final_state(&self) -> bool {

@@ -81,12 +81,7 @@ impl CrdtEntry {
 
     /// Returns true if the strict read that precedes a removal overlaps a write with these levels.
     fn read_overlaps_write(&self, write_levels: &Levels) -> bool {
-        let n = self.levels.n.max(write_levels.n);
-        let durable_owners = write_levels
-            .owners
-            .saturating_sub(write_levels.need.saturating_sub(write_levels.durable));
-        let reads = (self.levels.n / 2 + 1).max(self.levels.n + 1 - self.levels.need);
-        durable_owners > 0 && durable_owners + reads > n
+        self.levels.owners_read_before_removal().overlaps(write_levels.durable_owners())
     }
 }
 

@@ -49,6 +49,7 @@ pub mod generator;
 pub mod history;
 mod history_index;
 mod kinds;
+mod levels;
 mod provenance;
 mod spans;
 mod strong;
@@ -59,8 +60,8 @@ mod written;
 pub use checker::Checker;
 pub use file::{HistoryLineError, read_history, write_event};
 pub use history::{
-    FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation, RegisterReplica,
-    RegisterReply, ValueId,
+    FailureEffect, HistoryDot, HistoryEvent, Levels, NamedQuorum, Op, RegisterOperation,
+    RegisterReplica, RegisterReply, ValueId,
 };
 pub use history_index::InvalidHistory;
 pub use verdict::{CheckResult, CheckStats, Property, PropertyViolation};

@@ -24,6 +24,8 @@ pub enum Property {
     ErrorsAccurate,
     /// A read observes every earlier write whose quorum it overlaps.
     ReadsSeeWrites,
+    /// A read with a staleness bound is no older than the bound and than its receipt states.
+    BoundedStaleness,
     /// Receipts confirm the requested consistency levels.
     ReceiptsAccurate,
     /// In the final state all owners of a key agree, and no hints or orphaned copies remain.
@@ -62,6 +64,7 @@ impl fmt::Display for Property {
             Property::DotsUnique => "dots are unique",
             Property::ErrorsAccurate => "errors are accurate",
             Property::ReadsSeeWrites => "overlapping quorums see each other",
+            Property::BoundedStaleness => "reads are no staler than their bound",
             Property::ReceiptsAccurate => "receipts are accurate",
             Property::Convergence => "replicas converge",
             Property::ReadYourWrites => "a session reads its own writes",
@@ -124,6 +127,8 @@ pub struct CheckStats {
     pub reads: u64,
     /// Reads that were required to observe at least one write.
     pub guaranteed_reads: u64,
+    /// The guaranteed reads that had a staleness bound.
+    pub bounded_reads: u64,
     /// Failed operations reported as `not applied`.
     pub not_applied: u64,
     /// Failed writes known to be fsynced somewhere.
@@ -187,6 +192,7 @@ pub(crate) struct Findings {
     pub violations: Vec<PropertyViolation>,
     pub violation_counts: BTreeMap<Property, u64>,
     pub guaranteed_reads: u64,
+    pub bounded_reads: u64,
     pub steps: u64,
 }
 

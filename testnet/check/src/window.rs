@@ -157,6 +157,7 @@ impl<'v> ContextCollector<'v> {
             | HistoryEvent::CrdtReplica(_)
             | HistoryEvent::Converged { .. }
             | HistoryEvent::Hints { .. }
+            | HistoryEvent::ProvenAge { .. }
             | HistoryEvent::Format(_)
             | HistoryEvent::InSession { .. } => {}
         }
@@ -274,12 +275,14 @@ fn format_request(
 }
 
 fn format_levels(quorum: &Levels, is_read: bool) -> String {
-    let Levels { n, need, owners, durable, blocking } = quorum;
-    match (is_read, blocking) {
-        (true, false) => format!("n={n} r={need} pr={owners}:"),
-        (true, true) => format!("n={n} r={need} pr={owners} blocking:"),
-        (false, _) => format!("n={n} w={need} pw={owners} dw={durable}:"),
-    }
+    let Levels { n, need, owners, durable, blocking, named, max_staleness_ms } = quorum;
+    let mut text = match is_read {
+        true => format!("n={n} r={need} pr={owners}"),
+        false => format!("n={n} w={need} pw={owners} dw={durable}"),
+    };
+    text.extend(named.map(|named| format!(" owners={named:?}")));
+    text.extend(max_staleness_ms.map(|bound| format!(" max-staleness={bound}ms")));
+    text + if is_read && *blocking { " blocking:" } else { ":" }
 }
 
 fn format_reply(reply: &RegisterReply) -> String {

@@ -413,10 +413,5 @@ pub fn key_kind(key: &str) -> Kind {
 }
 
 fn levels(quorum: &Quorum, planned: &TypedRequest) -> Levels {
-    let (required, durable) = match planned.change {
-        None => (quorum.r(), 0),
-        Some(_) => (quorum.w(), quorum.dw()),
-    };
-    let owners = if quorum.sloppy() { 0 } else { required };
-    Levels { n: quorum.n(), need: required, owners, durable, blocking: false }
+    planned.change.as_ref().map_or_else(|| Levels::for_read(quorum), |_| Levels::for_write(quorum))
 }

@@ -448,16 +448,13 @@ impl RegisterRequest {
 }
 
 fn levels(quorum: &Quorum, planned: &RegisterRequest) -> Levels {
-    let (required, owners, durable) = match planned.op_kind {
-        RegisterOperation::Get => (quorum.r(), quorum.pr(), 0),
-        RegisterOperation::Put | RegisterOperation::Delete => {
-            (quorum.w(), quorum.pw(), quorum.dw())
-        }
-    };
-    let owners = if quorum.sloppy() { owners } else { required };
-    let blocking =
-        planned.op_kind == RegisterOperation::Get && planned.repair == ReadRepairMode::Blocking;
-    Levels { n: quorum.n(), need: required, owners, durable, blocking }
+    match planned.op_kind {
+        RegisterOperation::Get => Levels {
+            blocking: planned.repair == ReadRepairMode::Blocking,
+            ..Levels::for_read(quorum)
+        },
+        RegisterOperation::Put | RegisterOperation::Delete => Levels::for_write(quorum),
+    }
 }
 
 fn on_failure(

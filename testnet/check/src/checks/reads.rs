@@ -1,18 +1,19 @@
-//! Checks that overlapping quorums see each other. A write that is durable on `a` of the first `n`
-//! owners and a read from `b` of the first `m` owners share an owner if a + b > max(n, m). A read
-//! that starts after such a write was acknowledged must return its value, unless a superseding
+//! Checks that overlapping quorums see each other; [`crate::levels`] defines which ones overlap. A
+//! read that starts after such a write was acknowledged must return its value, unless a superseding
 //! write had started, and must not return the values it superseded. A blocking read counts as a
-//! write of the values it returned.
+//! write of the values it returned. For a read with a staleness bound, the same holds for the writes
+//! that were acknowledged earlier than the bound, or than the age in its receipt, before it started.
 //!
-//! **Complexity.** Reads are grouped into a few classes of equal (n, owners). For each class, one
+//! **Complexity.** Reads are grouped into a few classes of equal levels. For each class, one
 //! pass over the history maintains the required values of each key, ordered by time. A read
 //! examines those older than itself and stops at the first missing one, so the work is linear.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Levels, RegisterOperation},
+    history::RegisterOperation,
     history_index::{EntryIndex, EventTime, HistoryIndex, RegisterEntry},
+    levels::Participants,
     provenance::{KnownSince, ReplacementTimes, SupersededValues, UNKNOWN},
     verdict::{Findings, Property},
 };
@@ -20,8 +21,10 @@ use crate::{
 pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
     let replaceable = ReplacementTimes::new(history, findings);
     let reads = history.entries.iter().filter(|entry| entry.is_successful_read());
-    let classes: BTreeSet<(u8, u8)> =
-        reads.map(|read| (read.levels.n, read.levels.owners)).filter(|class| class.1 > 0).collect();
+    let classes: BTreeSet<Participants> = reads
+        .map(|read| read.levels.answering_owners())
+        .filter(|class| !class.is_empty())
+        .collect();
     for class in classes {
         ReadClass { history, class, visible_since: visibility_times(history, findings, class) }
             .check(&replaceable, findings);
@@ -32,20 +35,20 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 fn visibility_times(
     history: &HistoryIndex,
     findings: &mut Findings,
-    class: (u8, u8),
+    class: Participants,
 ) -> Vec<KnownSince> {
     let mut visible_since = vec![UNKNOWN; history.entries.len()];
     for (index, entry) in history.entries.iter().enumerate() {
         findings.step();
         if entry.dot().is_some()
             && entry.is_certain()
-            && quorums_overlap(min_durable_owners(&entry.levels), entry, class)
+            && entry.levels.durable_owners().overlaps(class)
         {
             visible_since[index] = visible_since[index].min((entry.ended, index));
         }
         if entry.levels.blocking
             && !entry.is_exempt
-            && quorums_overlap(entry.levels.owners, entry, class)
+            && entry.levels.answering_owners().overlaps(class)
         {
             for (value, _) in entry.read_values() {
                 findings.step();
@@ -58,20 +61,15 @@ fn visibility_times(
     visible_since
 }
 
-fn quorums_overlap(owners: u8, entry: &RegisterEntry, (n, read_owners): (u8, u8)) -> bool {
-    owners > 0 && u16::from(owners) + u16::from(read_owners) > u16::from(entry.levels.n.max(n))
-}
-
-/// Returns the minimum number of owners that have an acknowledged write on stable storage. In the
-/// worst case, all non-durable acknowledgements came from owners.
-fn min_durable_owners(levels: &Levels) -> u8 {
-    levels.owners.saturating_sub(levels.need.saturating_sub(levels.durable))
+/// Returns the property that a read violates if it is too old.
+fn violated(read: &RegisterEntry, without_bound: Property) -> Property {
+    read.levels.max_staleness_ms.map_or(without_bound, |_| Property::BoundedStaleness)
 }
 
 /// The reads of one class.
 struct ReadClass<'a> {
     history: &'a HistoryIndex,
-    class: (u8, u8),
+    class: Participants,
     visible_since: Vec<KnownSince>,
 }
 
@@ -97,9 +95,7 @@ impl ReadClass<'_> {
                     required.insert((now, index));
                 }
                 (RegisterOperation::Get, true) => {
-                    if (entry.levels.n, entry.levels.owners) == self.class
-                        && entry.is_successful_read()
-                    {
+                    if entry.levels.answering_owners() == self.class && entry.is_successful_read() {
                         self.check_required_values(entry, required, findings);
                         self.check_superseded_values(entry, &superseded, findings);
                     }
@@ -127,16 +123,17 @@ impl ReadClass<'_> {
     ) {
         let (history, key) = (self.history, self.history.key_of(read));
         let mut returned: Option<BTreeSet<EntryIndex>> = None;
-        for (since, put) in required.range(..(read.started, 0)) {
+        for (since, put) in required.range(..(history.visibility_horizon(read), 0)) {
             findings.step();
             let returned = returned.get_or_insert_with(|| {
                 findings.guaranteed_reads += 1;
+                findings.bounded_reads += u64::from(read.levels.max_staleness_ms.is_some());
                 let values = read.read_values().iter();
                 values.filter_map(|(value, _)| history.writer(read.key, *value)).collect()
             });
             if !returned.contains(put) {
                 let op = history.entries[*put].op;
-                findings.add(Property::ReadsSeeWrites, key, &[read.op, op], || {
+                findings.add(violated(read, Property::ReadsSeeWrites), key, &[read.op, op], || {
                     let through = history.entries[history.timeline[*since as usize].0].op;
                     format!(
                         "the read missed {op}, which was guaranteed to be visible after the \
@@ -154,16 +151,18 @@ impl ReadClass<'_> {
         superseded: &SupersededValues,
         findings: &mut Findings,
     ) {
+        let horizon = self.history.visibility_horizon(read);
         for pair in read.read_values() {
             findings.step();
             let Some((since, by)) =
-                superseded.value_with_dot(*pair).filter(|(since, _)| *since < read.started)
+                superseded.value_with_dot(*pair).filter(|(since, _)| *since < horizon)
             else {
                 continue;
             };
             let by = self.history.entries[by].op;
             let operations = [read.op, pair.0, by];
-            findings.add(Property::NoResurrection, self.history.key_of(read), &operations, || {
+            let property = violated(read, Property::NoResurrection);
+            findings.add(property, self.history.key_of(read), &operations, || {
                 let through = self.history.entries[self.history.timeline[since as usize].0].op;
                 let value = pair.0;
                 format!(

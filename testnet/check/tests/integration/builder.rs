@@ -6,11 +6,11 @@ use atoll_check::{
 };
 
 /// A strict, durable quorum of two out of three owners.
-pub const QUORUM: Levels = Levels { n: 3, need: 2, owners: 2, durable: 2, blocking: false };
+pub const QUORUM: Levels = Levels { n: 3, need: 2, owners: 2, durable: 2, ..Levels::NONE };
 /// One of three owners.
-pub const ONE: Levels = Levels { n: 3, need: 1, owners: 1, durable: 1, blocking: false };
+pub const ONE: Levels = Levels { n: 3, need: 1, owners: 1, durable: 1, ..Levels::NONE };
 /// A sloppy quorum of two out of three.
-pub const SLOPPY: Levels = Levels { n: 3, need: 2, owners: 0, durable: 2, blocking: false };
+pub const SLOPPY: Levels = Levels { n: 3, need: 2, owners: 0, durable: 2, ..Levels::NONE };
 
 /// Returns dot `counter` of node 1.
 pub fn dot(counter: u64) -> HistoryDot {

@@ -133,7 +133,7 @@ impl CrdtHistoryBuilder {
 
     fn verdict(&self) -> CheckResult {
         let converged = HistoryEvent::Converged { at_us: self.events.len() as u64 };
-        let mut events = vec![HistoryEvent::Format(6), HistoryEvent::InSession { session: 9 }];
+        let mut events = vec![HistoryEvent::Format(7), HistoryEvent::InSession { session: 9 }];
         events.extend(self.events.iter().cloned());
         events.push(converged);
         events.extend(self.final_state.iter().cloned());
@@ -442,8 +442,8 @@ fn diverged_crdt_replicas_violate_convergence() {
 #[test]
 fn other_history_formats_are_rejected() {
     let mut checker = atoll_check::Checker::new();
-    checker.observe(&HistoryEvent::Format(6)).expect("the current format");
-    for format in [1, 2, 3, 4, 5, 7] {
+    checker.observe(&HistoryEvent::Format(7)).expect("the current format");
+    for format in [1, 2, 3, 4, 5, 6, 8] {
         assert!(checker.observe(&HistoryEvent::Format(format)).is_err(), "format {format}");
     }
     let line = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","levels":{"n":3,"need":2,"owners":2,"durable":2}}}"#;

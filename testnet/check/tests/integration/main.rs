@@ -5,6 +5,7 @@
 //! steps, and `window` tests the output around a violation.
 
 mod builder;
+mod datacenters;
 mod generator_strong;
 mod kinds;
 mod linear;

@@ -120,6 +120,7 @@ impl ModelCluster {
             owners: if is_strict { need } else { 0 },
             durable: need,
             blocking: operation == RegisterOperation::Get && self.rng.below(3) == 0,
+            ..Levels::NONE
         };
         self.last += 1;
         let (op, token) = (self.last, token.filter(|_| operation != RegisterOperation::Get));

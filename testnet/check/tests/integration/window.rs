@@ -113,7 +113,7 @@ fn crdt_updates_and_final_states_are_formatted() {
         })
     };
     let events = [
-        HistoryEvent::Format(6),
+        HistoryEvent::Format(7),
         HistoryEvent::CrdtBegin(request),
         HistoryEvent::CrdtEnd(CrdtResponse { op: 1, at_us: 1_004_200, reply: stored }),
         HistoryEvent::Converged { at_us: 2_000_000 },
