@@ -23,7 +23,7 @@ use crate::{
     failure::read_error,
     get::repair_mode_parser,
     output::{self, OutputFormat, cells, object},
-    request::connect,
+    request::{LevelParser, connect},
     residual::DeletedDataStats,
 };
 
@@ -135,24 +135,25 @@ pub struct BucketAlterArgs {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Bucket properties")]
 pub struct PropertyFlags {
-    /// Responses required for a read: a number, one, two, three, quorum or all
-    #[arg(short, value_name = "LEVEL")]
+    /// Responses required for a read: a number, one, two, three, quorum, all, local-one,
+    /// local-quorum or each-quorum
+    #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     r: Option<ConsistencyLevel>,
 
     /// Acknowledgements required for a write
-    #[arg(short, value_name = "LEVEL")]
+    #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     w: Option<ConsistencyLevel>,
 
     /// Read responses that must come from owners rather than fallbacks
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     pr: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must come from owners rather than fallbacks
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     pw: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must be fsynced
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     dw: Option<ConsistencyLevel>,
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners

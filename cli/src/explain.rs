@@ -17,7 +17,7 @@ use crate::{
     failure::read_error,
     name::ByteName,
     output::{self, OutputFormat, cells},
-    request::{QuorumFlags, connect},
+    request::{QuorumFlags, connect_in},
 };
 
 /// Show the replicas, quorum and fault tolerance for a key.
@@ -63,7 +63,7 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
     let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
     let mut options =
         Options { bucket: Some(bucket), quorum, timeout: Some(timeout), via, ..Options::default() };
-    let client = connect(cluster).await?;
+    let client = connect_in(cluster, quorum.datacenter).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;

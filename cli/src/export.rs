@@ -25,7 +25,6 @@ use crate::{
     name::ByteName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
-    request::connect,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress, now_ms},
 };
 
@@ -33,7 +32,8 @@ use crate::{
 ///
 /// The export keeps siblings and expiry times, and works for buckets of any kind and size. It is
 /// not a snapshot: each key has the value that it had when it was read. Reads are strict and need
-/// at least a majority unless -r or --sloppy is given. A key that cannot be read stops the export.
+/// at least a majority in each datacenter unless -r or --sloppy is given. A key that cannot be read
+/// stops the export.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
@@ -106,8 +106,10 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         return Err(CliError::refused("--resume needs a file")
             .hint("for stdout, pass the last checkpoint in the output to --after"));
     }
-    let bulk =
-        args.flags.open(connect(cluster).await?, &args.bucket, ReadRepairMode::Async).await?;
+    let bulk = args
+        .flags
+        .open(args.flags.connect(cluster).await?, &args.bucket, ReadRepairMode::Async)
+        .await?;
     let (id, definition) = bulk.bucket();
     let header = ExportHeader {
         bucket: definition.name.to_string(),

@@ -25,7 +25,6 @@ use crate::{
     name::ByteName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
-    request::connect,
     stdio,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress, now_ms},
 };
@@ -46,7 +45,8 @@ Examples:
   gunzip < carts.jsonl.gz | atoll import -o json
 
 The import stops at the first malformed line or failed key, and reports which lines were imported.
-Requests are strict and reads need at least a majority unless -r or --sloppy is given.")]
+Requests are strict and reads need at least a majority in each datacenter unless -r or --sloppy is
+given.")]
 pub struct ImportArgs {
     /// File that `atoll export` wrote, or - for stdin
     #[arg(default_value = "-")]
@@ -114,12 +114,12 @@ pub async fn run(args: ImportArgs, cluster: Option<&str>, format: OutputFormat) 
     let ImportArgs { file: path, bucket, resume, flags } = args;
     let mut job = ImportJob { bucket, flags, resumes: Some(resume), input_bytes: None };
     if path.as_os_str() == "-" {
-        return job.run(io::stdin(), connect(cluster).await?, format).await;
+        return job.run(io::stdin(), flags.connect(cluster).await?, format).await;
     }
     let file = File::open(&path)
         .map_err(|error| CliError::refused(format!("cannot open {}: {error}", path.display())))?;
     job.input_bytes = file.metadata().ok().map(|file| file.len()).filter(|bytes| *bytes > 0);
-    job.run(file, connect(cluster).await?, format).await
+    job.run(file, flags.connect(cluster).await?, format).await
 }
 
 /// Imports an export into an existing bucket, prints the summary and closes the client.

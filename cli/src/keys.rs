@@ -11,7 +11,7 @@ use crate::{
     name::ByteName,
     output::{self, OutputFormat},
     receipt::{self, RequestClass},
-    request::{RequestFlags, connect},
+    request::{RequestFlags, connect_in},
     stdio,
 };
 
@@ -66,7 +66,7 @@ pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) ->
     if args.null && format == OutputFormat::Json {
         return Err(CliError::refused("--null cannot be used with JSON output"));
     }
-    let client = connect(cluster).await?;
+    let client = connect_in(cluster, options.quorum.datacenter).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
     let (mut keys, mut has_keys, mut scanned, mut page) = (Vec::new(), false, 0, args.page);
     let listed = loop {

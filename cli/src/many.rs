@@ -23,7 +23,7 @@ use crate::{
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
     reading,
     receipt::{self, RequestClass},
-    request::{RequestFlags, connect},
+    request::{RequestFlags, connect_in},
     stdio,
 };
 use lines::InputPair;
@@ -245,7 +245,9 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
 }
 
 async fn open_bucket(cluster: Option<&str>, options: &Options) -> CliResult<Arc<BulkClient>> {
-    let bulk = BulkClient::new(connect(cluster).await?, options.clone()).await;
+    let bulk =
+        BulkClient::new(connect_in(cluster, options.quorum.datacenter).await?, options.clone())
+            .await;
     bulk.map(Arc::new).map_err(read_error)
 }
 

@@ -2,22 +2,27 @@
 
 use std::{
     env,
+    ffi::OsStr,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
 
 use atoll_client::{
-    Client, ConnectCause, ConnectError, ConsistencyLevel, NodeId, Options, Profile, QuorumRequest,
+    Client, ConnectCause, ConnectError, ConsistencyLevel, Datacenter, NodeId, Options, Profile,
+    QuorumRequest,
 };
-use atoll_output::options::parse_operation;
+use atoll_output::options::{parse_flag, parse_operation};
 use atoll_pki::{FileError, state_dir::StateDirError};
 use atoll_ring::Quorum;
-use clap::Args;
+use clap::{
+    Args,
+    builder::{PossibleValue, TypedValueParser},
+};
 
 use crate::{
     exit::{CliError, CliResult, Exit},
     expiry::CertificateExpiry,
-    output::OutputFormat,
+    output::{self, OutputFormat},
     receipt::OutputOptions,
 };
 
@@ -28,28 +33,29 @@ pub struct QuorumFlags {
     #[arg(short, value_name = "N")]
     n: Option<u8>,
 
-    /// Responses required for a read: a number, one, two, three, quorum or all [default: the
-    /// bucket's setting, or quorum]
-    #[arg(short, value_name = "LEVEL")]
+    /// Responses required for a read: a number, one, two, three, quorum, all, local-one,
+    /// local-quorum or each-quorum [default: the bucket's setting, or local-quorum, which equals
+    /// quorum in a cluster with one datacenter]
+    #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     r: Option<ConsistencyLevel>,
 
-    /// Acknowledgements required for a write [default: the bucket's setting, or quorum]
-    #[arg(short, value_name = "LEVEL")]
+    /// Acknowledgements required for a write [default: the bucket's setting, or local-quorum]
+    #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     w: Option<ConsistencyLevel>,
 
     /// Read responses that must come from owners rather than fallbacks [default: the bucket's
     /// setting, or 0]
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     pr: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must come from owners rather than fallbacks [default: the
     /// bucket's setting, or 0]
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     pw: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must be fsynced [default: the bucket's setting, or the value of
     /// -w]
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     dw: Option<ConsistencyLevel>,
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default unless the
@@ -60,14 +66,42 @@ pub struct QuorumFlags {
     /// Use a strict quorum: fail if too few owners are reachable
     #[arg(long)]
     strict: bool,
+
+    /// Datacenter that coordinates the request and to which local levels refer [default:
+    /// $ATOLL_DATACENTER, the profile's setting, or the nearest]
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<Datacenter>,
+}
+
+/// Parses a consistency level, and offers the named ones for completion.
+#[derive(Clone, Copy)]
+pub struct LevelParser;
+
+impl TypedValueParser for LevelParser {
+    type Value = ConsistencyLevel;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        arg: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<ConsistencyLevel, clap::Error> {
+        str::parse::<ConsistencyLevel>.parse_ref(command, arg, value)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        let names =
+            ["one", "two", "three", "quorum", "all", "local-one", "local-quorum", "each-quorum"];
+        Some(Box::new(names.into_iter().map(PossibleValue::new)))
+    }
 }
 
 impl QuorumFlags {
     /// Returns the quorum to send with the request, without validating it.
     pub fn request(self) -> QuorumRequest {
-        let QuorumFlags { n, r, w, pr, pw, dw, sloppy, strict } = self;
+        let QuorumFlags { n, r, w, pr, pw, dw, sloppy, strict, datacenter } = self;
         let sloppy = (sloppy || strict).then_some(sloppy);
-        QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: None }
+        QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter }
     }
 }
 
@@ -82,7 +116,7 @@ pub struct RequestFlags {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 
-    /// Coordinator node, e.g. n3 [default: an owner of the key]
+    /// Coordinator node, e.g. n3 [default: a near owner of the key]
     #[arg(long, value_name = "NODE")]
     via: Option<NodeId>,
 
@@ -173,11 +207,20 @@ impl From<FileError> for CliError {
     }
 }
 
-/// Loads the profile of the selected cluster.
+/// Loads the profile of the selected cluster, and applies the variables that override it.
 pub fn profile(cluster: Option<&str>) -> CliResult<Profile> {
     let path = atoll_pki::state_dir::resolve(cluster)?;
-    let profile = Profile::load(&path);
-    with_env_seeds(profile.map_err(CliError::refused)?)
+    let mut profile = Profile::load(&path).map_err(CliError::refused)?;
+    let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
+    if let Some(name) = variable("ATOLL_DATACENTER") {
+        let invalid = |error| CliError::refused(format!("ATOLL_DATACENTER: {error}"));
+        profile.datacenter = Some(name.parse::<Datacenter>().map_err(invalid)?);
+    }
+    if let Some(flag) = variable("ATOLL_REMOTE_FAILOVER") {
+        let invalid = |error| CliError::refused(format!("ATOLL_REMOTE_FAILOVER: {error}"));
+        profile.remote_failover = parse_flag(&flag).map_err(invalid)?;
+    }
+    with_env_seeds(profile)
 }
 
 /// Prepends the addresses in `ATOLL_SEEDS` to the profile's seeds, for profiles whose addresses are
@@ -199,12 +242,30 @@ pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
 
 /// Connects to the selected cluster.
 pub async fn connect(cluster: Option<&str>) -> CliResult<Client> {
-    connect_as(&profile(cluster)?).await
+    connect_in(cluster, None).await
+}
+
+/// Connects to the selected cluster from the datacenter that `--datacenter` names, if it is given.
+pub async fn connect_in(
+    cluster: Option<&str>,
+    datacenter: Option<Datacenter>,
+) -> CliResult<Client> {
+    let mut profile = profile(cluster)?;
+    profile.datacenter = datacenter.or(profile.datacenter);
+    connect_as(&profile).await
 }
 
 /// Connects using the given profile.
 pub async fn connect_as(profile: &Profile) -> CliResult<Client> {
-    Client::connect(profile).await.map_err(|error| cannot_connect(&error, Some(profile)))
+    let client = Client::connect(profile).await;
+    client.map_err(|error| cannot_connect(&error, Some(profile))).inspect(warn_if_distant)
+}
+
+/// Warns if the client may have chosen the wrong datacenter.
+pub fn warn_if_distant(client: &Client) {
+    if let Some(warning) = client.datacenter_warning() {
+        output::warn(format!("{warning}; set ATOLL_DATACENTER to choose one"));
+    }
 }
 
 /// Converts a connection error, adding a hint for its cause.

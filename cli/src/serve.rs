@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_client::Datacenter;
 use atolld::MonitoringListen;
 use clap::{Args as ClapArgs, Subcommand};
 
@@ -37,6 +38,7 @@ Examples:
       http://127.0.0.1:7480/v1/buckets/default/keys/photo > photo.jpg
   atoll serve --http 0.0.0.0:7480 --cert shop.crt --key shop.key      serve HTTPS to other hosts
   atoll serve --redis 127.0.0.1:6379           serve Redis only; add --http for both
+  atoll serve --datacenter eu                  send all requests to the nodes in eu
   REDISCLI_AUTH=$(cat token) redis-cli incr visits
 
 Non-loopback addresses require TLS or --plaintext. Behind a reverse proxy, pass its host name with
@@ -59,6 +61,16 @@ pub struct ServeArgs {
     /// if it does not exist [default: redis] [env: ATOLL_REDIS_DATABASES]
     #[arg(long, value_name = "BUCKETS", value_delimiter = ',')]
     databases: Option<Vec<String>>,
+
+    /// Datacenter that coordinates the requests and to which local levels refer [default: the
+    /// profile's setting, or the nearest] [env: ATOLL_DATACENTER]
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<Datacenter>,
+
+    /// Use a coordinator in another datacenter if no local node can serve a request [env:
+    /// ATOLL_REMOTE_FAILOVER]
+    #[arg(long)]
+    remote_failover: bool,
 
     /// TLS 1.3 certificate chain (PEM); reloaded when the file changes [env:
     /// ATOLL_GATEWAY_CERTIFICATE]

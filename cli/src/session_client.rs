@@ -16,7 +16,7 @@ use crate::{
     name::ByteName,
     output::{self, OutputFormat},
     receipt::{self, OutputOptions, RequestClass},
-    request::{RequestFlags, connect},
+    request::{RequestFlags, connect_in},
 };
 
 /// A client with the request options of one command.
@@ -32,7 +32,12 @@ impl SessionClient {
     pub async fn connect(request_flags: &RequestFlags, cluster: Option<&str>) -> CliResult<Self> {
         let options = request_flags.options()?;
         let (session, request_flags) = (request_flags.session.clone(), request_flags.clone());
-        Ok(SessionClient { client: connect(cluster).await?, options, session, request_flags })
+        Ok(SessionClient {
+            client: connect_in(cluster, options.quorum.datacenter).await?,
+            options,
+            session,
+            request_flags,
+        })
     }
 
     /// Returns the options for printing the result.

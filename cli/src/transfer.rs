@@ -7,14 +7,13 @@ use std::{
 };
 
 use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, ReadRepairMode, Ttl};
-use atoll_ring::Quorum;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
     exit::{CliError, CliResult},
     failure::read_error,
-    request::QuorumFlags,
+    request::{QuorumFlags, connect_in},
 };
 
 /// The maximum length of a line: the largest state, if JSON escapes each byte in six characters.
@@ -38,8 +37,14 @@ pub struct TransferFlags {
 }
 
 impl TransferFlags {
+    /// Connects to the selected cluster.
+    pub async fn connect(&self, cluster: Option<&str>) -> CliResult<Client> {
+        connect_in(cluster, self.quorum.request().datacenter).await
+    }
+
     /// Opens a bucket. Unless the flags say otherwise, requests are strict and reads need at least
-    /// a majority, because a fallback or a single stale replica would report keys as missing.
+    /// a majority in each datacenter, because a fallback or a stale replica would report keys as
+    /// missing, and so would a datacenter that has not yet received another one's local writes.
     pub async fn open(
         &self,
         client: Client,
@@ -55,10 +60,18 @@ impl TransferFlags {
         let is_strong = definition.kind == Kind::Strong;
         if !is_strong {
             quorum.sloppy.get_or_insert(false);
-            let filled = definition.properties.fill(&quorum, definition.n);
-            let filled = Quorum::new(&filled, definition.n).map_err(CliError::refused)?;
-            let r = filled.r().max(filled.n() / 2 + 1);
-            quorum.r.get_or_insert(ConsistencyLevel::Count(r));
+        }
+        if !is_strong && quorum.r.is_none() {
+            let defaults =
+                Options { bucket: Some(bucket.to_owned()), quorum, ..Options::default() };
+            let filled = client.quorum(&defaults).await.map_err(read_error)?;
+            let datacenters = client.view().populated_datacenters();
+            quorum.r = Some(match datacenters.intersection(definition.datacenters.ids()).len() {
+                0 | 1 => ConsistencyLevel::Count(filled.r().max(filled.replicas() / 2 + 1)),
+                // A bucket whose reads ask all replicas may acknowledge writes on a single one.
+                _ if filled.r() == filled.replicas() => ConsistencyLevel::All,
+                _ => ConsistencyLevel::EachQuorum,
+            });
         }
         let options = Options {
             bucket: Some(bucket.to_owned()),

@@ -126,6 +126,9 @@ impl FakeCluster {
             ca: at("ca.pem"),
             certificate: at("user.pem"),
             key: at("user.key"),
+            datacenter: None,
+            remote_failover: false,
+            simulated_wan: None,
             file: None,
         };
         FakeCluster { profile, siblings_max, reads, is_dead, strong_keys, _dir: dir }

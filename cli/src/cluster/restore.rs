@@ -204,6 +204,9 @@ async fn check_peers(
         ca: config.ca.clone(),
         certificate: config.certificate.clone(),
         key: config.key.clone(),
+        datacenter: None,
+        remote_failover: false,
+        simulated_wan: None,
         file: None,
     };
     let client = match Client::connect_for_node(&profile, node).await {

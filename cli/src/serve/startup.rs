@@ -2,8 +2,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use atoll_client::{Client, ConnectCause, ConnectError, RequestError};
+use atoll_client::{
+    Client, ConnectCause, ConnectError, Datacenter, Options, Profile, RequestError,
+};
 use atoll_gateway::service::{GatewayOwner, GatewayService, GatewayStartError};
+use atoll_ring::{Quorum, Replication};
 use atolld::{MonitoringAddress, MonitoringListen, Process, ProcessError, ServerSettings, Sources};
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +15,7 @@ use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
     output::{self, OutputFormat, object},
-    request::{cannot_connect, profile},
+    request::{cannot_connect, profile, warn_if_distant},
 };
 
 /// The delay between attempts, and the interval at which an unchanged cause is logged again.
@@ -22,6 +25,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Runs the gateways until SIGTERM or SIGINT.
 pub async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     atolld::logging::init_from_environment().map_err(CliError::refused)?;
+    let (datacenter, remote_failover) = (args.datacenter, args.remote_failover);
     let settings = settings(args)?;
     let gateways = atolld::gateway_settings(&settings).map_err(CliError::refused)?;
     let monitoring = match settings.monitoring_listen {
@@ -44,6 +48,8 @@ pub async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat)
     let mut owner = ServeOwner {
         process: process.clone(),
         cluster,
+        datacenter,
+        remote_failover,
         format,
         http_url: service.http_url(),
         redis_url: service.redis_url(),
@@ -69,6 +75,14 @@ fn settings(args: ServeArgs) -> CliResult<ServerSettings> {
     settings.drain_delay = args.drain_delay.unwrap_or(settings.drain_delay);
     settings.drain_timeout = args.drain_timeout.unwrap_or(settings.drain_timeout);
     Ok(settings)
+}
+
+/// Rejects a datacenter that the cluster does not have, in which every request would fail.
+fn check_datacenter(client: &Client) -> CliResult<()> {
+    warn_if_distant(client);
+    let (request, view) = (client.quorum_request(&Options::default()), client.view());
+    let quorum = Quorum::resolve(&request, &view, Replication::everywhere(view.max_replicas()));
+    quorum.map(drop).map_err(CliError::refused)
 }
 
 fn bind_exit(error: &io::Error) -> Exit {
@@ -97,6 +111,8 @@ impl From<GatewayStartError> for CliError {
 struct ServeOwner<'a> {
     process: Arc<Process>,
     cluster: Option<&'a str>,
+    datacenter: Option<Datacenter>,
+    remote_failover: bool,
     format: OutputFormat,
     http_url: Option<String>,
     redis_url: Option<String>,
@@ -105,6 +121,13 @@ struct ServeOwner<'a> {
 }
 
 impl ServeOwner<'_> {
+    fn profile(&self) -> CliResult<Profile> {
+        let mut profile = profile(self.cluster)?;
+        profile.datacenter = self.datacenter.or(profile.datacenter);
+        profile.remote_failover |= self.remote_failover;
+        Ok(profile)
+    }
+
     /// Logs the cause of a failed attempt unless it was logged recently, then sleeps.
     async fn wait(&mut self, cause: CliError) {
         let is_known = |(message, at): &(String, Instant)| {
@@ -124,13 +147,16 @@ impl GatewayOwner for ServeOwner<'_> {
     type Error = CliError;
 
     /// Every attempt rereads the profile and its certificate. Fails if the first attempt finds
-    /// unusable files or a revoked certificate.
+    /// unusable files, a revoked certificate or an unknown datacenter.
     async fn connect(&mut self) -> CliResult<Client> {
         loop {
-            let (error, is_temporary) = match profile(self.cluster) {
+            let (error, is_temporary) = match self.profile() {
                 Err(error) => (error, false),
                 Ok(profile) => match Client::connect(&profile).await {
-                    Ok(client) => return Ok(client),
+                    Ok(client) => match check_datacenter(&client) {
+                        Ok(()) => return Ok(client),
+                        Err(error) => (error, false),
+                    },
                     Err(error) => (
                         cannot_connect(&error, Some(&profile)),
                         matches!(error, ConnectError::Unreachable { cause, .. }

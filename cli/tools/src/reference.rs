@@ -47,8 +47,9 @@ fn settings_page_is_current() {
         let (name, rust_type) = field.trim_start_matches("pub ").split_once(": ")?;
         let toml_type = match rust_type {
             "Option<ProfileFile>" => return None, // not stored in the file
-            "ClusterId" => "string",
-            "PathBuf" => "path",
+            "ClusterId" | "Option<Datacenter>" => "string",
+            "PathBuf" | "Option<PathBuf>" => "path",
+            "bool" => "boolean",
             "Vec<SocketAddr>" | "Vec<Address>" => "array of `HOST:PORT`",
             _ => panic!("add the TOML type of `{rust_type}` here"),
         };
@@ -74,8 +75,9 @@ fn settings_page_is_current() {
          `atoll` and those that Kubernetes defines for a Service, such as `ATOLL_SERVICE_HOST`.\n\
          `atoll serve` also reads `ATOLL_LOG` and `ATOLL_LOG_FORMAT`.\n\n{}\n\
          ## Client profile\n\n\
-         `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`, in which all settings are\n\
-         required. `ATOLL_SEEDS=HOST:PORT,...` supplies additional seeds for one command.\n\n{}",
+         `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`, whose first five settings are\n\
+         required. `ATOLL_SEEDS=HOST:PORT,...` supplies additional seeds for one command.\n\
+         `ATOLL_DATACENTER` and `ATOLL_REMOTE_FAILOVER` override the settings of the same name.\n\n{}",
         table(["Setting", "Value", "Default", "Meaning"], node),
         table(["Setting", "Type", "Meaning"], profile),
     );

@@ -32,7 +32,7 @@ from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
 
 _Key = TypeVar("_Key", bound=Data)
 
-_QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via")
+_QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
 _OPTIONS = (*_QUORUM, "repair", "trace", "ttl", "keep_ttl", "token")
 _OPTIONS_BY_METHOD = {
     "GET": (*_QUORUM, "token", "trace", "repair"),

@@ -17,8 +17,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Client, Options, RequestError, contention::LockOrder, idempotency, request::invalid_reply,
-    send::is_node_specific, strong::into_indeterminate,
+    Client, Options, RequestError,
+    contention::LockOrder,
+    idempotency,
+    request::{check_limits, invalid_reply},
+    send::is_node_specific,
+    strong::into_indeterminate,
 };
 
 /// The initial and the maximum delay before a request is sent again.
@@ -80,7 +84,8 @@ impl Client {
         }
         let bucket = self.bucket(options).await?;
         if let ChangeTarget::Write { write, value_bytes } = target {
-            self.check(&write.key, value_bytes, options, bucket.definition())?;
+            self.resolve_quorum(options, bucket.definition()).await?;
+            check_limits(&write.key, value_bytes, bucket.definition())?;
         }
         let mut timeout = options.timeout_ms(&bucket.definition().properties);
         if options.operation.is_some() && options.timeout.is_none() {

@@ -257,7 +257,6 @@ impl Client {
     /// The settings are inconsistent, or the bucket does not exist.
     pub async fn quorum(&self, options: &Options) -> Result<Quorum, RequestError> {
         let bucket = self.bucket(options).await?;
-        let Definition { n, properties, .. } = bucket.definition();
-        Ok(Quorum::new(&properties.fill(&options.quorum, *n), *n)?)
+        self.resolve_quorum(options, bucket.definition()).await
     }
 }

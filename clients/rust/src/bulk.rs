@@ -59,7 +59,7 @@ impl BulkClient {
     /// The bucket does not exist, or the quorum is invalid for it.
     pub async fn new(client: Client, options: Options) -> Result<BulkClient, RequestError> {
         let bucket = client.bucket(&options).await?;
-        client.check(b"any key", 0, &options, bucket.definition())?;
+        client.resolve_quorum(&options, bucket.definition()).await?;
         // With the ID, a bucket that is dropped and created again is an error and not a new target.
         let name = format!("{}@{}", bucket.definition().name, bucket.id);
         Ok(BulkClient {

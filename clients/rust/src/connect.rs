@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use crate::{
     ConnectCause, ConnectError, Profile,
     buckets::BucketCache,
+    datacenter::Locality,
     discovery::{Dialer, Discovered, SeedFailure, fetch_view},
     embedded::HostNode,
     in_flight::InFlight,
@@ -35,6 +36,7 @@ pub struct Client {
     seeds: Arc<SeedUpdater>,
     /// The node on whose behalf this client acts, if it uses a node certificate.
     pub(crate) node_identity: Option<NodeId>,
+    pub(crate) locality: Locality,
     pub(crate) in_flight: InFlight,
     pub(crate) retries: RetryBudget,
     pub(crate) throttle: Throttle,
@@ -112,8 +114,16 @@ impl Client {
         client.certificate = renewal.state();
         let routes = client.routes.clone();
         client.tasks.lock().spawn(renewal.run_with(move || routes.replace_links()));
+        client.locality.remote_failover = profile.remote_failover;
         if node_identity.is_none() {
-            client.seeds.follow(&client.routes, client.view(), client.routes.head_start()).await;
+            client.locate(profile.datacenter).await;
+            // Another datacenter may be cut off, so its members are added in the background.
+            let (view, limit) = (client.view(), client.routes.head_start());
+            let awaited = Some(client.datacenter());
+            client.seeds.follow(&client.routes, view.clone(), awaited, limit).await;
+            if view.datacenters().len() > 1 {
+                client.update_seeds(view);
+            }
         }
         Ok(client)
     }
@@ -129,16 +139,19 @@ impl Client {
         dialer.quic.expect_cluster(view.cluster());
         let (buckets, node_identity) = (BucketCache::new(registry), dialer.node_identity);
         let members = member_addresses(&view, node_identity, host.as_ref());
+        let locality = Locality::near(link.node(), &view);
         let routes =
             Routes::new(dialer.clone(), seeds, buckets.access(), &members, (link, dial_time));
         let mut tasks = JoinSet::new();
         tasks.spawn(routes.clone().maintain());
+        tasks.spawn(routes.clone().probe_distant());
         Client {
             dialer,
             routes,
             view: RwLock::new(Arc::new(view)),
             seeds: Arc::new(seed_updater),
             node_identity,
+            locality,
             in_flight: InFlight::default(),
             retries: RetryBudget::default(),
             throttle: Throttle::default(),
@@ -179,12 +192,18 @@ impl Client {
         if let Ok(view) = fetch_view(link, self.dialer.role()).await {
             let view = Arc::new(view);
             if self.install_view(view.clone()) && self.node_identity.is_none() {
-                let (seeds, routes) = (self.seeds.clone(), self.routes.clone());
-                let mut tasks = self.tasks.lock();
-                while tasks.try_join_next().is_some() {}
-                tasks.spawn(async move { seeds.follow(&routes, view, DIAL_TIMEOUT).await });
+                self.leave_removed_datacenter(&view);
+                self.update_seeds(view);
             }
         }
+    }
+
+    /// Adds the members of a view to the profile's seeds, in the background.
+    fn update_seeds(&self, view: Arc<View>) {
+        let (seeds, routes) = (self.seeds.clone(), self.routes.clone());
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move { seeds.follow(&routes, view, None, DIAL_TIMEOUT).await });
     }
 
     /// Installs a view if it is newer than the current one. Returns true if it was installed.

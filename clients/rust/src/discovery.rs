@@ -17,6 +17,7 @@ use atoll_transport::{DialError, ExpectedPeer, Link, Quic, drain::DRAINING, tls:
 use atoll_wire::{
     BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
+use rand::seq::SliceRandom as _;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -30,6 +31,10 @@ const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay between dialing one seed and the next. A healthy seed responds sooner, which saves the
 /// nodes most handshakes from short-lived programs.
 const SEED_DIAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The delay between further seeds while none has answered, because they may all be in a site that
+/// is distant or cut off.
+const UNANSWERED_DIAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The delay before an unanswered dial is first repeated. It grows by a third each time.
 const REPEAT_DELAY: Duration = Duration::from_millis(250);
@@ -90,7 +95,9 @@ impl Dialer {
     ) -> Result<Discovered, BTreeMap<Address, SeedFailure>> {
         let (mut dials, mut attempts) = (JoinSet::new(), BTreeMap::<usize, Attempt>::new());
         let mut failures = BTreeMap::<Address, SeedFailure>::new();
-        let first = rand::random_range(0..seeds.len());
+        // The seeds of one site are usually adjacent in the profile.
+        let mut seeds = seeds.to_vec();
+        seeds.shuffle(&mut rand::rng());
         let (mut next_at, mut delay, mut count) = (Instant::now(), REPEAT_DELAY, 0);
         let repeat_until = next_at + DIAL_TIMEOUT;
         loop {
@@ -99,7 +106,7 @@ impl Dialer {
                 None => is_redial || seeds.len() <= REPEATED_SEEDS_MAX,
                 Some((_, reason)) => reason == DRAINING,
             };
-            let mut in_turn = seeds.iter().cycle().skip(first + count).take(seeds.len());
+            let mut in_turn = seeds.iter().cycle().skip(count).take(seeds.len());
             let next_seed = match is_repetition {
                 false => in_turn.next(),
                 true => in_turn.find(may_change).filter(|_| Instant::now() < repeat_until),
@@ -123,7 +130,8 @@ impl Dialer {
                     failures.insert(seed, failure);
                 }
                 () = sleep_until(next_at), if next_seed.is_some() => {
-                    let is_needed = !is_repetition || !attempts.values().any(Attempt::is_answered);
+                    let is_answered = attempts.values().any(Attempt::is_answered);
+                    let is_needed = !is_repetition || !is_answered;
                     if let Some(seed) = next_seed.filter(|_| is_needed).cloned() {
                         let answered = Arc::new(AtomicBool::new(false));
                         let dialer = self.for_attempt(is_redial || is_repetition, &answered);
@@ -134,7 +142,10 @@ impl Dialer {
                         });
                         count += 1;
                     }
-                    next_at = Instant::now() + SEED_DIAL_INTERVAL;
+                    next_at = Instant::now() + match count > 1 && !is_answered {
+                        true => UNANSWERED_DIAL_INTERVAL,
+                        false => SEED_DIAL_INTERVAL,
+                    };
                     if count >= seeds.len() {
                         next_at = Instant::now() + delay;
                         delay += delay / 3;
@@ -213,6 +224,14 @@ fn bootstrap_envelope(role: Role) -> Envelope {
         trace: false,
         role,
     }
+}
+
+/// Sends a request with a small reply, from which QUIC takes a sample of the round-trip time.
+pub(crate) async fn probe(link: &Link, role: Role) {
+    let envelope = bootstrap_envelope(role);
+    let request = Request::View(ViewQuery { known_epoch: u64::MAX });
+    let call = link.call(Channel::Control, &envelope, &request);
+    let _ = tokio::time::timeout(Duration::from_millis(VIEW_TIMEOUT_MS.into()), call).await;
 }
 
 async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {

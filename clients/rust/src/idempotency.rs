@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use atoll_antientropy::{Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
+use atoll_ring::QuorumRequest;
 use atoll_wire::{
     ConsensusResult, ErrorCode, Failure, RESERVED_KEY_PREFIX, Receipt, Reply, WriteEffect,
     WriteRequest, WriteResponse,
@@ -194,10 +195,11 @@ impl<'a> OperationShard<'a> {
         }
         let id: [u8; 16] = *id.finalize().as_bytes().first_chunk().expect("32 bytes");
         let name = format!("operations/{}", u16::from_be_bytes([id[0], id[1]]) % SHARDS);
-        let Options { bucket, via, bypass_throttle, .. } = change.options.clone();
+        let Options { bucket, via, bypass_throttle, quorum, .. } = change.options.clone();
+        let quorum = QuorumRequest { datacenter: quorum.datacenter, ..QuorumRequest::default() };
         OperationShard {
             client: change.client,
-            options: Options { bucket, via, bypass_throttle, ..Options::default() },
+            options: Options { bucket, via, bypass_throttle, quorum, ..Options::default() },
             deadline: change.deadline,
             key: [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into(),
             id,

@@ -1,13 +1,16 @@
-//! Coordinator selection based on the number of in-flight requests and on responsiveness.
+//! Coordinator selection based on distance, the number of in-flight requests and responsiveness.
 //!
-//! A request goes to whichever of two randomly chosen nodes has fewer of this client's requests in
-//! flight ("the power of two choices", Mitzenmacher 1996). With purely random selection, a node
-//! that died silently would tie up every worker of a closed-loop workload within milliseconds.
+//! A request goes to whichever of two randomly chosen near nodes ([`crate::distance`]) has fewer of
+//! this client's requests in flight ("the power of two choices", Mitzenmacher 1996). With purely
+//! random selection, a node that died silently would tie up every worker of a closed-loop workload
+//! within milliseconds.
 //!
 //! The count alone is not enough. Reads on an unresponsive node are retried elsewhere after half
 //! their timeout, and each one lowers the count and attracts a write, which cannot be retried. The
 //! dead node would soon hold only writes whose outcome is unknown. A node that has requests in
-//! flight and has not replied for [`UNRESPONSIVE_AFTER`] is therefore tried last.
+//! flight and has not replied for its round-trip time plus [`UNRESPONSIVE_AFTER`] is therefore
+//! tried after the other near nodes. It may be waiting for distant replicas, so it falls behind the
+//! distant nodes only after [`REPLICA_ROUND_TRIPS`] more round trips to them.
 //!
 //! An overloaded node is also tried last, for the retry delay that it requested. It rejects
 //! requests faster than other nodes serve them, so it would otherwise always appear least loaded
@@ -20,11 +23,28 @@ use parking_lot::Mutex;
 use rand::{Rng, seq::SliceRandom as _};
 use tokio::time::Instant;
 
-/// The time without any reply after which a node with requests in flight is tried last.
+use crate::distance::{Distance, NearRange};
+
+/// The time without any reply, in addition to the round-trip time, after which a node with requests
+/// in flight is avoided.
 ///
 /// This is a few times the latency of a durable write, so a live node will have replied to some
 /// request by then. A node that is only slow is selected again as soon as it replies.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(30);
+
+/// The number of round trips to the most distant owner for which a healthy coordinator may be
+/// silent: a read before a write, the write, and the same again as a margin.
+const REPLICA_ROUND_TRIPS: u32 = 4;
+
+/// A node and the properties by which it is ordered.
+struct Candidate {
+    node: NodeId,
+    distance: Distance,
+    /// True if it is overloaded, or silent for longer than distant replicas can explain.
+    is_failing: bool,
+    is_silent: bool,
+    requests: u32,
+}
 
 /// The in-flight requests of each node.
 #[derive(Clone, Default)]
@@ -62,28 +82,55 @@ impl InFlight {
         self.1.lock().insert(node, Instant::now() + retry_after);
     }
 
-    /// Orders nodes for a request: randomly, but with unresponsive and overloaded nodes last and
-    /// the less loaded of the first two in front.
-    pub(crate) fn order_by_load(&self, nodes: &mut [NodeId], rng: &mut impl Rng) {
+    /// Orders nodes for a request: the near ones randomly, then the others by distance, then the
+    /// unresponsive and overloaded ones. Of two equal nodes in front, the less loaded comes first.
+    pub(crate) fn order(
+        &self,
+        nodes: &mut [NodeId],
+        distance_to: impl Fn(NodeId) -> Distance,
+        rng: &mut impl Rng,
+    ) {
+        if nodes.len() < 2 {
+            return;
+        }
         nodes.shuffle(rng);
-        let loads = self.0.lock();
-        let mut overloaded = self.1.lock();
-        if !overloaded.is_empty() {
-            overloaded.retain(|_, until| Instant::now() < *until);
-        }
-        let is_avoided = |node: &NodeId| {
-            overloaded.contains_key(node)
-                || loads
-                    .get(node)
-                    .is_some_and(|entry| entry.last_activity.elapsed() > UNRESPONSIVE_AFTER)
+        let mut candidates = self.assess(nodes, distance_to);
+        let usable = candidates.iter().filter(|candidate| !candidate.is_failing);
+        let near = NearRange::around(usable.map(|candidate| candidate.distance));
+        let class = |Candidate { distance, is_failing, is_silent, .. }: &Candidate| {
+            let remoteness = (!near.contains(*distance)).then_some(distance.propagation);
+            (*is_failing, remoteness.filter(|_| !is_failing), *is_silent)
         };
-        nodes.sort_by_cached_key(is_avoided);
-        if let [first, second, ..] = nodes {
-            let load = |node| (is_avoided(node), loads.get(node).map_or(0, |entry| entry.requests));
-            if load(second) < load(first) {
-                std::mem::swap(first, second);
-            }
+        candidates.sort_by_key(class);
+        if let [first, second, ..] = &mut candidates[..]
+            && (class(second), second.requests) < (class(first), first.requests)
+        {
+            std::mem::swap(first, second);
         }
+        for (node, candidate) in nodes.iter_mut().zip(candidates) {
+            *node = candidate.node;
+        }
+    }
+
+    fn assess(&self, nodes: &[NodeId], distance_to: impl Fn(NodeId) -> Distance) -> Vec<Candidate> {
+        let candidate = |node: &NodeId| {
+            let (node, distance) = (*node, distance_to(*node));
+            Candidate { node, distance, is_failing: false, is_silent: false, requests: 0 }
+        };
+        let mut candidates: Vec<Candidate> = nodes.iter().map(candidate).collect();
+        let farthest = candidates.iter().map(|candidate| candidate.distance.propagation).max();
+        let replication_time = REPLICA_ROUND_TRIPS * farthest.unwrap_or_default();
+        let (loads, mut overloaded, now) = (self.0.lock(), self.1.lock(), Instant::now());
+        overloaded.retain(|_, until| now < *until);
+        for candidate in &mut candidates {
+            if let Some(NodeInFlight { requests, last_activity }) = loads.get(&candidate.node) {
+                let due = *last_activity + candidate.distance.smoothed + UNRESPONSIVE_AFTER;
+                (candidate.requests, candidate.is_silent) = (*requests, now > due);
+                candidate.is_failing = now > due + replication_time;
+            }
+            candidate.is_failing |= overloaded.contains_key(&candidate.node);
+        }
+        candidates
     }
 }
 
@@ -113,6 +160,57 @@ mod tests {
 
     use super::*;
 
+    fn same_site(_: NodeId) -> Distance {
+        Distance::default()
+    }
+
+    /// Returns the first nodes of 100 orders of the nodes 1, 2, ... at these round-trip times.
+    fn coordinators(in_flight: &InFlight, round_trips_ms: &[u64]) -> Vec<u32> {
+        let distance_to = |node: NodeId| {
+            let time = Duration::from_millis(round_trips_ms[node.0 as usize - 1]);
+            Distance { propagation: time, smoothed: time }
+        };
+        let mut nodes: Vec<NodeId> = (1..).take(round_trips_ms.len()).map(NodeId).collect();
+        let mut rng = SmallRng::seed_from_u64(1);
+        let first = |_| {
+            in_flight.order(&mut nodes, distance_to, &mut rng);
+            nodes[0].0
+        };
+        (0..100).map(first).collect::<std::collections::BTreeSet<u32>>().into_iter().collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_near_nodes_coordinate_whatever_their_load() {
+        let in_flight = InFlight::default();
+        assert_eq!(coordinators(&in_flight, &[60, 0, 1, 30]), [2, 3]);
+        assert_eq!(coordinators(&in_flight, &[60, 80, 150]), [1, 2]);
+        let _busy: Vec<_> = (0..50).map(|_| in_flight.send(NodeId(1))).collect();
+        assert_eq!(coordinators(&in_flight, &[0, 60, 60]), [1]);
+    }
+
+    /// A write through the near node takes 60 ms, because it needs a distant replica.
+    #[tokio::test(start_paused = true)]
+    async fn near_node_is_kept_while_it_may_be_waiting_for_distant_replicas() {
+        let in_flight = InFlight::default();
+        let _write = in_flight.send(NodeId(1));
+        tokio::time::advance(Duration::from_millis(130)).await;
+        assert_eq!(coordinators(&in_flight, &[0, 60, 60]), [1]);
+        assert_eq!(coordinators(&in_flight, &[0, 0, 60]), [2]);
+        tokio::time::advance(Duration::from_millis(150)).await;
+        assert_eq!(coordinators(&in_flight, &[0, 60, 60]), [2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_node_is_not_silent_within_its_round_trip_time() {
+        let in_flight = InFlight::default();
+        let _read = in_flight.send(NodeId(1));
+        tokio::time::advance(Duration::from_millis(80)).await;
+        let _later = [2, 2].map(|node| in_flight.send(NodeId(node)));
+        assert_eq!(coordinators(&in_flight, &[60, 60]), [1]);
+        tokio::time::advance(Duration::from_millis(20)).await;
+        assert_eq!(coordinators(&in_flight, &[60, 60]), [2]);
+    }
+
     /// With 64 workers and three nodes, one node dies with its share of the requests. It receives
     /// only a few of the next thousand. With random selection it would end up with all the workers.
     #[tokio::test(start_paused = true)]
@@ -126,7 +224,7 @@ mod tests {
         for index in 0..1000 {
             let position = index % answering.len();
             drop(answering.swap_remove(position));
-            in_flight.order_by_load(&mut nodes, &mut rng);
+            in_flight.order(&mut nodes, same_site, &mut rng);
             let sent = in_flight.send(nodes[0]);
             if nodes[0] == dead { stuck.push(sent) } else { answering.push(sent) }
         }
@@ -150,18 +248,18 @@ mod tests {
         let busy: Vec<InFlightGuard> =
             (0..40).map(|index| in_flight.send(others[index % 2])).collect();
         for _ in 0..100 {
-            in_flight.order_by_load(&mut nodes, &mut rng);
+            in_flight.order(&mut nodes, same_site, &mut rng);
             assert_eq!(nodes[2], dead);
         }
         tokio::time::advance(UNRESPONSIVE_AFTER * 2).await; // Now all nodes are unresponsive.
         let mut first = std::collections::BTreeSet::new();
         for _ in 0..100 {
-            in_flight.order_by_load(&mut nodes, &mut rng);
+            in_flight.order(&mut nodes, same_site, &mut rng);
             first.insert(nodes[0]);
         }
         assert!(first.contains(&dead));
         writes[0].record_reply();
-        in_flight.order_by_load(&mut nodes, &mut rng);
+        in_flight.order(&mut nodes, same_site, &mut rng);
         assert_eq!(nodes[0], dead);
         drop(busy);
     }
@@ -175,7 +273,7 @@ mod tests {
         let mut nodes = [1, 2, 3].map(NodeId);
         let (mut refused, mut pending) = (0, Vec::new());
         for _ in 0..1000 {
-            in_flight.order_by_load(&mut nodes, &mut rng);
+            in_flight.order(&mut nodes, same_site, &mut rng);
             let sent = in_flight.send(nodes[0]);
             sent.record_reply();
             if nodes[0] == NodeId(2) {
@@ -195,10 +293,10 @@ mod tests {
         let mut orders = std::collections::BTreeSet::new();
         let mut nodes = [1, 2, 3].map(NodeId);
         for _ in 0..200 {
-            in_flight.order_by_load(&mut nodes, &mut rng);
+            in_flight.order(&mut nodes, same_site, &mut rng);
             orders.insert(nodes);
         }
         assert_eq!(orders.len(), 6);
-        in_flight.order_by_load(&mut [], &mut rng);
+        in_flight.order(&mut [], same_site, &mut rng);
     }
 }

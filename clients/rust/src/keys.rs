@@ -71,13 +71,14 @@ impl Client {
         limit: usize,
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
+        let bucket = self.bucket(options).await?;
+        self.resolve_quorum(options, bucket.definition()).await?;
         let list = Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
             page: page.cloned().unwrap_or_default(),
             limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("LIST_KEYS_MAX fits in u16"),
-            quorum: options.quorum,
+            quorum: self.quorum_request(options),
         });
-        let bucket = self.bucket(options).await?;
         // Any node can coordinate, because the partitions are spread over all of them.
         let (node, reply) = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await?;
         let Reply::Listed(listed) = reply else {

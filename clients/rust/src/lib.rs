@@ -2,7 +2,7 @@
 //!
 //! [`Client::connect`] takes a [`Profile`] (seed addresses and credentials), fetches the cluster
 //! view from the first node that responds, and keeps connections to all members. Each request is
-//! sent to an owner of its key, which coordinates it. Every reply contains the result, a causal
+//! sent to a near owner of its key, which coordinates it. Every reply contains the result, a causal
 //! context to pass to the next write, and a receipt that lists the replicas involved.
 //!
 //! ```no_run
@@ -22,7 +22,9 @@ mod buckets;
 mod bulk;
 mod connect;
 mod contention;
+mod datacenter;
 mod discovery;
+mod distance;
 mod embedded;
 mod error;
 mod history;
@@ -71,6 +73,7 @@ pub use atoll_wire::{
 pub use atoll_wire::bucket;
 pub use bulk::BulkClient;
 pub use connect::Client;
+pub use datacenter::DistantDatacenter;
 pub use error::{ConnectCause, ConnectError, RequestError};
 pub use keys::KeysPage;
 pub use lock::{Lock, LockError, LockHolder, LockRequest, LockStatus};

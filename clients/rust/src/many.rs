@@ -1,25 +1,30 @@
 //! Multi-key requests, grouped by owner. Each key has its own outcome and receipt.
 //!
-//! Keys are grouped to contact few nodes, by repeatedly choosing the connected node that owns most
-//! of the remaining keys. If a node rejects a key without applying it, that key is retried as a
-//! single request ([`Client::send`]). The batch is not atomic: some keys may be written while
+//! Keys are grouped to contact few nodes, by repeatedly choosing the node that is a near owner of
+//! most of the remaining keys. If a node rejects a key without applying it, that key is retried as
+//! a single request ([`Client::send`]). The batch is not atomic: some keys may be written while
 //! others fail.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use atoll_antientropy::{ContextToken, Kind, Operation};
-use atoll_ring::{NodeId, Token};
+use atoll_ring::{Datacenter, NodeId, Token};
 use atoll_wire::{
     GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Reply, Request, WriteEffect,
     WriteRequest, limits::MANY_MAX,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use crate::{
     Client, Options, ReadReply, RequestError, WriteReply,
     buckets::ResolvedBucket,
-    request::{invalid_reply, token_bytes, write_reply},
+    distance::NearRange,
+    request::{check_limits, invalid_reply, token_bytes, write_reply},
     send::is_node_specific,
     session::counting::with_operation_id,
 };
@@ -98,6 +103,15 @@ impl BatchedRequest {
 
     pub(crate) fn is_write(&self) -> bool {
         matches!(self.request, KeyRequest::Write(_))
+    }
+
+    /// Returns the request as it is sent from a datacenter.
+    fn sent_from(&self, datacenter: Option<Datacenter>) -> KeyRequest {
+        let mut request = self.request.clone();
+        let (KeyRequest::Get(GetRequest { quorum, .. })
+        | KeyRequest::Write(WriteRequest { quorum, .. })) = &mut request;
+        quorum.datacenter = datacenter;
+        request
     }
 
     /// Returns the approximate size of the request.
@@ -193,14 +207,17 @@ impl Client {
             Ok(bucket) => bucket,
             Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
         };
+        if let Err(error) = self.resolve_quorum(options, bucket.definition()).await {
+            return requests.iter().map(|_| Err(error.clone())).collect();
+        }
         let mut remaining = Vec::new();
         for (index, BatchedRequest { key, .. }) in requests.iter().enumerate() {
-            match self.check(key, 0, options, bucket.definition()) {
+            match check_limits(key, 0, bucket.definition()) {
                 Ok(()) => remaining.push(index),
                 Err(error) => outcomes[index] = Some(Err(error)),
             }
         }
-        let groups = self.group_by_owner(&bucket, requests, remaining, options);
+        let groups = self.group_by_owner(&bucket, requests, remaining, options).await;
         let sent = groups.into_iter().map(|(node, group)| {
             self.send_group(&bucket, node, group, requests, options, failover)
         });
@@ -213,7 +230,7 @@ impl Client {
     }
 
     /// Assigns the requests to coordinators.
-    fn group_by_owner(
+    async fn group_by_owner(
         &self,
         bucket: &ResolvedBucket,
         requests: &[BatchedRequest],
@@ -227,19 +244,32 @@ impl Client {
                 .collect();
         }
         let view = self.view();
-        let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
-        let mut up: BTreeSet<NodeId> = self.routes.up(&members).into_iter().collect();
-        up.retain(|node| !self.routes.is_suspect(*node));
-        let owners_of = |index: &usize| {
-            let token = Token::for_key(&bucket.id.0, &requests[*index].key);
-            view.owners(view.partition(token)).first(bucket.definition().n).all()
-        };
+        let partition =
+            |request: &BatchedRequest| view.partition(Token::for_key(&bucket.id.0, &request.key));
+        let partitions: Vec<_> = requests.iter().map(partition).collect();
+        let mut owners = BTreeMap::new();
+        for partition in remaining.iter().map(|index| partitions[*index]) {
+            let preferred = || self.preferred_owners(&view, bucket, partition, options).0;
+            owners.entry(partition).or_insert_with(preferred);
+        }
+        let all = Vec::from_iter(owners.values().flatten().copied().collect::<BTreeSet<NodeId>>());
+        let timeout_ms = options.timeout_ms(&bucket.definition().properties);
+        let limit = Instant::now() + Duration::from_millis(timeout_ms.into()) / 4;
+        Box::pin(self.routes.wait_for_nearer(&all, limit)).await;
+        let usable = self.routes.up(&all).into_iter().filter(|node| !self.routes.is_suspect(*node));
+        let mut up: BTreeMap<NodeId, _> =
+            usable.map(|node| (node, self.routes.distance(node).unwrap_or_default())).collect();
+        for owners in owners.values_mut() {
+            let near = NearRange::around(owners.iter().filter_map(|node| up.get(node).copied()));
+            owners.retain(|node| up.get(node).is_some_and(|distance| near.contains(*distance)));
+        }
+        let owners_of = |index: &usize| &owners[&partitions[*index]];
         let mut groups = Vec::new();
         while !remaining.is_empty() {
             let owned = |node: &NodeId| {
                 remaining.iter().filter(|index| owners_of(index).contains(node)).count()
             };
-            let best = up.iter().copied().max_by_key(owned).filter(|node| owned(node) > 0);
+            let best = up.keys().copied().max_by_key(owned).filter(|node| owned(node) > 0);
             let Some(node) = best else {
                 // No owner is connected. Any node can forward the requests.
                 groups.extend(chunks(requests, remaining).into_iter().map(|chunk| (None, chunk)));
@@ -265,9 +295,10 @@ impl Client {
         options: &Options,
         failover: Failover,
     ) -> Vec<(usize, KeyOutcome)> {
+        let datacenter = self.request_datacenter(options);
         let item = |index: &usize| {
-            let BatchedRequest { operation, request, .. } = &requests[*index];
-            ManyItem { operation: *operation, request: request.clone() }
+            let request = &requests[*index];
+            ManyItem { operation: request.operation, request: request.sent_from(datacenter) }
         };
         let items: Vec<ManyItem> = group.iter().map(item).collect();
         let fails_over = failover == Failover::Individually;
@@ -332,12 +363,12 @@ impl Client {
     pub(crate) async fn send_single(
         &self,
         bucket: &ResolvedBucket,
-        BatchedRequest { key, operation, request }: &BatchedRequest,
+        batched @ BatchedRequest { key, operation, .. }: &BatchedRequest,
         options: &Options,
     ) -> KeyOutcome {
-        let request = match request {
-            KeyRequest::Write(write) => Request::Write(write.clone()),
-            KeyRequest::Get(get) => Request::Get(get.clone()),
+        let request = match batched.sent_from(self.request_datacenter(options)) {
+            KeyRequest::Write(write) => Request::Write(write),
+            KeyRequest::Get(get) => Request::Get(get),
         };
         let options = Options { operation: Some(*operation), ..options.clone() };
         self.send_in_bucket(bucket, key, &request, &options).await

@@ -15,7 +15,8 @@ pub struct Options {
     /// `default`.
     pub bucket: Option<String>,
     /// The number and type of replicas that must respond. Default: a sloppy majority of the
-    /// bucket's N, with every acknowledgement fsynced.
+    /// bucket's replicas in the client's datacenter, with every acknowledgement fsynced. A request
+    /// that names a datacenter is also coordinated there.
     pub quorum: QuorumRequest,
     /// The read repair mode. Default: stale owners are repaired after the reply.
     pub repair: Option<ReadRepairMode>,
@@ -30,7 +31,8 @@ pub struct Options {
     /// If true, a counter, set, flag, max or map that already has an expiry time keeps it, as a
     /// fixed-window rate limiter needs. Default: false.
     pub keep_ttl: bool,
-    /// The node that coordinates the request. Default: a random owner of the key.
+    /// The node that coordinates the request. It may be in any datacenter. Default: a near owner of
+    /// the key.
     pub via: Option<NodeId>,
     /// The operation ID, which makes retries idempotent. If a retry uses the same ID, a value that
     /// was stored twice is returned once and an increment counts once. An increment with an ID
@@ -47,8 +49,8 @@ pub struct Options {
     pub token: u64,
     /// If true, a change also returns the resulting value
     /// ([`WriteReply::after`](crate::WriteReply::after)). The request then goes to the key's first
-    /// reachable owner instead of a random one, so that concurrent writers see each other's
-    /// changes. Default: false.
+    /// reachable owner in the request's datacenter, so that concurrent writers there see each
+    /// other's changes. Default: false.
     pub returning: bool,
     /// If true, the nodes record each step of the request and return the trace in the receipt.
     /// Default: false.

@@ -65,9 +65,13 @@ impl PrewriteRead {
         if !is_sloppy || !is_quorum_error(&error) {
             return Err(error);
         }
-        let n = options.quorum.n;
-        let single_replica =
-            QuorumRequest { n, r: Some(ConsistencyLevel::Count(1)), ..QuorumRequest::default() };
+        let QuorumRequest { n, datacenter, .. } = options.quorum;
+        let single_replica = QuorumRequest {
+            n,
+            r: Some(ConsistencyLevel::Count(1)),
+            datacenter,
+            ..QuorumRequest::default()
+        };
         match read(Options { quorum: single_replica, ..options.clone() }).await {
             Ok(reply) => {
                 Ok(PrewriteRead { context: reply.context, missed: Some(MissedOwners::Some) })

@@ -1,12 +1,13 @@
 //! Measures how soon a read sees a write.
 //!
 //! A probe writes a key, waits for a chosen delay after the acknowledgement, and reads the key
-//! through a random owner. The read is stale if its context does not contain the write. This is
-//! the experiment of Bailis et al., "Probabilistically Bounded Staleness", VLDB 2012, section 5.2.
+//! through a random local owner. The read is stale if its context does not contain the write. This
+//! is the experiment of Bailis et al., "Probabilistically Bounded Staleness", VLDB 2012, section
+//! 5.2.
 
 use std::time::Duration;
 
-use atoll_ring::Token;
+use atoll_ring::{Replication, Token};
 use futures_util::future::join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -57,6 +58,7 @@ struct StalenessProbeKey<'a> {
     client: &'a Client,
     options: &'a Options,
     bucket: BucketId,
+    replication: Replication,
     name: String,
     /// The context of the last write; `None` if the key must be read before the next one.
     context: Option<ContextToken>,
@@ -77,10 +79,11 @@ impl Client {
         probe: &StalenessProbe,
         options: &Options,
     ) -> Result<Vec<StalenessPoint>, RequestError> {
-        let bucket = self.bucket(options).await?.definition().id();
+        let bucket = self.bucket(options).await?;
+        let (bucket, replication) = (bucket.id, bucket.definition().replication());
         let key = |number: u32| {
             let name = format!("probe:{number}");
-            StalenessProbeKey { client: self, options, bucket, name, context: None }
+            StalenessProbeKey { client: self, options, bucket, replication, name, context: None }
         };
         key(0).probe(Duration::ZERO).await?;
         let start = Instant::now();
@@ -120,13 +123,17 @@ impl StalenessProbeKey<'_> {
         let context = match self.context.take() {
             Some(context) => Some(context),
             None => {
-                let majority = Options { quorum: QuorumRequest::default(), ..self.options.clone() };
+                let datacenter = self.options.quorum.datacenter;
+                let quorum = QuorumRequest { datacenter, ..QuorumRequest::default() };
+                let majority = Options { quorum, max_staleness: None, ..self.options.clone() };
                 client.get(key, &majority).await?.context
             }
         };
         // The client would prefer an idle owner, which is often the one that has just written.
         let view = client.view();
-        let owners = view.owners(view.partition(Token::for_key(&self.bucket.0, key))).all();
+        let owners = view.owners(view.partition(Token::for_key(&self.bucket.0, key)));
+        let mut owners = owners.of(self.replication).all();
+        owners.retain(|owner| client.is_local(*owner, self.options));
         let via = owners.choose(&mut rand::rng()).copied();
 
         let written = client.put(key, "probe", context.as_ref(), self.options).await?;

@@ -6,11 +6,12 @@
 //! ca = "ca.pem"                              # paths are relative to this file
 //! certificate = "user.pem"
 //! key = "user.key"
+//! datacenter = "eu"                          # optional; default: that of the nearest node
 //! ```
 
 use std::path::{Path, PathBuf};
 
-use atoll_ring::{Address, ClusterId};
+use atoll_ring::{Address, ClusterId, Datacenter};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,17 @@ pub struct Profile {
     pub certificate: PathBuf,
     /// The client's private key, in PEM format. It must not be world-readable.
     pub key: PathBuf,
+    /// The client's datacenter, in which its requests are coordinated and to which local
+    /// consistency levels refer. Default: that of the nearest node when the client connects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub datacenter: Option<Datacenter>,
+    /// Whether a node in another datacenter may coordinate a request that no local node can serve.
+    /// Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub remote_failover: bool,
+    /// Testnets only: the file that describes the simulated WAN between their datacenters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub simulated_wan: Option<PathBuf>,
     /// The file from which the profile was loaded. The client updates the seeds in that file as the
     /// membership changes. `None` disables the updates.
     #[serde(skip)]
@@ -77,7 +89,8 @@ impl Profile {
                 reason: small_file::truncate_message(reason),
             })?;
         let dir = path.parent().unwrap_or(Path::new(""));
-        for file in [&mut profile.ca, &mut profile.certificate, &mut profile.key] {
+        let credentials = [&mut profile.ca, &mut profile.certificate, &mut profile.key];
+        for file in credentials.into_iter().chain(&mut profile.simulated_wan) {
             *file = dir.join(&*file);
         }
         profile.file = Some(ProfileFile { path: path.into(), seeds: profile.seeds.clone() });

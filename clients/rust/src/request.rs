@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, ReadValue, Sibling};
-use atoll_ring::{Epoch, NodeId, Quorum};
+use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
     DotParts, ErrorCode, ExplainReply, ExplainRequest, Failure, GetRequest, HopLatencyQuery,
     HopLatencyReport, NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request,
@@ -352,9 +352,13 @@ impl Client {
         options: &Options,
     ) -> Result<Explanation, RequestError> {
         let bucket = self.bucket(options).await?;
-        self.check(key, 0, options, bucket.definition())?;
+        self.resolve_quorum(options, bucket.definition()).await?;
+        check_limits(key, 0, bucket.definition())?;
         let key = Bytes::copy_from_slice(key);
-        let explain = Request::Explain(ExplainRequest { key: key.clone(), quorum: options.quorum });
+        let explain = Request::Explain(ExplainRequest {
+            key: key.clone(),
+            quorum: self.quorum_request(options),
+        });
         let response = self.send_with_metadata(&bucket, &key, &explain, options).await?;
         let NodeResponse { node, epoch, reply, latency } = response;
         match reply {
@@ -397,35 +401,6 @@ impl Client {
         }
     }
 
-    /// Performs the validation that does not need the cluster.
-    pub(crate) fn check(
-        &self,
-        key: &[u8],
-        value_bytes: usize,
-        options: &Options,
-        bucket: &Definition,
-    ) -> Result<(), RequestError> {
-        let Definition { name, n, properties, .. } = bucket;
-        Quorum::new(&properties.fill(&options.quorum, *n), *n)?;
-        if key.is_empty() {
-            return Err(RequestError::Limit("the key is empty".into()));
-        }
-        if key.len() > KEY_BYTES_MAX {
-            return Err(RequestError::Limit(format!(
-                "the key has {} bytes; at most {KEY_BYTES_MAX} are allowed",
-                key.len()
-            )));
-        }
-        let bytes_max = properties.value_bytes_max();
-        if value_bytes > bytes_max {
-            return Err(RequestError::Limit(format!(
-                "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the bucket \
-                 `{name}`"
-            )));
-        }
-        Ok(())
-    }
-
     /// Sends a request for a key in the bucket named in `options`. If the node reports that the
     /// bucket is dropped or unknown, resolves the name again and retries if it now refers to a
     /// different bucket.
@@ -438,8 +413,14 @@ impl Client {
     ) -> Result<(NodeId, Reply), RequestError> {
         let mut bucket = self.bucket(options).await?;
         loop {
-            self.check(key, value_bytes, options, bucket.definition())?;
-            let request = request(bucket.definition());
+            self.resolve_quorum(options, bucket.definition()).await?;
+            check_limits(key, value_bytes, bucket.definition())?;
+            let mut request = request(bucket.definition());
+            if let Request::Get(GetRequest { quorum, .. })
+            | Request::Write(WriteRequest { quorum, .. }) = &mut request
+            {
+                quorum.datacenter = self.request_datacenter(options);
+            }
             let refused = match self.send_in_bucket(&bucket, key, &request, options).await {
                 Err(RequestError::Failed(failure)) if is_bucket_error(&failure) => failure,
                 outcome => return outcome,
@@ -451,6 +432,32 @@ impl Client {
             bucket = refreshed;
         }
     }
+}
+
+/// Checks the lengths of a key and a value.
+pub(crate) fn check_limits(
+    key: &[u8],
+    value_bytes: usize,
+    bucket: &Definition,
+) -> Result<(), RequestError> {
+    let Definition { name, properties, .. } = bucket;
+    if key.is_empty() {
+        return Err(RequestError::Limit("the key is empty".into()));
+    }
+    if key.len() > KEY_BYTES_MAX {
+        return Err(RequestError::Limit(format!(
+            "the key has {} bytes; at most {KEY_BYTES_MAX} are allowed",
+            key.len()
+        )));
+    }
+    let bytes_max = properties.value_bytes_max();
+    if value_bytes > bytes_max {
+        return Err(RequestError::Limit(format!(
+            "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the bucket \
+             `{name}`"
+        )));
+    }
+    Ok(())
 }
 
 const CONDITIONS_NEED_STRONG_BUCKET: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind \

@@ -28,8 +28,9 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use crate::discovery::Dialer;
+use crate::{discovery::Dialer, distance::Distances};
 
+mod nearest;
 mod relayed;
 
 /// The number of usable nodes below which the virtual seeds are redialed.
@@ -62,6 +63,7 @@ pub(crate) struct Routes {
     /// if the client has connected through a virtual seed.
     head_start: Duration,
     state: Mutex<RouteState>,
+    distances: Distances,
     /// Notified when a dial of a seed link or a relayed link ends.
     changed: Notify,
     /// Wakes [`Routes::maintain`].
@@ -105,8 +107,9 @@ impl Routes {
             true => Duration::ZERO,
             false => HEAD_START_MIN.max(2 * dial_time),
         };
-        let (state, changed, wake) = Default::default();
-        let routes = Routes { peers, dialer, seeds, access, head_start, state, changed, wake };
+        let (state, distances, changed, wake) = Default::default();
+        let routes =
+            Routes { peers, dialer, seeds, access, head_start, state, distances, changed, wake };
         routes.set_members(members);
         routes.add_seed_link(link);
         Arc::new(routes)
@@ -115,8 +118,9 @@ impl Routes {
     /// Sets the members and the addresses at which this client dials them.
     pub(crate) fn set_members(&self, members: &[(NodeId, Address)]) {
         self.peers.set(members);
-        let mut state = self.state.lock();
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
+        self.distances.retain(is_member);
+        let mut state = self.state.lock();
         state.members = members.iter().map(|(node, _)| *node).collect();
         state.virtual_seeds =
             self.seeds.iter().filter(|seed| is_virtual(seed, members)).cloned().collect();
@@ -223,9 +227,14 @@ impl Routes {
     }
 
     fn head_start_end(&self, nodes: &[NodeId]) -> Instant {
+        self.first_needed(nodes) + self.head_start
+    }
+
+    /// Returns the latest time at which a request first waited for one of `nodes`.
+    fn first_needed(&self, nodes: &[NodeId]) -> Instant {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let needed = nodes.iter().map(|node| *state.first_needed.entry(*node).or_insert(now));
-        needed.max().unwrap_or(now) + self.head_start
+        needed.max().unwrap_or(now)
     }
 
     /// Returns each virtual seed and the reason why it cannot be used.

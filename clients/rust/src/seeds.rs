@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Address, ClusterId, Member, MemberState, View};
+use atoll_ring::{Address, ClusterId, Datacenter, Member, MemberState, View};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -65,12 +65,21 @@ impl SeedUpdater {
     }
 
     /// Brings the file up to date with a view, waiting up to `limit` for unlisted members to
-    /// respond.
-    pub(crate) async fn follow(&self, routes: &Routes, view: Arc<View>, limit: Duration) {
+    /// respond. With `datacenter`, it adds only the members there.
+    pub(crate) async fn follow(
+        &self,
+        routes: &Routes,
+        view: Arc<View>,
+        datacenter: Option<Datacenter>,
+        limit: Duration,
+    ) {
         let Some(file) = self.file.as_ref().filter(|_| !routes.uses_virtual_seed()) else { return };
         let unlisted: Vec<&Member> = {
             let file = file.lock();
-            let is_unlisted = |member: &&Member| !file.seeds.contains(member.address_for_clients());
+            let is_unlisted = |member: &&Member| {
+                datacenter.is_none_or(|name| member.datacenter == name)
+                    && !file.seeds.contains(member.address_for_clients())
+            };
             let mut unlisted = live_members(&view).filter(is_unlisted).peekable();
             if unlisted.peek().is_some() && !is_writable(&file.path) {
                 return;

@@ -1,6 +1,6 @@
 //! Coordinator selection and failover.
 //!
-//! The client picks two connected owners at random and sends the request to the less loaded one
+//! The client picks two near owners at random and sends the request to the less loaded one
 //! ([`crate::in_flight`]). If that node definitely did not receive the request, the next one is
 //! tried. A request that may have been received is retried only if that is safe (a read, or a write
 //! that was not applied) and within a budget ([`crate::retries`]). If the cluster rejects most
@@ -12,10 +12,11 @@
 use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::{Epoch, NodeId, Token, View};
 use atoll_transport::{CallError, Link};
 use atoll_wire::{
-    Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role, ViewQuery, WriteEffect,
+    Channel, Envelope, ErrorCode, Failure, FrameError, ReplicaOutcome, ReplicaReport, Reply,
+    Request, Role, ViewQuery, WriteEffect,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -119,7 +120,13 @@ impl Client {
         }
         let mut untried: Vec<NodeId> =
             self.view().members().iter().map(|member| member.id).collect();
-        untried.retain(|node| !contacted.contains(node));
+        let view = self.view();
+        let partition = view.partition(Token::for_key(&bucket.id.0, key));
+        let (_, is_away) = self.preferred_owners(&view, bucket, partition, options);
+        let may_leave = is_away || self.may_leave_datacenter(request);
+        untried.retain(|node| {
+            !contacted.contains(node) && (may_leave || self.is_local(*node, options))
+        });
         let connected =
             tokio::time::timeout(MIN_CONNECT_TIMEOUT, self.routes.first_up(&untried)).await;
         if connected.is_ok_and(|connected| !connected.is_empty()) && self.retries.try_withdraw() {
@@ -253,7 +260,7 @@ impl Client {
                             return Ok(NodeResponse { node, epoch, reply, latency });
                         }
                     };
-                    if affects_all_requests(failure.code) {
+                    if affects_all_requests(&failure, node, &view) {
                         // It rejects requests immediately, so it would always appear least loaded.
                         self.routes.suspect(node);
                     }
@@ -372,15 +379,21 @@ fn is_overloaded(reply: &Reply) -> bool {
 }
 
 /// Returns true if the next request would probably fail in the same way, because the node is not
-/// serving or cannot reach its peers.
-fn affects_all_requests(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::Starting
-            | ErrorCode::Stopping
-            | ErrorCode::ReadQuorumNotMet
-            | ErrorCode::WriteQuorumNotMet
-    )
+/// serving or cannot reach its peers. A node that misses only the replicas of another datacenter
+/// still serves local levels.
+fn affects_all_requests(failure: &Failure, node: NodeId, view: &View) -> bool {
+    let is_missing_neighbor = |replica: &ReplicaReport| {
+        matches!(replica.outcome, ReplicaOutcome::Down | ReplicaOutcome::Silent)
+            && view.datacenter_of(NodeId(replica.node)) == view.datacenter_of(node)
+    };
+    match failure.code {
+        ErrorCode::Starting | ErrorCode::Stopping => true,
+        ErrorCode::ReadQuorumNotMet | ErrorCode::WriteQuorumNotMet => {
+            let receipt = failure.receipt.as_ref().filter(|_| view.has_several_datacenters());
+            receipt.is_none_or(|receipt| receipt.replicas.iter().any(is_missing_neighbor))
+        }
+        _ => false,
+    }
 }
 
 /// Returns true if a failure is specific to the coordinator, so that another node may succeed.

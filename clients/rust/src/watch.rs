@@ -82,7 +82,10 @@ impl Watch<'_> {
             sleep(self.backoff).await;
         }
         loop {
-            let owner = self.owner.take().filter(|owner| self.client.routes.link(*owner).is_ok());
+            let owner = self.owner.take().filter(|owner| {
+                self.client.is_local(*owner, &self.options)
+                    && self.client.routes.link(*owner).is_ok()
+            });
             let options = Options {
                 timeout: self.last_revision.map(|_| LONG_POLL_TIMEOUT).or(self.options.timeout),
                 via: self.options.via.or(owner),

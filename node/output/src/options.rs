@@ -3,17 +3,20 @@
 
 use std::time::Duration;
 
-use atoll_client::{ConsistencyLevel, ContextToken, NodeId, Options, QuorumRequest, Ttl};
+use atoll_client::{
+    ConsistencyLevel, ContextToken, Datacenter, NodeId, Options, QuorumRequest, Ttl,
+};
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 
 /// The names of the options that control the quorum and routing of a read or write.
-pub const QUORUM: &[&str] = &["n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via"];
+pub const QUORUM: &[&str] =
+    &["n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via"];
 
 /// Parses `text` and sets the option `name`, which must be one of [`QUORUM`].
 pub fn set_option(options: &mut Options, name: &str, text: &str) -> Result<(), String> {
     let level = || text.parse::<ConsistencyLevel>().map(Some).map_err(|error| error.to_string());
-    let QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: _ } = &mut options.quorum;
+    let QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter } = &mut options.quorum;
     match name {
         "n" => {
             *n = Some(text.parse().map_err(|_| format!("`{text}` is not a valid replica count"))?)
@@ -24,6 +27,9 @@ pub fn set_option(options: &mut Options, name: &str, text: &str) -> Result<(), S
         "pw" => *pw = level()?,
         "dw" => *dw = level()?,
         "strict" => *sloppy = Some(!parse_flag(text)?),
+        "datacenter" => {
+            *datacenter = Some(text.parse::<Datacenter>().map_err(|error| error.to_string())?)
+        }
         "timeout" => options.timeout = Some(parse_timeout(text)?),
         "via" => options.via = Some(text.parse::<NodeId>().map_err(|error| error.to_string())?),
         _ => return Err(format!("unknown option; expected one of {}", QUORUM.join(", "))),

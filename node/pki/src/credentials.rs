@@ -170,6 +170,9 @@ pub fn write_profile(dir: &Path, cluster: ClusterId, seeds: Vec<Address>) -> Res
         ca: CA.into(),
         certificate: USER_CERTIFICATE.into(),
         key: USER_KEY.into(),
+        datacenter: None,
+        remote_failover: false,
+        simulated_wan: None,
         file: None,
     };
     let text = toml::to_string(&profile).expect("a profile is always serializable");

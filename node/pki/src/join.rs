@@ -357,6 +357,9 @@ impl JoinFile {
             ca: dir.join(CA),
             certificate: dir.join(NODE_CERTIFICATE),
             key: dir.join(NODE_KEY),
+            datacenter: None,
+            remote_failover: false,
+            simulated_wan: None,
             file: None,
         }
     }

@@ -211,6 +211,10 @@ impl Transport for AccessBarrier {
         self.0.transport.link_changed(node)
     }
 
+    fn round_trip_time(&self, node: NodeId) -> Option<std::time::Duration> {
+        self.0.transport.round_trip_time(node)
+    }
+
     fn on_peer_activity(&self, node: NodeId) {
         self.0.transport.on_peer_activity(node);
     }

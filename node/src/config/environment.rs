@@ -27,6 +27,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "HOME",
     "LOCK_KEY",
     "LOCK_TOKEN",
+    "REMOTE_FAILOVER",
     "REVISION",
     "SEEDS",
     "TOKEN",

@@ -25,6 +25,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
@@ -97,6 +98,12 @@ pub trait Transport: Send + Sync {
     /// By default it never completes, for transports without connections.
     fn link_changed(&self, _node: NodeId) -> BoxFuture<()> {
         Box::pin(std::future::pending())
+    }
+
+    /// Returns the smoothed round-trip time to a node, or `None` if there is no connection. It does
+    /// not dial.
+    fn round_trip_time(&self, _node: NodeId) -> Option<Duration> {
+        None
     }
 
     /// Reports that a message arrived from a node. If there is no connection to it, this triggers

@@ -12,7 +12,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
@@ -280,6 +280,16 @@ impl Link {
     /// a specific node was expected.
     pub fn node(&self) -> NodeId {
         self.node
+    }
+
+    /// Returns the smoothed round-trip time (RFC 9002, section 5.3), which includes queueing.
+    pub fn round_trip_time(&self) -> Duration {
+        self.guard.connection.rtt()
+    }
+
+    /// Returns the shortest round trip since the connection was opened.
+    pub fn min_round_trip_time(&self) -> Duration {
+        self.guard.connection.stats().path.min_rtt
     }
 
     /// Returns the peer's cluster ID.

@@ -417,6 +417,18 @@ impl Transport for MemoryTransport {
         })
     }
 
+    /// Returns the sum of the mean delays of both directions.
+    fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
+        let state = self.network.state.lock();
+        let mean_delay = |link| {
+            let (shortest, longest) =
+                state.conditions.get(&link).copied().unwrap_or_default().delay;
+            (shortest + longest.max(shortest)) / 2
+        };
+        let is_plugged = state.nodes.contains_key(&node);
+        is_plugged.then(|| mean_delay((self.me, node)) + mean_delay((node, self.me)))
+    }
+
     fn on_peer_activity(&self, _: NodeId) {} // This network has no connections.
 
     fn add_provisional_peer(&self, _: NodeId, _: SocketAddr) {} // This network has no addresses.

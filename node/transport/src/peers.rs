@@ -258,6 +258,11 @@ impl Peers {
         }
     }
 
+    /// Returns the link to a node without counting that as a use, which would keep it open.
+    pub fn peek(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.slots.lock().get(&node)?.link.as_ref().ok().cloned()
+    }
+
     /// Returns the connected nodes among `nodes`, in the same order.
     pub fn up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let slots = self.slots.lock();
@@ -373,6 +378,10 @@ impl Transport for Peers {
                 None => std::future::pending().await,
             }
         })
+    }
+
+    fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
+        self.peek(node).map(|link| link.round_trip_time())
     }
 
     fn on_peer_activity(&self, node: NodeId) {

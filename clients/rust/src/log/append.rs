@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     ChangeCondition, ErrorCode, Options, RequestError, Ttl,
+    request::check_limits,
     strong::{into_indeterminate, step_of},
 };
 
@@ -99,7 +100,8 @@ impl Log<'_> {
     async fn append_as(&self, value: Bytes, id: Option<u128>) -> Result<u64, RequestError> {
         // An entry that exceeds a limit must not consume an offset.
         let bucket = self.client.bucket(&self.options).await?;
-        self.client.check(&self.key(u64::MAX), value.len(), &self.options, bucket.definition())?;
+        self.client.resolve_quorum(&self.options, bucket.definition()).await?;
+        check_limits(&self.key(u64::MAX), value.len(), bucket.definition())?;
         let group = self.client.append_groups.join(self);
         let offset = self.write_entry(&value, id).await?;
         group.written.lock().insert(offset);

@@ -43,10 +43,12 @@ const SIGNED: ParameterFormat = ParameterFormat::Number(i64::MIN, i64::MAX as u6
 
 /// A replica count, as a number or a named level. `r` and `w` must be at least 1; `pr`, `pw` and
 /// `dw` may be 0.
-const LEVEL: ParameterFormat =
-    ParameterFormat::Pattern("^(0*[1-9][0-9]?|one|two|three|quorum|all)$");
-const LEVEL_OR_ZERO: ParameterFormat =
-    ParameterFormat::Pattern("^(0*[0-9]|0*[1-9][0-9]|one|two|three|quorum|all)$");
+const LEVEL: ParameterFormat = ParameterFormat::Pattern(
+    "^(0*[1-9][0-9]?|one|two|three|quorum|all|local-one|local-quorum|each-quorum)$",
+);
+const LEVEL_OR_ZERO: ParameterFormat = ParameterFormat::Pattern(
+    "^(0*[0-9]|0*[1-9][0-9]|one|two|three|quorum|all|local-one|local-quorum|each-quorum)$",
+);
 
 const NODE: ParameterFormat = ParameterFormat::Pattern("^n?0*[1-9][0-9]{0,8}$");
 const TIMEOUT: ParameterFormat =
@@ -110,6 +112,12 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         ParameterFormat::Flag,
         "Use a strict quorum, which fails if too few owners are reachable. `false` lets fallbacks \
          substitute for them.",
+    ),
+    parameter(
+        "datacenter",
+        ParameterFormat::Pattern("^[a-z][a-z0-9_-]{0,30}$"),
+        "Datacenter that coordinates the request and to which local levels refer. Default: the \
+         gateway's.",
     ),
     parameter("timeout", TIMEOUT, "Timeout of the request, at most 60s."),
     parameter("via", NODE, "Coordinator node, e.g. `n3`."),

@@ -9,6 +9,7 @@ use atoll_client::{
     Client, Kind, Options, RequestError,
     bucket::{BucketSpec, Properties, ResolveBucketError},
 };
+use atoll_ring::{Quorum, QuorumError, Replication};
 use atoll_transport::Https;
 use futures_util::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
@@ -36,8 +37,8 @@ pub struct RedisGateway {
     pub(crate) databases: Vec<String>,
     /// The first database that was strong at startup. Error messages suggest it.
     first_strong: Option<usize>,
-    /// The largest N among the databases at startup.
-    pub(crate) replicas_max: u8,
+    /// The replication of each database at startup.
+    replications: Vec<Replication>,
     pub(crate) queues: StrongQueues,
     pub(crate) scripts: ScriptEngine,
     pub(crate) started: Instant,
@@ -60,10 +61,10 @@ impl RedisGateway {
         databases: Vec<String>,
     ) -> Result<Arc<RedisGateway>, RequestError> {
         assert!(!databases.is_empty(), "at least one database is required");
-        let (mut kinds, mut replicas_max) = (Vec::new(), 0);
+        let (mut kinds, mut replications) = (Vec::new(), Vec::new());
         for name in &databases {
             kinds.push(open_database(&client, name).await?);
-            replicas_max = client.bucket_named(name).await?.1.n.max(replicas_max);
+            replications.push(client.bucket_named(name).await?.1.replication());
         }
         clock::ensure_recent(&client).await;
         Ok(Arc::new_cyclic(|this| RedisGateway {
@@ -72,7 +73,7 @@ impl RedisGateway {
             tokens,
             databases,
             first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
-            replicas_max,
+            replications,
             queues: StrongQueues::default(),
             scripts: ScriptEngine::default(),
             started: Instant::now(),
@@ -90,6 +91,17 @@ impl RedisGateway {
     /// Synchronizes the clock. Never returns.
     async fn maintain(&self) {
         clock::follow(&self.client).await;
+    }
+
+    /// Succeeds if at least one database allows the quorum in `options`. Otherwise returns the
+    /// reason why the database with the most replicas does not.
+    pub(crate) fn check_quorum(&self, options: &Options) -> Result<(), QuorumError> {
+        let (request, view) = (self.client.quorum_request(options), self.client.view());
+        let results = self.replications.iter().map(|replication| {
+            (Quorum::resolve(&request, &view, *replication), view.replica_count(*replication))
+        });
+        let best = results.max_by_key(|(quorum, replicas)| (quorum.is_ok(), *replicas));
+        best.map_or(Ok(()), |(quorum, _)| quorum.map(drop))
     }
 
     /// Returns the error for a command that requires a strong bucket.

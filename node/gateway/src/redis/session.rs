@@ -344,7 +344,8 @@ impl<'a> RedisSession<'a> {
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
             // strong buckets always use a majority, and the token's options apply to all databases
-            options.quorum = QuorumRequest::default();
+            let datacenter = options.quorum.datacenter;
+            options.quorum = QuorumRequest { datacenter, ..QuorumRequest::default() };
             let configured =
                 Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
             options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));

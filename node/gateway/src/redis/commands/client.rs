@@ -1,6 +1,5 @@
 //! Connection commands: handshake, database selection, quorum options and receipts.
 
-use atoll_ring::Quorum;
 use bytes::Bytes;
 
 use super::server::{REDIS_VERSION, subcommand_error};
@@ -172,7 +171,9 @@ pub(super) fn use_options(
 ) -> RedisResult<RespReply> {
     let grant = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
     let options = apply_all_options(parse_options(&grant.options).unwrap_or_default(), args)?;
-    Quorum::new(&options.quorum, session.gateway.replicas_max)
+    session
+        .gateway
+        .check_quorum(&options)
         .map_err(|reason| format!("ERR no database allows these options: {reason}"))?;
     session.options = options;
     Ok(RespReply::OK)

@@ -73,8 +73,8 @@ pub(crate) async fn ensure_recent(client: &Client) {
 }
 
 async fn synchronize(client: &Client) {
-    let view = client.view();
-    let members = view.members().iter().map(|member| member.id);
+    // A distant node gives an imprecise sample, and delays the others if it is cut off.
+    let members = client.local_members().into_iter();
     let nodes = members.choose_multiple(&mut rand::rng(), SAMPLE_NODES_MAX);
     let sample = |node| async move {
         let sent = Instant::now();
