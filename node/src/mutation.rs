@@ -141,6 +141,18 @@ pub enum Mutation {
     EarlyNotMet,
     /// A joining owner does not copy a record that is older than its promise.
     CopyObeysPromise,
+    /// A copy that needs all old owners skips those in other datacenters.
+    CopyFromOwnDatacenterOnly,
+    /// Owners that stay copy no strong records when the number of owners is lowered.
+    ShrinkWithoutStrongCopy,
+    /// Owners outside a pinned bucket's datacenters copy and keep its rows.
+    StoreOutsidePinnedDatacenters,
+    /// A replica that has recovered only within its datacenter counts toward every level.
+    CountLocalRecoveryEverywhere,
+    /// A replica that has synchronized with enough owners for `quorum` counts toward local levels.
+    CountPartialRecoveryLocally,
+    /// A replica recovers for local levels from owners that have lost data themselves.
+    RecoverFromUnverifiedNeighbor,
     /// An anchor may forget a commit before the other keys know of it.
     ForgetOutcomeEarly,
     /// The other keys of a transaction are committed before its anchor has decided.
@@ -215,7 +227,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 99] = [
+    pub const ALL: [Mutation; 105] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -280,6 +292,12 @@ impl Mutation {
         Mutation::OneMajority,
         Mutation::EarlyNotMet,
         Mutation::CopyObeysPromise,
+        Mutation::CopyFromOwnDatacenterOnly,
+        Mutation::ShrinkWithoutStrongCopy,
+        Mutation::StoreOutsidePinnedDatacenters,
+        Mutation::CountLocalRecoveryEverywhere,
+        Mutation::CountPartialRecoveryLocally,
+        Mutation::RecoverFromUnverifiedNeighbor,
         Mutation::ForgetOutcomeEarly,
         Mutation::FinishEarly,
         Mutation::AbortOneKeyOnly,

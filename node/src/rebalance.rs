@@ -1,7 +1,7 @@
 //! Rebalancing: a node's work while partitions move.
 //!
 //! ```text
-//!   joint   the new owner copies from the slot's previous owner      copy.rs, send.rs, diff.rs
+//!   joint   the new owner copies from the slot's previous owner      copy.rs, pages.rs, send.rs
 //!   done    the copy is on stable storage; the leader finishes the move
 //!   new     the former owner hands off and deletes its rows          clean.rs, cover.rs
 //! ```
@@ -15,7 +15,8 @@
 //! After a crash, the Merkle trees show which rows are already present. An owner that has lost its
 //! data uses the same streaming to refill its partitions ([`rebuild`]).
 //!
-//! This module tracks the progress of moves and limits their concurrency.
+//! This module tracks the progress of moves. [`window`] bounds the data in flight, and [`pacing`]
+//! the share of the node's time.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +28,7 @@ use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View, leaving};
 use atoll_wire::{BucketId, MoveReport, MovesReport, limits::KEY_BYTES_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 use crate::{
     clock::Clock,
@@ -45,36 +46,29 @@ pub(crate) mod clean;
 pub(crate) mod copy;
 mod cover;
 mod diff;
+mod distance;
 pub(crate) mod job;
 mod join;
+mod pacing;
+mod pages;
 pub(crate) mod rebalancer;
 pub(crate) mod rebuild;
 mod send;
+mod window;
 
 pub(crate) use cover::covers;
 pub(crate) use send::send_page;
 
-/// Maximum number of partitions copied concurrently. Copies waiting for a source do not count.
-const CONCURRENT_PARTITIONS_MAX: usize = 4;
+/// Maximum number of partitions copied concurrently. A small partition takes several round trips
+/// but little of the window. Copies waiting for a source do not count.
+const CONCURRENT_PARTITIONS_MAX: usize = 128;
 
-/// Maximum number of pages requested but not yet applied. Each holds about 1 MB, or a single larger
-/// state. The limit is 1 while the node is serving clients.
-const CONCURRENT_PAGES_MAX: u32 = 12;
+/// Maximum number of partitions that are streamed beyond their first megabyte concurrently. These
+/// are enough to fill the window, and more would only finish later.
+const CONCURRENT_STREAMS_MAX: usize = 16;
 
-/// Maximum number of pages built concurrently for other nodes. The limit is 1 while the node is
-/// serving clients.
-const CONCURRENT_SENDS_MAX: u32 = 8;
-
-/// Pause as a multiple of work time while the node is serving clients. Limits a copy to a fifth of
-/// the node's time.
-const PAUSE_PER_WORK: u32 = 4;
-
-/// Additional pause as a multiple of the scheduling delay. When CPU is scarce, that delay is
-/// affecting client requests.
-const PAUSE_PER_WAIT: u32 = 16;
-
-/// Maximum throttling pause.
-const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Maximum number of pages built concurrently for other nodes.
+const CONCURRENT_SENDS_MAX: usize = 8;
 
 /// Interval at which a step paused by fault injection checks whether it may continue.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -88,11 +82,11 @@ pub(crate) struct Rebalance {
     /// The membership log, through which the leader starts and finishes moves.
     log: Arc<dyn MembershipLog>,
     clock: Arc<dyn Clock>,
-    activity: Arc<Activity>,
-    load_shedder: Arc<LoadShedder>,
+    pacer: pacing::Pacer,
+    window: window::TransferWindow,
     state: Mutex<RebalanceState>,
     partition_permits: Semaphore,
-    page_permits: Semaphore,
+    stream_permits: Semaphore,
     send_permits: Semaphore,
     rebuilds: rebuild::PartitionRebuilds,
     faults: OnceLock<Arc<StoreFaults>>,
@@ -171,15 +165,15 @@ impl Rebalance {
         Rebalance {
             cluster: replica.cluster.clone(),
             clock: replica.clock.clone(),
+            pacer: pacing::Pacer::new(replica.clock.clone(), activity, load_shedder),
+            window: window::TransferWindow::new(),
             replica,
             collector,
             log,
-            activity,
-            load_shedder,
             state: Mutex::default(),
             partition_permits: Semaphore::new(CONCURRENT_PARTITIONS_MAX),
-            page_permits: Semaphore::new(CONCURRENT_PAGES_MAX as usize),
-            send_permits: Semaphore::new(CONCURRENT_SENDS_MAX as usize),
+            stream_permits: Semaphore::new(CONCURRENT_STREAMS_MAX),
+            send_permits: Semaphore::new(CONCURRENT_SENDS_MAX),
             rebuilds: rebuild::PartitionRebuilds::default(),
             faults: OnceLock::new(),
         }
@@ -218,8 +212,8 @@ impl Rebalance {
                     .entry(*partition)
                     .or_insert_with(|| MoveSessionProgress::new(session, is_joining));
             }
-            if let Some(slot) = old.iter().position(|owner| *owner == me)
-                && let Some(successor) = new.get(slot)
+            if let (Some(datacenter), Some(rank)) = (old.datacenter_of(me), old.rank(me))
+                && let Some(successor) = new.in_datacenter(datacenter).get(usize::from(rank) - 1)
             {
                 state.successors.insert(*partition, *successor);
             }
@@ -252,16 +246,6 @@ impl Rebalance {
         self.state.lock().has_copied(partition, session)
     }
 
-    /// Acquires a permit to fetch and join one page.
-    async fn acquire_page_permit(&self) -> SemaphorePermit<'_> {
-        acquire_permit(self, &self.page_permits, CONCURRENT_PAGES_MAX).await
-    }
-
-    /// Acquires a permit to build one page for another node.
-    async fn acquire_send_permit(&self) -> SemaphorePermit<'_> {
-        acquire_permit(self, &self.send_permits, CONCURRENT_SENDS_MAX).await
-    }
-
     /// Sets the reason that a change of voters is blocked. An empty string means that none is
     /// pending.
     pub(crate) fn set_voter_change_blocker(&self, reason: String) {
@@ -289,32 +273,7 @@ fn end_of_bucket(partition: Partition, bucket: BucketId) -> Bytes {
     rows::data(partition, bucket, &[0xff; KEY_BYTES_MAX])
 }
 
-/// Acquires one permit, or all of them while the node is serving clients.
-async fn acquire_permit<'a>(
-    rebalance: &Rebalance,
-    semaphore: &'a Semaphore,
-    total_permits: u32,
-) -> SemaphorePermit<'a> {
-    let permits = if is_busy(rebalance) { total_permits } else { 1 };
-    semaphore.acquire_many(permits).await.expect("the semaphore is never closed")
-}
-
 /// Returns true if the node has served clients recently.
 pub(crate) fn is_busy(rebalance: &Rebalance) -> bool {
-    rebalance.activity.is_busy(rebalance.clock.now())
-}
-
-/// Yields to other tasks. While the node is serving clients, also sleeps in proportion to the work
-/// time and the scheduling delay, or for the maximum pause if the node is overloaded.
-async fn throttle(rebalance: &Rebalance, worked: Duration) {
-    let ready = rebalance.clock.now();
-    tokio::task::yield_now().await; // Let all ready tasks run first.
-    if is_busy(rebalance) {
-        let waited = rebalance.clock.now() - ready;
-        let pause = match rebalance.load_shedder.keeps_up() {
-            true => worked * PAUSE_PER_WORK + waited * PAUSE_PER_WAIT,
-            false => THROTTLE_PAUSE_MAX,
-        };
-        tokio::time::sleep(pause.min(THROTTLE_PAUSE_MAX)).await;
-    }
+    rebalance.pacer.is_busy()
 }

@@ -24,6 +24,7 @@ pub(crate) mod permissions;
 pub(crate) mod quarantine;
 pub(crate) mod record_writes;
 pub(crate) mod recovery;
+pub(crate) mod recovery_status;
 pub(crate) mod reservations;
 pub(crate) mod route;
 pub(crate) mod strong;
@@ -370,38 +371,13 @@ pub(crate) fn key_recovery_status(replica: &LocalReplica, row: &Bytes) -> Recove
         {
             RecoveryStatus::Verified
         }
-        () if replica.unverified.covers(row) => RecoveryStatus::Recovering,
         () if strong::is_barred_from_voting(replica, row) => RecoveryStatus::Recovering,
         () => match rows::partition_of_data(row) {
             Some(partition) => {
-                recovery_status_since_start(replica, partition, buckets::bucket_of_row(row))
+                recovery_status::for_bucket(replica, partition, buckets::bucket_of_row(row))
             }
             None => RecoveryStatus::Verified,
         },
-    }
-}
-
-/// Returns the extent to which a bucket's keys in this partition have been verified since startup.
-pub(crate) fn recovery_status_since_start(
-    replica: &LocalReplica,
-    partition: Partition,
-    bucket: BucketId,
-) -> RecoveryStatus {
-    let recovery = &replica.lifecycle.recovery;
-    let is_outdated =
-        replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery);
-    if recovery.is_complete() && !is_outdated {
-        return RecoveryStatus::Verified;
-    }
-    let (view, is_strong) = (replica.cluster.view(), strong::is_strong(replica, bucket));
-    let owners = view.owners(partition).of(replica.buckets.replication(bucket));
-    match recovery.status(partition, owners) {
-        _ if is_strong && !replica.lifecycle.has_lost_data() && recovery.is_witnessed(owners) => {
-            RecoveryStatus::Verified
-        }
-        _ if is_outdated => RecoveryStatus::Unconfirmed,
-        RecoveryStatus::Partial if is_strong => RecoveryStatus::Verified,
-        recovery_status => recovery_status,
     }
 }
 

@@ -63,6 +63,19 @@ impl ViewConfirmation {
         self.is_confirmed.load(Ordering::Relaxed)
     }
 
+    /// Returns true if every other member in this node's datacenter has reported an epoch no newer
+    /// than `view`. A move that changed the owners in that datacenter is known to one of them.
+    pub(crate) fn is_confirmed_locally(&self, local_id: NodeId, view: &View) -> bool {
+        let (peer_epochs, datacenter) = (self.peer_epochs.lock(), view.datacenter_of(local_id));
+        let mut neighbors = view
+            .members()
+            .iter()
+            .filter(|member| member.id != local_id && view.datacenter_of(member.id) == datacenter);
+        neighbors.all(|member| {
+            peer_epochs.get(&member.id).is_some_and(|peer_epoch| *peer_epoch <= view.epoch())
+        })
+    }
+
     /// Records an epoch reported by a peer.
     pub(crate) fn observe_epoch(&self, peer: NodeId, epoch: Epoch) {
         if !self.is_confirmed() {

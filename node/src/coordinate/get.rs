@@ -558,12 +558,14 @@ impl QuorumRead {
             FetchOutcome::Unverified(state, _) if mutation::is_on(Mutation::CountUnverified) => {
                 self.record_response(target, FetchOutcome::State(state));
             }
-            FetchOutcome::Unverified(state, RecoveryStatus::Partial) => {
-                let fetched = match self.route.meets_only_majorities(&self.options.quorum) {
-                    true => FetchOutcome::State(state),
-                    false => FetchOutcome::Unverified(state, RecoveryStatus::Unconfirmed),
-                };
-                self.record_response(target, fetched);
+            FetchOutcome::Unverified(state, status)
+                if self.route.status_for(&self.options.quorum, status) != status =>
+            {
+                let status = self.route.status_for(&self.options.quorum, status);
+                self.record_response(
+                    target,
+                    FetchOutcome::new(state.state, state.watermark, status),
+                );
             }
             FetchOutcome::Unverified(state, RecoveryStatus::Unconfirmed)
                 if self.options.quorum.sloppy() =>

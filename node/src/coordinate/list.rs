@@ -273,11 +273,9 @@ async fn scan_quorum(
 
 /// Returns true if an owner's response counts toward the quorum, by the same rules as in a read.
 fn is_counted(route: &KeyRoute, quorum: &Quorum, response: &ScanReply) -> bool {
-    match response.recovery_status {
+    match route.status_for(quorum, response.recovery_status) {
         RecoveryStatus::Verified => true,
-        RecoveryStatus::Partial if route.meets_only_majorities(quorum) => true,
-        RecoveryStatus::Partial | RecoveryStatus::Unconfirmed => quorum.pr() == 0,
-        RecoveryStatus::Recovering | RecoveryStatus::Corrupt => false,
+        status => status == RecoveryStatus::Unconfirmed && quorum.pr() == 0,
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId, Partition};
+use atoll_ring::{Epoch, NodeId, Partition, Replication};
 use atoll_wire::{AckLevel, Channel, CoverageRequest, ReplicateRequest, Reply, Request};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
@@ -17,7 +17,7 @@ use futures_util::stream::{self, StreamExt as _};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
-    rebalance::Rebalance,
+    rebalance::{Rebalance, distance},
     replica::{
         LocalCopy, LocalReplica, buckets::bucket_of_row, fence, record_writes::removal_writes,
         strong::is_strong,
@@ -33,6 +33,9 @@ const PAGE_BYTES: usize = 256 << 10;
 
 /// Maximum number of rows sent concurrently to an owner that lacks them.
 const CONCURRENT_SENDS_MAX: usize = 4;
+
+/// Maximum number of partitions handed off concurrently if members are distant.
+const CONCURRENT_PARTITIONS_DISTANT: usize = 16;
 
 /// Timeout for an owner's response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -55,11 +58,16 @@ type CleanPartitions = BTreeMap<Partition, Epoch>;
 /// Hands off orphaned rows after each view change. Returns only if storage fails.
 pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
     let mut clean = CleanPartitions::new();
+    let mut pause = SURVEY_INTERVAL;
     loop {
         let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable(); // Register before scanning so that no change is missed.
-        let pause = match hand_off_all(&rebalance, &mut clean).await {
+        // A retry is sequential, because an overloaded owner may have timed out.
+        let is_concurrent =
+            pause != RETRY_DELAY && distance::has_distant_members(&rebalance.cluster);
+        let concurrency = if is_concurrent { CONCURRENT_PARTITIONS_DISTANT } else { 1 };
+        pause = match hand_off_all(&rebalance, &mut clean, concurrency).await {
             Ok(true) => SURVEY_INTERVAL,
             Ok(false) => RETRY_DELAY,
             Err(_) => return, // Storage failed; the node is stopping.
@@ -75,13 +83,19 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
 async fn hand_off_all(
     rebalance: &Rebalance,
     clean: &mut CleanPartitions,
+    concurrency: usize,
 ) -> Result<bool, StoreError> {
     survey(&rebalance.replica, clean).await?;
     let orphans: Vec<Partition> = rebalance.replica.orphans().counts.keys().copied().collect();
     let mut complete = true;
-    for partition in orphans {
-        let changed = rebalance.cluster.view().last_changed(partition);
-        if hand_off_partition(rebalance, partition).await? {
+    let mut outcomes = stream::iter(orphans)
+        .map(|partition| async move {
+            let changed = rebalance.cluster.view().last_changed(partition);
+            (partition, changed, hand_off_partition(rebalance, partition).await)
+        })
+        .buffer_unordered(concurrency);
+    while let Some((partition, changed, outcome)) = outcomes.next().await {
+        if outcome? {
             rebalance.replica.orphans().counts.remove(&partition);
             clean.insert(partition, changed);
         } else {
@@ -221,21 +235,24 @@ async fn hand_off_partition(
         if !may_have_orphans(&rebalance.replica, partition) {
             return Ok(true);
         }
-        let started_at = rebalance.clock.now();
+        let work = rebalance.pacer.begin().await;
         let (page, next) = scan_orphans(&rebalance.replica, partition, after).await?;
-        let (strong, others): (Vec<_>, Vec<_>) = page
-            .into_iter()
-            .partition(|(row, _)| is_strong(&rebalance.replica, bucket_of_row(row)));
-        delete_orphans(&rebalance.replica, partition, &strong).await?; // The successor has them.
-        let mut by_copies: BTreeMap<u8, Vec<DigestedRow>> = BTreeMap::new();
-        for (row, digest) in others {
-            let copies = rebalance.replica.buckets.copies(bucket_of_row(&row));
-            by_copies.entry(copies).or_default().push((row, digest));
+        let (mut strong, mut by_replication) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (row, digest) in page {
+            let bucket = bucket_of_row(&row);
+            let replication = rebalance.replica.buckets.replication(bucket);
+            let has_owners =
+                || !rebalance.cluster.view().owners(partition).of(replication).all().is_empty();
+            match is_strong(&rebalance.replica, bucket) && has_owners() {
+                true => strong.push((row, digest)),
+                false => by_replication.entry(replication).or_default().push((row, digest)),
+            }
         }
-        for (copies, page) in by_copies {
-            complete &= hand_off_page(rebalance, partition, copies, page).await?;
+        delete_orphans(&rebalance.replica, partition, &strong).await?; // The owners have them.
+        work.end().await;
+        for (replication, page) in by_replication {
+            complete &= hand_off_page(rebalance, partition, replication, page).await?;
         }
-        super::throttle(rebalance, rebalance.clock.now() - started_at).await;
         after = next;
         if after.is_none() {
             break;
@@ -262,19 +279,18 @@ async fn release_quarantined(
     Ok(())
 }
 
-/// Hands off rows of buckets with replication factor `copies`. Returns true if an owner has them
-/// all.
+/// Hands off rows of buckets with this replication. Returns true if an owner has them all.
 async fn hand_off_page(
     rebalance: &Rebalance,
     partition: Partition,
-    copies: u8,
+    replication: Replication,
     page: Vec<DigestedRow>,
 ) -> Result<bool, StoreError> {
     if mutation::is_on(Mutation::DeleteEarly) {
         delete_orphans(&rebalance.replica, partition, &page).await?;
         return Ok(true);
     }
-    let Some(owner) = handoff_target(rebalance, partition, copies) else { return Ok(false) };
+    let Some(owner) = handoff_target(rebalance, partition, replication) else { return Ok(false) };
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
     let request = Request::Covered(CoverageRequest::new(partition.0, rows));
     let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_TIMEOUT, 0);
@@ -290,7 +306,9 @@ async fn hand_off_page(
     for (orphan, flag) in page.into_iter().zip(coverage.flags) {
         if flag == 1 { &mut covered } else { &mut missing }.push(orphan);
     }
+    let work = rebalance.pacer.begin().await;
     delete_orphans(&rebalance.replica, partition, &covered).await?;
+    work.end().await;
     let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
         .map(|(row, digest)| send(rebalance, partition, owner, row, digest))
         .buffered(CONCURRENT_SENDS_MAX)
@@ -368,17 +386,22 @@ fn delete_orphan(
 }
 
 /// Returns the owner to hand off to: this node's successor if known, otherwise the best reachable
-/// owner.
-fn handoff_target(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeId> {
+/// owner, preferably in this datacenter.
+fn handoff_target(
+    rebalance: &Rebalance,
+    partition: Partition,
+    replication: Replication,
+) -> Option<NodeId> {
     let view = rebalance.cluster.view();
     let successor = rebalance.state.lock().successors.get(&partition).copied();
-    let owners = view.owners(partition).first(copies).all();
+    let owners = view.owners(partition).of(replication).all();
     let mut up: Vec<NodeId> = owners
         .into_iter()
         .filter(|owner| !rebalance.cluster.failure_detector.is_down(*owner))
         .collect();
     up.sort_by_key(|owner| {
-        (Some(*owner) != successor, rebalance.cluster.failure_detector.rank(*owner))
+        let is_remote = !distance::is_local(&rebalance.cluster, *owner);
+        (Some(*owner) != successor, is_remote, rebalance.cluster.failure_detector.rank(*owner))
     });
     up.first().copied()
 }

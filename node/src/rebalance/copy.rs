@@ -3,11 +3,10 @@
 //! If most of the partition differs, a copy first streams all records in key order. It then fetches
 //! the token ranges in which the Merkle trees still differ and the rows that are corrupt on the
 //! source, and finally adopts the source's GC watermarks. Only the second phase establishes that
-//! the copy is complete, so the first may resume from a stored position:
+//! the copy is complete, so the first may resume after a crash.
 //!
-//! ```text
-//!   meta   copy/<partition>   session u64 | the last data row that was joined
-//! ```
+//! Several sources are copied from one after the other, the nearest first, so that the distant ones
+//! are only compared.
 //!
 //! The session is done when everything is fsynced locally. If the source is down, behind or
 //! recovering, the copy retries later and resumes where it stopped. A copy is cancelled when its
@@ -21,7 +20,7 @@ use std::{
 
 use atoll_ring::{NodeId, Partition};
 use atoll_transport::BoxFuture;
-use atoll_wire::{AckLevel, Channel, CopyRequest, DumpedRow, Reply, Request};
+use atoll_wire::CopyRequest;
 use bytes::Bytes;
 use futures_util::{
     future::{AbortHandle, abortable},
@@ -30,39 +29,28 @@ use futures_util::{
 
 use super::{
     Rebalance,
-    diff::{TokenInterval, differing_ranges, is_most_of_partition},
+    diff::{differing_ranges, is_most_of_partition},
+    distance::ordered_sources,
     job::CopyJob,
-    join::{JoinPageError, join},
+    pages::{RangeCopy, copy_part, fetch_page, stream_records},
 };
 use crate::{
-    cluster::Cluster,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
-    replica::{
-        LocalReplica,
-        buckets::{bucket_of_row, gossip},
-        strong::moves,
-    },
-    storage::{Keyspace, RowWrite, meta, rows},
+    replica::{LocalReplica, strong::moves},
+    storage::rows,
     testing::faulty_store::MoveStep,
-    threads::Scope,
 };
 
 /// Maximum number of token ranges of one partition that are copied concurrently.
 const CONCURRENT_RANGES_MAX: usize = 4;
 
-/// Bytes joined without yielding, unless a single row is larger. Joining locks the partition.
-const SLICE_BYTES: usize = 128 << 10;
-
-/// Timeout for a source's response.
-const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-
 /// The initial and maximum delay before retrying a source.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// Delay while the local commit queue is full.
-const DISK_PAUSE: Duration = Duration::from_millis(10);
+/// The maximum delay before asking a seed again, which normally refuses until its own copy is done.
+const SEED_RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// The reason that a copy cannot proceed.
 pub(super) enum CopyInterruption {
@@ -83,20 +71,6 @@ struct RemainingCopy {
     corrupt_tokens: BTreeSet<u64>,
 }
 
-/// A token range and the progress of copying it.
-struct RangeCopy {
-    tokens: TokenInterval,
-    after: Bytes,
-    ended: bool,
-    corrupt_tokens: Vec<u64>,
-}
-
-impl RangeCopy {
-    fn new(tokens: TokenInterval) -> RangeCopy {
-        RangeCopy { tokens, after: Bytes::new(), ended: false, corrupt_tokens: Vec::new() }
-    }
-}
-
 /// Starts and cancels copies as the view changes. Never returns.
 pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
     let mut copies: BTreeMap<Partition, (CopyJob, AbortHandle)> = BTreeMap::new();
@@ -107,7 +81,7 @@ pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
         changed.as_mut().enable(); // Register before reading the view so that no change is missed.
         let view = rebalance.cluster.view();
         rebalance.follow(&view, rebalance.cluster.id);
-        let strong = moves::copies(&rebalance.replica);
+        let strong = moves::replications(&rebalance.replica);
         let jobs = view.moves().keys().filter_map(|partition| {
             Some((
                 *partition,
@@ -145,8 +119,9 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
     }
     rebalance.hold(partition, MoveStep::Copy).await;
     let corrupt_before = local_corrupt_rows(&rebalance.replica, partition);
+    let sources = ordered_sources(&rebalance.cluster, &job);
     let mut all: Vec<(NodeId, RemainingCopy)> =
-        job.sources.iter().map(|source| (*source, RemainingCopy::default())).collect();
+        sources.into_iter().map(|source| (source, RemainingCopy::default())).collect();
     let mut known_corrupt = corrupt_before;
     loop {
         for (source, remaining) in &mut all {
@@ -222,7 +197,8 @@ async fn copy_with_retry(
             () = peer_up => {}
             () = tokio::time::sleep(pause) => {}
         }
-        pause = (pause * 2).min(RETRY_DELAY_MAX);
+        let is_seed = job.seed == Some(source);
+        pause = (pause * 2).min(if is_seed { SEED_RETRY_DELAY_MAX } else { RETRY_DELAY_MAX });
     }
 }
 
@@ -311,191 +287,13 @@ async fn remote_corrupt_tokens(
     let mut corrupt_tokens = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
-        let (rows, more) =
-            fetch_page(replica, job, source, CopyRequest::QUARANTINED, &after).await?;
+        let (tokens, bytes_max) = (CopyRequest::QUARANTINED, CopyRequest::PAGE_BYTES_MAX);
+        let (rows, more) = fetch_page(replica, job, source, tokens, &after, bytes_max).await?;
         corrupt_tokens
             .extend(rows.iter().filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
         match rows.last() {
             Some(last) if more => after = last.row.clone(),
             _ => return Ok(corrupt_tokens),
         }
-    }
-}
-
-/// Streams the partition's records in key order, from the stored position if there is one. Passes
-/// the number of keys and bytes of each page to `on_page`.
-pub(super) async fn stream_records(
-    rebalance: &Rebalance,
-    job: &CopyJob,
-    source: NodeId,
-    on_page: impl Fn(u64, u64),
-) -> Result<(), CopyInterruption> {
-    let (disk, row) = (&rebalance.replica.disk, rows::copy_position(job.partition));
-    let session = job.session.0.to_be_bytes();
-    let stored = disk.get(Keyspace::Meta, &row).ok().flatten();
-    let mut is_stored = stored.is_some();
-    let position = stored.and_then(|sealed| meta::open(&row, &sealed).ok());
-    let mut part = RangeCopy::new(CopyRequest::ALL_RECORDS);
-    if let Some(position) = position.filter(|position| position.starts_with(&session)) {
-        part.after = position.slice(session.len()..);
-    }
-    while !part.ended {
-        let (keys, bytes) = copy_page(rebalance, job, source, &mut part).await?;
-        on_page(keys, bytes);
-        part.corrupt_tokens.clear(); // The comparison that follows finds them again.
-        if !part.ended {
-            let position = meta::write(row.clone(), &[&session[..], &part.after].concat());
-            drop(disk.write(vec![position], AckLevel::Written));
-            is_stored = true;
-        }
-    }
-    if is_stored {
-        let removal = RowWrite { space: Keyspace::Meta, row, value: None };
-        drop(disk.write(vec![removal], AckLevel::Written));
-    }
-    Ok(())
-}
-
-/// Copies one token range, resuming where it stopped.
-async fn copy_part(
-    rebalance: &Rebalance,
-    job: &CopyJob,
-    source: NodeId,
-    mut part: RangeCopy,
-) -> (RangeCopy, Result<(), CopyInterruption>) {
-    while !part.ended {
-        if let Err(stop) = copy_page(rebalance, job, source, &mut part).await {
-            return (part, Err(stop));
-        }
-    }
-    (part, Ok(()))
-}
-
-/// Copies the next page of a token range. Returns its number of keys and bytes.
-async fn copy_page(
-    rebalance: &Rebalance,
-    job: &CopyJob,
-    source: NodeId,
-    part: &mut RangeCopy,
-) -> Result<(u64, u64), CopyInterruption> {
-    let _permit = rebalance.acquire_page_permit().await;
-    if !job.is_rebuild() {
-        rebalance.hold(job.partition, MoveStep::Page).await;
-    }
-    let (page, more) =
-        fetch_page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
-    join_page(rebalance, job, source, &page).await?;
-    let unreliable = page.iter().filter(|dumped| dumped.unverified || dumped.state.is_none());
-    part.corrupt_tokens
-        .extend(unreliable.filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
-    match page.last() {
-        Some(last) if more => part.after = Bytes::copy_from_slice(&last.row),
-        _ => part.ended = true,
-    }
-    let (keys, bytes) = (page.len() as u64, page.iter().map(bytes_of).sum::<usize>() as u64);
-    rebalance.update_progress(job.partition, job.session, |progress| {
-        progress.keys += keys;
-        progress.bytes += bytes;
-    });
-    Ok((keys, bytes))
-}
-
-fn bytes_of(row: &DumpedRow) -> usize {
-    row.row.len() + row.state.as_ref().map_or(0, Bytes::len)
-}
-
-/// Joins a page in slices and waits until it is stored, so that the disk provides backpressure.
-async fn join_page(
-    rebalance: &Rebalance,
-    job: &CopyJob,
-    source: NodeId,
-    page: &[DumpedRow],
-) -> Result<(), CopyInterruption> {
-    if page.iter().any(|dumped| rebalance.replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
-        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_TIMEOUT).await;
-    }
-    let mut ticket = None;
-    let mut rest = page;
-    while !rest.is_empty() {
-        while rebalance.replica.disk.is_full() {
-            tokio::time::sleep(DISK_PAUSE).await;
-        }
-        let mut bytes = 0;
-        let fits = |dumped: &&DumpedRow| {
-            bytes += bytes_of(dumped);
-            bytes <= SLICE_BYTES
-        };
-        let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
-        rest = later;
-        let started_at = rebalance.clock.now();
-        rebalance.replica.disk.prefetch(slice.iter().map(|dumped| dumped.row.clone())).await;
-        let joined = Scope::Partition(job.partition).run(|| join(&rebalance.replica, job, slice));
-        ticket = Some(joined.map_err(|refused| match refused {
-            JoinPageError::Cancelled => CopyInterruption::Cancelled,
-            JoinPageError::RetryLater => CopyInterruption::WaitFor(rebalance.cluster.id),
-            JoinPageError::InvalidRows => {
-                tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
-                CopyInterruption::WaitFor(source)
-            }
-        })?);
-        super::throttle(rebalance, rebalance.clock.now() - started_at).await;
-    }
-    match ticket {
-        Some(ticket) => {
-            ticket.done().await.map_err(|_| CopyInterruption::WaitFor(rebalance.cluster.id))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Fetches a page of rows. Also returns whether more may follow.
-async fn fetch_page(
-    replica: &LocalReplica,
-    job: &CopyJob,
-    source: NodeId,
-    tokens: TokenInterval,
-    after: &Bytes,
-) -> Result<(Vec<DumpedRow>, bool), CopyInterruption> {
-    if !job.is_required(replica) {
-        return Err(CopyInterruption::Cancelled);
-    }
-    let (partition, session) = (job.partition.0, job.session.0);
-    let request = CopyRequest { partition, session, tokens, after: after.clone() };
-    let Reply::Copied(page) = call_source(&replica.cluster, source, Request::Copy(request)).await?
-    else {
-        return Err(CopyInterruption::WaitFor(source));
-    };
-    let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
-    let should_continue = rows.last().is_some_and(|last| match tokens {
-        CopyRequest::ALL_RECORDS | CopyRequest::QUARANTINED => last.row > *after,
-        _ => rows::digest(&last.row) > rows::digest(after),
-    });
-    match should_continue || !page.more {
-        true => Ok((rows, page.more)),
-        false => Err(CopyInterruption::WaitFor(source)),
-    }
-}
-
-/// Sends a request to a source.
-pub(super) async fn call_source(
-    cluster: &Cluster,
-    source: NodeId,
-    request: Request,
-) -> Result<Reply, CopyInterruption> {
-    let envelope = cluster.envelope(cluster.clock.now() + CALL_TIMEOUT, 0);
-    let call = cluster.transport.call(source, Channel::Bulk, envelope, request);
-    let Ok(result) = tokio::time::timeout(CALL_TIMEOUT, call).await else {
-        return Err(CopyInterruption::WaitFor(source));
-    };
-    cluster.failure_detector.record_result(source, &result);
-    match result {
-        Ok((epoch, reply)) => {
-            cluster.on_peer_epoch(source, epoch);
-            if let Reply::Failed(failure) = &reply {
-                tracing::debug!(%source, %failure, "the source rejected a copy request; will retry");
-            }
-            Ok(reply)
-        }
-        Err(_) => Err(CopyInterruption::WaitFor(source)),
     }
 }

@@ -1,6 +1,6 @@
 //! The owner side of cleanup: checks which of a former owner's rows are stored identically here.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_ring::Partition;
 use atoll_transport::{Caller, HandlerReply};
@@ -71,7 +71,7 @@ async fn compare(
 ) -> Result<(Vec<u8>, BTreeSet<BucketId>), StoreError> {
     let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
-    let (mut bytes, mut started_at) = (0, rebalance.clock.now());
+    let (mut bytes, mut work) = (0, rebalance.pacer.begin().await);
     let replica = &rebalance.replica;
     let is_owned = |row: &Bytes| {
         rows::partition_of_data(row) == Some(partition)
@@ -94,10 +94,10 @@ async fn compare(
             bytes += row.len() + local.map_or(0, |local| local.bytes.len());
         }
         if bytes >= SLICE_BYTES {
-            let worked: Duration = rebalance.clock.now() - started_at;
-            super::throttle(rebalance, worked).await;
-            (bytes, started_at) = (0, rebalance.clock.now());
+            work.end().await;
+            (bytes, work) = (0, rebalance.pacer.begin().await);
         }
     }
+    work.end().await;
     Ok((flags, buckets))
 }

@@ -8,11 +8,9 @@
 use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth};
 use atoll_ring::NodeId;
 use atoll_wire::{CompareRequest, Reply, Request};
+use futures_util::future::try_join_all;
 
-use super::{
-    copy::{CopyInterruption, call_source},
-    job::CopyJob,
-};
+use super::{copy::CopyInterruption, job::CopyJob, pages::call_source};
 use crate::{
     replica::{LocalReplica, trees::TreeName},
     storage::StoreError,
@@ -43,11 +41,9 @@ pub(super) async fn differing_ranges(
     };
     let trees = &replica.trees;
     trees.resized(partition).await;
-    let mut parts: Vec<TokenInterval> = Vec::new();
-    for name in trees.shared_of(source, partition) {
-        parts.extend(differing_in(replica, name, source).await?.into_iter().map(tokens));
-    }
-    Ok(merge_adjacent(parts))
+    let shared = trees.shared_of(source, partition).into_iter();
+    let cells = try_join_all(shared.map(|name| differing_in(replica, name, source))).await?;
+    Ok(merge_adjacent(cells.into_iter().flatten().map(tokens).collect()))
 }
 
 /// Returns true if the ranges contain more than half of a partition's tokens. Reading all records

@@ -1,6 +1,8 @@
 //! Derives from a view which data a node must copy. Does no I/O.
 
-use atoll_ring::{Epoch, MemberState, NodeId, Partition, PartitionOwners, View, copies};
+use atoll_ring::{
+    Epoch, MemberState, NodeId, Partition, PartitionOwners, Replication, View, copies,
+};
 use atoll_wire::CopyRequest;
 
 use crate::{
@@ -14,45 +16,66 @@ pub(super) struct CopyJob {
     pub(super) partition: Partition,
     /// The epoch in which the partition became joint.
     pub(super) session: Epoch,
-    /// The nodes to copy from: normally the owner whose replica slot is taken over or removed. If
-    /// that owner is dead or the slot is new, these are all other live old owners, since any of
+    /// The nodes to copy from: normally the owner whose replica slot is taken over. If that owner
+    /// is dead or the number of owners changes, these are all other live old owners, since any of
     /// them may have the only copy of a write with a low quorum.
     pub(super) sources: Vec<NodeId>,
+    /// The first new owner in this node's datacenter, if both need sources in other datacenters. It
+    /// is the first source, and serves the copy once its own is done, so that the data enters the
+    /// datacenter once.
+    pub(super) seed: Option<NodeId>,
 }
 
 impl CopyJob {
     /// Returns the copy that `node` must perform for a partition, if any. `strong` lists the
-    /// replication factors of the strong buckets.
+    /// replication of the strong buckets.
     pub(super) fn for_partition(
         view: &View,
         node: NodeId,
         partition: Partition,
-        strong: &[u8],
+        strong: &[Replication],
     ) -> Option<CopyJob> {
-        let PartitionOwners::Joint { old, .. } = view.owners(partition) else { return None };
-        let needed = required_copies(view, partition).into_iter().filter(|(_, to)| *to == node);
-        let needed: Vec<Option<NodeId>> = needed.map(|(from, _)| from).collect();
+        let PartitionOwners::Joint { old, new } = view.owners(partition) else { return None };
+        let required = required_copies(view, partition);
+        let needed = required.iter().filter(|(_, to)| *to == node);
+        let needed: Vec<Option<NodeId>> = needed.map(|(from, _)| *from).collect();
         if needed.is_empty() {
             return None;
         }
         let is_dead = |owner: &NodeId| {
             view.member(*owner).is_none_or(|member| member.state == MemberState::Dead)
         };
-        let needs_all = needed.iter().any(|from| from.as_ref().is_none_or(is_dead));
-        let strong_sources: Vec<NodeId> =
-            strong.iter().flat_map(|n| moves::sources(view, node, partition, *n)).collect();
+        let needs_all = |node: NodeId| {
+            required.iter().any(|(from, to)| *to == node && from.as_ref().is_none_or(is_dead))
+        };
+        let strong_sources =
+            strong.iter().flat_map(|strong| moves::sources(view, node, partition, *strong));
+        let strong_sources: Vec<NodeId> = strong_sources.collect();
         let is_source = |owner: &NodeId| {
             let is_needed =
-                needs_all || needed.contains(&Some(*owner)) || strong_sources.contains(owner);
+                needs_all(node) || needed.contains(&Some(*owner)) || strong_sources.contains(owner);
             *owner != node && !is_dead(owner) && is_needed
         };
-        let sources = old.iter().copied().filter(is_source).collect();
-        Some(CopyJob { partition, session: view.last_changed(partition), sources })
+        let mut sources: Vec<NodeId> = old.iter().copied().filter(is_source).collect();
+        let datacenter = new.datacenter_of(node)?;
+        let is_remote = |source: &NodeId| old.datacenter_of(*source) != Some(datacenter);
+        if mutation::is_on(Mutation::CopyFromOwnDatacenterOnly) && !sources.iter().all(is_remote) {
+            sources.retain(|source| !is_remote(source));
+        }
+        let first = new.in_datacenter(datacenter)[0];
+        let is_seeded = first != node && needs_all(first) && sources.iter().any(is_remote);
+        if is_seeded {
+            sources.retain(|source| *source != first);
+            sources.insert(0, first);
+        }
+        let (session, seed) = (view.last_changed(partition), is_seeded.then_some(first));
+        Some(CopyJob { partition, session, sources, seed })
     }
 
     /// Returns the copy by which an owner that has lost data refills a partition from `source`.
     pub(super) fn rebuild(partition: Partition, source: NodeId) -> CopyJob {
-        CopyJob { partition, session: Epoch(CopyRequest::REBUILD_SESSION), sources: vec![source] }
+        let session = Epoch(CopyRequest::REBUILD_SESSION);
+        CopyJob { partition, session, sources: vec![source], seed: None }
     }
 
     pub(super) fn is_rebuild(&self) -> bool {
@@ -71,7 +94,7 @@ impl CopyJob {
                 &view,
                 replica.cluster.id,
                 self.partition,
-                &moves::copies(replica),
+                &moves::replications(replica),
             )
             .as_ref()
                 == Some(self)

@@ -86,8 +86,9 @@ fn join_row(
 ) -> Option<Vec<RowWrite>> {
     let incoming = WatermarkedState::from(incoming);
     if incoming.state.kind() == Kind::Strong && !job.is_rebuild() {
-        let (view, n) = (replica.cluster.view(), replica.buckets.copies(bucket_of_row(row)));
-        if moves::sources(&view, replica.cluster.id, job.partition, n).is_empty() {
+        let (view, me) = (replica.cluster.view(), replica.cluster.id);
+        let replication = replica.buckets.replication(bucket_of_row(row));
+        if moves::sources(&view, me, job.partition, replication).is_empty() {
             return Some(Vec::new());
         }
         return owner::store_moved_record(replica, row, StrongState(incoming.state)).ok();

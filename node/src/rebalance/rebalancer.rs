@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::{
     cluster::Cluster,
     membership::MembershipProposeError,
-    rebalance::{self, Rebalance, job},
+    rebalance::{self, Rebalance, distance, job},
 };
 
 /// The interval between rounds: during moves, during moves under client load, and when idle. A
@@ -41,6 +41,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent moves per node. More finish sooner, but every request to a moving
 /// partition waits for one additional node.
 const LIMITS: MoveLimits = MoveLimits { per_node: 32 };
+
+/// The limits if members are distant, where a move takes many long round trips however small it is.
+const LIMITS_DISTANT: MoveLimits = MoveLimits { per_node: 128 };
 
 /// Maximum number of partitions per `Begin` or `Finish` command. This keeps a command well below 1
 /// KB, so a node that is one epoch behind catches up with one small message.
@@ -160,7 +163,9 @@ type RebalanceStep =
 /// Starts the moves that are ready.
 fn begin(rebalance: Arc<Rebalance>) -> RebalanceStep {
     Box::pin(async move {
-        let (partitions, skipped) = next_moves(&rebalance.cluster.view(), LIMITS, |member| {
+        let is_distant = distance::has_distant_members(&rebalance.cluster);
+        let limits = if is_distant { LIMITS_DISTANT } else { LIMITS };
+        let (partitions, skipped) = next_moves(&rebalance.cluster.view(), limits, |member| {
             is_up(&rebalance.cluster, member)
         });
         if let Some((partition, missing)) = skipped.first() {

@@ -4,8 +4,13 @@
 //! Streaming only saves work. It joins the same states that anti-entropy would fetch one by one,
 //! and concludes nothing from their absence: the comparison that follows verifies the partition,
 //! adopts GC watermarks and inherits quarantined ranges.
+//!
+//! A distant owner is the last source, whichever comparison starts first.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use atoll_ring::{NodeId, Partition};
 use futures_util::stream::{self, StreamExt as _};
@@ -13,9 +18,11 @@ use parking_lot::Mutex;
 
 use super::{
     CONCURRENT_PARTITIONS_MAX, Rebalance,
-    copy::{CopyInterruption, stream_records},
+    copy::CopyInterruption,
     diff::{differing_ranges, is_most_of_partition},
+    distance::{is_local, is_nearer},
     job::CopyJob,
+    pages::stream_records,
 };
 use crate::repair::AntiEntropy;
 
@@ -25,7 +32,7 @@ pub(super) struct PartitionRebuilds {
     /// The partitions for which a source has nothing more to stream.
     finished: Mutex<BTreeSet<(Partition, NodeId)>>,
     /// Held while a partition is rebuilt, so that two sources do not both send it.
-    locks: [tokio::sync::Mutex<()>; 32],
+    locks: Mutex<BTreeMap<Partition, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Streams the unverified partitions that mostly differ from a peer's, each at most once. Stops at
@@ -34,31 +41,56 @@ pub(crate) async fn from_peer(rebalance: &Rebalance, repair: &AntiEntropy, peer:
     let mut partitions = rebalance.replica.unverified.to_compare_with(peer);
     let rebuilds = &rebalance.rebuilds;
     partitions.retain(|partition| !rebuilds.finished.lock().contains(&(*partition, peer)));
-    // Allows for the partitions that wait while other sources stream them.
-    let concurrency = 2 * CONCURRENT_PARTITIONS_MAX;
     let mut outcomes = stream::iter(partitions)
         .map(|partition| rebuild(rebalance, repair, partition, peer))
-        .buffer_unordered(concurrency);
+        .buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     while let Some(Ok(()) | Err(CopyInterruption::Cancelled)) = outcomes.next().await {}
 }
 
+/// Streams a partition from the owners that are nearer than `peer`, and then from `peer`.
 async fn rebuild(
+    rebalance: &Rebalance,
+    repair: &AntiEntropy,
+    partition: Partition,
+    peer: NodeId,
+) -> Result<(), CopyInterruption> {
+    let cluster = &rebalance.cluster;
+    let lock = rebalance.rebuilds.locks.lock().entry(partition).or_default().clone();
+    let _lock = lock.lock().await;
+    let _permit = rebalance.partition_permits.acquire().await;
+    let mut nearer = cluster.view().owners(partition).all();
+    nearer.retain(|owner| {
+        *owner != cluster.id
+            && !cluster.failure_detector.is_down(*owner)
+            && is_nearer(cluster, *owner, peer)
+    });
+    nearer.sort_by_cached_key(|owner| !is_local(cluster, *owner));
+    for source in nearer {
+        // Whatever a nearer owner fails to send comes from `peer`.
+        let _ = stream_from(rebalance, repair, partition, source).await;
+    }
+    stream_from(rebalance, repair, partition, peer).await
+}
+
+async fn stream_from(
     rebalance: &Rebalance,
     repair: &AntiEntropy,
     partition: Partition,
     source: NodeId,
 ) -> Result<(), CopyInterruption> {
-    let (replica, rebuilds) = (&rebalance.replica, &rebalance.rebuilds);
-    let _lock = rebuilds.locks[partition.index() % rebuilds.locks.len()].lock().await;
+    let (replica, finished) = (&rebalance.replica, &rebalance.rebuilds.finished);
     let job = CopyJob::rebuild(partition, source);
-    if !job.is_required(replica) {
+    if !job.is_required(replica) || finished.lock().contains(&(partition, source)) {
         return Err(CopyInterruption::Cancelled);
     }
     replica.check_writable().map_err(|_| CopyInterruption::WaitFor(replica.cluster.id))?;
-    if is_most_of_partition(replica, &differing_ranges(replica, &job, source).await?) {
+    replica.trees.resized(partition).await;
+    if replica.trees.keys(partition) == 0
+        || is_most_of_partition(replica, &differing_ranges(replica, &job, source).await?)
+    {
         let count = |keys, bytes| repair.count_streamed(partition, keys, bytes);
         stream_records(rebalance, &job, source, count).await?;
     }
-    rebuilds.finished.lock().insert((partition, source));
+    finished.lock().insert((partition, source));
     Ok(())
 }

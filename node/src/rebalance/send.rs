@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{NodeId, Partition, PartitionOwners};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Replication};
 use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
     BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
@@ -18,7 +18,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{Rebalance, end_of_bucket, job::CopyJob};
+use super::{Rebalance, end_of_bucket, job::CopyJob, pacing::Pacer, pages::PAGE_BYTES_BUSY};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -31,11 +31,6 @@ use crate::{
     storage::{Keyspace, RowScan, StoreError, guard::RowRange, rows},
     threads::Scope,
 };
-
-/// Maximum page size, unless a single row is larger. Pages are smaller under client load, because
-/// the receiver locks the partition while it joins them.
-const PAGE_BYTES: usize = 1 << 20;
-const PAGE_BYTES_BUSY: usize = 32 << 10;
 
 /// The minimum number of records read concurrently, and the maximum when they are small.
 const BATCH_ROWS_MIN: usize = 16;
@@ -51,7 +46,7 @@ pub(crate) fn send_page(
         let detail = "only a node that identifies itself can copy a partition";
         return HandlerReply::Ready(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
     };
-    if let Err(failure) = may_send(&rebalance.replica, peer, request) {
+    if let Err(failure) = may_send(rebalance, peer, request) {
         return HandlerReply::Ready(failed(failure));
     }
     let (rebalance, request) = (rebalance.clone(), request.clone());
@@ -66,13 +61,12 @@ async fn try_send_page(
     request: &CopyRequest,
 ) -> Result<DumpReply, Failure> {
     let (replica, partition) = (&*rebalance.replica, Partition(request.partition));
-    let _permit = rebalance.acquire_send_permit().await;
-    may_send(replica, peer, request)?; // The state may have changed while waiting for the permit.
-    let (started_at, damage_count) = (rebalance.clock.now(), replica.disk.guard().damage_count());
-    let bytes_max = if super::is_busy(rebalance) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
-    let page = CopyPage::build(replica, peer, request, bytes_max).await;
+    let _permit = rebalance.send_permits.acquire().await;
+    may_send(rebalance, peer, request)?; // The state may have changed while waiting for the permit.
+    let damage_count = replica.disk.guard().damage_count();
+    let page = CopyPage::build(rebalance, peer, request).await;
     let page = page.map_err(|error| replica::storage_failure(&error))?;
-    may_send(replica, peer, request)?;
+    may_send(rebalance, peer, request)?;
     if replica.disk.guard().damage_count() != damage_count {
         return Err(replica::verifying(&replica.cluster)); // The scan may have missed rows.
     }
@@ -82,7 +76,6 @@ async fn try_send_page(
             progress.bytes += page.bytes as u64;
         }
     });
-    super::throttle(rebalance, rebalance.clock.now() - started_at).await;
     if request.session == CopyRequest::REBUILD_SESSION {
         // Like anti-entropy, a rebuild spreads only durable states.
         replica.disk.synced().done().await.map_err(|error| replica::storage_failure(&error))?;
@@ -91,7 +84,8 @@ async fn try_send_page(
 }
 
 /// Checks that this node is currently a valid source for the copy.
-fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Result<(), Failure> {
+fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Result<(), Failure> {
+    let replica = &*rebalance.replica;
     let (view, partition) = (replica.cluster.view(), Partition(request.partition));
     let malformed = |detail: String| Failure::refused(ErrorCode::Malformed, detail);
     if !view.partitions().contains(partition) || request.after.len() > 2 * KEY_BYTES_MAX {
@@ -119,11 +113,14 @@ fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Resu
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
-    let strong = moves::copies(replica);
-    if !CopyJob::for_partition(&view, peer, partition, &strong)
-        .is_some_and(|job| job.sources.contains(&replica.cluster.id))
-    {
-        return Err(malformed(format!("{peer} does not copy from {}", replica.cluster.id)));
+    let (me, strong) = (replica.cluster.id, moves::replications(replica));
+    let job = CopyJob::for_partition(&view, peer, partition, &strong);
+    let Some(job) = job.filter(|job| job.sources.contains(&me)) else {
+        return Err(malformed(format!("{peer} does not copy from {me}")));
+    };
+    if job.seed == Some(me) && !rebalance.has_copied(partition, session) {
+        let detail = format!("{me} has not finished its own copy of partition {partition}");
+        return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
     if is_barred_from_strong_copy(replica, peer, partition, &strong) {
         let detail = format!(
@@ -162,15 +159,17 @@ fn is_barred_from_strong_copy(
     replica: &LocalReplica,
     peer: NodeId,
     partition: Partition,
-    strong: &[u8],
+    strong: &[Replication],
 ) -> bool {
     let (view, me) = (replica.cluster.view(), replica.cluster.id);
-    let is_source = |n: &&u8| moves::sources(&view, peer, partition, **n).contains(&me);
+    let is_source = |replication: &&Replication| {
+        moves::sources(&view, peer, partition, **replication).contains(&me)
+    };
     let mut relevant = strong.iter().filter(is_source);
-    relevant.any(|n| {
+    relevant.any(|replication| {
         // Joining owners have no data yet and do not count.
         let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
-            view.owners(partition).first(*n);
+            view.owners(partition).of(*replication);
         !replica.unverified.has_enough_confirmations(me, partition, PartitionOwners::One(old))
     })
 }
@@ -178,9 +177,12 @@ fn is_barred_from_strong_copy(
 /// A page under construction.
 struct CopyPage<'a> {
     replica: &'a LocalReplica,
+    pacer: &'a Pacer,
     peer: NodeId,
     request: &'a CopyRequest,
     partition: Partition,
+    /// True if this node passes on what it has copied itself; see [`CopyJob::seed`].
+    is_seed: bool,
     rows: Vec<DumpedRow>,
     bytes: usize,
     bytes_max: usize,
@@ -193,16 +195,28 @@ struct CopyPage<'a> {
 impl<'a> CopyPage<'a> {
     /// Builds the next page of the requested rows.
     async fn build(
-        replica: &'a LocalReplica,
+        rebalance: &'a Rebalance,
         peer: NodeId,
         request: &'a CopyRequest,
-        bytes_max: usize,
     ) -> Result<CopyPage<'a>, StoreError> {
-        let (partition, rows) = (Partition(request.partition), Vec::new());
-        let (bytes, largest, full) = (0, 0, false);
-        let mut page =
-            CopyPage { replica, peer, request, partition, rows, bytes, bytes_max, largest, full };
-        let from = replica.cluster.view().owners(partition).min_n(peer).unwrap_or(u8::MAX);
+        let (replica, pacer) = (&*rebalance.replica, &rebalance.pacer);
+        let (view, partition) = (replica.cluster.view(), Partition(request.partition));
+        let job = CopyJob::for_partition(&view, peer, partition, &moves::replications(replica));
+        let limit = if pacer.is_busy() { PAGE_BYTES_BUSY } else { CopyRequest::PAGE_BYTES_MAX };
+        let mut page = CopyPage {
+            replica,
+            pacer,
+            peer,
+            request,
+            partition,
+            is_seed: job.is_some_and(|job| job.seed == Some(replica.cluster.id)),
+            rows: Vec::new(),
+            bytes: 0,
+            bytes_max: request.bytes_max.min(limit) as usize,
+            largest: 0,
+            full: false,
+        };
+        let from = view.owners(partition).min_n(peer).unwrap_or(u8::MAX);
         match request.tokens {
             // In most clusters, no bucket uses a newly added slot.
             _ if !replica.buckets.any_with_copies(from..u8::MAX) => {}
@@ -222,7 +236,10 @@ impl<'a> CopyPage<'a> {
         let mut after = Some(self.request.after.clone()).filter(|after| !after.is_empty());
         let mut last_bucket: Option<(BucketId, bool)> = None;
         loop {
-            let (rows_max, bytes_max) = (DUMP_ROWS_MAX, self.bytes_max);
+            let work = self.pacer.begin().await;
+            let room = self.bytes_max.saturating_sub(self.bytes).max(1);
+            let slice = if self.pacer.is_busy() { self.pacer.slice_bytes() } else { room };
+            let (rows_max, bytes_max) = (DUMP_ROWS_MAX, room.min(slice));
             let scan =
                 RowScan { rows_max, bytes_max, ..RowScan::new(Keyspace::Data, &prefix, after) };
             let scanned = self.replica.disk.read_page(scan).await?;
@@ -237,14 +254,15 @@ impl<'a> CopyPage<'a> {
                 match LocalCopy::decode(&row, Some(value)).record() {
                     Some(record) => self.add(row, Some(record.bytes)),
                     // The page may be stale, so read the record again before quarantining it.
-                    None => self.add_keys(vec![row]).await?,
+                    None => self.add_batch(&[row]).await?,
                 }
                 if self.full {
-                    return Ok(());
+                    break;
                 }
             }
-            let Some(next) = scanned.next else { return Ok(()) };
-            if !self.rows.is_empty() {
+            work.end().await;
+            let Some(next) = scanned.next.filter(|_| !self.full) else { return Ok(()) };
+            if !self.rows.is_empty() && room <= slice {
                 self.full = true;
                 return Ok(());
             }
@@ -290,20 +308,28 @@ impl<'a> CopyPage<'a> {
         Ok(())
     }
 
-    /// Reads these keys concurrently and adds those that exist or are quarantined.
+    /// Adds those of these keys that the peer copies, until the page is full.
     async fn add_keys(&mut self, mut keys: Vec<Bytes>) -> Result<(), StoreError> {
         keys.retain(|row| self.should_send(bucket_of_row(row)));
         let mut rest = &keys[..];
         while !rest.is_empty() && !self.full {
             let (batch, later) = rest.split_at(self.batch_rows().min(rest.len()));
             rest = later;
-            self.replica.disk.prefetch(batch.iter().cloned()).await;
-            for row in batch {
-                let read = || replica::read(self.replica, row);
-                let state = Scope::Partition(self.partition).run(read)?.map(|record| record.bytes);
-                if state.is_some() || self.replica.quarantine.covers(row) {
-                    self.add(row.clone(), state);
-                }
+            let work = self.pacer.begin().await;
+            self.add_batch(batch).await?;
+            work.end().await;
+        }
+        Ok(())
+    }
+
+    /// Reads these keys concurrently and adds those that exist or are quarantined.
+    async fn add_batch(&mut self, batch: &[Bytes]) -> Result<(), StoreError> {
+        self.replica.disk.prefetch(batch.iter().cloned()).await;
+        for row in batch {
+            let read = || replica::read(self.replica, row);
+            let state = Scope::Partition(self.partition).run(read)?.map(|record| record.bytes);
+            if state.is_some() || self.replica.quarantine.covers(row) {
+                self.add(row.clone(), state);
             }
         }
         Ok(())
@@ -313,7 +339,9 @@ impl<'a> CopyPage<'a> {
     fn add(&mut self, row: Bytes, state: Option<Bytes>) {
         let bytes = row.len() + state.as_ref().map_or(0, Bytes::len);
         let fits = self.bytes + bytes <= self.bytes_max && self.rows.len() < DUMP_ROWS_MAX;
-        if self.full || (!fits && !self.rows.is_empty()) {
+        let may_exceed =
+            self.rows.is_empty() && self.request.bytes_max >= CopyRequest::PAGE_BYTES_MAX;
+        if self.full || !(fits || may_exceed) {
             self.full = true;
             return;
         }
@@ -334,10 +362,12 @@ impl<'a> CopyPage<'a> {
         let CopyPage { replica, peer, partition, .. } = *self;
         let is_source = if self.request.session == CopyRequest::REBUILD_SESSION {
             fence::stores_bucket(replica, partition, bucket)
+        } else if is_strong(replica, bucket) {
+            let (view, replication) = (replica.cluster.view(), replica.buckets.replication(bucket));
+            let sources = moves::sources(&view, peer, partition, replication);
+            sources.contains(&replica.cluster.id) || (self.is_seed && !sources.is_empty())
         } else {
-            let (view, n) = (replica.cluster.view(), replica.buckets.copies(bucket));
-            !is_strong(replica, bucket)
-                || moves::sources(&view, peer, partition, n).contains(&replica.cluster.id)
+            true
         };
         is_source
             && !replica.buckets.is_dropped(bucket)

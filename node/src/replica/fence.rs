@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use atoll_ring::{Epoch, MemberState, NodeId, Partition};
+use atoll_ring::{DatacenterSet, Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{BucketId, ErrorCode, Failure};
 use tokio::time::Instant;
 
@@ -84,16 +84,19 @@ pub(crate) fn stores_bucket(
     node_stores_bucket(replica, replica.cluster.id, partition, bucket)
 }
 
-/// Returns true if `owner` is among the partition's first N owners, where N is the bucket's
-/// replication factor.
+/// Returns true if `owner` is among the partition's first N owners in a datacenter that stores the
+/// bucket, where N is the bucket's replication factor.
 pub(crate) fn node_stores_bucket(
     replica: &LocalReplica,
     owner: NodeId,
     partition: Partition,
     bucket: BucketId,
 ) -> bool {
-    let copies = replica.buckets.copies(bucket);
-    replica.cluster.view().owners(partition).first(copies).contains(owner)
+    let mut replication = replica.buckets.replication(bucket);
+    if mutation::is_on(Mutation::StoreOutsidePinnedDatacenters) {
+        replication.datacenters = DatacenterSet::ALL;
+    }
+    replica.cluster.view().owners(partition).of(replication).contains(owner)
 }
 
 /// Rejects an owner-only operation on a node that is not an owner. The sender has a different view;

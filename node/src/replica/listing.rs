@@ -87,10 +87,7 @@ async fn scan_page(
     let whole = RowRange::for_partition(partition);
     let quarantined = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
     let damaged_ranges = replica.quarantine.overlapping(&whole);
-    let mut recovery_status = match replica.unverified.covers_partition(partition) {
-        true => RecoveryStatus::Recovering,
-        false => replica::recovery_status_since_start(replica, partition, bucket),
-    };
+    let mut recovery_status = replica::recovery_status::for_bucket(replica, partition, bucket);
 
     let after = whole.after.clone().max(scan.after.clone());
     let page = match scan.by_token {

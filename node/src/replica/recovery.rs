@@ -183,6 +183,14 @@ impl StartupRecovery {
         self.partitions.lock().get(&partition).is_some_and(|pending| !pending.owners.is_empty())
     }
 
+    /// Returns true if the partition has been synchronized with this owner.
+    pub(crate) fn has_synchronized(&self, partition: Partition, owner: NodeId) -> bool {
+        self.partitions
+            .lock()
+            .get(&partition)
+            .is_none_or(|pending| !pending.owners.contains(&owner))
+    }
+
     /// Returns the partitions that have yet to be synchronized with this peer.
     pub(crate) fn pending_with(&self, peer: NodeId) -> BTreeSet<Partition> {
         let partitions = self.partitions.lock();
@@ -280,8 +288,13 @@ impl StartupRecovery {
             .collect();
         let blocked = pending.into_iter().filter(|(partition, _)| {
             let owners = view.owners(*partition);
-            (1..=owners.max_len())
-                .any(|n| self.status(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed)
+            let local = owners.datacenter_of(self.cluster.id).map(|id| owners.in_datacenter(id));
+            // A bucket may be pinned to this datacenter.
+            std::iter::once(owners).chain(local).any(|owners| {
+                let is_blocked =
+                    |n| self.status(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed;
+                (1..=owners.max_len()).any(is_blocked)
+            })
         });
         let owners = blocked.flat_map(|(_, owners)| owners);
         owners.filter(|owner| self.cluster.failure_detector.is_unreachable(*owner)).collect()

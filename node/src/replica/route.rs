@@ -117,12 +117,6 @@ impl KeyRoute {
         &self.entry.definition
     }
 
-    /// Returns true if every write that a read with this quorum must see was acknowledged by a
-    /// majority of the bucket's owners.
-    pub(crate) fn meets_only_majorities(&self, quorum: &atoll_ring::Quorum) -> bool {
-        quorum.n() == self.bucket_n() && quorum.pr() <= quorum.n().div_ceil(2)
-    }
-
     /// Returns the first `n` owners in each datacenter that stores the bucket.
     pub(crate) fn owners(&self, n: u8) -> PartitionOwners {
         self.view.owners(self.partition).of(Replication { n, ..self.definition().replication() })

@@ -107,11 +107,11 @@ pub(crate) fn is_barred_from_voting(replica: &LocalReplica, row: &Bytes) -> bool
         return false;
     }
     let Some(partition) = rows::partition_of_data(row) else { return true };
-    let copies = replica.buckets.copies(bucket_of_row(row));
+    let replication = replica.buckets.replication(bucket_of_row(row));
     !replica.unverified.has_enough_confirmations(
         replica.cluster.id,
         partition,
-        replica.cluster.view().owners(partition).first(copies),
+        replica.cluster.view().owners(partition).of(replication),
     )
 }
 
@@ -121,10 +121,10 @@ pub(crate) fn is_barred_from_voting(replica: &LocalReplica, row: &Bytes) -> bool
 pub(crate) fn unrecovered_partitions(replica: &LocalReplica) -> impl Iterator<Item = Partition> {
     let (unconfirmed, view, me) =
         (replica.unverified.unconfirmed(), replica.cluster.view(), replica.cluster.id);
-    let copies = if unconfirmed.is_empty() { Vec::new() } else { moves::copies(replica) };
+    let strong = if unconfirmed.is_empty() { Vec::new() } else { moves::replications(replica) };
     unconfirmed.into_iter().filter(move |partition| {
-        copies.iter().any(|n| {
-            let owners = view.owners(*partition).first(*n);
+        strong.iter().any(|replication| {
+            let owners = view.owners(*partition).of(*replication);
             owners.contains(me)
                 && !replica.unverified.has_enough_confirmations(me, *partition, owners)
         })

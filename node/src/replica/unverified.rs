@@ -14,7 +14,8 @@
 //!   meta   `unheard/<partition>`   the owners that have not confirmed their strong keys
 //! ```
 //!
-//! Corrupt keys and ranges are tracked in [`super::quarantine`].
+//! For local consistency levels, the owners in its datacenter can suffice
+//! ([`super::recovery_status`]). Corrupt keys and ranges are tracked in [`super::quarantine`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,6 +108,17 @@ impl UnverifiedSet {
         let state = self.state.lock();
         let partitions = state.partitions.iter().filter(|(_, owners)| owners.contains(&owner));
         partitions.map(|(partition, _)| *partition).collect()
+    }
+
+    /// Returns true if the partition is verified, or was compared with this owner and the owner had
+    /// lost no data itself.
+    pub(crate) fn has_recovered_from(&self, partition: Partition, owner: NodeId) -> bool {
+        let state = self.state.lock();
+        let Some(pending) = state.partitions.get(&partition) else { return true };
+        let unconfirmed = state.unconfirmed.get(&partition);
+        !pending.contains(&owner)
+            && (unconfirmed.is_none_or(|unconfirmed| !unconfirmed.contains(&owner))
+                || mutation::is_on(Mutation::RecoverFromUnverifiedNeighbor))
     }
 
     /// Returns the number of unverified partitions. If `any_strong` is true, includes those in

@@ -31,9 +31,14 @@ impl Activity {
 
     /// Returns true if the node has served clients recently.
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.has_served_within(BUSY_FOR, now)
+    }
+
+    /// Returns true if a client request has arrived within `interval`, to the millisecond.
+    pub(crate) fn has_served_within(&self, interval: Duration, now: Instant) -> bool {
         match self.served_ms.load(Ordering::Relaxed) {
             0 => false,
-            ms => now < self.started + Duration::from_millis(ms - 1) + BUSY_FOR,
+            ms => now < self.started + Duration::from_millis(ms - 1) + interval,
         }
     }
 }

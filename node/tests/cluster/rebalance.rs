@@ -193,8 +193,8 @@ impl RebalanceFixture {
             role: Role::Node,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
-        let request =
-            Request::Copy(CopyRequest { partition, session, tokens: (0, u64::MAX), after });
+        let (tokens, bytes_max) = (CopyRequest::ALL_RECORDS, CopyRequest::PAGE_BYTES_MAX);
+        let request = Request::Copy(CopyRequest { partition, session, tokens, bytes_max, after });
         let port = self.cluster.network.port(self.nodes[by]);
         match port
             .call(self.nodes[from], Channel::Bulk, envelope, request)
@@ -328,9 +328,9 @@ async fn status_queries_do_not_throttle_a_move() {
     let session = ring.cluster.view.last_changed(ring.partition).0;
     ring.report(0).await;
     let rows = ring.page(0, 3, session).await.expect("a page");
-    assert!(rows > 1, "{rows}");
+    assert_eq!(rows, (1 << 20) / LARGE);
     ring.send_client_reads().await;
-    assert_eq!(ring.page(0, 3, session).await, Ok(1));
+    assert_eq!(ring.page(0, 3, session).await, Ok((256 << 10) / LARGE));
 }
 
 /// The target crashes in the middle of the copy. After its restart it requests only the missing

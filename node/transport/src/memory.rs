@@ -54,6 +54,7 @@ struct MemoryNetworkState {
     users: BTreeMap<NodeId, Arc<CertificateHolder>>,
     rng: SeededRng,
     traffic: Traffic,
+    bytes_sent: BTreeMap<LinkEndpoints, u64>,
 }
 
 /// The source and destination of a link.
@@ -102,6 +103,7 @@ impl Network {
             users: BTreeMap::new(),
             rng: SeededRng::from_seed(seed),
             traffic: Traffic::default(),
+            bytes_sent: BTreeMap::new(),
         };
         Arc::new(Network { state: Mutex::new(state) })
     }
@@ -174,6 +176,11 @@ impl Network {
         self.state.lock().traffic
     }
 
+    /// Returns the total size of the frames that `from` has sent to `to`, including dropped ones.
+    pub fn bytes_sent(&self, from: NodeId, to: NodeId) -> u64 {
+        self.state.lock().bytes_sent.get(&(from, to)).copied().unwrap_or(0)
+    }
+
     /// Returns the transport for one node.
     pub fn port(self: &Arc<Self>, me: NodeId) -> Arc<dyn Transport> {
         Arc::new(MemoryTransport { network: self.clone(), me })
@@ -183,7 +190,7 @@ impl Network {
     /// arrival.
     async fn deliver(&self, from: NodeId, to: NodeId, frame: EncodedFrame) -> Option<Bytes> {
         self.wait_until_running(from).await;
-        let delay = self.state.lock().send(from, to)?;
+        let delay = self.state.lock().send(from, to, frame[0].len() + frame[1].len())?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -260,8 +267,9 @@ impl Network {
 
 impl MemoryNetworkState {
     /// Records a sent message and returns its delay, or `None` if it is dropped.
-    fn send(&mut self, from: NodeId, to: NodeId) -> Option<Duration> {
+    fn send(&mut self, from: NodeId, to: NodeId, bytes: usize) -> Option<Duration> {
         self.traffic.sent += 1;
+        *self.bytes_sent.entry((from, to)).or_default() += bytes as u64;
         let Some(LinkConditions { delay: (shortest, longest), lost, .. }) =
             self.conditions.get(&(from, to)).copied()
         else {

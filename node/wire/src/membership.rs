@@ -98,11 +98,16 @@ pub struct CopyRequest {
     /// The first and last token of the range, whose rows are sent in token order.
     /// [`CopyRequest::ALL_RECORDS`] and [`CopyRequest::QUARANTINED`] select rows in key order.
     pub tokens: (u64, u64),
+    /// The maximum size of the page's rows in bytes. If the first row is larger, the page is empty
+    /// and not the last, unless this is at least [`CopyRequest::PAGE_BYTES_MAX`].
+    pub bytes_max: u32,
     /// The data row after which to resume; empty for the first page.
     pub after: Bytes,
 }
 
 impl CopyRequest {
+    /// The size in bytes of the largest page, which only a single row can exceed.
+    pub const PAGE_BYTES_MAX: u32 = 1 << 20;
     /// The session of an owner that refills a partition after data loss, outside any move.
     pub const REBUILD_SESSION: u64 = u64::MAX;
     /// Selects every readable record. Lost and corrupt records are not reported.

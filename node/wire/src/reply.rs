@@ -403,16 +403,28 @@ pub enum RecoveryStatus {
     /// majority acknowledged, but not with all. The response counts unless the read must see weaker
     /// writes.
     Partial,
+    /// Like `Recovering`, but the replica has recovered from the other owners in its datacenter.
+    /// The response counts toward local levels.
+    RecoveringRemotely,
+    /// Like `Unconfirmed`, but the replica has synchronized with the other owners in its
+    /// datacenter. The response counts toward local levels.
+    UnconfirmedRemotely,
+    /// Like `Partial`, but the replica has synchronized with the other owners in its datacenter.
+    /// The response also counts toward local levels and `each-quorum`.
+    PartialRemotely,
 }
 
 impl RecoveryStatus {
     /// All statuses.
-    pub const ALL: [RecoveryStatus; 5] = [
+    pub const ALL: [RecoveryStatus; 8] = [
         RecoveryStatus::Verified,
         RecoveryStatus::Unconfirmed,
         RecoveryStatus::Recovering,
         RecoveryStatus::Corrupt,
         RecoveryStatus::Partial,
+        RecoveryStatus::RecoveringRemotely,
+        RecoveryStatus::UnconfirmedRemotely,
+        RecoveryStatus::PartialRemotely,
     ];
 }
 

@@ -99,6 +99,12 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::OneMajority => "one-majority",
         Mutation::EarlyNotMet => "early-not-met",
         Mutation::CopyObeysPromise => "copy-obeys-promise",
+        Mutation::CopyFromOwnDatacenterOnly => "copy-from-own-datacenter-only",
+        Mutation::ShrinkWithoutStrongCopy => "shrink-without-strong-copy",
+        Mutation::StoreOutsidePinnedDatacenters => "store-outside-pinned-datacenters",
+        Mutation::CountLocalRecoveryEverywhere => "count-local-recovery-everywhere",
+        Mutation::CountPartialRecoveryLocally => "count-partial-recovery-locally",
+        Mutation::RecoverFromUnverifiedNeighbor => "recover-from-unverified-neighbor",
         Mutation::ForgetOutcomeEarly => "forget-outcome-early",
         Mutation::FinishEarly => "finish-early",
         Mutation::AbortOneKeyOnly => "abort-one-key-only",
@@ -231,6 +237,12 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::ReuseLogOffsets
         | Mutation::WatchLostRevision
         | Mutation::CopyObeysPromise
+        | Mutation::CopyFromOwnDatacenterOnly
+        | Mutation::ShrinkWithoutStrongCopy
+        | Mutation::StoreOutsidePinnedDatacenters
+        | Mutation::CountLocalRecoveryEverywhere
+        | Mutation::CountPartialRecoveryLocally
+        | Mutation::RecoverFromUnverifiedNeighbor
         | Mutation::ForgetOutcomeEarly
         | Mutation::TrustView => SearchScope::ScenarioTest,
         Mutation::SameCounters => SearchScope::SingleFault(SimFaultKind::Rollback),

@@ -52,10 +52,7 @@ impl FetchOutcome {
         let response = ReplicaState { state, watermark };
         match recovery_status {
             RecoveryStatus::Verified => FetchOutcome::State(response),
-            RecoveryStatus::Unconfirmed
-            | RecoveryStatus::Partial
-            | RecoveryStatus::Recovering
-            | RecoveryStatus::Corrupt => FetchOutcome::Unverified(response, recovery_status),
+            _ => FetchOutcome::Unverified(response, recovery_status),
         }
     }
 }

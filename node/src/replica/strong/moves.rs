@@ -1,52 +1,69 @@
 //! Strong keys in a moving partition: the sources for a joining owner, and the data of a former
 //! one.
 //!
-//! For a bucket with N replicas, the first N owners vote, both before and after the move. **A
-//! joining owner copies from a leaving owner**, never from one that stays: an agreed value may be
-//! held by any majority, and the leaving owner takes its part of that majority away. If the leaving
-//! owner is dead, the joining owner copies from all others. Owners that only change their position
-//! copy nothing, since accepting more could violate their promises.
+//! A bucket's owners in all datacenters vote, both before and after the move. **A joining owner
+//! copies from the owner that it replaces** in its datacenter: a chosen value may be held by any
+//! majority, and the leaving owner takes its part of that majority away. If it replaces a dead
+//! owner or none, it copies from all old owners.
+//!
+//! If an owner leaves without a replacement, **every new owner copies from all old owners**. A
+//! value that four of six owners chose may otherwise remain on only one of three. In all other
+//! cases, owners that stay copy nothing. A copied record is never a vote.
 //!
 //! A former owner's remaining rows are not needed, because its successor has them. If it becomes an
 //! owner again, it deletes them no later than the commit that stores the new view.
 
 use atoll_antientropy::Kind;
-use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
+use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, Replication, View};
 use bytes::Bytes;
 
 use super::is_strong;
 use crate::{
+    mutation::{self, Mutation},
     replica::{self, LocalReplica, buckets::bucket_of_row},
     storage::{Keyspace, RowScan, StoreError, rows},
 };
 
-/// Returns the owners from which `node` copies strong keys with replication factor `n`. The result
-/// is empty unless the node is joining the first `n` owners.
-pub(crate) fn sources(view: &View, node: NodeId, partition: Partition, n: u8) -> Vec<NodeId> {
-    let PartitionOwners::Joint { old, new } = view.owners(partition).first(n) else {
+/// Returns the owners from which `node` copies strong keys with this replication.
+pub(crate) fn sources(
+    view: &View,
+    node: NodeId,
+    partition: Partition,
+    replication: Replication,
+) -> Vec<NodeId> {
+    let PartitionOwners::Joint { old, new } = view.owners(partition).of(replication) else {
         return Vec::new();
     };
-    let mut joining = new.iter().filter(|owner| !old.contains(owner));
+    let Some(datacenter) = new.datacenter_of(node) else { return Vec::new() };
+    let is_live = |owner: &NodeId| {
+        view.member(*owner).is_some_and(|member| member.state != MemberState::Dead)
+    };
+    let all_old = || old.iter().copied().filter(|owner| *owner != node && is_live(owner)).collect();
+    let shrinks = |id| new.in_datacenter(id).len() < old.in_datacenter(id).len();
+    if old.datacenters().iter().any(shrinks) && !mutation::is_on(Mutation::ShrinkWithoutStrongCopy)
+    {
+        return all_old();
+    }
+    let (local_old, local_new) = (old.in_datacenter(datacenter), new.in_datacenter(datacenter));
+    let mut joining = local_new.iter().filter(|owner| !old.contains(owner));
     let Some(index) = joining.position(|owner| *owner == node) else { return Vec::new() };
-    let is_dead =
-        |owner: &NodeId| view.member(*owner).is_none_or(|member| member.state == MemberState::Dead);
-    match old.iter().filter(|owner| !new.contains(owner)).nth(index) {
-        Some(leaving) if !is_dead(leaving) => vec![*leaving],
-        Some(_) | None => old.iter().copied().filter(|owner| !is_dead(owner)).collect(),
+    match local_old.iter().filter(|owner| !new.contains(owner)).nth(index) {
+        Some(leaving) if is_live(leaving) => vec![*leaving],
+        Some(_) | None => all_old(),
     }
 }
 
-/// Returns the distinct replication factors of all strong buckets.
-pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
+/// Returns the distinct replications of all strong buckets.
+pub(crate) fn replications(replica: &LocalReplica) -> Vec<Replication> {
     if !replica.buckets.any_strong() {
         return Vec::new();
     }
     let registry = replica.buckets.registry();
     let strong = registry.entries().filter(|(_, entry)| entry.definition.kind == Kind::Strong);
-    let mut copies: Vec<u8> = strong.map(|(_, entry)| entry.definition.n).collect();
-    copies.sort_unstable();
-    copies.dedup();
-    copies
+    let mut all: Vec<_> = strong.map(|(_, entry)| entry.definition.replication()).collect();
+    all.sort_unstable();
+    all.dedup();
+    all
 }
 
 /// Deletes leftover strong keys which this node once owned and will own again in `next`. Returns
@@ -60,21 +77,30 @@ pub(crate) async fn clear_regained_partitions(
     replica: &LocalReplica,
     next: &View,
 ) -> Result<Vec<Bytes>, StoreError> {
-    let (copies, view, me) = (copies(replica), replica.cluster.view(), replica.cluster.id);
+    let (strong, view, me) = (replications(replica), replica.cluster.view(), replica.cluster.id);
     let mut still_owned = Vec::new();
-    let owns =
-        |view: &View, partition: Partition, n: u8| view.owners(partition).first(n).contains(me);
-    let is_new = |partition: Partition, n: u8| {
+    let owns = |view: &View, partition: Partition, replication: Replication| {
+        view.owners(partition).of(replication).contains(me)
+    };
+    let is_new = |partition: Partition, replication: Replication| {
         let is_another_move = next.last_changed(partition) != view.last_changed(partition);
-        owns(next, partition, n)
-            && (!owns(&view, partition, n)
-                || (is_another_move && !sources(next, me, partition, n).is_empty()))
+        // An owner that stays may copy as well, but must keep its own records.
+        let is_joining = || match next.owners(partition).of(replication) {
+            PartitionOwners::Joint { old, .. } if !old.contains(&me) => {
+                !sources(next, me, partition, replication).is_empty()
+            }
+            PartitionOwners::Joint { .. } | PartitionOwners::One(_) => false,
+        };
+        owns(next, partition, replication)
+            && (!owns(&view, partition, replication) || (is_another_move && is_joining()))
     };
     // A watermark would claim that the deleted keys were collected.
     replica.watermarks.drop_where(|shard| {
-        copies.contains(&shard.copies) && is_new(shard.partition, shard.copies)
+        strong.contains(&Replication::everywhere(shard.copies))
+            && is_new(shard.partition, Replication::everywhere(shard.copies))
     });
-    let is_regained = |partition: &Partition| copies.iter().any(|n| is_new(*partition, *n));
+    let is_regained =
+        |partition: &Partition| strong.iter().any(|replication| is_new(*partition, *replication));
     let regained: Vec<Partition> = next.partitions().all().filter(is_regained).collect();
     for partition in regained {
         let mut scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
@@ -83,11 +109,11 @@ pub(crate) async fn clear_regained_partitions(
             for (digest_row, _) in page.rows {
                 let row = rows::data_of_digest(&digest_row);
                 let bucket = bucket_of_row(&row);
-                let n = replica.buckets.copies(bucket);
-                if !is_strong(replica, bucket) || !is_new(partition, n) {
+                let replication = replica.buckets.replication(bucket);
+                if !is_strong(replica, bucket) || !is_new(partition, replication) {
                     continue;
                 }
-                match owns(&view, partition, n) {
+                match owns(&view, partition, replication) {
                     true => still_owned.push(row),
                     false => {
                         replica.disk.in_partition(&row, || replica::remove(replica, &row)).await?
@@ -156,7 +182,8 @@ mod tests {
             nodes.iter().position(|other| other == node).expect("the node is a member")
         };
         let sources_of = |node: &NodeId| {
-            let sources: Vec<usize> = sources(&view, *node, P, n).iter().map(index_of).collect();
+            let sources: Vec<usize> =
+                sources(&view, *node, P, Replication::everywhere(n)).iter().map(index_of).collect();
             (!sources.is_empty()).then(|| (index_of(node), sources))
         };
         nodes.iter().filter_map(sources_of).collect()

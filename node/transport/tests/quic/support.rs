@@ -530,8 +530,8 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::Buckets => Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
         MessageKind::Raft => Request::Raft(RaftRequest { message: Bytes::from_static(b"message") }),
         MessageKind::Copy => {
-            let tokens = (0, u64::MAX);
-            Request::Copy(CopyRequest { partition: 0, session: 5, tokens, after: Bytes::new() })
+            let (tokens, bytes_max, after) = ((0, u64::MAX), 1 << 20, Bytes::new());
+            Request::Copy(CopyRequest { partition: 0, session: 5, tokens, bytes_max, after })
         }
         MessageKind::Collect => Request::Collect(GcRequest {
             step: GcStep::Watermarks,

@@ -818,9 +818,9 @@ fn membership_requests() -> BoxedStrategy<Request> {
         bytes().prop_map(|command| Request::Propose(ProposeRequest { command })),
         Just(Request::Moves(MovesQuery {})),
         bytes().prop_map(|message| Request::Raft(RaftRequest { message })),
-        (any::<(u16, u64, (u64, u64))>(), bytes()).prop_map(
-            |((partition, session, tokens), after)| {
-                Request::Copy(CopyRequest { partition, session, tokens, after })
+        (any::<(u16, u64, (u64, u64), u32)>(), bytes()).prop_map(
+            |((partition, session, tokens, bytes_max), after)| {
+                Request::Copy(CopyRequest { partition, session, tokens, bytes_max, after })
             }
         ),
         (any::<u16>(), bytes())

@@ -335,6 +335,7 @@ fn requests() -> Vec<Request> {
             partition: 1019,
             session: 305,
             tokens: (306, 0x5152_5354_5556_5758),
+            bytes_max: 65_537,
             after: Bytes::from_static(b"the last row copied"),
         }),
         Request::Covered(CoverageRequest::new(

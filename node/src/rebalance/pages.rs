@@ -1,0 +1,270 @@
+//! The receiving side of streaming: requests pages of rows from a source and joins them.
+//!
+//! The pages of one range are sequential, and many ranges share the [window](super::window). The
+//! first page of a range is small, so that the window has room for many small partitions, and each
+//! further page is twice as large.
+//!
+//! A stream of all records may resume from a stored position:
+//!
+//! ```text
+//!   meta   copy/<partition>   session u64 | the last data row that was joined
+//! ```
+
+use std::time::Duration;
+
+use atoll_ring::NodeId;
+use atoll_wire::{AckLevel, Channel, CopyRequest, DumpedRow, Reply, Request};
+use bytes::Bytes;
+
+use super::{
+    Rebalance,
+    copy::CopyInterruption,
+    diff::TokenInterval,
+    job::CopyJob,
+    join::{JoinPageError, join},
+    window::PageSize,
+};
+use crate::{
+    cluster::Cluster,
+    replica::{
+        LocalReplica,
+        buckets::{bucket_of_row, gossip},
+    },
+    storage::{Keyspace, RowWrite, meta, rows},
+    testing::faulty_store::MoveStep,
+    threads::Scope,
+};
+
+/// The size of the first page of a range.
+const FIRST_PAGE_BYTES: u32 = 64 << 10;
+
+/// Maximum page size while the sender or the receiver is serving clients. Encoding and encrypting a
+/// page cannot be paced.
+pub(super) const PAGE_BYTES_BUSY: u32 = 256 << 10;
+
+/// Timeout for a source's response.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Delay while the local commit queue is full.
+const DISK_PAUSE: Duration = Duration::from_millis(10);
+
+/// A token range and the progress of copying it.
+pub(super) struct RangeCopy {
+    tokens: TokenInterval,
+    after: Bytes,
+    pub(super) ended: bool,
+    pub(super) corrupt_tokens: Vec<u64>,
+    /// The size of the next page, unless the load or the window calls for a smaller one.
+    page_bytes: u32,
+    /// True if the next row may not fit in such a page.
+    expects_large_row: bool,
+}
+
+impl RangeCopy {
+    pub(super) fn new(tokens: TokenInterval) -> RangeCopy {
+        RangeCopy {
+            tokens,
+            after: Bytes::new(),
+            ended: false,
+            corrupt_tokens: Vec::new(),
+            page_bytes: FIRST_PAGE_BYTES,
+            expects_large_row: false,
+        }
+    }
+}
+
+/// Streams the partition's records in key order, from the stored position if there is one. Passes
+/// the number of keys and bytes of each page to `on_page`.
+pub(super) async fn stream_records(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    on_page: impl Fn(u64, u64),
+) -> Result<(), CopyInterruption> {
+    let (disk, row) = (&rebalance.replica.disk, rows::copy_position(job.partition));
+    let session = job.session.0.to_be_bytes();
+    let stored = disk.get(Keyspace::Meta, &row).ok().flatten();
+    let mut is_stored = stored.is_some();
+    let position = stored.and_then(|sealed| meta::open(&row, &sealed).ok());
+    let mut part = RangeCopy::new(CopyRequest::ALL_RECORDS);
+    if let Some(position) = position.filter(|position| position.starts_with(&session)) {
+        part.after = position.slice(session.len()..);
+    }
+    let mut stream_permit = None;
+    while !part.ended {
+        if part.page_bytes == CopyRequest::PAGE_BYTES_MAX && stream_permit.is_none() {
+            stream_permit = Some(rebalance.stream_permits.acquire().await);
+        }
+        let (keys, bytes) = copy_page(rebalance, job, source, &mut part).await?;
+        on_page(keys, bytes);
+        part.corrupt_tokens.clear(); // The comparison that follows finds them again.
+        if !part.ended {
+            let position = meta::write(row.clone(), &[&session[..], &part.after].concat());
+            drop(disk.write(vec![position], AckLevel::Written));
+            is_stored = true;
+        }
+    }
+    if is_stored {
+        let removal = RowWrite { space: Keyspace::Meta, row, value: None };
+        drop(disk.write(vec![removal], AckLevel::Written));
+    }
+    Ok(())
+}
+
+/// Copies one token range, resuming where it stopped.
+pub(super) async fn copy_part(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    mut part: RangeCopy,
+) -> (RangeCopy, Result<(), CopyInterruption>) {
+    while !part.ended {
+        if let Err(stop) = copy_page(rebalance, job, source, &mut part).await {
+            return (part, Err(stop));
+        }
+    }
+    (part, Ok(()))
+}
+
+/// Copies the next page of a token range. Returns its number of keys and bytes.
+async fn copy_page(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    part: &mut RangeCopy,
+) -> Result<(u64, u64), CopyInterruption> {
+    let size = match (part.expects_large_row, rebalance.pacer.is_busy()) {
+        (true, _) => PageSize::Full,
+        (false, true) => PageSize::UpTo(part.page_bytes.min(PAGE_BYTES_BUSY)),
+        (false, false) => PageSize::UpTo(part.page_bytes),
+    };
+    let permit = rebalance.window.reserve(size).await;
+    if !job.is_rebuild() {
+        rebalance.hold(job.partition, MoveStep::Page).await;
+    }
+    let (replica, requested_at) = (&rebalance.replica, rebalance.clock.now());
+    let fetched =
+        fetch_page(replica, job, source, part.tokens, &part.after, permit.bytes_max).await;
+    permit.record_response(rebalance.clock.now() - requested_at, fetched.is_ok());
+    let (page, more) = fetched?;
+    join_page(rebalance, job, source, &page).await?;
+    let unreliable = page.iter().filter(|dumped| dumped.unverified || dumped.state.is_none());
+    part.corrupt_tokens
+        .extend(unreliable.filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
+    if let Some(last) = page.last() {
+        part.after = Bytes::copy_from_slice(&last.row);
+    }
+    part.ended = !more;
+    part.page_bytes = (2 * part.page_bytes).min(CopyRequest::PAGE_BYTES_MAX);
+    part.expects_large_row =
+        page.last().is_none_or(|last| bytes_of(last) > FIRST_PAGE_BYTES as usize);
+    let (keys, bytes) = (page.len() as u64, page.iter().map(bytes_of).sum::<usize>() as u64);
+    rebalance.update_progress(job.partition, job.session, |progress| {
+        progress.keys += keys;
+        progress.bytes += bytes;
+    });
+    Ok((keys, bytes))
+}
+
+fn bytes_of(row: &DumpedRow) -> usize {
+    row.row.len() + row.state.as_ref().map_or(0, Bytes::len)
+}
+
+/// Joins a page in slices and waits until it is stored, so that the disk provides backpressure.
+async fn join_page(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    page: &[DumpedRow],
+) -> Result<(), CopyInterruption> {
+    if page.iter().any(|dumped| rebalance.replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
+        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_TIMEOUT).await;
+    }
+    let mut ticket = None;
+    let mut rest = page;
+    while !rest.is_empty() {
+        while rebalance.replica.disk.is_full() {
+            tokio::time::sleep(DISK_PAUSE).await;
+        }
+        let work = rebalance.pacer.begin().await;
+        let (mut bytes, bytes_max) = (0, rebalance.pacer.slice_bytes());
+        let fits = |dumped: &&DumpedRow| {
+            bytes += bytes_of(dumped);
+            bytes <= bytes_max
+        };
+        let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+        rest = later;
+        rebalance.replica.disk.prefetch(slice.iter().map(|dumped| dumped.row.clone())).await;
+        let joined = Scope::Partition(job.partition).run(|| join(&rebalance.replica, job, slice));
+        ticket = Some(joined.map_err(|refused| match refused {
+            JoinPageError::Cancelled => CopyInterruption::Cancelled,
+            JoinPageError::RetryLater => CopyInterruption::WaitFor(rebalance.cluster.id),
+            JoinPageError::InvalidRows => {
+                tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
+                CopyInterruption::WaitFor(source)
+            }
+        })?);
+        work.end().await;
+    }
+    match ticket {
+        Some(ticket) => {
+            ticket.done().await.map_err(|_| CopyInterruption::WaitFor(rebalance.cluster.id))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Fetches a page of rows. Also returns whether more may follow. Unless the page has the largest
+/// size, it is empty if the next row does not fit.
+pub(super) async fn fetch_page(
+    replica: &LocalReplica,
+    job: &CopyJob,
+    source: NodeId,
+    tokens: TokenInterval,
+    after: &Bytes,
+    bytes_max: u32,
+) -> Result<(Vec<DumpedRow>, bool), CopyInterruption> {
+    if !job.is_required(replica) {
+        return Err(CopyInterruption::Cancelled);
+    }
+    let (partition, session) = (job.partition.0, job.session.0);
+    let request = CopyRequest { partition, session, tokens, bytes_max, after: after.clone() };
+    let Reply::Copied(page) = call_source(&replica.cluster, source, Request::Copy(request)).await?
+    else {
+        return Err(CopyInterruption::WaitFor(source));
+    };
+    let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
+    let should_continue = match (rows.last(), tokens) {
+        (None, _) => bytes_max < CopyRequest::PAGE_BYTES_MAX,
+        (Some(last), CopyRequest::ALL_RECORDS | CopyRequest::QUARANTINED) => last.row > *after,
+        (Some(last), _) => rows::digest(&last.row) > rows::digest(after),
+    };
+    match should_continue || !page.more {
+        true => Ok((rows, page.more)),
+        false => Err(CopyInterruption::WaitFor(source)),
+    }
+}
+
+/// Sends a request to a source.
+pub(super) async fn call_source(
+    cluster: &Cluster,
+    source: NodeId,
+    request: Request,
+) -> Result<Reply, CopyInterruption> {
+    let envelope = cluster.envelope(cluster.clock.now() + CALL_TIMEOUT, 0);
+    let call = cluster.transport.call(source, Channel::Bulk, envelope, request);
+    let Ok(result) = tokio::time::timeout(CALL_TIMEOUT, call).await else {
+        return Err(CopyInterruption::WaitFor(source));
+    };
+    cluster.failure_detector.record_result(source, &result);
+    match result {
+        Ok((epoch, reply)) => {
+            cluster.on_peer_epoch(source, epoch);
+            if let Reply::Failed(failure) = &reply {
+                tracing::debug!(%source, %failure, "the source rejected a copy request; will retry");
+            }
+            Ok(reply)
+        }
+        Err(_) => Err(CopyInterruption::WaitFor(source)),
+    }
+}
