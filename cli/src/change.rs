@@ -24,6 +24,7 @@ use crate::{
 };
 
 pub mod change_request;
+pub mod datacenters;
 pub mod plan;
 pub mod watch;
 
@@ -108,6 +109,7 @@ pub async fn show_and_commit(
     let statuses = statuses(client, view).await;
     check_dead(&rebalance_plan.change, &statuses)?;
     check_started(&rebalance_plan.change, &statuses)?;
+    datacenters::check_removal(client, view, &rebalance_plan.change, &statuses).await?;
     let cost = CostEstimate::for_plan(view, rebalance_plan, &statuses);
     if format == OutputFormat::Table {
         plan::print(view, rebalance_plan, &cost, &statuses);
@@ -270,6 +272,7 @@ impl AffectedNodes {
             TopologyChange::Reweight { .. }
             | TopologyChange::Rezone { .. }
             | TopologyChange::Replicas { .. }
+            | TopologyChange::RemoveDeadDatacenter { .. }
             | TopologyChange::Rebalance => (None, None, None),
         };
         AffectedNodes { joining, leaving, dead }

@@ -18,16 +18,19 @@ use atoll_pki::{
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,
 };
-use atoll_ring::{Address, Member, MemberState, Partitions, TopologyChange};
+use atoll_ring::{
+    Address, Datacenter, Member, MemberState, Partitions, ReplicaCounts, TopologyChange,
+};
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
 
 use crate::{
-    change::change_request::{ChangeOptions, NodeAlterArgs},
+    change::change_request::{ChangeOptions, LeaveArgs, NodeAlterArgs, RebalanceArgs},
     exit::{CliError, CliResult},
     expiry::CertificateExpiry,
     output::{self, OutputFormat, cells, object},
+    ring::with_datacenters,
 };
 
 mod access;
@@ -70,6 +73,7 @@ Membership (each change shows its plan and prompts for confirmation):
   atoll cluster leave --dead n2              remove a node that is permanently lost
   atoll cluster replace n2 --with n4         move all of n2's partitions to the registered node n4
   atoll cluster alter n2 --weight 3          change its weight, zone or address
+  atoll cluster replicas eu=3 us=3           set the replica counts; add or remove a datacenter
   atoll cluster leave n2 --dry-run           show the plan without committing it
   atoll status                               show members, ownership, voters and data movement
 
@@ -128,27 +132,7 @@ Users who are not operators see only their own grants.")]
     /// Add a node to the cluster, using a join file from `invite`
     Join(join::JoinArgs),
     /// Remove a node after moving its data to the others
-    #[command(after_help = "\
-Examples:
-  atoll cluster leave n2 --wait
-  atoll cluster leave --dead n2
-
-The node serves requests until all its data has moved. It is then removed, its process exits, and
-its ID is never reused. The change is rejected if fewer nodes than replicas would remain.
-
-With --dead, the other nodes rebuild its partitions from their own replicas, and writes that only
-this node had acknowledged are lost. This is rejected while the node is reachable. If the node
-returns, it shuts down.")]
-    Leave {
-        /// Node to remove, e.g. n2
-        node: NodeId,
-        /// The node is permanently lost; do not wait for it to hand off its data
-        #[arg(long)]
-        dead: bool,
-        /// The options of the change.
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
+    Leave(LeaveArgs),
     /// Replace a node with a newly registered one
     #[command(after_help = "\
 Examples:
@@ -175,25 +159,15 @@ Examples:
   atoll cluster alter n2 --zone rack-b
   atoll cluster alter n2 --address db2.example.com:7400
 
+A node's datacenter cannot be changed; remove the node and add a new one instead.
+
 A node announces a new address by itself when it starts. --address records the address of a stopped node in
 advance, which is needed only if the node knows no current address of any other member. No data moves. A
 majority of the voters must be reachable. The addresses of a testnet cannot be changed.")]
     Alter(NodeAlterArgs),
     /// Rebalance partitions, or change the number of replicas
-    #[command(after_help = "\
-Examples:
-  atoll cluster rebalance                    e.g. after a cancelled change
-  atoll cluster rebalance --replicas 4
-
-Existing buckets keep their number of copies; additional owners are used by buckets with a higher N.")]
-    Rebalance {
-        /// New number of owners per partition, between the initial number and the number of nodes
-        #[arg(long, value_name = "N")]
-        replicas: Option<u8>,
-        /// The options of the change.
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
+    #[command(visible_alias = "replicas")]
+    Rebalance(RebalanceArgs),
     /// Check that nodes can be stopped without losing a quorum
     OkToStop(ok_to_stop::OkToStopArgs),
     /// Take a consistent backup of a running cluster, or verify a backup
@@ -213,6 +187,8 @@ Examples:
   atoll cluster init prod --join a:7400,b:7400,c:7400
   atoll cluster init prod --node 10.0.0.1:7400,zone=a --node 10.0.0.2:7400,zone=b \\
       --node n7=10.0.0.3:7400,zone=c
+  atoll cluster init prod --replicas eu=2,us=1 --node 10.0.0.1:7400,datacenter=eu \\
+      --node 10.0.0.2:7400,dc=eu --node 10.1.0.1:7400,dc=us
 
 Without --node, every host gets the same directory, DIR/node, and the hosts found the cluster
 themselves (see `atoll node run --help`). With --node, each node gets its own directory and
@@ -227,7 +203,7 @@ pub struct InitArgs {
     dir: PathBuf,
 
     /// Initial node; repeat for each node
-    #[arg(long = "node", value_name = "[NAME=]HOST:PORT[,zone=ZONE][,weight=N]")]
+    #[arg(long = "node", value_name = "[NAME=]HOST:PORT[,dc=NAME][,zone=ZONE][,weight=N]")]
     nodes: Vec<NodeArg>,
 
     /// Comma-separated addresses of the hosts. Written to the profiles and to node/node.toml
@@ -238,9 +214,9 @@ pub struct InitArgs {
     #[arg(long, value_name = "N", conflicts_with = "nodes")]
     bootstrap_expect: Option<std::num::NonZeroU32>,
 
-    /// Number of replicas of each key [default: 3]
+    /// Number of replicas of each key in each datacenter, or a list such as eu=3,us=2 [default: 3]
     #[arg(long, value_name = "N")]
-    replicas: Option<u8>,
+    replicas: Option<ReplicaCounts>,
 
     /// Number of ring partitions; must be a power of two [default: 1024]
     #[arg(long, value_name = "Q")]
@@ -314,6 +290,7 @@ impl UserRole {
 struct NodeArg {
     id: Option<NodeId>,
     address: Address,
+    datacenter: Option<Datacenter>,
     zone: String,
     weight: u32,
 }
@@ -331,17 +308,21 @@ impl std::str::FromStr for NodeArg {
             }
         };
         let address = address.parse::<Address>().map_err(|error| error.to_string())?;
-        let mut node = NodeArg { id, address, zone: "z1".into(), weight: 1 };
+        let mut node = NodeArg { id, address, datacenter: None, zone: "z1".into(), weight: 1 };
         for part in parts {
             match part.split_once('=') {
                 Some(("zone", zone)) if !zone.is_empty() => node.zone = zone.to_owned(),
+                Some(("datacenter" | "dc", name)) => {
+                    node.datacenter = Some(name.parse::<Datacenter>().map_err(|e| e.to_string())?);
+                }
                 Some(("weight", weight)) => {
                     node.weight = weight
                         .parse()
                         .map_err(|_| format!("weight={weight} is not a valid number"))?;
                 }
                 Some(_) | None => {
-                    return Err(format!("invalid option {part:?}: expected zone=ZONE or weight=N"));
+                    let expected = "datacenter=NAME, zone=ZONE or weight=N";
+                    return Err(format!("invalid option {part:?}: expected {expected}"));
                 }
             }
         }
@@ -392,13 +373,8 @@ pub async fn run(
         }
         ClusterSubcommand::Invite(args) => invite::run(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Leave { node, dead, options } => {
-            let topology_change = if dead {
-                TopologyChange::RemoveDead { node }
-            } else {
-                TopologyChange::Leave { node }
-            };
-            options.apply(topology_change, cluster, format).boxed_local().await
+        ClusterSubcommand::Leave(args) => {
+            args.options.apply(args.topology_change(), cluster, format).boxed_local().await
         }
         ClusterSubcommand::Replace { old, new, dead, options } => {
             options
@@ -414,11 +390,8 @@ pub async fn run(
         ClusterSubcommand::Alter(args) => {
             args.options.apply(args.topology_change()?, cluster, format).boxed_local().await
         }
-        ClusterSubcommand::Rebalance { replicas, options } => {
-            let topology_change = replicas.map_or(TopologyChange::Rebalance, |replicas| {
-                TopologyChange::Replicas { replicas }
-            });
-            options.apply(topology_change, cluster, format).boxed_local().await
+        ClusterSubcommand::Rebalance(args) => {
+            args.options.apply(args.topology_change()?, cluster, format).boxed_local().await
         }
         ClusterSubcommand::OkToStop(args) => {
             ok_to_stop::run(args, cluster, format).boxed_local().await
@@ -438,8 +411,15 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
     }
     let InitArgs { dir, nodes, replicas, partitions, days, unverified_start, .. } = args;
     let partitions = partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
-    let (partitions, replicas) = (partitions.map_err(CliError::refused)?, replicas.unwrap_or(3));
+    let (partitions, replicas) =
+        (partitions.map_err(CliError::refused)?, replicas.unwrap_or(3.into()));
     let validity = ValidityDays::days(days)?;
+    if let Some(NodeArg { address, .. }) = nodes.iter().find(|node| node.datacenter.is_none())
+        && nodes.iter().any(|node| node.datacenter.is_some())
+    {
+        let message = format!("--node {address} has no datacenter, but other nodes have one");
+        return Err(CliError::refused(message).hint(format!("--node {address},datacenter=NAME")));
+    }
     let members = members(nodes);
     let spec = ClusterSpec { members, replicas, partitions, validity };
     let (cluster, warnings) = ClusterDir::create(&dir, spec)?;
@@ -451,6 +431,7 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
         object! {
             node: member.id.to_string(),
             address: member.address.to_string(),
+            datacenter: member.datacenter,
             zone: &member.zone,
             directory: cluster.node_dir(member.id),
         }
@@ -477,10 +458,11 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
     }
     let rows = view.members().iter().map(|member| {
         let Member { id, address, zone, .. } = member;
-        cells![id, address, zone, cluster.node_dir(*id).display()]
+        (member, cells![id, address, zone, cluster.node_dir(*id).display()])
     });
     let footer = next_steps(&cluster, &dir, &expires);
-    output::table(format, &document, &["NODE", "ADDRESS", "ZONE", "DIRECTORY"], rows, &footer);
+    let (headings, rows) = with_datacenters(view, &["NODE", "ADDRESS", "ZONE", "DIRECTORY"], rows);
+    output::table(format, &document, &headings, rows, &footer);
     Ok(())
 }
 
@@ -551,7 +533,7 @@ fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
             incarnation: 0,
             address: node.address,
             client_address: None,
-            datacenter: atoll_ring::Datacenter::default(),
+            datacenter: node.datacenter.unwrap_or_default(),
             zone: node.zone,
             weight: node.weight,
             state: MemberState::Active,
@@ -592,6 +574,7 @@ mod tests {
             ("seven=10.0.0.1:7400", "seven"),
             ("10.0.0.1:7400,rack=7", "rack=7"),
             ("10.0.0.1:7400,zone=", "zone="),
+            ("10.0.0.1:7400,dc=EU", "datacenter name"),
             ("10.0.0.1:7400,weight=much", "weight=much"),
         ] {
             let error = parse(text).unwrap_err();

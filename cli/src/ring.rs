@@ -80,17 +80,32 @@ fn show(view: &View, format: OutputFormat) {
     let rows = shares.iter().map(|share| {
         let Member { id, address, zone, weight, .. } = share.member;
         let percentage = format!("{:.1} %", share.fraction * 100.0);
-        cells![id, address, zone, weight, share.partitions, percentage, share.primary_partitions]
+        let (owned, first) = (share.partitions, share.primary_partitions);
+        (share.member, cells![id, address, zone, weight, owned, percentage, first])
     });
     let headings = ["NODE", "ADDRESS", "ZONE", "WEIGHT", "PARTITIONS", "SHARE", "PRIMARY"];
-    let footer = format!(
-        "\n{} partitions with {} replicas each, epoch {}, cluster {}",
-        view.partitions().count(),
-        view.replicas(),
-        view.epoch().0,
-        view.cluster()
-    );
+    let (headings, rows) = with_datacenters(view, &headings, rows);
+    let (replicas, epoch) = (ring::describe_replicas(view), view.epoch());
+    let footer = format!("\n{replicas}, epoch {epoch}, cluster {}", view.cluster());
     output::table(format, &ring::document(view), &headings, rows, &footer);
+}
+
+/// Returns the headings and rows of a table of members. If the members are in several datacenters,
+/// it groups the rows by datacenter and inserts that column before `ZONE`.
+pub fn with_datacenters<'a>(
+    view: &View,
+    headings: &[&'static str],
+    rows: impl Iterator<Item = (&'a Member, Vec<String>)>,
+) -> (Vec<&'static str>, impl Iterator<Item = Vec<String>>) {
+    let (mut headings, mut rows) = (headings.to_vec(), rows.collect::<Vec<_>>());
+    if let Some(column) = headings.iter().position(|heading| *heading == "ZONE")
+        && view.member_datacenters().len() > 1
+    {
+        headings.insert(column, "DATACENTER");
+        rows.sort_by_key(|(member, _)| view.datacenter_id(member.datacenter));
+        rows.iter_mut().for_each(|(member, row)| row.insert(column, member.datacenter.to_string()));
+    }
+    (headings, rows.into_iter().map(|(_, row)| row))
 }
 
 /// The placement of a key on the ring.
@@ -115,7 +130,7 @@ pub async fn locate_key(client: &Client, key: &ByteName, bucket: &str) -> CliRes
     let view = client.view();
     let token = Token::for_key(&id.0, key.as_bytes());
     let partition = view.partition(token);
-    let owners = view.owners(partition).first(definition.n).all();
+    let owners = view.owners(partition).of(definition.replication()).all();
     Ok(KeyPlacement { view, token, partition, owners })
 }
 
@@ -130,8 +145,11 @@ async fn lookup(
     client.close().await;
     let KeyPlacement { view, token, partition, owners } = placement?;
     let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-    let fallbacks: Vec<NodeId> =
-        view.preference(partition).filter(|node| !owners.contains(node)).collect();
+    // A fallback substitutes only for an owner in its own datacenter.
+    let storing = owners.iter().map(|owner| view.datacenter_of(*owner)).collect::<Vec<_>>();
+    let is_fallback =
+        |node: &NodeId| !owners.contains(node) && storing.contains(&view.datacenter_of(*node));
+    let fallbacks: Vec<NodeId> = view.preference(partition).filter(is_fallback).collect();
     let (owners, fallbacks) = (names(&owners), names(&fallbacks));
     let (token, partition) = (format!("{:016x}", token.0), partition.0);
     let document = object! {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_output::{
-    ring::cancelled_change_warning,
+    ring::{cancelled_change_warning, describe_replicas},
     status::{ClusterStatus, MemberReport},
 };
 use atoll_ring::{Member, MemberState};
@@ -13,15 +13,20 @@ use crate::{
     expiry::CertificateExpiry,
     output::{self, OutputFormat, cells},
     request::{connect_as, profile},
+    ring::with_datacenters,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout with several datacenters, where connecting to a node takes several long round trips.
+const WAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command. Exits 5 if a node is unhealthy or the ring is frozen.
 pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let profile = profile(cluster)?;
     let client = Arc::new(connect_as(&profile).await?);
-    let status = ClusterStatus::fetch_current(&client, TIMEOUT).await;
+    let timeout = if client.view().member_datacenters().len() > 1 { WAN_TIMEOUT } else { TIMEOUT };
+    let status = ClusterStatus::fetch_current(&client, timeout).await;
     client.close().await;
     let warning = CertificateExpiry::from_profile(&profile)
         .filter(CertificateExpiry::expires_soon)
@@ -30,7 +35,8 @@ pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
         "NODE", "STATE", "ADDRESS", "ZONE", "WEIGHT", "SHARE", "RAFT", "EPOCH", "KEYS", "DISK",
         "HINTS", "CORRUPT", "RSS", "UPTIME", "NOTES",
     ];
-    let rows = status.nodes.iter().map(|node| row(&status, node));
+    let rows = status.nodes.iter().map(|node| (&node.member, row(&status, node)));
+    let (headings, rows) = with_datacenters(&status.view, &headings, rows);
     let document = status.document(warning.as_deref());
     output::table(format, &document, &headings, rows, &summary(&status));
     if format != OutputFormat::Json {
@@ -91,14 +97,9 @@ fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
 fn summary(status: &ClusterStatus) -> String {
     let view = &status.view;
     let mut lines = vec![
-        format!("\n{}", status.availability.summary),
-        format!(
-            "cluster {}, epoch {}: {} partitions with {} replicas each",
-            view.cluster(),
-            view.epoch(),
-            view.partitions().count(),
-            view.replicas()
-        ),
+        // With several datacenters, the summary has one sentence for each.
+        format!("\n{}", status.availability.summary.replace(". ", "\n")),
+        format!("cluster {}, epoch {}: {}", view.cluster(), view.epoch(), describe_replicas(view)),
     ];
     if let Some(reachable) = status.voters_reachable {
         let leader = match (status.leader, status.leader_problem) {
@@ -116,6 +117,8 @@ fn summary(status: &ClusterStatus) -> String {
     lines.extend(
         status.voters_wait.as_ref().map(|reason| format!("Raft voter change pending: {reason}")),
     );
+    lines.extend(view.voter_warning().map(|warning| warning.to_string()));
+    lines.extend(status.removal_wait.iter().map(|it| format!("{it}, or run `atoll ring cancel`")));
     let invited = status.invited();
     if !invited.is_empty() {
         lines.push(format!("invited, not registered: {}", invited.join(", ")));

@@ -296,18 +296,21 @@ impl Backups {
         let buckets: BTreeMap<_, _> = registry
             .entries()
             .filter(|(_, entry)| !entry.dropped)
-            .map(|(id, entry)| ((entry.definition.n, entry.definition.kind == Kind::Strong), id))
+            .map(|(id, entry)| (id, &entry.definition))
+            .map(|(id, it)| ((it.replication(), it.kind == Kind::Strong), id))
             .collect();
         let mut status = BackupStatus {
             epoch,
             buckets: buckets.keys().copied().collect(),
             incomplete: Vec::new(),
         };
-        for ((n, _), bucket) in buckets.into_iter().filter(|((_, is_strong), _)| *is_strong) {
+        let strong = buckets.into_iter().filter(|((_, is_strong), _)| *is_strong);
+        for ((replication, _), bucket) in strong {
+            let n = replication.n;
             for partition in view.partitions().all() {
                 // No key is empty, so this row represents the entire partition.
                 let row = rows::data(partition, bucket, b"");
-                if view.owners(partition).first(n).contains(replica.cluster.id)
+                if view.owners(partition).of(replication).contains(replica.cluster.id)
                     && (!owner::may_vote(replica, &row)
                         || replica.quarantine.has_range(&RowRange::for_partition(partition), n))
                 {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_antientropy::ClusterSecret;
-use atoll_ring::{Address, NodeId};
+use atoll_ring::{Address, Datacenter, NodeId, ReplicaCounts};
 use atoll_transport::{
     IdentityError,
     identity::check_private,
@@ -235,14 +235,19 @@ struct NodeConfigFile {
     /// at least this many. It may stay set afterwards. Use 1 without `join` for a single node.
     /// Default: the host never founds a cluster.
     bootstrap_expect: Option<u32>,
+    /// The datacenter with which the node joins, such as `eu`. It can never be changed. It is
+    /// required to join a cluster with several datacenters. Default: the cluster's only datacenter,
+    /// or `dc1` in a new cluster.
+    datacenter: Option<Datacenter>,
     /// The failure domain with which the node joins, such as a rack. Change it later with
     /// `atoll cluster alter`. Default: `z1`.
     zone: Option<String>,
     /// The share of the data with which the node joins, relative to the other nodes. Change it
     /// later with `atoll cluster alter`. Default: `1`.
     weight: Option<u32>,
-    /// The number of replicas of each key in a new cluster. Default: 3, or all founders if fewer.
-    replicas: Option<u8>,
+    /// The number of replicas of each key in each datacenter of a new cluster, or a count for each,
+    /// such as `eu=3,us=2`. Default: 3, or all founders in a datacenter if they are fewer.
+    replicas: Option<ReplicaCounts>,
     /// The number of partitions of a new cluster, a power of two. It cannot be changed later.
     /// Default: `1024`.
     partitions: Option<u32>,
@@ -546,6 +551,8 @@ mod tests {
             ("format = 1", "format = 1\nbootstrap_expect = 3", "combined with `view`"),
             ("view = \"../view.json\"", "bootstrap_expect = 0", "bootstrap_expect = 0"),
             ("view = \"../view.json\"", "bootstrap_expect = 2\nreplicas = 3", "replicas = 3"),
+            ("format = 1", "format = 1\nreplicas = \"eu=9,us=9\"", "replicas = eu=9,us=9"),
+            ("format = 1", "format = 1\ndatacenter = \"EU West\"", "datacenter name"),
             ("format = 1", "format = 1\npartitions = 7", "partitions"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    replica::{LocalReplica, lifecycle::Lifecycle},
+    replica::{LocalReplica, buckets::BucketCatalog, lifecycle::Lifecycle},
     request::failed,
     storage::{RowWrite, StoreError, commit::CommitQueue},
     tasks::Tasks,
@@ -87,6 +87,7 @@ pub struct Membership {
     disk: Arc<CommitQueue>,
     tasks: Arc<Tasks>,
     lifecycle: Arc<Lifecycle>,
+    buckets: Arc<BucketCatalog>,
     pub(crate) log: Arc<dyn MembershipLog>,
     adopter: Weak<dyn ViewAdopter>,
 }
@@ -103,6 +104,7 @@ impl Membership {
             disk: replica.disk.clone(),
             tasks: replica.cluster.tasks.clone(),
             lifecycle: replica.lifecycle.clone(),
+            buckets: replica.buckets.clone(),
             log,
             adopter,
         }
@@ -171,6 +173,12 @@ pub(crate) async fn propose(
         let detail =
             "only an operator can change the ring; a node may only register, join or update itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
+    }
+    if let MembershipCommand::Change { change, .. } = &command
+        && let Some(remaining) = membership.cluster.view().datacenters_after_removal(change)
+        && let Err(reason) = membership.buckets.registry().check_datacenters_remain(remaining)
+    {
+        return failed(Failure::refused(ErrorCode::RingRejected, reason));
     }
     match membership.log.propose(command).await {
         Ok(epoch) => {

@@ -17,6 +17,8 @@ pub enum Mutation {
     CheckAccessOnce,
     /// Data is sent to a peer that may have missed a removal of access.
     SkipAccessBarrier,
+    /// A move that removes the last owners of a pinned bucket is finished.
+    StrandPinnedBucket,
     /// A node that has lost its disk serves users before it has received a peer's grants.
     TrustLostAccess,
     /// Users are served after a restore whose grants no operator has confirmed.
@@ -227,10 +229,11 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 105] = [
+    pub const ALL: [Mutation; 106] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
+        Mutation::StrandPinnedBucket,
         Mutation::TrustLostAccess,
         Mutation::IgnoreSuspension,
         Mutation::SkipFsync,

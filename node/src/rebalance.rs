@@ -51,6 +51,7 @@ pub(crate) mod job;
 mod join;
 mod pacing;
 mod pages;
+mod pinned;
 pub(crate) mod rebalancer;
 pub(crate) mod rebuild;
 mod send;

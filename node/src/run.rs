@@ -419,9 +419,18 @@ async fn check_view(
     identity: &Identity,
     original: Option<&Path>,
 ) -> Result<(), NodeRunError> {
-    if view.member(config.node).is_none() {
+    let Some(member) = view.member(config.node) else {
         let reason = format!("the view has no member {}", config.node);
         return Err(ConfigError::View { path: path.into(), reason }.into());
+    };
+    let (node, actual) = (member.id, member.datacenter);
+    if let Some(setting) = config.bootstrap.datacenter.filter(|setting| *setting != actual) {
+        let reason = format!(
+            "the setting `datacenter` (or ATOLL_DATACENTER) is {setting}, but {node} belongs to \
+             {actual}. A node's datacenter never changes: correct the setting, or remove the node \
+             (`atoll cluster leave {node}`) and let the host join as a new one"
+        );
+        return Err(ConfigError::Setting(reason).into());
     }
     addresses::refuse_duplicate(view, config, identity, original).await
 }

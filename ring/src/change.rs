@@ -18,12 +18,17 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
+use crate::placement::MEMBERS_MAX;
 use crate::{Address, document::REMOVED_MAX};
 use crate::{
-    Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove, Preference, Rejected,
-    RemovedMember, View, copies, targets,
+    Datacenter, Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove,
+    Preference, Rejected, RemovedMember, View, copies, targets,
 };
+
+mod datacenters;
+mod topology;
+
+pub use topology::{ReplicaCounts, TopologyChange};
 
 /// An entry of the membership log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +63,8 @@ pub enum MembershipCommand {
         node: NodeId,
         /// The address at which peers reach the node.
         address: Address,
+        /// The datacenter of the node. A new datacenter has no replicas.
+        datacenter: Datacenter,
         /// The zone of the node.
         zone: String,
         /// The node's share of the data relative to the other nodes.
@@ -129,80 +136,6 @@ pub enum MembershipCommand {
     },
 }
 
-/// A topology change requested by an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TopologyChange {
-    /// Assigns a registered member its share of the partitions.
-    Join {
-        /// The joining node.
-        node: NodeId,
-    },
-    /// Decommissions a member: moves its partitions away and then removes it.
-    Leave {
-        /// The leaving node.
-        node: NodeId,
-    },
-    /// Removes a permanently failed member. Data that only this member held is lost.
-    RemoveDead {
-        /// The failed node.
-        node: NodeId,
-    },
-    /// Transfers the replica slots of one member to a newly registered member.
-    Replace {
-        /// The node being replaced.
-        old: NodeId,
-        /// The replacement node.
-        new: NodeId,
-        /// True if the old node has failed permanently.
-        dead: bool,
-    },
-    /// Changes a member's share of the data.
-    Reweight {
-        /// The member.
-        node: NodeId,
-        /// The new weight, at least 1.
-        weight: u32,
-    },
-    /// Assigns a member to another zone.
-    Rezone {
-        /// The member.
-        node: NodeId,
-        /// The new zone.
-        zone: String,
-    },
-    /// Changes the number of owners per partition.
-    Replicas {
-        /// The new replication factor.
-        replicas: u8,
-    },
-    /// Moves the partitions that differ from the planner's placement.
-    Rebalance,
-}
-
-impl fmt::Display for TopologyChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TopologyChange::Join { node } => write!(f, "join {node}"),
-            TopologyChange::Leave { node } => write!(f, "decommission {node}"),
-            TopologyChange::RemoveDead { node } => write!(f, "remove dead node {node}"),
-            TopologyChange::Replace { old, new, dead: false } => {
-                write!(f, "replace {old} with {new}")
-            }
-            TopologyChange::Replace { old, new, dead: true } => {
-                write!(f, "replace dead node {old} with {new}")
-            }
-            TopologyChange::Reweight { node, weight } => {
-                write!(f, "set the weight of {node} to {weight}")
-            }
-            TopologyChange::Rezone { node, zone } => write!(f, "move {node} to zone {zone}"),
-            TopologyChange::Replicas { replicas } => {
-                write!(f, "set {replicas} replicas per partition")
-            }
-            TopologyChange::Rebalance => write!(f, "rebalance"),
-        }
-    }
-}
-
 impl fmt::Display for MembershipCommand {
     /// Describes the command, omitting the invitation secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -212,8 +145,12 @@ impl fmt::Display for MembershipCommand {
         };
         match self {
             MembershipCommand::Invite { node, .. } => write!(f, "{node} invited"),
-            MembershipCommand::Register { node, address, zone, weight, .. } => {
-                write!(f, "{node} registered at {address}, zone {zone}, weight {weight}")
+            MembershipCommand::Register { node, address, datacenter, zone, weight, .. } => {
+                write!(f, "{node} registered at {address}, ")?;
+                if *datacenter != Datacenter::default() {
+                    write!(f, "datacenter {datacenter}, ")?;
+                }
+                write!(f, "zone {zone}, weight {weight}")
             }
             MembershipCommand::Change { change, moves, .. } => {
                 write!(f, "{change}: {}", count(moves.len(), "to move", "to move"))
@@ -279,9 +216,9 @@ impl View {
             MembershipCommand::Invite { invitation, node, expires_ms } => {
                 self.invite(*invitation, *node, *at_ms, *expires_ms)?;
             }
-            MembershipCommand::Register { invitation, node, address, zone, weight } => {
+            MembershipCommand::Register { invitation, node, address, datacenter, zone, weight } => {
                 self.consume_invitation(*invitation, *node, *at_ms)?;
-                self.register(*node, address, zone, *weight)?;
+                self.register(*node, address, *datacenter, zone, *weight)?;
             }
             MembershipCommand::Change { base: planned_for, change, moves } => {
                 if *planned_for != base {
@@ -389,6 +326,7 @@ impl View {
         &mut self,
         id: NodeId,
         address: &Address,
+        datacenter: Datacenter,
         zone: &str,
         weight: u32,
     ) -> Result<(), Rejected> {
@@ -405,7 +343,7 @@ impl View {
         self.check_address(address, id)?;
         let (address, client_address) = (address.clone(), None);
         let (zone, state) = (zone.to_owned(), MemberState::Joining);
-        let datacenter = self.datacenters[0].name;
+        self.list_datacenter(datacenter)?;
         let member =
             Member { id, incarnation: 0, address, client_address, datacenter, zone, weight, state };
         let index = self.members.partition_point(|member| member.id < id);
@@ -451,7 +389,9 @@ impl View {
         let moving = self.moves.len() + self.wanted.len();
         let removes_dead_node = matches!(
             change,
-            TopologyChange::RemoveDead { .. } | TopologyChange::Replace { dead: true, .. }
+            TopologyChange::RemoveDead { .. }
+                | TopologyChange::Replace { dead: true, .. }
+                | TopologyChange::RemoveDeadDatacenter { .. }
         );
         if moving > 0 && !removes_dead_node {
             return Err(Rejected::Busy { moves: moving });
@@ -468,6 +408,7 @@ impl View {
                     return Err(Rejected::WrongState { node: *old, state, advice });
                 }
                 self.join(*new)?;
+                self.check_same_datacenter(*old, *new)?;
                 self.start_removal(
                     *old,
                     if *dead { MemberState::Dead } else { MemberState::Leaving },
@@ -483,13 +424,9 @@ impl View {
                 check_zone(zone)?;
                 zone.clone_into(&mut self.staying_member_mut(*node)?.zone);
             }
-            TopologyChange::Replicas { replicas } => {
-                let eligible = u8::try_from(self.eligible().count()).unwrap_or(u8::MAX);
-                let (min, max) = (self.bucket_n, eligible.min(REPLICAS_MAX));
-                if !(min..=max).contains(replicas) {
-                    return Err(Rejected::Replicas { replicas: *replicas, min, max });
-                }
-                self.datacenters[0].replicas = *replicas;
+            TopologyChange::Replicas { replicas } => self.set_replicas(replicas)?,
+            TopologyChange::RemoveDeadDatacenter { datacenter } => {
+                self.remove_dead_datacenter(*datacenter)?;
             }
             TopologyChange::Rebalance => {}
         }
@@ -539,10 +476,8 @@ impl View {
             return Err(Rejected::WrongState { node, state, advice });
         }
         member.state = new_state;
-        let (remaining, replicas) = (self.eligible().count(), self.replicas());
-        if remaining < usize::from(replicas) {
-            return Err(Rejected::TooFewLeft { left: remaining, replicas });
-        }
+        let datacenter = member.datacenter;
+        self.check_remaining_members(datacenter)?;
         if is_dead {
             self.end_moves_to(node);
         }
@@ -552,17 +487,16 @@ impl View {
     /// Cancels the active moves that copy data to a dead node, because they could never complete.
     /// Moves in which the node gives up or keeps its replica slot continue.
     fn end_moves_to(&mut self, dead: NodeId) {
-        let (epoch, owners) = (self.epoch, &self.owners);
-        let last_changed = &mut self.last_changed;
-        self.moves.retain(|partition, PartitionMove { target }| {
-            let index = partition.index();
-            let copies_to_dead =
-                copies(&owners[index], target).into_iter().any(|(_, to)| to == dead);
-            if copies_to_dead {
-                last_changed[index] = epoch;
-            }
-            !copies_to_dead
-        });
+        let copies_to_dead = |partition: &Partition| {
+            let old = self.owner_list(&self.owners[partition.index()]);
+            let new = self.owner_list(self.target_owners(*partition));
+            copies(&old, &new).into_iter().any(|(_, to)| to == dead)
+        };
+        let ended: Vec<Partition> = self.moves.keys().copied().filter(copies_to_dead).collect();
+        for partition in ended {
+            self.moves.remove(&partition);
+            self.last_changed[partition.index()] = self.epoch;
+        }
     }
 
     /// Validates `moves` and replaces the scheduled moves with them.
@@ -613,6 +547,10 @@ impl View {
                 return Err(bad(format!(
                     "the plan leaves it on {owner}, which is not an active member"
                 )));
+            }
+            if !self.matches_replica_counts(final_owners) {
+                let counts = self.replica_counts();
+                return Err(bad(format!("the plan does not give it the owners {counts}")));
             }
         }
         Ok(())

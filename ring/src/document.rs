@@ -43,6 +43,20 @@ pub enum ViewError {
         /// The datacenter.
         name: Datacenter,
     },
+    /// A replica count of a new cluster names a datacenter without members.
+    #[error("no node is in datacenter {name}; the nodes are in: {choices}")]
+    UnknownDatacenter {
+        /// The named datacenter.
+        name: Datacenter,
+        /// The datacenters of the members, separated by commas.
+        choices: String,
+    },
+    /// The replica counts of a new cluster omit a datacenter that has members.
+    #[error("datacenter {name} has no replica count: add one, or {name}=0 if it stores no data")]
+    NoReplicaCount {
+        /// The omitted datacenter.
+        name: Datacenter,
+    },
     /// There are too many datacenter names.
     #[error("a cluster has at most {DATACENTERS_MAX} datacenters")]
     TooManyDatacenters,
@@ -242,7 +256,9 @@ impl View {
             return Err(ViewError::EpochZero);
         }
         self.check_datacenters()?;
-        if !(1..=self.max_replicas()).contains(&self.bucket_n) {
+        // The loss of a datacenter can leave fewer replicas than the N of the default bucket.
+        let n_max = if self.datacenters.len() == 1 { self.max_replicas() } else { REPLICAS_MAX };
+        if !(1..=n_max).contains(&self.bucket_n) {
             let (replicas, bucket_n) = (self.max_replicas(), self.bucket_n);
             return Err(ViewError::Copies { replicas, bucket_n });
         }
@@ -312,7 +328,8 @@ impl View {
     }
 
     fn check_owners(&self, partition: Partition, owners: &[NodeId]) -> Result<(), ViewError> {
-        let valid_lengths = usize::from(self.bucket_n)..=usize::from(REPLICAS_MAX);
+        let len_min = if self.datacenters.len() == 1 { self.bucket_n } else { 1 };
+        let valid_lengths = usize::from(len_min)..=usize::from(REPLICAS_MAX);
         if !valid_lengths.contains(&owners.len()) {
             let replicas = self.replicas();
             return Err(ViewError::OwnerCount { partition, owners: owners.len(), replicas });

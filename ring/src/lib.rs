@@ -40,7 +40,8 @@ mod voters;
 pub use address::{Address, AddressError};
 pub use bounded::list as bounded_list;
 pub use change::{
-    INVITATIONS_MAX, MembershipCommand, MembershipEntry, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,
+    INVITATIONS_MAX, MembershipCommand, MembershipEntry, ReplicaCounts, TopologyChange, VOTERS_MAX,
+    ZONE_BYTES_MAX,
 };
 pub use datacenter::{
     DATACENTER_BYTES_MAX, DATACENTERS_MAX, Datacenter, DatacenterEntry, DatacenterError,

@@ -8,11 +8,11 @@
 //! Committed moves are scheduled in [`View::wanted`]. The Raft leader calls [`next_moves`] to start
 //! them without overloading any node.
 //!
-//! **Replica slots.** The unit of movement is a slot: a position in a partition's owner list. The
-//! new holder of slot `i` takes over all data of its previous holder. The first `n` owners after a
-//! move therefore replace the first `n` before it for every `n`, and one copy serves buckets of
-//! every replication factor. [`copies`] lists all required copies, including those for added or
-//! removed slots.
+//! **Replica slots.** The unit of movement is a slot: a position among a partition's owners in one
+//! datacenter. The new holder of slot `i` takes over all data of its previous holder. The first `n`
+//! owners after a move therefore replace the first `n` before it for every `n`, and one copy serves
+//! buckets of every replication factor. [`copies`] lists all required copies, including those for
+//! added or removed slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use crate::placement::{PlacementError, PlacementWarning};
 use crate::token::PARTITIONS_MAX;
 use crate::{
-    Epoch, Member, MemberState, MembershipCommand, NodeId, Partition, Rejected, TopologyChange,
-    View, bounded,
+    DatacenterEntry, DatacenterId, Epoch, Member, MemberState, MembershipCommand, NodeId,
+    OwnerList, Partition, Rejected, ReplicaCounts, TopologyChange, View, bounded,
 };
 
 /// The moves required by a topology change. This is also the format of a plan file.
@@ -68,18 +68,16 @@ impl RebalancePlan {
             changed_view.partitions.all().filter(|p| before[p.index()] != after[p.index()]);
         let moves: BTreeMap<Partition, Vec<NodeId>> =
             changed.map(|partition| (partition, after[partition.index()].clone())).collect();
-        let slots_moved = moves
-            .iter()
-            .map(|(partition, target)| changed_slots(&before[partition.index()], target).len())
-            .sum();
+        let nodes = NodeShare::for_all_nodes(&changed_view, &before, &after);
+        let slots_moved = nodes.iter().map(|share| share.incoming as usize).sum();
         Ok(RebalancePlan {
             base: view.epoch(),
             change: change.clone(),
             order: order(&changed_view, &moves),
             slots_moved,
-            nodes: NodeShare::for_all_nodes(&before, &after),
-            balance_before: Balance::for_table(view.eligible(), &before),
-            balance_after: Balance::for_table(changed_view.eligible(), &after),
+            nodes,
+            balance_before: Balance::for_view(view, &before),
+            balance_after: Balance::for_view(&changed_view, &after),
             warnings,
             moves,
         })
@@ -92,13 +90,17 @@ impl RebalancePlan {
         MembershipCommand::Change { base: *base, change: change.clone(), moves: moves.clone() }
     }
 
-    /// Estimates the bytes to copy, given the size of each partition. New slots are not counted,
-    /// because only buckets whose N exceeds the previous owner count have keys for them.
+    /// Estimates the bytes to copy, given the size of each partition. New slots beyond the N of the
+    /// default bucket are not counted, because only buckets with a greater N have keys for them.
     #[must_use]
     pub fn bytes(&self, view: &View, size: impl Fn(Partition) -> u64) -> u64 {
         let copies = |(partition, target): (&Partition, &Vec<NodeId>)| {
-            let slots = changed_slots(view.target_owners(*partition), target);
-            size(*partition) * slots.iter().filter(|(holder, _)| holder.is_some()).count() as u64
+            let new = view.owner_list(target);
+            let slots = changed_slots(&view.owner_list(view.target_owners(*partition)), &new);
+            let has_data = |(holder, to): &&(Option<NodeId>, NodeId)| {
+                holder.is_some() || new.rank(*to) <= Some(view.bucket_n())
+            };
+            size(*partition) * slots.iter().filter(has_data).count() as u64
         };
         self.moves.iter().map(copies).sum()
     }
@@ -120,7 +122,7 @@ pub struct NodeShare {
 }
 
 impl NodeShare {
-    fn for_all_nodes(before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<NodeShare> {
+    fn for_all_nodes(view: &View, before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<NodeShare> {
         let mut shares: BTreeMap<NodeId, NodeShare> = BTreeMap::new();
         let mut count = |node: NodeId, field: fn(&mut NodeShare) -> &mut u32| {
             let empty = NodeShare { node, before: 0, after: 0, incoming: 0, outgoing: 0 };
@@ -133,6 +135,7 @@ impl NodeShare {
             for node in new {
                 count(*node, |share| &mut share.after);
             }
+            let (old, new) = (&view.owner_list(old), &view.owner_list(new));
             for (_, new_owner) in changed_slots(old, new) {
                 count(new_owner, |share| &mut share.incoming);
             }
@@ -151,11 +154,22 @@ pub struct Balance {
     pub fullest: NodeId,
     /// The number of partitions that it owns.
     pub holds: u32,
-    /// That number as a rounded percentage of its fair share.
+    /// That number as a rounded percentage of its fair share within its datacenter.
     pub percent: u32,
 }
 
 impl Balance {
+    /// Returns the worst balance within a datacenter that owns partitions.
+    fn for_view(view: &View, table: &[Vec<NodeId>]) -> Option<Balance> {
+        let balances = view.datacenters.iter().filter_map(|entry| {
+            let members = view.eligible().filter(|member| member.datacenter == entry.name);
+            let table = view.table_in(entry.id, table);
+            let has_owners = table.iter().any(|owners| !owners.is_empty());
+            Balance::for_table(members, &table).filter(|_| has_owners)
+        });
+        balances.max_by_key(|balance| balance.percent)
+    }
+
     /// Computes the balance of a table. Returns `None` if there are no members.
     fn for_table<'a>(
         members: impl Iterator<Item = &'a Member>,
@@ -186,10 +200,16 @@ impl Balance {
 /// Returns the previous and new holder of each replica slot that changes. The previous holder is
 /// `None` for an added slot. See [`copies`] for the data transfers that this requires.
 #[must_use]
-pub fn changed_slots(old: &[NodeId], new: &[NodeId]) -> Vec<(Option<NodeId>, NodeId)> {
-    let slot = |(index, new_owner): (usize, &NodeId)| (old.get(index).copied(), *new_owner);
-    let changes = |(holder, new_owner): &(Option<NodeId>, NodeId)| *holder != Some(*new_owner);
-    new.iter().enumerate().map(slot).filter(changes).collect()
+pub fn changed_slots(old: &OwnerList, new: &OwnerList) -> Vec<(Option<NodeId>, NodeId)> {
+    let slots = new.iter().map(|new_owner| (counterpart(*new_owner, new, old), *new_owner));
+    slots.filter(|(holder, new_owner)| *holder != Some(*new_owner)).collect()
+}
+
+/// Returns the node that has the slot in `other` that `owner` has in `owners`.
+fn counterpart(owner: NodeId, owners: &OwnerList, other: &OwnerList) -> Option<NodeId> {
+    let (datacenter, rank) = (owners.datacenter_of(owner)?, owners.rank(owner)?);
+    let mut local = other.entries().filter(|(_, id)| *id == datacenter);
+    local.nth(usize::from(rank) - 1).map(|(node, _)| node)
 }
 
 /// Returns the source and destination of each copy that must complete before the old owners are
@@ -197,25 +217,24 @@ pub fn changed_slots(old: &[NodeId], new: &[NodeId]) -> Vec<(Option<NodeId>, Nod
 ///
 /// The new holder of a slot copies from its previous holder.
 ///
-/// If the owner count shrinks, the remaining owners split the removed slots. A bucket's N may then
-/// exceed the owner count, and a write with few acks may be stored only in those slots.
-///
 /// If the owner count grows, each new slot copies from all old owners. Such a bucket now counts the
 /// slot towards its quorums, and its earlier writes may be stored on any one of them.
+///
+/// If a slot or a datacenter is removed, every new owner copies from all old owners. A write that
+/// had a quorum, even only in the removed datacenter, is then stored on every new quorum.
 #[must_use]
-pub fn copies(old: &[NodeId], new: &[NodeId]) -> Vec<(Option<NodeId>, NodeId)> {
-    let dropped_slots = old.iter().enumerate().skip(new.len());
-    let shared = dropped_slots.map(|(index, holder)| (Some(*holder), new[index % new.len()]));
-    let shared = shared.filter(|(holder, _)| !holder.is_some_and(|holder| new.contains(&holder)));
-    changed_slots(old, new).into_iter().chain(shared).collect()
+pub fn copies(old: &OwnerList, new: &OwnerList) -> Vec<(Option<NodeId>, NodeId)> {
+    match old.iter().any(|holder| counterpart(*holder, old, new).is_none()) {
+        true => new.iter().map(|owner| (None, *owner)).collect(),
+        false => changed_slots(old, new),
+    }
 }
 
 /// Returns the owners that lose a replica slot. They must learn of the move before any data is
 /// copied and before it completes.
 #[must_use]
-pub fn leaving(old: &[NodeId], new: &[NodeId]) -> Vec<NodeId> {
-    let loses = |(index, holder): &(usize, &NodeId)| new.get(*index) != Some(holder);
-    old.iter().enumerate().filter(loses).map(|(_, holder)| *holder).collect()
+pub fn leaving(old: &OwnerList, new: &OwnerList) -> Vec<NodeId> {
+    old.iter().copied().filter(|holder| counterpart(*holder, old, new) != Some(*holder)).collect()
 }
 
 /// Limits on concurrent partition moves.
@@ -229,9 +248,9 @@ pub struct MoveLimits {
 /// Returns the scheduled moves to start now, in order, and the blocked moves, each with a required
 /// node that is down.
 ///
-/// A move requires every owner that gives up a slot. If one of them is dead or slots are added, it
-/// requires all other old owners. It also requires the new owners, because requests to a joint
-/// partition wait for them. A blocked move waits until the node is back or declared dead. A
+/// A move requires every owner that gives up a slot. If one of them is dead or the slots change in
+/// number, it requires all other old owners. It also requires the new owners, because requests to a
+/// joint partition wait for them. A blocked move waits until the node is back or declared dead. A
 /// partition with an active move appears in neither list.
 #[must_use]
 pub fn next_moves(
@@ -318,6 +337,7 @@ impl View {
     /// Returns the nodes that must be up for a move: all that give up a slot or are the source or
     /// destination of a copy, except dead nodes.
     fn participants(&self, old: &[NodeId], new: &[NodeId]) -> BTreeSet<NodeId> {
+        let (old, new) = (&self.owner_list(old), &self.owner_list(new));
         let mut needed: BTreeSet<NodeId> = leaving(old, new).into_iter().collect();
         for (from, to) in copies(old, new) {
             needed.insert(to);
@@ -342,29 +362,55 @@ impl View {
                 *owner = *new;
             }
         }
-        let (mut table, warnings) =
+        let (planned, warnings) =
             self.plan_placement(Some(&previous)).map_err(|error| self.to_rejection(&error))?;
-        if self.is_equivalent_replacement(change) && self.is_complete(&previous) {
-            table = previous;
+        let mut table = vec![Vec::new(); planned.len()];
+        for entry in self.datacenters.iter().filter(|entry| entry.replicas > 0) {
+            let mut local = self.table_in(entry.id, &previous);
+            if !self.keeps_placement(change, entry) || !self.is_complete(entry.id, &local) {
+                local = self.table_in(entry.id, &planned);
+            }
+            table.iter_mut().zip(local).for_each(|(owners, local)| owners.extend(local));
         }
         Ok((table, warnings))
     }
 
-    /// Returns true if a node replaces one with the same zone and weight while no moves are
-    /// pending. It then takes exactly the old node's slots, and any existing imbalance remains.
-    fn is_equivalent_replacement(&self, change: &TopologyChange) -> bool {
-        let TopologyChange::Replace { old, new, .. } = change else { return false };
-        let (Some(old), Some(new)) = (self.member(*old), self.member(*new)) else { return false };
+    /// Returns true if a change gives no reason to plan a datacenter again.
+    fn keeps_placement(&self, change: &TopologyChange, entry: &DatacenterEntry) -> bool {
+        let is_elsewhere = |node: &NodeId| self.datacenter_of(*node) != Some(entry.id);
+        // A change during moves replaces the scheduled moves of every datacenter.
         let is_idle = self.moves.is_empty() && self.wanted.is_empty();
-        is_idle && (&old.zone, old.weight) == (&new.zone, new.weight)
+        is_idle
+            && match change {
+                TopologyChange::Join { node }
+                | TopologyChange::Leave { node }
+                | TopologyChange::RemoveDead { node }
+                | TopologyChange::Reweight { node, .. }
+                | TopologyChange::Rezone { node, .. } => is_elsewhere(node),
+                TopologyChange::Replace { old, new, .. } => {
+                    is_elsewhere(old) || self.is_equivalent_replacement(*old, *new)
+                }
+                TopologyChange::Replicas { replicas: ReplicaCounts::PerDatacenter(named) } => {
+                    !named.0.contains_key(&entry.name)
+                }
+                TopologyChange::RemoveDeadDatacenter { .. } => true,
+                TopologyChange::Replicas { .. } | TopologyChange::Rebalance => false,
+            }
     }
 
-    /// Returns true if every partition has `replicas` owners and all of them are active.
-    fn is_complete(&self, table: &[Vec<NodeId>]) -> bool {
+    /// Returns true if a node replaces one with the same zone and weight. It then takes exactly the
+    /// old node's slots, and any existing imbalance remains.
+    fn is_equivalent_replacement(&self, old: NodeId, new: NodeId) -> bool {
+        let (Some(old), Some(new)) = (self.member(old), self.member(new)) else { return false };
+        (&old.zone, old.weight) == (&new.zone, new.weight)
+    }
+
+    /// Returns true if every partition has all its owners in a datacenter, and all are active.
+    fn is_complete(&self, id: DatacenterId, table: &[Vec<NodeId>]) -> bool {
         let stays = |node: &NodeId| {
             self.member(*node).is_some_and(|member| member.state == MemberState::Active)
         };
-        let is_full = |owners: &Vec<NodeId>| owners.len() == usize::from(self.replicas());
+        let is_full = |owners: &Vec<NodeId>| owners.len() == usize::from(self.replicas_in(id));
         table.iter().all(|owners| is_full(owners) && owners.iter().all(stays))
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::change::{INVITATIONS_MAX, ZONE_BYTES_MAX};
 use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
 use crate::{Address, document::REMOVED_MAX};
-use crate::{Epoch, MemberState, NodeId, Partition};
+use crate::{DATACENTERS_MAX, Datacenter, Epoch, MemberState, NodeId, Partition, Replicas};
 
 /// The reason why a membership command was rejected. The view is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -172,4 +172,96 @@ pub enum Rejected {
     /// There are no moves to cancel.
     #[error("no partition moves are in progress, so there is nothing to cancel")]
     NothingMoves,
+    /// No member is in this datacenter.
+    #[error("unknown datacenter {name}; the cluster has nodes in: {choices}")]
+    UnknownDatacenter {
+        /// The requested datacenter.
+        name: Datacenter,
+        /// The valid names, separated by commas.
+        choices: String,
+    },
+    /// A new node does not name its datacenter, and the cluster has several.
+    #[error("a new node must name its datacenter (--datacenter): {choices}, or a new one")]
+    DatacenterRequired {
+        /// The existing names, separated by commas.
+        choices: String,
+    },
+    /// The datacenter table is full.
+    #[error("a cluster can use at most {DATACENTERS_MAX} datacenter names: reuse an earlier name")]
+    TooManyDatacenters,
+    /// A replacement is not in the datacenter of the node that it replaces.
+    #[error(
+        "{new} cannot replace {old}, because it is not in datacenter {datacenter} and replicas \
+         never move between datacenters: register a node with `--datacenter {datacenter}`"
+    )]
+    OtherDatacenter {
+        /// The node to replace.
+        old: NodeId,
+        /// The replacement.
+        new: NodeId,
+        /// The datacenter of the node to replace.
+        datacenter: Datacenter,
+    },
+    /// The change would leave one of several datacenters with fewer nodes than replicas.
+    #[error(
+        "{left} nodes would be left for the {replicas} replicas in datacenter {name}: add a node \
+         there first, or lower its count (`atoll cluster replicas {name}={left}`); if the entire \
+         datacenter is lost, use `atoll cluster leave --dead --datacenter {name}`"
+    )]
+    TooFewLeftInDatacenter {
+        /// The datacenter.
+        name: Datacenter,
+        /// The number of nodes that would remain in it.
+        left: usize,
+        /// Its replica count.
+        replicas: u8,
+    },
+    /// A datacenter has fewer active nodes than the requested replicas.
+    #[error(
+        "cannot use {replicas} replicas in datacenter {name}, which has {active} active nodes: \
+         add nodes first (`atoll cluster join`)"
+    )]
+    DatacenterTooSmall {
+        /// The datacenter.
+        name: Datacenter,
+        /// The requested replica count.
+        replicas: u8,
+        /// The number of its active nodes.
+        active: usize,
+    },
+    /// The replica counts add up to more than the maximum.
+    #[error("cannot use the replica counts {counts}: their sum must be at most {REPLICAS_MAX}")]
+    TooManyReplicas {
+        /// The resulting counts.
+        counts: Replicas,
+    },
+    /// No datacenter would have enough replicas for the default bucket.
+    #[error(
+        "at least one datacenter must keep {min} replicas for the default bucket: raise the count \
+         of another datacenter first"
+    )]
+    TooFewReplicas {
+        /// The required count.
+        min: u8,
+    },
+    /// One move would add a datacenter and remove another.
+    #[error(
+        "cannot add datacenter {added} and remove {removed} in one change: add {added} first, and \
+         remove {removed} when all partitions have moved"
+    )]
+    AddsAndRemoves {
+        /// The datacenter that some partition would gain.
+        added: Datacenter,
+        /// The datacenter that it would lose.
+        removed: Datacenter,
+    },
+    /// The only datacenter with replicas cannot be declared dead.
+    #[error(
+        "cannot remove {name}, because no other datacenter has replicas: if it is lost, restore \
+         the cluster from a backup"
+    )]
+    LastDatacenter {
+        /// The datacenter.
+        name: Datacenter,
+    },
 }

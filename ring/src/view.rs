@@ -111,7 +111,11 @@ impl View {
         };
         view.check_datacenters()?;
         let (owners, warnings) = view.plan_placement(None)?;
-        (view.owners, view.voters) = (owners, initial_voters(&view.members));
+        view.owners = owners;
+        view.voters = match view.datacenters.len() {
+            1 => initial_voters(&view.members),
+            _ => voters::voters(&view, |_| true),
+        };
         view.update_presence();
         view.check()?;
         Ok((view, warnings))
@@ -263,7 +267,7 @@ impl View {
                 .wanted
                 .get(partition)
                 .map_or_else(|| self.target_owners(*partition), Vec::as_slice);
-            final_owners.len() != usize::from(self.replicas())
+            !self.matches_replica_counts(final_owners)
                 || final_owners.iter().any(|owner| {
                     self.member(*owner).is_none_or(|member| member.state != MemberState::Active)
                 })
@@ -308,7 +312,7 @@ pub struct PartitionMove {
     pub target: Vec<NodeId>,
 }
 
-/// Selects the voters of a new cluster: an odd number up to five, spread over the zones.
+/// Selects the voters of a new cluster with one datacenter: up to five, spread over the zones.
 fn initial_voters(members: &[Member]) -> Vec<NodeId> {
     let count = voters::voter_count(members.len());
     let mut per_zone: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();

@@ -1,15 +1,15 @@
 //! Selection of the Raft voters of the membership log.
 //!
 //! There are one, three or five voters. More would slow down every change without tolerating more
-//! failures that occur in practice. Voters are spread over as many zones as possible. A healthy
-//! voter is retained, because every change of voters carries risk.
+//! failures that occur in practice. Voters are spread over the datacenters, and then over the zones
+//! of each. A healthy voter is retained, because every change of voters carries risk.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
 
-use crate::{MemberState, NodeId, VOTERS_MAX, View};
+use crate::{Member, MemberState, NodeId, PlacementWarning, VOTERS_MAX, View};
 
 /// Returns the desired voters for this view in ascending order. Healthy voters are retained unless
-/// zone coverage can be improved.
+/// the spread can be improved. An odd voter goes to the datacenter with the most replicas.
 ///
 /// Only active members vote. An unhealthy member, which has been unreachable for a long time or has
 /// lost its log, is selected only if there is no alternative.
@@ -17,19 +17,39 @@ use crate::{MemberState, NodeId, VOTERS_MAX, View};
 pub fn voters(view: &View, is_healthy: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
     let active = || view.members().iter().filter(|member| member.state == MemberState::Active);
     let count = voter_count(active().count());
-    let mut chosen: Vec<NodeId> = Vec::new();
-    let mut per_zone: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut chosen: Vec<&Member> = Vec::new();
     while chosen.len() < count {
-        let next = active().filter(|member| !chosen.contains(&member.id)).min_by_key(|member| {
-            let in_zone = per_zone.get(member.zone.as_str()).copied().unwrap_or(0);
-            (!is_healthy(member.id), in_zone, !view.voters().contains(&member.id), member.id)
+        let next = active().filter(|member| !chosen.contains(member)).min_by_key(|member| {
+            let near = || chosen.iter().filter(|voter| voter.datacenter == member.datacenter);
+            let in_zone = near().filter(|voter| voter.zone == member.zone).count();
+            let replicas = view.datacenter_id(member.datacenter).map(|id| view.replicas_in(id));
+            let spread = (near().count(), Reverse(replicas), in_zone);
+            (!is_healthy(member.id), spread, !view.voters().contains(&member.id), member.id)
         });
         let Some(next) = next else { break };
-        *per_zone.entry(&next.zone).or_default() += 1;
-        chosen.push(next.id);
+        chosen.push(next);
     }
+    let mut chosen: Vec<NodeId> = chosen.iter().map(|voter| voter.id).collect();
     chosen.sort_unstable();
     chosen
+}
+
+impl View {
+    /// Returns a warning if several datacenters have replicas and the loss of one would take a
+    /// majority of the desired voters with it.
+    #[must_use]
+    pub fn voter_warning(&self) -> Option<PlacementWarning> {
+        if self.target_datacenters().len() < 2 {
+            return None;
+        }
+        let all = voters(self, |_| true);
+        self.datacenters.iter().find_map(|entry| {
+            let is_local = |voter: &&NodeId| self.datacenter_of(**voter) == Some(entry.id);
+            let (voters, total) = (all.iter().filter(is_local).count(), all.len());
+            let warning = PlacementWarning::VoterMajority { datacenter: entry.name, voters, total };
+            (2 * voters > total).then_some(warning)
+        })
+    }
 }
 
 /// Returns the number of voters for a cluster of this size. It is odd, because an even number

@@ -255,7 +255,14 @@ async fn register(client: &Arc<Client>, added: &AddedNode) -> Result<Arc<View>, 
         .propose(&MembershipCommand::Invite { invitation, node, expires_ms }, PROPOSE_TIMEOUT)
         .await?;
     let address = address(added);
-    let register = MembershipCommand::Register { invitation, node, address, zone, weight: 1 };
+    let register = MembershipCommand::Register {
+        invitation,
+        node,
+        address,
+        datacenter: Default::default(),
+        zone,
+        weight: 1,
+    };
     let epoch = client.propose(&register, PROPOSE_TIMEOUT).await?;
     let deadline = Instant::now() + VIEW_TIMEOUT;
     loop {

@@ -1,7 +1,7 @@
 //! The arguments of the `atoll cluster` commands that change the ring.
 
 use atoll_client::NodeId;
-use atoll_ring::{Address, Rejected, TopologyChange};
+use atoll_ring::{Address, Datacenter, Rejected, ReplicaCounts, TopologyChange};
 use clap::Args;
 
 use super::{CommitOptions, rejected};
@@ -37,6 +37,92 @@ impl ChangeOptions {
         let result = super::plan_and_commit(&client, topology_change, self.commit, format).await;
         client.close().await;
         result
+    }
+}
+
+/// The arguments of `cluster leave`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll cluster leave n2 --wait
+  atoll cluster leave --dead n2
+  atoll cluster leave --dead --datacenter us
+
+The node serves requests until all its data has moved. It is then removed, its process exits, and
+its ID is never reused. The change is rejected if fewer nodes than replicas would remain.
+
+With --dead, the other nodes rebuild its partitions from their own replicas, and writes that only
+this node had acknowledged are lost. This is rejected while the node is reachable. If the node
+returns, it shuts down.
+
+With --datacenter, writes that had not reached another datacenter are lost, including those
+acknowledged at local-quorum. To remove a working datacenter, run `atoll cluster replicas NAME=0`
+and then remove each node.")]
+pub struct LeaveArgs {
+    /// Node to remove, e.g. n2
+    #[arg(required_unless_present = "datacenter")]
+    node: Option<NodeId>,
+
+    /// The node is permanently lost; do not wait for it to hand off its data
+    #[arg(long)]
+    dead: bool,
+
+    /// Remove a permanently lost datacenter with all its nodes and replicas
+    #[arg(long, value_name = "NAME", requires = "dead", conflicts_with = "node")]
+    datacenter: Option<Datacenter>,
+
+    /// The options of the change.
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}
+
+impl LeaveArgs {
+    /// Returns the requested removal.
+    pub fn topology_change(&self) -> TopologyChange {
+        match (self.node, self.datacenter) {
+            (Some(node), _) if self.dead => TopologyChange::RemoveDead { node },
+            (Some(node), _) => TopologyChange::Leave { node },
+            (None, Some(datacenter)) => TopologyChange::RemoveDeadDatacenter { datacenter },
+            (None, None) => unreachable!("the parser requires a node or a datacenter"),
+        }
+    }
+}
+
+/// The arguments of `cluster rebalance`, which is also called `cluster replicas`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll cluster rebalance                    e.g. after a cancelled change
+  atoll cluster rebalance --replicas 4       in each datacenter that has replicas
+  atoll cluster replicas eu=3 us=3           add datacenter us, after its nodes have joined
+  atoll cluster replicas us=0                remove it; its nodes can then leave
+
+A datacenter that is not named keeps its count. One datacenter must keep at least the initial count.
+Existing buckets keep their N, which applies in each datacenter; additional owners are used by
+buckets with a higher N.")]
+pub struct RebalanceArgs {
+    /// New number of owners per partition in a datacenter, from 0 to the number of its nodes
+    #[arg(value_name = "DATACENTER=N")]
+    counts: Vec<String>,
+
+    /// New number of owners per partition in each datacenter, or a list such as eu=3,us=2
+    #[arg(long, value_name = "N", conflicts_with = "counts")]
+    replicas: Option<ReplicaCounts>,
+
+    /// The options of the change.
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}
+
+impl RebalanceArgs {
+    /// Returns the change of the replica counts, or a rebalance if none are given.
+    pub fn topology_change(&self) -> CliResult<TopologyChange> {
+        let replicas = match &self.replicas {
+            Some(replicas) => replicas.clone(),
+            None if self.counts.is_empty() => return Ok(TopologyChange::Rebalance),
+            None => self.counts.join(",").parse::<ReplicaCounts>().map_err(CliError::refused)?,
+        };
+        Ok(TopologyChange::Replicas { replicas })
     }
 }
 

@@ -9,7 +9,7 @@ use atoll_client::{NodeId, NodeStatus, View};
 use atoll_ring::{MemberState, NodeShare, RebalancePlan};
 use serde::Serialize;
 
-use super::{AffectedNodes, is_reachable};
+use super::{AffectedNodes, datacenters, is_reachable};
 use crate::output::{self, OutputFormat, object};
 
 /// The rate at which one node sends or receives partitions.
@@ -160,14 +160,20 @@ fn notes(
     }
     let mut warn = |text: String| lines.push(format!("\x1b[33mwarning\x1b[0m: {text}"));
     plan.warnings.iter().for_each(|warning| warn(warning.to_string()));
+    datacenters::warning(view, &plan.change).into_iter().for_each(&mut warn);
     let declared_dead = AffectedNodes::for_change(&plan.change).dead;
+    let declared_dead: Vec<NodeId> =
+        datacenters::dead_nodes(view, &plan.change).chain(declared_dead).collect();
     for (node, _) in statuses {
         let is_involved = plan
             .nodes
             .iter()
             .any(|share| share.node == *node && (share.incoming > 0 || share.outgoing > 0));
         let is_dead = view.member(*node).is_some_and(|member| member.state == MemberState::Dead);
-        if !is_reachable(*node, statuses) && is_involved && !is_dead && declared_dead != Some(*node)
+        if !is_reachable(*node, statuses)
+            && is_involved
+            && !is_dead
+            && !declared_dead.contains(node)
         {
             warn(format!(
                 "{node} is not responding: its moves will wait until it returns or you run `atoll \
@@ -241,7 +247,14 @@ mod tests {
         let Member { address, zone, weight, .. } = member(4);
         view.apply(&entry_at(
             3,
-            MembershipCommand::Register { invitation, node, address, zone, weight },
+            MembershipCommand::Register {
+                invitation,
+                node,
+                address,
+                datacenter: Default::default(),
+                zone,
+                weight,
+            },
         ))
         .unwrap()
     }

@@ -14,7 +14,7 @@ use atoll_ring::TopologyChange;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    change::{AffectedNodes, NODE_TIMEOUT},
+    change::{AffectedNodes, NODE_TIMEOUT, datacenters},
     exit::CliResult,
 };
 
@@ -34,6 +34,8 @@ pub async fn until_complete(
     loop {
         let view = client.refresh(NODE_TIMEOUT).await;
         let still_leaving = leaving.filter(|node| view.member(*node).is_some());
+        let still_leaving =
+            still_leaving.or_else(|| datacenters::dead_nodes(&view, topology_change).next());
         if remaining_moves(&view) == 0 && still_leaving.is_none() {
             line.clear();
             eprintln!("done at epoch {}", view.epoch());

@@ -7,7 +7,7 @@ use atoll_pki::{
     cluster::{CLIENT, OPERATOR},
     credentials::{PROFILE, SHARED_NODE_DIR},
 };
-use atoll_ring::{Partitions, REPLICAS_MAX};
+use atoll_ring::{Partitions, REPLICAS_MAX, ReplicaCounts};
 
 use super::{InitArgs, absolute, expires_in};
 use crate::{
@@ -24,7 +24,7 @@ pub(super) fn run(args: InitArgs, format: OutputFormat) -> CliResult<()> {
             .hint("give --join the addresses that the other hosts use"));
     }
     let replicas_max = bootstrap_expect.unwrap_or(u32::MAX).min(REPLICAS_MAX.into());
-    if replicas.is_some_and(|replicas| !(1..=replicas_max).contains(&replicas.into())) {
+    if replicas.as_ref().is_some_and(|it| !(1..=replicas_max).contains(&it.nodes_min().into())) {
         return Err(CliError::refused(format!(
             "--replicas must be 1 to {REPLICAS_MAX}, and at most --bootstrap-expect"
         )));
@@ -51,6 +51,10 @@ pub(super) fn run(args: InitArgs, format: OutputFormat) -> CliResult<()> {
         true => ("HOST:7400,...".into(), "\n       export ATOLL_SEEDS=HOST:7400"),
         false => (hosts.join(","), ""),
     };
+    let datacenter = match spec.replicas {
+        Some(ReplicaCounts::PerDatacenter(_)) => " --datacenter NAME",
+        Some(ReplicaCounts::Each(_)) | None => "",
+    };
     let listed = u32::try_from(hosts.len()).ok().filter(|count| *count > 1);
     let summary = format!(
         "\x1b[1mcreated {dir}\x1b[0m
@@ -60,7 +64,7 @@ Next steps:
        scp -rp {credentials} HOST:/etc/atoll/
   2. Run the same command on every host, at every start:
        atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
-           --join {join} --bootstrap-expect {expect}
+           --join {join} --bootstrap-expect {expect}{datacenter}
      For systemd, use {dir}/systemd/atolld.service; see docs/operate/deploy.md.
   3. Check the cluster:
        export ATOLL_CLUSTER={operator}{seeds}

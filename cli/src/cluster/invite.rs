@@ -115,7 +115,8 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     let summary = format!(
         "\x1b[1mwrote {out}\x1b[0m for {node}, valid for one use until {until}. Copy it securely \
          to the new host and run:\n  atoll cluster join {name} --listen HOST:PORT --dir \
-         /etc/atoll/{node}{}",
+         /etc/atoll/{node}{}{}",
+        if view.default_datacenter().is_ok() { "" } else { " --datacenter NAME" },
         if external { " --certificate FILE --key FILE" } else { "" }
     );
     output::print_result(format, &document, format!("{node}\t{out}\t{until}"), summary);

@@ -14,7 +14,7 @@ use std::{
 
 use atoll_client::{Client, ConnectCause, ConnectError, NodeId, ProposeError, View};
 use atoll_pki::{ExternalCertificate, JoinFile, JoinFileError};
-use atoll_ring::{Address, MemberState, MembershipCommand, Rejected, TopologyChange};
+use atoll_ring::{Address, Datacenter, MemberState, MembershipCommand, Rejected, TopologyChange};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +36,7 @@ use crate::{
 #[command(after_help = "\
 Examples:
   atoll cluster join n4.join --listen 10.0.0.4:7400 --zone b --dir /etc/atoll/n4
+  atoll cluster join n4.join --listen 10.1.0.4:7400 --datacenter us --dir /etc/atoll/n4
   atoll cluster join n4.join --listen 10.0.0.4:7400 --dir /etc/atoll/n4 --later
   atoll cluster join n4              add an already registered node (requires an operator profile)
 
@@ -51,6 +52,11 @@ pub struct JoinArgs {
     /// Address at which the other nodes reach the new node (join file only)
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "dry_run")]
     listen: Option<Address>,
+
+    /// Datacenter of the node, which can never be changed; a new name creates one without replicas
+    /// (join file only) [default: the cluster's only datacenter]
+    #[arg(long, value_name = "NAME", requires = "listen")]
+    datacenter: Option<Datacenter>,
 
     /// Failure domain of the node (join file only) [default: z1]
     #[arg(long, value_name = "ZONE")]
@@ -143,9 +149,6 @@ async fn from_file(
     let (node, weight) = (file.node, args.weight.unwrap_or(1));
     check_weight_and_address(node, listen, weight)?;
     let zone = parse_zone(args.zone.as_deref().unwrap_or("z1"))?;
-    let invitation = file.invitation;
-    let register =
-        MembershipCommand::Register { invitation, node, address: listen.clone(), zone, weight };
     let external = args.certificate.clone().zip(args.key.clone());
     let external = external.map(|(certificate, key)| ExternalCertificate {
         certificate,
@@ -165,7 +168,27 @@ async fn from_file(
         let client = Client::connect_for_node(&profile, node).await;
         let client = Arc::new(client.map_err(|error| cannot_join(&error))?);
         let mut view = client.refresh(NODE_TIMEOUT).await;
+        let registered = view.member(node).map(|member| member.datacenter);
+        let datacenter = args.datacenter.or(registered);
+        let datacenter = datacenter.map_or_else(|| view.default_datacenter(), Ok);
+        let datacenter = datacenter.map_err(|reason| rejected(&reason))?;
+        if let Some(registered) = registered.filter(|registered| *registered != datacenter) {
+            let message =
+                format!("{node} is registered in datacenter {registered}, which is final");
+            let hint = format!("run `atoll cluster leave {node}` and start over");
+            return Err(CliError::unchanged(message).hint(hint));
+        }
         if view.member(node).is_none_or(|member| member.address != *listen) {
+            let existing = view.member_datacenters();
+            if view.datacenter_id(datacenter).is_none_or(|id| !existing.contains(id)) {
+                let existing = view.datacenter_names(existing);
+                output::warn(format!(
+                    "{datacenter} is a new datacenter; the others are: {existing}"
+                ));
+            }
+            let (invitation, address) = (file.invitation, listen.clone());
+            let register =
+                MembershipCommand::Register { invitation, node, address, datacenter, zone, weight };
             view = register_node(&client, &register, node, listen).await?;
         }
         Ok((client, view))

@@ -33,7 +33,7 @@ every bucket (a majority in strong buckets) and the Raft voters keep a majority.
 the reasons and exits with 17. Nodes that are unreachable, starting, draining, isolated, recovering
 or read-only do not count. A partition that is moving needs its quorums among the old and the new
 owners. The command reserves nothing, so run one restart script at a time. It requires the operator
-role.")]
+role. With several datacenters, those in which a node is stopped must keep their local quorums.")]
 pub struct OkToStopArgs {
     /// Nodes to stop together, e.g. n2
     #[arg(value_name = "NODE", required = true)]

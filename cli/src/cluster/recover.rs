@@ -83,6 +83,10 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     let recovery = QuorumRecovery::open(config.clone(), profile.cluster)
         .map_err(|error| recovery_error(from, &error))?;
     let (cluster, epoch) = (recovery.view().cluster(), recovery.view().epoch());
+    let advice = match recovery.view().has_several_datacenters() {
+        true => "\nor an entire lost datacenter:\n  atoll cluster leave --dead --datacenter NAME",
+        false => "",
+    };
     let mut access = recovery.access().map_err(|error| recovery_error(from, &error))?;
     for file in [&profile.certificate, &config.key] {
         access.join(&removals::load_near(file, profile.cluster));
@@ -127,7 +131,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     };
     let summary = format!(
         "\x1b[1mrecovered\x1b[0m from {from} at epoch {epoch}. Start it, then remove each lost \
-         node:\n  atoll cluster leave --dead NODE"
+         node:\n  atoll cluster leave --dead NODE{advice}"
     );
     output::print_result(format, &document, epoch, summary);
     Ok(())

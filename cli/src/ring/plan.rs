@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     change::{
-        self, CommitOptions, StalePlanPolicy, check_dead,
+        self, CommitOptions, StalePlanPolicy, check_dead, datacenters,
         plan::{self as plan_output, CostEstimate},
         rejected, statuses,
     },
@@ -60,7 +60,9 @@ pub async fn dry_run(
     let view = client.view();
     let plan = RebalancePlan::new(&view, topology_change).map_err(|reason| rejected(&reason))?;
     let statuses = statuses(&client, &view).await;
+    let checked = datacenters::check_removal(&client, &view, topology_change, &statuses).await;
     client.close().await;
+    checked?;
     check_dead(topology_change, &statuses)?;
     let cost = CostEstimate::for_plan(&view, &plan, &statuses);
     if format == OutputFormat::Table && std::io::stdout().is_terminal() {

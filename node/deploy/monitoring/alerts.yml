@@ -97,6 +97,17 @@ groups:
         annotations:
           summary: "Some partitions have lost the majority of their replicas"
           remedy: "Restart the nodes or repair the links that `atoll status` reports as down."
+      - alert: AtollNoLocalMajority
+        expr: |-
+          min by (cluster, datacenter) (
+            atoll_partitions_without_local_majority
+            * on (job, instance) group_left (cluster) atoll_node_info
+          ) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Some partitions have lost the majority of their replicas in one datacenter"
+          remedy: "Restart the nodes that `atoll status` reports as down in that datacenter."
       # A draining node redirects requests, which is not a failure.
       - alert: AtollRequestsFailing
         expr: |-

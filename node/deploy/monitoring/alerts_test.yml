@@ -186,6 +186,23 @@ tests:
         eval_time: 12m
         exp_samples:
           - {labels: '{alertname="AtollNoMajority"}', value: 1}
+  - name: one of two datacenters loses its local majority
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'atoll_node_info{job="atoll", instance="b", node="n2", cluster="c"}', values: 1x30}
+      - series: 'atoll_partitions_without_local_majority{job="atoll", instance="a", datacenter="eu"}'
+        values: 0x30
+      - series: 'atoll_partitions_without_local_majority{job="atoll", instance="b", datacenter="us"}'
+        values: 0x9 12x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AtollNoLocalMajority"}', value: 1}
   - name: requests fail at 0.5%, and later at 5%
     interval: 1m
     input_series:

@@ -12,29 +12,59 @@ pub struct MemberShare<'a> {
     pub member: &'a Member,
     /// The number of partitions that the member owns.
     pub partitions: usize,
-    /// The number of partitions for which it is first in the preference list.
+    /// The number of partitions for which it is the first owner in its datacenter.
     pub primary_partitions: usize,
     /// Its fraction of all replicas, from 0 to 1.
     pub fraction: f64,
 }
 
-/// Computes each member's share of the ring.
+/// Computes each member's share of the ring. The members are grouped by datacenter.
 pub fn shares(view: &View) -> Vec<MemberShare<'_>> {
     let total = f64::from(view.partitions().count()) * f64::from(view.replicas());
     let empty_share =
         |member| MemberShare { member, partitions: 0, primary_partitions: 0, fraction: 0.0 };
     let mut shares: Vec<MemberShare> = view.members().iter().map(empty_share).collect();
     for partition in view.partitions().all() {
-        let owners = view.owners(partition).all();
-        for share in shares.iter_mut().filter(|share| owners.contains(&share.member.id)) {
+        let owners = view.owners(partition);
+        let current = owners.lists().next().expect("a partition has an owner list");
+        for share in shares.iter_mut().filter(|share| owners.contains(share.member.id)) {
             share.partitions += 1;
-            share.primary_partitions += usize::from(owners.first() == Some(&share.member.id));
+            share.primary_partitions += usize::from(current.rank(share.member.id) == Some(1));
         }
     }
     for share in &mut shares {
         share.fraction = f64::from(u32::try_from(share.partitions).unwrap_or(u32::MAX)) / total;
     }
+    shares.sort_by_key(|share| view.datacenter_id(share.member.datacenter));
     shares
+}
+
+/// Describes the partitions and their replica counts, e.g. `64 partitions with 3 replicas each`.
+pub fn describe_replicas(view: &View) -> String {
+    let (partitions, replicas) = (view.partitions().count(), view.replicas());
+    let text = format!("{partitions} partitions with {replicas} replicas each");
+    match view.member_datacenters().len() {
+        1 => text,
+        _ => format!("{text} ({})", view.replica_counts()),
+    }
+}
+
+/// Builds the `datacenters` field of a document: the datacenters that have members.
+pub fn datacenters(view: &View) -> impl Serialize + use<> {
+    let existing = view.member_datacenters();
+    let entries = view.datacenters().iter().filter(|entry| existing.contains(entry.id));
+    let documents = entries.map(|entry| {
+        let members = view.members().iter().filter(|member| member.datacenter == entry.name);
+        object! {
+            name: entry.name,
+            // the count once all moves have completed
+            replicas: entry.replicas,
+            // true if local levels are available
+            serving: view.serving_datacenters().contains(entry.id),
+            nodes: members.map(|member| member.id.to_string()).collect::<Vec<_>>(),
+        }
+    });
+    documents.collect::<Vec<_>>()
 }
 
 /// Returns warnings about the replica placement.
@@ -49,6 +79,7 @@ pub fn document(view: &View) -> impl Serialize + use<> {
         object! {
             node: share.member.id.to_string(),
             address: share.member.address.to_string(),
+            datacenter: share.member.datacenter,
             zone: share.member.zone.clone(),
             weight: share.member.weight,
             incarnation: share.member.incarnation,
@@ -63,6 +94,7 @@ pub fn document(view: &View) -> impl Serialize + use<> {
         epoch: view.epoch().0,
         partitions: view.partitions().count(),
         replicas: view.replicas(),
+        datacenters: datacenters(view),
         warnings: warnings(view),
         members: members.collect::<Vec<_>>(),
     }

@@ -15,15 +15,15 @@ use std::{
 };
 
 use atoll_client::{Client, NodeId, NodeStatus, View};
-use atoll_ring::{Member, PartitionOwners};
+use atoll_ring::{DatacenterId, Member, PartitionOwners, Quorum, Replication};
 use atoll_transport::drain::DRAINING;
-use atoll_wire::{MovesReport, SparseHistogram};
+use atoll_wire::{MovesReport, SparseHistogram, bucket::Registry};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
 use self::connectivity::Connectivity;
 pub use self::{
-    availability::{Availability, ReplicaAvailability},
+    availability::{Availability, DatacenterAvailability, ReplicaAvailability},
     gc::{BlockedPartitions, gc_warning},
     stopping::StopCheck,
 };
@@ -50,6 +50,8 @@ pub struct ClusterStatus {
     pub voters_reachable: Option<u8>,
     /// The reason why a pending change of the voters cannot be made.
     pub voters_wait: Option<String>,
+    /// The reason why the removal of a datacenter cannot finish.
+    pub removal_wait: Option<String>,
 }
 
 /// The part of the ring that a member owns, and how a pending change alters it.
@@ -90,9 +92,13 @@ impl ClusterStatus {
             client.status(member.id, timeout).await.map_err(|error| error.reason())
         };
         let responses = join_all(view.members().iter().map(query_member)).await;
-        let bucket_ns = replication_factors(client, &responses, timeout);
-        let (reports, bucket_ns) = join(client.moves(timeout), bucket_ns).await;
-        let (nodes, availability) = diagnose(&view, responses, &bucket_ns);
+        let registry = fetch_registry(client, &responses, timeout);
+        let (reports, registry) = join(client.moves(timeout), registry).await;
+        let buckets = registry.iter().flat_map(|it| it.entries()).filter(|(_, it)| !it.dropped);
+        let replications = buckets.map(|(_, entry)| entry.definition.replication()).collect();
+        let (nodes, availability) = diagnose(&view, responses, &replications);
+        let remaining = view.target_datacenters();
+        let removal_wait = registry.and_then(|it| it.check_datacenters_remain(remaining).err());
         let reports = reports.into_iter();
         let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
         let moves = MovesDocument::from_reports(&view, &reports);
@@ -111,6 +117,37 @@ impl ClusterStatus {
             leader_problem: leader_problem.flatten(),
             voters_reachable,
             voters_wait,
+            removal_wait,
+        }
+    }
+
+    /// Queries only the status of the members in one datacenter, so that an unreachable datacenter
+    /// causes no delay. The other members count as down, and nothing is known about Raft or moves.
+    pub async fn fetch_datacenter(
+        client: &Client,
+        datacenter: DatacenterId,
+        timeout: Duration,
+    ) -> ClusterStatus {
+        let view = client.view();
+        let query_member = async |member: &Member| {
+            if view.datacenter_id(member.datacenter) != Some(datacenter) {
+                return Err("not queried".to_owned());
+            }
+            client.status(member.id, timeout).await.map_err(|error| error.reason())
+        };
+        let responses = join_all(view.members().iter().map(query_member)).await;
+        let (nodes, availability) = diagnose(&view, responses, &BTreeSet::new());
+        ClusterStatus {
+            moves: MovesDocument::from_reports(&view, &BTreeMap::new()),
+            view,
+            nodes,
+            availability,
+            frozen: None,
+            leader: None,
+            leader_problem: None,
+            voters_reachable: None,
+            voters_wait: None,
+            removal_wait: None,
         }
     }
 
@@ -132,12 +169,12 @@ impl ClusterStatus {
         self.nodes.iter().all(|node| node.reason.is_none() && node.cannot_reach.is_empty())
     }
 
-    /// Counts the partitions in which fewer than `needed` of the first `n` owners are serving and
-    /// connected to a coordinator, which is `via` or else any of those owners. Read-only and
+    /// Counts the partitions of the default bucket in which too few owners for a read or a write
+    /// are serving and connected to a coordinator, which is `via` or else any owner. Read-only and
     /// recovering owners count as serving.
-    pub fn partitions_below_quorum(&self, n: u8, needed: u8, via: Option<NodeId>) -> usize {
+    pub fn partitions_below_quorum(&self, quorum: &Quorum, via: Option<NodeId>) -> usize {
         let links = Connectivity::new(self.nodes.iter().filter_map(|node| node.status.as_ref()));
-        availability::partitions_below_quorum(&self.view, &links, n, needed, via)
+        availability::partitions_below_quorum(&self.view, &links, quorum, via)
     }
 
     /// Returns the nodes that were invited and have not registered yet.
@@ -155,6 +192,8 @@ impl ClusterStatus {
             availability: &self.availability,
             partitions: self.view.partitions().count(),
             replicas: self.view.replicas(),
+            datacenters: ring::datacenters(&self.view),
+            ?removal_wait: self.removal_wait.as_ref(),
             ?leader: self.leader.map(|node| node.to_string()),
             // present if the leader has failed and no successor is known yet
             ?leader_problem: self.leader_problem,
@@ -225,6 +264,7 @@ impl MemberReport {
         object! {
             node: self.member.id.to_string(),
             address: self.member.address.to_string(),
+            datacenter: self.member.datacenter,
             zone: &self.member.zone,
             state: self.state(),
             condition: self.condition(),
@@ -241,22 +281,17 @@ impl MemberReport {
     }
 }
 
-/// Fetches the replication factors of all buckets from a serving node. Returns an empty set if
-/// that fails, in which case the availability covers only the default bucket's replication factor.
-async fn replication_factors(
+/// Fetches the bucket definitions from a serving node. If that fails, the availability covers only
+/// the default bucket.
+async fn fetch_registry(
     client: &Client,
     responses: &[Result<NodeStatus, String>],
     timeout: Duration,
-) -> BTreeSet<u8> {
+) -> Option<Arc<Registry>> {
     let serving = responses.iter().flatten().filter(|status| status.starting_reason.is_empty());
     // The best-connected node is the most likely to know about recently created buckets.
     let source = serving.max_by_key(|status| status.peers.iter().filter(|peer| peer.up).count());
-    let Some(source) = source else { return BTreeSet::new() };
-    let Ok(registry) = client.buckets(Some(NodeId(source.node)), timeout).await else {
-        return BTreeSet::new();
-    };
-    let active = registry.entries().filter(|(_, entry)| !entry.dropped);
-    active.map(|(_, entry)| entry.definition.n).collect()
+    client.buckets(Some(NodeId(source?.node)), timeout).await.ok()
 }
 
 /// Derives the health of each member and the availability of the data from the status responses,
@@ -264,11 +299,11 @@ async fn replication_factors(
 fn diagnose(
     view: &View,
     responses: Vec<Result<NodeStatus, String>>,
-    bucket_ns: &BTreeSet<u8>,
+    replications: &BTreeSet<Replication>,
 ) -> (Vec<MemberReport>, Availability) {
     let links = Connectivity::new(responses.iter().flatten());
     let statuses = responses.iter().flatten().map(|status| (NodeId(status.node), status));
-    let availability = Availability::new(view, bucket_ns, &statuses.collect(), &links);
+    let availability = Availability::new(view, replications, &statuses.collect(), &links);
     let owned = ownership(view);
     // A lookup can take longer than the status request, but the other nodes know its result.
     let unresolved: BTreeMap<NodeId, String> = responses

@@ -30,7 +30,9 @@ use std::{
 };
 
 use atoll_client::Profile;
-use atoll_ring::{Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, View};
+use atoll_ring::{
+    Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
+};
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
 use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
@@ -58,8 +60,8 @@ pub struct ClusterDir {
 pub struct ClusterSpec {
     /// The initial members.
     pub members: Vec<Member>,
-    /// The replication factor.
-    pub replicas: u8,
+    /// The replica counts.
+    pub replicas: ReplicaCounts,
     /// The number of ring partitions, which cannot be changed later.
     pub partitions: Partitions,
     /// The validity of the initial certificates.
@@ -127,11 +129,16 @@ impl ClusterDir {
         dir: &Path,
         spec: ClusterSpec,
     ) -> Result<(ClusterDir, Vec<PlacementWarning>), ClusterError> {
-        check_members(&spec)?;
+        check_members(&spec.members)?;
+        let (replicas, nodes) = (spec.replicas.nodes_min(), spec.members.len());
+        if matches!(spec.replicas, ReplicaCounts::Each(_)) && usize::from(replicas) > nodes {
+            return Err(ClusterError::Replicas { replicas, nodes });
+        }
+        let replicas = spec.replicas.for_new_cluster(&spec.members)?;
         let secret = credentials::new_secret();
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         let id = wildcard(&secret).expect("a new secret is valid").instance(now_ms, rand::random());
-        let (view, warnings) = View::create(id, spec.partitions, spec.replicas, spec.members)?;
+        let (view, warnings) = View::create_with(id, spec.partitions, &replicas, spec.members)?;
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir::with_view(dir, view);
         let authority = Authority::create(&id.to_string())?;
@@ -170,13 +177,7 @@ impl ClusterDir {
         view: View,
         validity: ValidityDays,
     ) -> Result<ClusterDir, ClusterError> {
-        let (replicas, partitions) = (view.replicas(), view.partitions());
-        check_members(&ClusterSpec {
-            members: view.members().to_vec(),
-            replicas,
-            partitions,
-            validity,
-        })?;
+        check_members(view.members())?;
         let path = self.file(CLUSTER_SECRET);
         let missing = || ClusterError::Corrupt { path: path.clone(), reason: "missing".into() };
         let secret = files::read(&path)?.ok_or_else(missing)?;
@@ -505,13 +506,13 @@ fn wildcard(secret: &str) -> Option<ClusterId> {
     Some(ClusterId::for_secret(&bytes.try_into().ok()?))
 }
 
-fn check_members(spec: &ClusterSpec) -> Result<(), ClusterError> {
-    for (index, member) in spec.members.iter().enumerate() {
+fn check_members(members: &[Member]) -> Result<(), ClusterError> {
+    for (index, member) in members.iter().enumerate() {
         let (node, address) = (member.id, member.address.clone());
         if !address.is_dialable() {
             return Err(ClusterError::UnreachableAddress { node, address });
         }
-        for other in &spec.members[..index] {
+        for other in &members[..index] {
             if other.id == node {
                 return Err(ClusterError::DuplicateNode { node });
             }
@@ -523,10 +524,6 @@ fn check_members(spec: &ClusterSpec) -> Result<(), ClusterError> {
                 });
             }
         }
-    }
-    let nodes = spec.members.len();
-    if usize::from(spec.replicas) > nodes {
-        return Err(ClusterError::Replicas { replicas: spec.replicas, nodes });
     }
     Ok(())
 }

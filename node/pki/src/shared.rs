@@ -11,7 +11,7 @@
 
 use std::{fmt::Write as _, path::Path, time::Duration};
 
-use atoll_ring::{Address, Partitions};
+use atoll_ring::{Address, Partitions, ReplicaCounts};
 use atoll_transport::Authority;
 
 use crate::{
@@ -27,8 +27,8 @@ pub struct SharedSpec {
     pub join: Vec<Address>,
     /// The minimum number of founders.
     pub bootstrap_expect: Option<u32>,
-    /// The replication factor.
-    pub replicas: Option<u8>,
+    /// The replica counts.
+    pub replicas: Option<ReplicaCounts>,
     /// The number of ring partitions.
     pub partitions: Option<Partitions>,
     /// The validity of the node issuer and of the user certificates.
@@ -55,10 +55,14 @@ data = \"/var/lib/atoll\"
 "
         .to_owned();
         let join: Vec<String> = self.join.iter().map(Address::to_string).collect();
+        let replicas = self.replicas.as_ref().map(|counts| match counts {
+            ReplicaCounts::Each(count) => count.to_string(),
+            ReplicaCounts::PerDatacenter(named) => format!("\"{named}\""),
+        });
         let settings = [
             ("join", (!join.is_empty()).then(|| format!("{join:?}"))),
             ("bootstrap_expect", self.bootstrap_expect.map(|count| count.to_string())),
-            ("replicas", self.replicas.map(|count| count.to_string())),
+            ("replicas", replicas),
             ("partitions", self.partitions.map(|partitions| partitions.count().to_string())),
         ];
         for (name, value) in settings.into_iter().filter_map(|(name, value)| Some((name, value?))) {

@@ -119,7 +119,7 @@ impl BackupBucket {
             BackupBucketError::NotFound { name: name.into(), source, buckets }
         })?;
         let definition = entry.definition.clone();
-        coverage.buckets.insert((definition.n, definition.kind == Kind::Strong));
+        coverage.buckets.insert((definition.replication(), definition.kind == Kind::Strong));
         coverage.check(set.view()).map_err(BackupBucketError::Uncovered)?;
         Ok(BackupBucket { set: set.clone(), id, definition, nodes })
     }
@@ -270,7 +270,7 @@ impl BackupBucket {
     ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
         let Definition { n, kind, .. } = self.definition;
         let row = rows::watermark(Shard::new(partition, n, kind));
-        let owners = self.set.view().owners(partition).first(n);
+        let owners = self.set.view().owners(partition).of(self.definition.replication());
         let read = |(id, node): (&NodeId, &BackupNode)| {
             let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
             let stored = sealed.and_then(|sealed| rows::read_watermark(&row, &sealed));
@@ -292,7 +292,7 @@ impl BackupBucket {
             let missing = owners.iter().filter(|owner| !counts(**owner)).count();
             missing < if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() }
         };
-        match self.set.view().owners(partition).first(self.definition.n) {
+        match self.set.view().owners(partition).of(self.definition.replication()) {
             PartitionOwners::One(owners) => is_enough(&owners),
             PartitionOwners::Joint { old, new } => is_enough(&old) && is_enough(&new),
         }

@@ -9,7 +9,7 @@ use std::{
     fmt,
 };
 
-use atoll_ring::{NodeId, Partition, PartitionOwners, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Replication, View};
 use atoll_wire::BackupStatus;
 
 use crate::mutation::{self, Mutation};
@@ -19,8 +19,8 @@ use crate::mutation::{self, Mutation};
 pub struct BackupCoverage {
     /// The included nodes, each with the partitions in which it may have lost strong records.
     pub nodes: BTreeMap<NodeId, BTreeSet<Partition>>,
-    /// The distinct combinations of N and "is strong" among the buckets.
-    pub buckets: BTreeSet<(u8, bool)>,
+    /// The distinct combinations of replication and "is strong" among the buckets.
+    pub buckets: BTreeSet<(Replication, bool)>,
 }
 
 /// Partitions for which a backup has too few replicas.
@@ -28,6 +28,8 @@ pub struct BackupCoverage {
 pub struct CoverageGap {
     /// The N of the affected buckets.
     pub n: u8,
+    /// The datacenters to which the affected buckets are pinned, separated by commas, or empty.
+    pub datacenters: String,
     /// True if the affected buckets are strong.
     pub is_strong: bool,
     /// The affected partitions.
@@ -53,11 +55,17 @@ impl BackupCoverage {
         if mutation::is_on(Mutation::BackupIgnoresCoverage) {
             return Ok(());
         }
-        for (n, is_strong) in self.buckets.iter().copied() {
+        for (replication, is_strong) in self.buckets.iter().copied() {
+            let Replication { n, datacenters } = replication;
+            let datacenters = match replication.is_pinned() {
+                true => view.datacenter_names(datacenters),
+                false => String::new(),
+            };
             let (partitions, absent, incomplete) = Default::default();
-            let mut uncovered = CoverageGap { n, is_strong, partitions, absent, incomplete };
+            let mut uncovered =
+                CoverageGap { n, datacenters, is_strong, partitions, absent, incomplete };
             for partition in view.partitions().all() {
-                match view.owners(partition).first(n) {
+                match view.owners(partition).of(replication) {
                     PartitionOwners::One(owners) => {
                         self.check_owners(partition, &owners, &mut uncovered)
                     }
@@ -100,7 +108,11 @@ impl fmt::Display for CoverageGap {
             true => ("strong buckets", "lack a majority of their owners"),
             false => ("buckets", "lack all of their owners"),
         };
-        write!(f, "{count} partitions of {kind} with n={n} {lack}")?;
+        write!(f, "{count} partitions of {kind} with n={n} ")?;
+        if !self.datacenters.is_empty() {
+            write!(f, "in {} ", self.datacenters)?;
+        }
+        f.write_str(lack)?;
         let causes = [("not included", &self.absent), ("recovering or corrupt", &self.incomplete)];
         for (cause, nodes) in causes.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
             let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();

@@ -1,6 +1,8 @@
 //! The settings that apply when a host founds or joins a cluster.
 
-use atoll_ring::{MEMBERS_MAX, Partitions, REPLICAS_MAX, ZONE_BYTES_MAX};
+use atoll_ring::{
+    Datacenter, MEMBERS_MAX, Partitions, REPLICAS_MAX, ReplicaCounts, ZONE_BYTES_MAX,
+};
 
 use super::NodeConfigFile;
 
@@ -10,19 +12,22 @@ use super::NodeConfigFile;
 pub struct BootstrapSettings {
     /// The minimum number of founders. `None` means that the host never founds a cluster.
     pub expect: Option<u32>,
+    /// The datacenter of the node, if one is set. It must match the ring at every start.
+    pub datacenter: Option<Datacenter>,
     /// The failure domain of the node.
     pub zone: String,
     /// The node's share of the data relative to the other nodes. At least 1.
     pub weight: u32,
-    /// The replication factor of a new cluster. `None` means 3, or all founders if they are fewer.
-    pub replicas: Option<u8>,
+    /// The replica counts of a new cluster. `None` means 3 in each datacenter, or all its founders
+    /// if they are fewer.
+    pub replicas: Option<ReplicaCounts>,
     /// The number of partitions of a new cluster.
     pub partitions: Partitions,
 }
 
 impl BootstrapSettings {
     pub(super) fn new(file: &NodeConfigFile) -> Result<Self, String> {
-        let (expect, replicas) = (file.bootstrap_expect, file.replicas);
+        let (expect, replicas) = (file.bootstrap_expect, file.replicas.clone());
         if let Some(expect) = expect {
             if !(1..=MEMBERS_MAX).contains(&(expect as usize)) {
                 return Err(format!("bootstrap_expect = {expect}: must be 1 to {MEMBERS_MAX}"));
@@ -34,9 +39,12 @@ impl BootstrapSettings {
             }
         }
         let replicas_max = expect.unwrap_or(u32::MAX).min(REPLICAS_MAX.into());
-        if let Some(replicas) = replicas.filter(|n| !(1..=replicas_max).contains(&u32::from(*n))) {
+        if let Some(replicas) = &replicas
+            && !(1..=replicas_max).contains(&replicas.nodes_min().into())
+        {
             return Err(format!(
-                "replicas = {replicas}: must be 1 to {REPLICAS_MAX}, and at most `bootstrap_expect`"
+                "replicas = {replicas}: must be 1 to {REPLICAS_MAX} in all, and at most \
+                 `bootstrap_expect`"
             ));
         }
         let zone = file.zone.clone().unwrap_or_else(|| "z1".into());
@@ -49,6 +57,13 @@ impl BootstrapSettings {
         }
         let partitions = file.partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
         let partitions = partitions.map_err(|error| format!("invalid `partitions`: {error}"))?;
-        Ok(BootstrapSettings { expect, zone, weight, replicas, partitions })
+        Ok(BootstrapSettings {
+            expect,
+            datacenter: file.datacenter,
+            zone,
+            weight,
+            replicas,
+            partitions,
+        })
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Address, NodeId};
+use atoll_ring::{Address, Datacenter, NodeId, ReplicaCounts};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 
 use super::{
@@ -106,12 +106,13 @@ macro_rules! from_str_values {
 }
 
 from_str_values! {
-    u8 => "N",
     u32 => "N",
     u64 => "N",
     usize => "N",
     String => "TEXT",
     Address => "HOST:PORT",
+    Datacenter => "NAME",
+    ReplicaCounts => "N|NAME=N,...",
     LogFormat => "text|json",
     MonitoringListen => "IP:PORT|off",
     NodeId => "NODE",

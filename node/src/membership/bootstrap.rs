@@ -12,7 +12,8 @@
 use std::sync::Arc;
 
 use atoll_ring::{
-    Address, ClusterId, Member, MemberState, MembershipCommand, NodeId, Partitions, View,
+    Address, ClusterId, Datacenter, Member, MemberState, MembershipCommand, NodeId, Partitions,
+    ReplicaCounts, Replicas, View,
 };
 use atoll_transport::{Caller, holder::CANDIDATE};
 use atoll_wire::{RaftReply, RaftRequest, Reply, Request};
@@ -40,7 +41,7 @@ pub(crate) type Ticket = u128;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Parameters {
     pub(crate) expect: u32,
-    pub(crate) replicas: Option<u8>,
+    pub(crate) replicas: Option<ReplicaCounts>,
     pub(crate) partitions: u32,
     /// Derived from the cluster secret.
     pub(crate) wildcard: ClusterId,
@@ -56,6 +57,8 @@ pub(crate) struct Host {
     pub(crate) node: Option<NodeId>,
     pub(crate) address: Address,
     pub(crate) client_address: Option<Address>,
+    /// `None` means the only datacenter of an existing cluster, or the default in a new one.
+    pub(crate) datacenter: Option<Datacenter>,
     pub(crate) zone: String,
     pub(crate) weight: u32,
 }
@@ -69,7 +72,7 @@ pub(crate) struct Proposal {
     pub(crate) founders: Vec<Host>,
 }
 
-/// The replication factor of a new cluster, unless it has fewer founders.
+/// The replica count in each datacenter of a new cluster, unless that has fewer founders.
 const DEFAULT_REPLICAS: u8 = 3;
 
 impl Proposal {
@@ -89,15 +92,22 @@ impl Proposal {
             incarnation: 0,
             address: host.address.clone(),
             client_address: host.client_address.clone(),
-            datacenter: atoll_ring::Datacenter::default(),
+            datacenter: host.datacenter.unwrap_or_default(),
             zone: host.zone.clone(),
             weight: host.weight,
             state: MemberState::Active,
         });
-        let founders = u8::try_from(self.founders.len()).unwrap_or(u8::MAX);
-        let replicas = self.parameters.replicas.unwrap_or(DEFAULT_REPLICAS.min(founders));
+        let members: Vec<Member> = members.collect();
+        let replicas = match &self.parameters.replicas {
+            Some(counts) => counts.for_new_cluster(&members).map_err(|error| error.to_string())?,
+            None => members.iter().fold(Replicas::default(), |mut counts, member| {
+                let count = counts.0.entry(member.datacenter).or_default();
+                *count = DEFAULT_REPLICAS.min(*count + 1);
+                counts
+            }),
+        };
         let partitions = Partitions::new(self.parameters.partitions).map_err(|e| e.to_string())?;
-        let created = View::create(self.cluster, partitions, replicas, members.collect());
+        let created = View::create_with(self.cluster, partitions, &replicas, members);
         created.map(|(view, _)| view).map_err(|error| error.to_string())
     }
 }
@@ -220,7 +230,7 @@ pub(crate) async fn answer(
 /// used, or that of a candidate, which only a node issuer signs. The certificate of a current or
 /// former member therefore cannot add a node.
 async fn register(membership: &Membership, caller: &Caller, host: Host) -> Result<NodeId, String> {
-    let Host { node: fixed, address, zone, weight, .. } = host;
+    let Host { node: fixed, address, datacenter, zone, weight, .. } = host;
     if fixed != caller.node || (fixed.is_none() && caller.holder.name != CANDIDATE) {
         return Err("the certificate does not permit this registration".into());
     }
@@ -228,6 +238,8 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
     if let Some(member) = view.members().iter().find(|member| member.address == address) {
         return Err(format!("{} is registered at {address}", member.id));
     }
+    let datacenter = datacenter.map_or_else(|| view.default_datacenter(), Ok);
+    let datacenter = datacenter.map_err(|error| error.to_string())?;
     let hash = blake3::hash(format!("{address} {fixed:?}").as_bytes());
     let invitation: [u8; 16] = *hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
     let now_ms = membership.clock.wall_ms();
@@ -243,7 +255,8 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
             node
         }
     };
-    let command = MembershipCommand::Register { invitation, node, address, zone, weight };
+    let command =
+        MembershipCommand::Register { invitation, node, address, datacenter, zone, weight };
     membership.log.propose(command).await.map_err(|error| error.to_string())?;
     membership.cluster.failure_detector.request_pings();
     Ok(node)

@@ -54,7 +54,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// not delay startup; they are contacted when they appear.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Timeout for the ping that detects a second process using a node's ID.
+/// The time that is added to both limits for a peer in another datacenter. A connection takes two
+/// round trips, of up to about 400 ms each.
+const WAN_ALLOWANCE: Duration = Duration::from_secs(1);
+
+/// Timeout for the ping that detects a second process using a node's ID, in addition to the peer's
+/// round-trip time.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Delay before retrying an unreachable peer.
@@ -346,10 +351,12 @@ pub(crate) fn handle_announcement(
     }
     HandlerReply::Deferred(Box::pin(async move {
         let ping = ping();
-        let envelope = replica.cluster.envelope(replica.clock.now() + DUPLICATE_PROBE_TIMEOUT, 0);
+        let (_, round_trip_micros) = replica.cluster.failure_detector.health(peer);
+        let limit = DUPLICATE_PROBE_TIMEOUT + Duration::from_micros(round_trip_micros.into());
+        let envelope = replica.cluster.envelope(replica.clock.now() + limit, 0);
         let call = replica.cluster.transport.call(peer, Channel::Control, envelope, ping);
         // A node that is not serving yet does not respond to pings.
-        let is_duplicate = match tokio::time::timeout(DUPLICATE_PROBE_TIMEOUT, call).await {
+        let is_duplicate = match tokio::time::timeout(limit, call).await {
             Ok(Ok((_, Reply::Pong(pong)))) => {
                 pong.start_id != start_id && !mutation::is_on(Mutation::TwoProcesses)
             }
@@ -393,7 +400,9 @@ async fn call_with_retry(
     peer: NodeId,
     request: Request,
 ) -> Option<(NodeId, Reply)> {
-    let started_at = cluster.clock.now();
+    let (started_at, view) = (cluster.clock.now(), cluster.view());
+    let is_remote = view.datacenter_of(peer) != view.datacenter_of(cluster.id);
+    let allowance = if is_remote { WAN_ALLOWANCE } else { Duration::ZERO };
     let request_future = async {
         loop {
             let envelope = cluster.envelope(cluster.clock.now() + RESPONSE_TIMEOUT, 0);
@@ -406,7 +415,7 @@ async fn call_with_retry(
                 }
                 Err(CallError::Unsendable(_)) => return None,
                 Err(CallError::Down(_) | CallError::Lost(_) | CallError::Overloaded) => {
-                    if cluster.clock.now() - started_at >= CONNECT_TIMEOUT {
+                    if cluster.clock.now() - started_at >= CONNECT_TIMEOUT + allowance {
                         return None;
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -414,7 +423,7 @@ async fn call_with_retry(
             }
         }
     };
-    tokio::time::timeout(RESPONSE_TIMEOUT, request_future).await.ok().flatten()
+    tokio::time::timeout(RESPONSE_TIMEOUT + allowance, request_future).await.ok().flatten()
 }
 
 /// Announces the start to a peer that was unreachable when this node began to serve.

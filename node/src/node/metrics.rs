@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use atoll_metrics::{Metric, MetricDescription, counter, gauge, histogram, seconds};
-use atoll_ring::{NodeId, View};
+use atoll_ring::{DatacenterSet, NodeId, Replication, View};
 use atoll_wire::NodeStatus;
 
 use super::Node;
@@ -200,7 +200,20 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
     gauge(
         "atoll_partitions_without_majority",
         "Partitions for which the node considers no majority of the default bucket's replicas up.",
-        |source, out| out.set(source.partitions_without_majority()),
+        |source, out| out.set(source.partitions_without_majority(DatacenterSet::ALL)),
+    ),
+    gauge(
+        "atoll_partitions_without_local_majority",
+        "The same among the replicas in the node's own `datacenter`; 0 unless several datacenters \
+         have replicas and local levels are available in this one.",
+        |source, out| {
+            let (view, id) = (&source.view, source.view.datacenter_of(source.node.id()));
+            let name = id.and_then(|id| view.datacenter_name(id)).unwrap_or_default();
+            let local = id.filter(|id| view.serving_datacenters().contains(*id));
+            let local = local.filter(|_| view.has_several_datacenters()).map(DatacenterSet::only);
+            let count = local.map_or(0, |local| source.partitions_without_majority(local));
+            out.add(&[("datacenter", name.as_str())], count);
+        },
     ),
     gauge(
         "atoll_clock_offset_seconds",
@@ -222,7 +235,7 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
 ];
 
 impl NodeSnapshot {
-    fn partitions_without_majority(&self) -> usize {
+    fn partitions_without_majority(&self, datacenters: DatacenterSet) -> usize {
         let up = self.status.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node));
         let is_serving = self.status.starting_reason.is_empty();
         let up: Vec<NodeId> = up.chain(is_serving.then(|| self.node.id())).collect();
@@ -231,7 +244,8 @@ impl NodeSnapshot {
         };
         let partitions = self.view.partitions().all();
         let owners = partitions.map(|partition| self.view.owners(partition));
-        let sets = owners.map(|owners| owners.first(self.view.bucket_n()).sets());
+        let replication = Replication { n: self.view.bucket_n(), datacenters };
+        let sets = owners.map(|owners| owners.of(replication).sets());
         sets.filter(|sets| sets.iter().any(|set| lacks_majority(set))).count()
     }
 }

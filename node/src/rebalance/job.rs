@@ -187,7 +187,8 @@ mod tests {
         let begin = |view: &View, nodes: &[usize]| {
             let target: Vec<NodeId> = nodes.iter().map(|index| ids[*index]).collect();
             let replicas = u8::try_from(nodes.len()).expect("the count fits in u8");
-            let (base, change) = (view.epoch(), TopologyChange::Replicas { replicas });
+            let (base, change) =
+                (view.epoch(), TopologyChange::Replicas { replicas: replicas.into() });
             let moves = BTreeMap::from([(P, target)]);
             let view = apply(view, MembershipCommand::Change { base, change, moves });
             apply(&view, MembershipCommand::Begin { partitions: vec![P] })

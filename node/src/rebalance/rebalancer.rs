@@ -210,12 +210,13 @@ fn finish(rebalance: Arc<Rebalance>) -> RebalanceStep {
         }
         let is_done =
             |partition: &Partition| !waiting.keys().any(|(_, pending)| pending == partition);
-        let done: Vec<(Partition, Epoch)> = view
+        let mut done: Vec<(Partition, Epoch)> = view
             .moves()
             .keys()
             .filter(|partition| is_done(partition))
             .map(|partition| (*partition, view.last_changed(*partition)))
             .collect();
+        super::pinned::retain_safe_moves(&rebalance, &view, &mut done).await;
         for done in done.chunks(PARTITIONS_PER_COMMAND) {
             propose(&rebalance, MembershipCommand::Finish { partitions: done.to_vec() }).await?;
         }

@@ -142,10 +142,13 @@ impl StartupRecovery {
         peers
     }
 
-    /// Returns true if the node may proceed without peers that it cannot reach.
+    /// Returns true if the node may proceed without peers that it cannot reach. A majority of its
+    /// own datacenter is enough, so that a datacenter can restart its nodes while it is cut off.
     pub(crate) fn may_skip_unreachable(&self) -> bool {
         self.is_loss_accepted.load(Ordering::Relaxed)
-            || (self.mode == UnverifiedStart::Serve && self.cluster.is_start_known_to_majority())
+            || (self.mode == UnverifiedStart::Serve
+                && (self.cluster.is_start_known_to_majority()
+                    || self.cluster.is_start_known_in_datacenter()))
     }
 
     /// Returns true if a majority of the voters is enough to verify the membership log.

@@ -21,8 +21,8 @@ use atoll_node::{
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
 use atoll_ring::{
-    ClusterId, ConsistencyLevel, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest,
-    Token, View,
+    ClusterId, ConsistencyLevel, Datacenter, Epoch, Member, MemberState, NodeId, Partitions,
+    QuorumRequest, ReplicaCounts, Token, View,
 };
 use atoll_transport::memory::Network;
 use atoll_wire::{
@@ -35,10 +35,17 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
+// The simulator's tests include this file by its path.
+#[path = "cluster/datacenters.rs"]
+mod datacenters;
+
+#[allow(unused_imports, reason = "not every crate that includes this file uses them")]
+pub use datacenters::{at, datacenter};
+
 /// A simulated cluster of nodes n1 to nN, with three replicas by default.
 pub struct TestCluster {
     pub network: Arc<Network>,
-    /// The initial view. The harness itself never moves partitions.
+    /// The initial view, or the one after the last [`TestCluster::wait_for_moves`].
     pub view: Arc<View>,
     /// The membership log. It has a majority unless a test takes it away.
     pub log: Arc<SeededLog>,
@@ -70,6 +77,8 @@ pub struct TestCluster {
     running: BTreeMap<NodeId, (Arc<Node>, JoinHandle<()>)>,
     /// The number of node starts so far, from which a node's new incarnation is derived.
     starts: u64,
+    /// The round-trip time between datacenters.
+    wan_rtt: Duration,
     operations: Arc<AtomicU64>,
 }
 
@@ -108,6 +117,9 @@ pub struct RequestOptions {
     pub pr: Option<u8>,
     pub pw: Option<u8>,
     pub dw: Option<u8>,
+    /// The level of reads and writes, unless `r` or `w` is set.
+    pub level: Option<ConsistencyLevel>,
+    pub datacenter: Option<Datacenter>,
     pub sloppy: bool,
     pub repair: ReadRepairMode,
     pub timeout_ms: u32,
@@ -121,6 +133,8 @@ pub const DEFAULT: RequestOptions = RequestOptions {
     pr: None,
     pw: None,
     dw: None,
+    level: None,
+    datacenter: None,
     sloppy: false,
     repair: ReadRepairMode::Async,
     timeout_ms: 1000,
@@ -134,13 +148,13 @@ impl RequestOptions {
         let level = |count: Option<u8>| count.map(ConsistencyLevel::Count);
         QuorumRequest {
             n: self.n,
-            r: level(self.r),
-            w: level(self.w),
+            r: level(self.r).or(self.level),
+            w: level(self.w).or(self.level),
             pr: level(self.pr),
             pw: level(self.pw),
             dw: level(self.dw),
             sloppy: Some(self.sloppy),
-            datacenter: None,
+            datacenter: self.datacenter,
         }
     }
 }
@@ -177,22 +191,35 @@ impl TestCluster {
         copies: u8,
         hint_limits: HintLimits,
     ) -> TestCluster {
+        let datacenters = vec![Datacenter::default(); nodes as usize];
+        TestCluster::start_in(&datacenters, &copies.into(), Duration::ZERO, hint_limits).await
+    }
+
+    /// Starts one node for each item of `datacenters`.
+    async fn start_in(
+        datacenters: &[Datacenter],
+        replicas: &ReplicaCounts,
+        wan_rtt: Duration,
+        hint_limits: HintLimits,
+    ) -> TestCluster {
         let address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
-        let members = (1..=nodes)
+        let nodes = u32::try_from(datacenters.len()).expect("a small cluster");
+        let members: Vec<Member> = (1..=nodes)
             .map(|id| Member {
                 id: NodeId(id),
                 incarnation: 0,
                 address: address.into(),
                 client_address: None,
-                datacenter: atoll_ring::Datacenter::default(),
+                datacenter: datacenters[id as usize - 1],
                 zone: "z1".into(),
                 weight: 1,
                 state: MemberState::Active,
             })
             .collect();
         let partitions = Partitions::new(64).expect("a power of two");
-        let (view, _) =
-            View::create(ClusterId([7; 16]), partitions, copies, members).expect("a valid view");
+        let replicas = replicas.for_new_cluster(&members).expect("a count for each datacenter");
+        let (view, _) = View::create_with(ClusterId([7; 16]), partitions, &replicas, members)
+            .expect("a valid view");
         let mut cluster = TestCluster {
             network: Network::new(),
             log: SeededLog::new(view.clone(), 1),
@@ -210,6 +237,7 @@ impl TestCluster {
                 .collect(),
             running: BTreeMap::new(),
             starts: 0,
+            wan_rtt,
             operations: Arc::default(),
             hint_limits,
             scrub_period: SCRUB_PERIOD,
@@ -221,6 +249,7 @@ impl TestCluster {
             cluster.marks.insert(NodeId(id), DurableMark::in_memory());
         }
         let nodes: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
+        cluster.delay_wan_links();
         cluster.boot_all(&nodes).await;
         cluster.settle().await;
         cluster
@@ -462,7 +491,7 @@ impl TestCluster {
         }
     }
 
-    /// Restores all links and removes their delays.
+    /// Restores all links and removes their delays, except for the delay between datacenters.
     pub fn heal(&self) {
         for near in self.stores.keys() {
             for far in self.stores.keys() {
@@ -470,6 +499,7 @@ impl TestCluster {
                 self.network.set_delay(*near, *far, Duration::ZERO);
             }
         }
+        self.delay_wan_links();
     }
 
     fn links(&self, side: &[NodeId]) -> Vec<(NodeId, NodeId)> {

@@ -272,8 +272,11 @@ async fn gc_watermark_survives_changes_of_the_replica_count() {
     let old = write_delete_and_collect(&cluster, KEY).await;
     let other = &cluster.keys_in_same_partition(KEY, 2)[1];
     for replicas in [4, 3] {
-        let plan = RebalancePlan::new(&cluster.view, &TopologyChange::Replicas { replicas })
-            .expect("four nodes");
+        let plan = RebalancePlan::new(
+            &cluster.view,
+            &TopologyChange::Replicas { replicas: replicas.into() },
+        )
+        .expect("four nodes");
         change_ring(&mut cluster, plan.command()).await;
         change_ring(&mut cluster, MembershipCommand::Begin { partitions: plan.order.clone() })
             .await;

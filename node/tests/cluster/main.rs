@@ -77,6 +77,7 @@ mod strong_expiry;
 mod testing_faulty_store;
 mod tokens;
 mod tombstones;
+mod topology;
 mod trace;
 mod transactions;
 mod versions;

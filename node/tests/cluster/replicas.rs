@@ -38,7 +38,7 @@ impl ReplicaCountFixture {
         let cluster = TestCluster::start(6).await;
         cluster.log.set_leader(Some(LEADER));
         let mut ring = ReplicaCountFixture { cluster, buckets: Vec::new() };
-        ring.apply_change(TopologyChange::Replicas { replicas: 5 }).await;
+        ring.apply_change(TopologyChange::Replicas { replicas: 5.into() }).await;
         let (two, three, five) = (
             ring.create_bucket("two", 2).await,
             ring.cluster.bucket(),
@@ -133,7 +133,7 @@ fn keys() -> Vec<String> {
 async fn added_owners_copy_their_data_before_they_count() {
     let mut ring = ReplicaCountFixture::start().await;
     for replicas in [3, 5, 4, 3, 4, 5] {
-        ring.apply_change(TopologyChange::Replicas { replicas }).await;
+        ring.apply_change(TopologyChange::Replicas { replicas: replicas.into() }).await;
     }
 }
 
@@ -144,14 +144,14 @@ async fn an_owner_that_enters_a_quorum_has_copied_first() {
     let zone = |node, zone: &str| TopologyChange::Rezone { node: NodeId(node), zone: zone.into() };
     for topology_change in [
         zone(2, "z2"),
-        TopologyChange::Replicas { replicas: 3 },
+        TopologyChange::Replicas { replicas: 3.into() },
         zone(3, "z3"),
         TopologyChange::Reweight { node: NodeId(4), weight: 3 },
-        TopologyChange::Replicas { replicas: 4 },
+        TopologyChange::Replicas { replicas: 4.into() },
         TopologyChange::Reweight { node: NodeId(4), weight: 1 },
         zone(2, "z1"),
         TopologyChange::Leave { node: NodeId(5) },
-        TopologyChange::Replicas { replicas: 5 },
+        TopologyChange::Replicas { replicas: 5.into() },
     ] {
         ring.apply_change(topology_change).await;
     }
@@ -162,10 +162,10 @@ async fn an_owner_that_enters_a_quorum_has_copied_first() {
 #[tokio::test(start_paused = true)]
 async fn replica_increase_survives_a_cancel_and_a_dead_owner() {
     let mut ring = ReplicaCountFixture::start().await;
-    ring.apply_change(TopologyChange::Replicas { replicas: 3 }).await;
+    ring.apply_change(TopologyChange::Replicas { replicas: 3.into() }).await;
     let slow = NodeId(3);
     ring.cluster.faults(slow).hold([MoveStep::Copy]);
-    ring.propose_change(TopologyChange::Replicas { replicas: 5 }).await;
+    ring.propose_change(TopologyChange::Replicas { replicas: 5.into() }).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!ring.cluster.log.head().moves().is_empty(), "some wait for {slow}");
     ring.assert_readable().await;
@@ -207,13 +207,13 @@ async fn write_only_on_the_last_owner_survives_a_replica_decrease() {
     ring.cluster.settle().await;
 
     ring.cluster.up().iter().for_each(|node| ring.cluster.faults(*node).hold([MoveStep::Clean]));
-    ring.apply_change(TopologyChange::Replicas { replicas: 3 }).await;
+    ring.apply_change(TopologyChange::Replicas { replicas: 3.into() }).await;
     let owners = ring.cluster.view.owners(partition).all();
     let has_row = |node: &NodeId| {
         ring.cluster.store(*node).get(Keyspace::Data, &row).is_ok_and(|row| row.is_some())
     };
     assert!(!owners.contains(&last) && owners.iter().any(has_row), "{owners:?}");
-    ring.apply_change(TopologyChange::Replicas { replicas: 5 }).await;
+    ring.apply_change(TopologyChange::Replicas { replicas: 5.into() }).await;
     let client = ring.cluster.client_of(bucket);
     let found = client.get(LEADER, "alone", &r(5)).await.expect("all are up");
     assert_eq!(values(&found), ["v"]);

@@ -507,3 +507,20 @@ async fn draining_leader_has_a_successor_before_it_stops() {
         assert_eq!(group.propose_at(successor, invite(2)).await, Ok(Epoch(3)));
     }
 }
+
+/// Every link has the round-trip time of distant datacenters.
+#[tokio::test(start_paused = true)]
+async fn voters_300_ms_apart_elect_a_leader_and_keep_it() {
+    let mut group = RaftGroup::start(5).await;
+    for (from, to) in group.up().into_iter().flat_map(|a| (1..=5).map(move |b| (a, NodeId(b)))) {
+        if from != to {
+            group.network.set_delay(from, to, Duration::from_millis(150));
+        }
+    }
+    group.crash(group.leader().await).await;
+    let leader = group.leader().await;
+    for number in 1..=8 {
+        group.propose_at(leader, invite(number)).await.expect("a majority is up");
+    }
+    assert_eq!(group.leader().await, leader, "no new election was needed");
+}

@@ -16,6 +16,7 @@ pub mod definition;
 pub mod min_revision;
 pub mod properties;
 pub mod registry;
+mod stranded;
 
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{PlacementProblem, ZoneLimits, quota};
-use crate::{NodeId, Partitions};
+use crate::{Datacenter, NodeId, Partitions};
 
 impl Partitions {
     /// Returns the recommended partition count for a cluster of up to `nodes_max` nodes: the
@@ -123,6 +123,28 @@ pub enum PlacementWarning {
         replicas: u8,
         /// The number of nodes.
         nodes: u32,
+    },
+    /// A warning about the placement within one of several datacenters.
+    #[error("datacenter {datacenter}: {warning}")]
+    InDatacenter {
+        /// The datacenter.
+        datacenter: Datacenter,
+        /// The warning.
+        warning: Box<PlacementWarning>,
+    },
+    /// One of several datacenters has a majority of the Raft voters.
+    #[error(
+        "datacenter {datacenter} has {voters} of the {total} Raft voters: while it is unreachable, \
+         the other datacenters serve requests but cannot change the membership; a node in a further \
+         datacenter, which needs no replicas, avoids this"
+    )]
+    VoterMajority {
+        /// The datacenter.
+        datacenter: Datacenter,
+        /// The number of voters in it.
+        voters: usize,
+        /// The number of all voters.
+        total: usize,
     },
 }
 

@@ -140,8 +140,9 @@ impl View {
             for (owners, local_owners) in table.iter_mut().zip(placement.table) {
                 owners.extend(local_owners);
             }
-            warnings.extend(placement.warnings);
+            warnings.extend(self.attributed(entry, placement.warnings));
         }
+        warnings.extend(self.voter_warning());
         Ok((table, warnings))
     }
 
@@ -153,10 +154,24 @@ impl View {
         let warnings_of = |entry: &DatacenterEntry| {
             let (members, table) =
                 (self.eligible_in(entry.name), self.table_in(entry.id, &self.owners));
-            placement::warnings(&members, self.partitions, entry.replicas, &table)
-                .expect("a view has valid members and tables")
+            let warnings = placement::warnings(&members, self.partitions, entry.replicas, &table);
+            self.attributed(entry, warnings.expect("a view has valid members and tables"))
         };
-        entries.flat_map(warnings_of).collect()
+        entries.flat_map(warnings_of).chain(self.voter_warning()).collect()
+    }
+
+    /// Names the datacenter in its warnings, unless it is the only one with replicas.
+    fn attributed(
+        &self,
+        entry: &DatacenterEntry,
+        warnings: Vec<PlacementWarning>,
+    ) -> Vec<PlacementWarning> {
+        if self.target_datacenters().len() == 1 {
+            return warnings;
+        }
+        let datacenter = entry.name;
+        let named = |warning| PlacementWarning::InDatacenter { datacenter, warning };
+        warnings.into_iter().map(Box::new).map(named).collect()
     }
 
     /// Checks the datacenter table, and that each datacenter has enough members for its replicas.
@@ -192,7 +207,7 @@ impl View {
     }
 
     /// Returns an owner table without the owners of other datacenters.
-    fn table_in(&self, id: DatacenterId, table: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
+    pub(crate) fn table_in(&self, id: DatacenterId, table: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
         let is_local = |node: &NodeId| self.datacenter_of(*node).is_none_or(|other| other == id);
         table.iter().map(|owners| owners.iter().copied().filter(is_local).collect()).collect()
     }

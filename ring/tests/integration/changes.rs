@@ -76,7 +76,7 @@ impl RingModel {
             5 => TopologyChange::Replace { old: node, new: self.node(b), dead: true },
             6 => TopologyChange::Reweight { node, weight: u32::from(b % 5) },
             7 => TopologyChange::Rezone { node, zone: "z".repeat(usize::from(b % 3)) },
-            _ if a.is_multiple_of(2) => TopologyChange::Replicas { replicas: b % 6 },
+            _ if a.is_multiple_of(2) => TopologyChange::Replicas { replicas: (b % 6).into() },
             _ => TopologyChange::Rebalance,
         }
     }
@@ -101,6 +101,7 @@ impl RingModel {
                     invitation,
                     node,
                     address,
+                    datacenter: Default::default(),
                     zone,
                     weight: u32::from(a % 4),
                 }
@@ -436,8 +437,14 @@ fn join_order_does_not_affect_balance() {
                 let invitation = [extra as u8; 16];
                 let invite = MembershipCommand::Invite { invitation, node, expires_ms: NOW_MS };
                 let (address, zone) = (address(node.0), member(node.0).zone);
-                let register =
-                    MembershipCommand::Register { invitation, node, address, zone, weight: 1 };
+                let register = MembershipCommand::Register {
+                    invitation,
+                    node,
+                    address,
+                    datacenter: Default::default(),
+                    zone,
+                    weight: 1,
+                };
                 ring.view = apply(&apply(&ring.view, invite).unwrap(), register).unwrap();
                 let plan = ring.plan(&TopologyChange::Join { node }).unwrap();
                 ring.view = apply(&ring.view, plan.command()).unwrap();

@@ -1,6 +1,7 @@
 //! Integration tests of the ring: views, placement, quorums and changes of membership.
 
 mod changes;
+mod datacenters;
 mod member;
 mod moves;
 mod placement;

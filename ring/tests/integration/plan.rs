@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use atoll_ring::{
     Balance, ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, MoveLimits,
-    NodeId, NodeShare, Partition, PartitionOwners, Partitions, PlacementWarning, RebalancePlan,
-    Rejected, TopologyChange, View, changed_slots, copies, leaving, next_moves,
+    NodeId, NodeShare, OwnerList, Partition, PartitionOwners, Partitions, PlacementWarning,
+    RebalancePlan, Rejected, TopologyChange, View, changed_slots, copies, leaving, next_moves,
 };
 
 fn member(id: u32, zone: &str) -> Member {
@@ -38,7 +38,14 @@ fn registered(view: &View, id: u32, zone: &str, weight: u32) -> View {
     let invite = MembershipCommand::Invite { invitation, node, expires_ms: 2000 };
     let address = member(id, zone).address;
     let zone = zone.to_owned();
-    let register = MembershipCommand::Register { invitation, node, address, zone, weight };
+    let register = MembershipCommand::Register {
+        invitation,
+        node,
+        address,
+        datacenter: Default::default(),
+        zone,
+        weight,
+    };
     apply(&apply(view, invite).unwrap(), register).unwrap()
 }
 
@@ -97,7 +104,11 @@ fn join_takes_an_equal_share_from_every_node() {
     assert_eq!(plan.balance_before, Some(before));
     assert_eq!(plan.balance_after, Some(Balance { holds: 48, ..before }));
     for (partition, target) in &plan.moves {
-        assert_eq!(changed_slots(owners(&view, *partition), target).len(), 1);
+        assert_eq!(
+            changed_slots(&view.owner_list(owners(&view, *partition)), &view.owner_list(target))
+                .len(),
+            1
+        );
     }
     assert_eq!(plan.bytes(&view, |partition| u64::from(partition.0 + 1)), {
         plan.moves.keys().map(|partition| u64::from(partition.0 + 1)).sum::<u64>()
@@ -203,16 +214,19 @@ fn lighter_replacement_takes_a_subset_of_the_slots() {
 #[test]
 fn replica_count_change_resizes_owner_lists() {
     let view = cluster(64, 3, &["a"; 5]);
-    let plan = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: 4 }).unwrap();
+    let plan = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: 4.into() }).unwrap();
     assert_eq!((plan.moves.len(), plan.slots_moved), (64, 64));
     assert_eq!(plan.bytes(&view, |_| 1), 0, "new slots are not counted");
     for (partition, target) in &plan.moves {
         assert_eq!(target[..3], *owners(&view, *partition), "new owners are appended");
-        assert_eq!(leaving(owners(&view, *partition), target), []);
+        assert_eq!(
+            leaving(&view.owner_list(owners(&view, *partition)), &view.owner_list(target)),
+            []
+        );
     }
     let more = finish_all_moves(apply(&view, plan.command()).unwrap());
     assert_eq!((more.replicas(), more.bucket_n()), (4, 3));
-    let back = RebalancePlan::new(&more, &TopologyChange::Replicas { replicas: 3 }).unwrap();
+    let back = RebalancePlan::new(&more, &TopologyChange::Replicas { replicas: 3.into() }).unwrap();
     let fewer = finish_all_moves(apply(&more, back.command()).unwrap());
     assert!(table(&fewer).iter().all(|owners| owners.len() == 3));
     let even = Balance { fullest: NodeId(1), holds: 39, percent: 102 };
@@ -221,7 +235,8 @@ fn replica_count_change_resizes_owner_lists() {
         Some(even)
     );
     for replicas in [0, 2, 6, 17] {
-        let refused = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas });
+        let refused =
+            RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: replicas.into() });
         assert_eq!(refused, Err(Rejected::Replicas { replicas, min: 3, max: 5 }));
     }
 }
@@ -233,7 +248,7 @@ fn cancelled_change_leaves_misplaced_partitions_until_rebalance() {
     let view = cluster(64, 3, &["a"; 5]);
     assert_eq!(view.misplaced_count(), 0);
     for (topology_change, misplaced) in [
-        (TopologyChange::Replicas { replicas: 5 }, 64),
+        (TopologyChange::Replicas { replicas: 5.into() }, 64),
         (
             TopologyChange::RemoveDead { node: NodeId(2) },
             share(&RebalancePlan::new(&view, &TopologyChange::Rebalance).unwrap(), 2).before
@@ -373,7 +388,8 @@ fn down_node_blocks_only_moves_that_need_it() {
             blocked.iter().map(|(partition, _)| *partition).collect();
         for partition in &all {
             let (old, new) = (owners(&view, *partition), &view.scheduled_moves()[partition]);
-            let waits = leaving(old, new).contains(&down) || !old.contains(&down) && down.0 == 6;
+            let waits = leaving(&view.owner_list(old), &view.owner_list(new)).contains(&down)
+                || !old.contains(&down) && down.0 == 6;
             assert_eq!(
                 (blocked_partitions.contains(partition), to_start.contains(partition)),
                 (waits, !waits)
@@ -404,8 +420,8 @@ fn down_node_blocks_only_moves_that_need_it() {
     for partition in view.scheduled_moves().keys() {
         let (old, new) = (owners(&view, *partition), &view.scheduled_moves()[partition]);
         let n3 = NodeId(3);
-        let participates =
-            leaving(old, new).contains(&n3) || new.contains(&n3) && !old.contains(&n3);
+        let participates = leaving(&view.owner_list(old), &view.owner_list(new)).contains(&n3)
+            || new.contains(&n3) && !old.contains(&n3);
         let waits = participates || is_urgent(partition) && old.contains(&n3);
         assert_eq!(
             (blocked_partitions.contains(partition), to_start.contains(partition)),
@@ -423,7 +439,7 @@ fn down_node_blocks_only_moves_that_need_it() {
 
 #[test]
 fn changed_slots_and_leaving_owners_match_examples() {
-    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>();
+    let nodes = |ids: &[u32]| OwnerList::new(&ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>());
     let check = |old: &[u32], new: &[u32], taken: &[(u32, u32)], left: &[u32]| {
         let taken: Vec<_> = taken
             .iter()
@@ -432,7 +448,7 @@ fn changed_slots_and_leaving_owners_match_examples() {
             })
             .collect();
         assert_eq!(changed_slots(&nodes(old), &nodes(new)), taken);
-        assert_eq!(leaving(&nodes(old), &nodes(new)), nodes(left));
+        assert_eq!(leaving(&nodes(old), &nodes(new)), nodes(left).to_vec());
     };
     check(&[1, 2, 3], &[1, 4, 3], &[(2, 4)], &[2]);
     check(&[1, 2, 3], &[1, 2, 3, 4], &[(0, 4)], &[]); // the slot is new
@@ -444,7 +460,7 @@ fn changed_slots_and_leaving_owners_match_examples() {
 /// Each copy is a (source, destination) pair, where source 0 means all old owners.
 #[test]
 fn copies_cover_added_and_removed_slots() {
-    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>();
+    let nodes = |ids: &[u32]| OwnerList::new(&ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>());
     let check = |old: &[u32], new: &[u32], expected: &[(u32, u32)]| {
         let expected: Vec<_> = expected
             .iter()
@@ -454,17 +470,16 @@ fn copies_cover_added_and_removed_slots() {
     };
     check(&[1, 2, 3], &[1, 4, 3], &[(2, 4)]);
     check(&[1, 2, 3], &[1, 2, 3, 4, 5], &[(0, 4), (0, 5)]);
-    check(&[1, 2, 3, 4, 5], &[1, 2, 3], &[(4, 1), (5, 2)]);
-    // n5 remains an owner and keeps its data
-    check(&[1, 2, 3, 4, 5], &[1, 5, 3], &[(2, 5), (4, 1)]);
-    check(&[1, 2, 3], &[3], &[(1, 3), (2, 3)]);
+    check(&[1, 2, 3, 4, 5], &[1, 2, 3], &[(0, 1), (0, 2), (0, 3)]);
+    check(&[1, 2, 3, 4, 5], &[1, 5, 3], &[(0, 1), (0, 5), (0, 3)]);
+    check(&[1, 2, 3], &[3], &[(0, 3)]);
 }
 
 /// Adding a replica needs every owner of the partition. Partitions without a down owner proceed.
 #[test]
 fn replica_increase_waits_for_down_owners() {
     let view = cluster(64, 3, &["a"; 6]);
-    let plan = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: 4 }).unwrap();
+    let plan = RebalancePlan::new(&view, &TopologyChange::Replicas { replicas: 4.into() }).unwrap();
     let view = apply(&view, plan.command()).unwrap();
     let (to_start, blocked) =
         next_moves(&view, MoveLimits { per_node: 64 }, |node| node != NodeId(2));
@@ -490,7 +505,7 @@ fn measure_a_thousand_nodes() {
         TopologyChange::Leave { node: NodeId(7) },
         TopologyChange::RemoveDead { node: NodeId(7) },
         TopologyChange::Replace { old: NodeId(8), new: NodeId(1001), dead: true },
-        TopologyChange::Replicas { replicas: 4 },
+        TopologyChange::Replicas { replicas: 4.into() },
     ] {
         let start = Instant::now();
         let plan = RebalancePlan::new(&view, &topology_change).unwrap();

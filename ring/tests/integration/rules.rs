@@ -44,6 +44,7 @@ fn register(node: u32, last_octet: u8) -> MembershipCommand {
         invitation: [node as u8; 16],
         node: NodeId(node),
         address: ([10, 0, 9, last_octet], 7400).into(),
+        datacenter: Default::default(),
         zone: "a".to_owned(),
         weight: 1,
     }
@@ -337,7 +338,7 @@ fn incomplete_or_invalid_edited_plans_are_rejected() {
     assert_rejected(apply(&view, nowhere), "already assigned or moving");
     let more = MembershipCommand::Change {
         base: view.epoch(),
-        change: TopologyChange::Replicas { replicas: 4 },
+        change: TopologyChange::Replicas { replicas: 4.into() },
         moves: BTreeMap::new(),
     };
     assert_rejected(apply(&view, more), "the plan leaves it with 3 owners, expected 4");
@@ -446,17 +447,20 @@ fn voters_must_be_one_to_five_sorted_live_members() {
 #[test]
 fn move_is_cancelled_if_owner_changing_slots_dies() {
     let four = finish_all_moves(
-        plan_and_apply(&cluster(6), TopologyChange::Replicas { replicas: 4 }).unwrap(),
+        plan_and_apply(&cluster(6), TopologyChange::Replicas { replicas: 4.into() }).unwrap(),
     );
     let partition = Partition(0);
     let owners = four.target_owners(partition).to_vec();
     let target = vec![owners[3], owners[1], owners[2]];
     let mut moves =
-        RebalancePlan::new(&four, &TopologyChange::Replicas { replicas: 3 }).unwrap().moves;
+        RebalancePlan::new(&four, &TopologyChange::Replicas { replicas: 3.into() }).unwrap().moves;
     moves.insert(partition, target);
     let base = four.epoch();
-    let change =
-        MembershipCommand::Change { base, change: TopologyChange::Replicas { replicas: 3 }, moves };
+    let change = MembershipCommand::Change {
+        base,
+        change: TopologyChange::Replicas { replicas: 3.into() },
+        moves,
+    };
     let scheduled = apply(&four, change).unwrap();
     let joint =
         apply(&scheduled, MembershipCommand::Begin { partitions: vec![partition] }).unwrap();

@@ -48,7 +48,14 @@ impl MembershipHistory {
         let (invitation, node) = ([id as u8; 16], NodeId(id));
         let Member { address, zone, weight, .. } = member(id);
         self.push(MembershipCommand::Invite { invitation, node, expires_ms: 6_000 });
-        self.push(MembershipCommand::Register { invitation, node, address, zone, weight });
+        self.push(MembershipCommand::Register {
+            invitation,
+            node,
+            address,
+            datacenter: Default::default(),
+            zone,
+            weight,
+        });
     }
 
     fn apply_change(&mut self, change: &TopologyChange) {
@@ -83,7 +90,14 @@ fn rich_history() -> MembershipHistory {
     history.push(MembershipCommand::Invite { invitation, node, expires_ms: 1 << 50 });
     let address = "[fd00::1%7]:7400".parse().unwrap();
     let zone = "überall".to_owned();
-    history.push(MembershipCommand::Register { invitation, node, address, zone, weight: u32::MAX });
+    history.push(MembershipCommand::Register {
+        invitation,
+        node,
+        address,
+        datacenter: Default::default(),
+        zone,
+        weight: u32::MAX,
+    });
     history.push(MembershipCommand::Invite {
         invitation: [78; 16],
         node: NodeId(401),
@@ -112,7 +126,7 @@ fn every_view_round_trips_in_all_formats() {
         waiting > 0 && history.view.removed().len() == 1 && history.view.invitations().len() == 1
     );
     history.push(MembershipCommand::Cancel);
-    history.apply_change(&TopologyChange::Replicas { replicas: 5 });
+    history.apply_change(&TopologyChange::Replicas { replicas: 5.into() });
     history.begin(7);
     history.finish(3);
     for view in &history.views {
@@ -251,6 +265,7 @@ fn registration_drops_the_ipv6_scope_id() {
             invitation: [9; 16],
             node: NodeId(500),
             address: format!("[fd00::2{scope}]:7400").parse().unwrap(),
+            datacenter: Default::default(),
             zone: "a".into(),
             weight: 1,
         },

@@ -163,7 +163,7 @@ impl SimCluster {
     /// Raises the number of owners per partition above the default replication factor, so that
     /// clients can create [`WIDE_BUCKET`]. Must be called before any node starts.
     pub fn widen(&mut self, rng: &mut SeededRng) {
-        let change = TopologyChange::Replicas { replicas: WIDE_REPLICAS };
+        let change = TopologyChange::Replicas { replicas: WIDE_REPLICAS.into() };
         let plan = RebalancePlan::new(&self.head(), &change).expect("enough nodes for the owners");
         let mut view = View::clone(&self.head());
         let mut next = |command| {

@@ -38,6 +38,7 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::IgnoreRevocation => "ignore-revocation",
         Mutation::CheckAccessOnce => "check-access-once",
         Mutation::SkipAccessBarrier => "skip-access-barrier",
+        Mutation::StrandPinnedBucket => "strand-pinned-bucket",
         Mutation::TrustLostAccess => "trust-lost-access",
         Mutation::IgnoreSuspension => "ignore-suspension",
         Mutation::SkipFsync => "skip-fsync",
@@ -223,6 +224,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::SkipRestartFence
         | Mutation::CopyIsVote
         | Mutation::SkipWitnesses
+        | Mutation::StrandPinnedBucket
         | Mutation::TrustCopy
         | Mutation::IgnoreLaterStart
         | Mutation::AnchorAtDamagedKey

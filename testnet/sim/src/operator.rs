@@ -200,7 +200,7 @@ impl Operator {
                 TopologyChange::Rezone { node: member_id, zone: self.rng.choose(&ZONES).to_owned() }
             }
             12 | 13 if !replica_counts.is_empty() => {
-                TopologyChange::Replicas { replicas: self.rng.choose(&replica_counts) }
+                TopologyChange::Replicas { replicas: self.rng.choose(&replica_counts).into() }
             }
             _ => {
                 TopologyChange::Reweight { node: member_id, weight: self.rng.between(1, 3) as u32 }
@@ -323,7 +323,14 @@ impl Operator {
         let Some(ProposalOutcome::Done) = self.propose(world, invite).await else { return None };
         let zone = self.rng.choose(&[ZONES[0], ZONES[0], ZONES[1], ZONES[2]]).to_owned();
         let address = node_address(node);
-        let register = MembershipCommand::Register { invitation, node, address, zone, weight: 1 };
+        let register = MembershipCommand::Register {
+            invitation,
+            node,
+            address,
+            datacenter: Default::default(),
+            zone,
+            weight: 1,
+        };
         let Some(ProposalOutcome::Done) = self.propose(world, register).await else { return None };
         world.borrow_mut().cluster.add_machine(node);
         boot(world, node).await;

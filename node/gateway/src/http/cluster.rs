@@ -9,6 +9,7 @@ use atoll_client::{Client, Kind};
 use atoll_output::{
     buckets as documents, explain as explain_output, ring as ring_output, status::ClusterStatus,
 };
+use atoll_ring::DatacenterId;
 use atoll_wire::Right;
 use axum::response::Response;
 use futures_util::{
@@ -33,7 +34,8 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 /// the number of callers.
 pub(crate) struct StatusCache {
     client: Arc<Client>,
-    last: Mutex<Option<(Instant, SharedStatus)>>,
+    /// The latest status of the entire cluster (`None`) and of single datacenters.
+    last: Mutex<std::collections::BTreeMap<Option<DatacenterId>, (Instant, SharedStatus)>>,
 }
 
 type SharedStatus = Shared<BoxFuture<'static, Arc<ClusterStatus>>>;
@@ -45,20 +47,30 @@ impl StatusCache {
 
     /// Returns the cluster status, which may be cached.
     pub(crate) async fn status(&self) -> Arc<ClusterStatus> {
-        self.cached_or_fetch().await
+        self.cached_or_fetch(None).await
     }
 
-    fn cached_or_fetch(&self) -> SharedStatus {
+    /// Returns the status of the nodes in one datacenter, or of all. It may be cached.
+    pub(crate) async fn status_of(&self, datacenter: Option<DatacenterId>) -> Arc<ClusterStatus> {
+        self.cached_or_fetch(datacenter).await
+    }
+
+    fn cached_or_fetch(&self, datacenter: Option<DatacenterId>) -> SharedStatus {
         let mut last = self.last.lock();
-        if let Some((fetched_at, pending)) = &*last
+        if let Some((fetched_at, pending)) = last.get(&datacenter)
             && fetched_at.elapsed() < CACHE_TTL
         {
             return pending.clone();
         }
         let client = self.client.clone();
-        let fetch = async move { Arc::new(ClusterStatus::fetch(&client, NODE_TIMEOUT).await) };
+        let fetch = async move {
+            Arc::new(match datacenter {
+                None => ClusterStatus::fetch(&client, NODE_TIMEOUT).await,
+                Some(id) => ClusterStatus::fetch_datacenter(&client, id, NODE_TIMEOUT).await,
+            })
+        };
         let pending = fetch.boxed().shared();
-        *last = Some((Instant::now(), pending.clone()));
+        last.insert(datacenter, (Instant::now(), pending.clone()));
         pending
     }
 }

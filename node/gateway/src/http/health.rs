@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use atoll_client::Options;
+use atoll_ring::QuorumScope;
 use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
@@ -28,7 +29,15 @@ pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProb
     if request.gateway.is_draining.load(Relaxed) {
         return Err(not_ready("the gateway is shutting down".into()));
     }
-    let cluster = request.gateway.status_cache.status().await;
+    let quorum = request.gateway.client.quorum(&Options::default()).await;
+    let quorum = quorum.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    // Local quorums do not depend on other datacenters, so the check does not wait for them.
+    let scopes = (quorum.read_requirements().acks.scope, quorum.write_requirements().acks.scope);
+    let local = match scopes {
+        (QuorumScope::Local(id), QuorumScope::Local(_)) if requested_node.is_none() => Some(id),
+        _ => None,
+    };
+    let cluster = request.gateway.status_cache.status_of(local).await;
     if let Some(node) = requested_node {
         let report = cluster.nodes.iter().find(|report| report.member.id == node);
         let status = report.and_then(|report| report.status.as_ref());
@@ -39,10 +48,8 @@ pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProb
             return Err(not_ready(format!("{node} is still synchronizing after startup")));
         }
     }
-    let quorum = request.gateway.client.quorum(&Options::default()).await;
-    let quorum = quorum.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let needed = quorum.r().max(quorum.w());
-    match cluster.partitions_below_quorum(quorum.n(), needed, requested_node) {
+    match cluster.partitions_below_quorum(&quorum, requested_node) {
         0 => Ok("ok\n".into_response()),
         unavailable => {
             let count = cluster.view.partitions().count();

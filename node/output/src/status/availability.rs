@@ -4,12 +4,15 @@
 //! with the default R and W then succeed without fallbacks, as do requests on strong buckets.
 //! Without a quorum, a request may still succeed with a lower R or W, or through fallbacks.
 //!
+//! With several datacenters, this is determined for all owners together and for the owners in each
+//! datacenter, which serve the default level `local-quorum`.
+//!
 //! A node that does not respond to the status request counts as down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_client::{NodeId, NodeStatus, View};
-use atoll_ring::PartitionOwners;
+use atoll_ring::{Datacenter, DatacenterSet, PartitionOwners, Quorum, Replication};
 use serde::Serialize;
 
 use super::{connectivity::Connectivity, is_recovering};
@@ -23,14 +26,32 @@ pub struct Availability {
     pub summary: String,
     /// The counts for each replication factor in use, starting with that of the default bucket.
     pub by_n: Vec<ReplicaAvailability>,
+    /// The availability at `local-quorum` in each serving datacenter, if there are several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<DatacenterAvailability>,
+}
+
+/// The availability of the data among the owners in one datacenter.
+#[derive(Clone, Debug, Serialize)]
+pub struct DatacenterAvailability {
+    /// The datacenter.
+    pub name: Datacenter,
+    /// The availability of the buckets that it stores.
+    #[serde(flatten)]
+    pub local: Availability,
 }
 
 /// The availability of the buckets with one replication factor. Each partition is counted in at
 /// most one of the `partitions_*` fields, the first that applies.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ReplicaAvailability {
-    /// The replication factor.
+    /// The replication factor per datacenter.
     pub n: u8,
+    /// The number of replicas of a partition in all counted datacenters.
+    pub replicas: usize,
+    /// The datacenters of these buckets, separated by commas, if they are pinned to some.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned_to: Option<String>,
     /// The lowest number of connected, serving replicas of any partition.
     pub min_replicas_up: usize,
     /// Partitions of which no replica is up.
@@ -45,31 +66,65 @@ pub struct ReplicaAvailability {
 }
 
 impl Availability {
-    /// Computes the availability of the default bucket and of buckets with the replication factors
-    /// in `bucket_ns`. `statuses` contains the nodes that responded.
+    /// Computes the availability of the default bucket and of buckets with these `replications`.
+    /// `statuses` contains the nodes that responded.
     pub(super) fn new(
         view: &View,
-        bucket_ns: &BTreeSet<u8>,
+        replications: &BTreeSet<Replication>,
         statuses: &BTreeMap<NodeId, &NodeStatus>,
         links: &Connectivity,
     ) -> Availability {
-        // A bucket whose N exceeds the number of owners is stored on all owners.
+        let within = |scope| Availability::within(view, scope, replications, statuses, links);
+        let mut all = within(view.populated_datacenters());
+        if view.has_several_datacenters() {
+            let entries = view.datacenters().iter();
+            for entry in entries.filter(|entry| view.serving_datacenters().contains(entry.id)) {
+                let local = within(DatacenterSet::only(entry.id));
+                all.available &= local.available;
+                all.datacenters.push(DatacenterAvailability { name: entry.name, local });
+            }
+            let locals = all.datacenters.iter();
+            let locals =
+                locals.map(|it| format!("Local quorums in {}: {}. ", it.name, it.local.summary));
+            all.summary =
+                format!("{}Across datacenters: {}", locals.collect::<String>(), all.summary);
+        }
+        all
+    }
+
+    /// Computes the availability among the owners in some datacenters.
+    fn within(
+        view: &View,
+        scope: DatacenterSet,
+        replications: &BTreeSet<Replication>,
+        statuses: &BTreeMap<NodeId, &NodeStatus>,
+        links: &Connectivity,
+    ) -> Availability {
         let partitions = view.partitions();
-        let owner_count = partitions.all().map(|partition| view.owners(partition).max_len()).max();
-        let effective = |n: &u8| owner_count.map_or(*n, |count| count.min(*n));
-        let default_n = effective(&view.bucket_n());
-        let mut other_ns: BTreeSet<u8> = bucket_ns.iter().map(effective).collect();
-        other_ns.remove(&default_n);
-        let by_n: Vec<_> = std::iter::once(default_n)
-            .chain(other_ns)
-            .map(|n| ReplicaAvailability::new(view, n, statuses, links))
+        // A bucket whose N exceeds the number of owners is stored on all owners.
+        let effective = |replication: &Replication| {
+            let datacenters = replication.datacenters.intersection(scope);
+            let owners = |it| view.owners(it).of(Replication { datacenters, ..*replication });
+            let n = partitions.all().map(|it| owners(it).max_len()).max().unwrap_or(0);
+            Replication { n, datacenters }
+        };
+        let default = effective(&Replication::everywhere(view.bucket_n()));
+        let mut others: BTreeSet<Replication> = replications.iter().map(effective).collect();
+        others.retain(|other| *other != default && other.n > 0);
+        let by_n: Vec<_> = std::iter::once(default)
+            .chain(others)
+            .map(|replication| ReplicaAvailability {
+                pinned_to: (replication.datacenters != scope)
+                    .then(|| view.datacenter_names(replication.datacenters)),
+                ..ReplicaAvailability::new(view, replication, statuses, links)
+            })
             .collect();
         let summary = match statuses.is_empty() {
             true => "Availability is unknown: no node responds".to_owned(),
             false => summary(&by_n, partitions.count()),
         };
         let available = by_n.iter().all(|counts| counts.problems(partitions.count()).is_none());
-        Availability { available, summary, by_n }
+        Availability { available, summary, by_n, datacenters: Vec::new() }
     }
 
     /// Returns the counts for the replication factor of the default bucket.
@@ -81,19 +136,21 @@ impl Availability {
 impl ReplicaAvailability {
     fn new(
         view: &View,
-        n: u8,
+        replication: Replication,
         statuses: &BTreeMap<NodeId, &NodeStatus>,
         links: &Connectivity,
     ) -> ReplicaAvailability {
-        let mut counts = ReplicaAvailability { n, min_replicas_up: n.into(), ..Default::default() };
+        let (n, min_replicas_up) = (replication.n, usize::MAX);
+        let mut counts = ReplicaAvailability { n, min_replicas_up, ..Default::default() };
         for partition in view.partitions().all() {
-            let owners = view.owners(partition).first(n);
+            let owners = view.owners(partition).of(replication);
+            counts.replicas = owners.lists().map(|set| set.len()).fold(counts.replicas, usize::max);
             let coordinators = owners.all();
             let has_majority = |is_usable: fn(&NodeStatus) -> bool| {
                 let counts_for = |coordinator, owner| {
                     links.are_connected(coordinator, owner) && is_usable(statuses[&owner])
                 };
-                has_quorum(owners, &coordinators, |size| size / 2 + 1, counts_for)
+                has_majority_of(owners, &coordinators, counts_for)
             };
             // Only the old owners are known to have the data.
             let (PartitionOwners::One(current) | PartitionOwners::Joint { old: current, .. }) =
@@ -121,6 +178,14 @@ impl ReplicaAvailability {
         self.partitions_without_replica + self.partitions_without_quorum
     }
 
+    /// Describes the buckets, e.g. `N = 3` or `N = 3 in eu`.
+    fn label(&self) -> String {
+        match &self.pinned_to {
+            None => format!("N = {}", self.n),
+            Some(datacenters) => format!("N = {} in {datacenters}", self.n),
+        }
+    }
+
     /// Describes the partitions that lack a quorum, if there are any.
     fn problems(&self, partitions: u32) -> Option<String> {
         let kinds = [
@@ -141,36 +206,39 @@ impl ReplicaAvailability {
     }
 }
 
-/// Counts the partitions in which no coordinator is connected to `needed` of the first `n` owners.
-/// The coordinator is `via`, or else any of those owners.
+/// Counts the partitions of the default bucket in which no coordinator is connected to enough
+/// owners for a read and a write. The coordinator is `via`, or else any owner.
 pub(super) fn partitions_below_quorum(
     view: &View,
     links: &Connectivity,
-    n: u8,
-    needed: u8,
+    quorum: &Quorum,
     via: Option<NodeId>,
 ) -> usize {
     let lacks_quorum = |partition: &_| {
-        let owners = view.owners(*partition).first(n);
+        let owners = view.owners(*partition).first(quorum.n());
+        let mut clauses = quorum.read_requirements().clauses(owners);
+        clauses.extend(quorum.write_requirements().clauses(owners));
         let coordinators = via.map_or_else(|| owners.all(), |node| vec![node]);
-        !has_quorum(owners, &coordinators, |_| needed.into(), |a, b| links.are_connected(a, b))
+        !coordinators.into_iter().any(|coordinator| {
+            clauses.iter().all(|clause| {
+                let up = clause.owners.iter().filter(|it| links.are_connected(coordinator, **it));
+                up.count() >= usize::from(clause.acks)
+            })
+        })
     };
     view.partitions().all().filter(lacks_quorum).count()
 }
 
-/// Returns true if enough owners count for one of the coordinators. `needed` maps the size of an
-/// owner set to its quorum. A moving partition needs a quorum of both the old and the new owners.
-fn has_quorum(
+/// Returns true if a majority of the owners counts for one of the coordinators. A moving partition
+/// needs a majority of both the old and the new owners.
+fn has_majority_of(
     owners: PartitionOwners,
     coordinators: &[NodeId],
-    needed: impl Fn(usize) -> usize,
     counts_for: impl Fn(NodeId, NodeId) -> bool,
 ) -> bool {
-    let sets = owners.sets();
     coordinators.iter().any(|coordinator| {
-        sets.iter().all(|set| {
-            let usable = set.iter().filter(|owner| counts_for(*coordinator, **owner));
-            usable.count() >= needed(set.len())
+        owners.lists().all(|set| {
+            2 * set.iter().filter(|owner| counts_for(*coordinator, **owner)).count() > set.len()
         })
     })
 }
@@ -180,7 +248,7 @@ fn summary(by_n: &[ReplicaAvailability], partitions: u32) -> String {
         let problems = counts.problems(partitions)?;
         Some(match by_n.len() {
             1 => problems,
-            _ => format!("{problems} in buckets with N = {}", counts.n),
+            _ => format!("{problems} in buckets with {}", counts.label()),
         })
     });
     let mut problems: Vec<String> = problems.collect();
@@ -190,12 +258,12 @@ fn summary(by_n: &[ReplicaAvailability], partitions: u32) -> String {
         }
         return problems.join("; ");
     }
-    if by_n.iter().all(|counts| counts.min_replicas_up == usize::from(counts.n)) {
+    if by_n.iter().all(|counts| counts.min_replicas_up == counts.replicas) {
         return "All data is available: every partition has all its replicas up".into();
     }
     let fraction =
-        |counts: &ReplicaAvailability| format!("{} of {}", counts.min_replicas_up, counts.n);
-    let others = by_n[1..].iter().map(|it| format!(", or {} with N = {}", fraction(it), it.n));
+        |counts: &ReplicaAvailability| format!("{} of {}", counts.min_replicas_up, counts.replicas);
+    let others = by_n[1..].iter().map(|it| format!(", or {} with {}", fraction(it), it.label()));
     format!(
         "All data is available: every partition has at least {} replicas up{}",
         fraction(&by_n[0]),

@@ -3,11 +3,15 @@
 //! A node counts only if it is fully serving. Every partition must keep the default read and write
 //! quorum of every bucket, or a majority for a strong bucket, and the Raft group must keep a
 //! majority. A partition that is moving or scheduled to move needs them among both owner sets.
+//! With several datacenters, the default quorums are those of the clients in each datacenter in
+//! which a node is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_client::{Kind, NodeId, View};
-use atoll_ring::{PartitionOwners, Quorum, QuorumRequest, Tolerance};
+use atoll_ring::{
+    DatacenterId, DatacenterSet, PartitionOwners, Quorum, QuorumClause, QuorumRequest, Replication,
+};
 use atoll_wire::bucket::Definition;
 use serde::Serialize;
 
@@ -55,11 +59,19 @@ impl StopCheck {
         let remaining = Remaining(serving.iter().map(connected_to).collect());
 
         let mut by_settings: Vec<(Requirement, Vec<&str>)> = Vec::new();
+        let affected: DatacenterSet =
+            nodes.iter().filter_map(|it| view.datacenter_of(*it)).collect();
         for bucket in buckets {
-            let requirement = Requirement::for_bucket(bucket);
-            match by_settings.iter_mut().find(|(other, _)| *other == requirement) {
-                Some((_, names)) => names.push(bucket.name.as_str()),
-                None => by_settings.push((requirement, vec![bucket.name.as_str()])),
+            let (name, stored_in) = (bucket.name.as_str(), bucket.replication().datacenters);
+            for id in
+                affected.intersection(stored_in).intersection(view.populated_datacenters()).iter()
+            {
+                let requirement = Requirement::for_bucket(view, bucket, id);
+                match by_settings.iter_mut().find(|(other, _)| *other == requirement) {
+                    Some((_, names)) if names.contains(&name) => {}
+                    Some((_, names)) => names.push(name),
+                    None => by_settings.push((requirement, vec![name])),
+                }
             }
         }
         let mut reasons: Vec<String> = by_settings
@@ -100,17 +112,20 @@ impl StopCheck {
 
 /// The replicas that the requests of a bucket need by default.
 #[derive(Clone, Copy, PartialEq)]
-enum Requirement {
-    Majority { n: u8 },
-    Quorum(Quorum),
+struct Requirement {
+    replication: Replication,
+    /// The quorum and the datacenter of the clients, or `None` for a majority of all owners.
+    quorum: Option<(Quorum, DatacenterId)>,
 }
 
 impl Requirement {
-    fn for_bucket(Definition { n, kind, properties, .. }: &Definition) -> Requirement {
-        match Quorum::new(&properties.fill(&QuorumRequest::default(), *n), *n) {
-            Ok(quorum) if *kind != Kind::Strong => Requirement::Quorum(quorum),
-            Ok(_) | Err(_) => Requirement::Majority { n: *n },
-        }
+    fn for_bucket(view: &View, bucket: &Definition, clients_in: DatacenterId) -> Requirement {
+        let (datacenter, replication) = (view.datacenter_name(clients_in), bucket.replication());
+        let request = QuorumRequest { datacenter, ..QuorumRequest::default() };
+        let quorum =
+            Quorum::resolve(&bucket.properties.fill(&request, bucket.n), view, replication);
+        let quorum = quorum.ok().filter(|_| bucket.kind != Kind::Strong);
+        Requirement { replication, quorum: quorum.map(|quorum| (quorum, clients_in)) }
     }
 }
 
@@ -125,26 +140,33 @@ impl Remaining {
     }
 
     /// Returns true if one of the owners could coordinate reads and writes.
-    fn meets(&self, owners: PartitionOwners, requirement: Requirement) -> bool {
-        let n = match requirement {
-            Requirement::Majority { n } => n,
-            Requirement::Quorum(quorum) => quorum.n(),
-        };
-        let owners = owners.first(n);
+    fn meets(&self, view: &View, owners: PartitionOwners, requirement: Requirement) -> bool {
+        let owners = owners.of(requirement.replication);
         let all = owners.all();
         all.iter().filter_map(|owner| self.0.get(owner)).any(|peers| {
-            let count = |nodes: &[NodeId]| nodes.iter().filter(|it| peers.contains(it)).count();
-            match requirement {
-                Requirement::Majority { .. } => {
-                    owners.sets().iter().all(|set| 2 * count(set) > set.len())
-                }
-                Requirement::Quorum(quorum) => {
-                    let (fallbacks, is_down) =
-                        (peers.len() - count(&all), |it| !peers.contains(&it));
-                    let tolerance = Tolerance::for_owners(owners, &quorum, fallbacks, is_down);
-                    tolerance.read.is_some() && tolerance.write.is_some()
-                }
-            }
+            let up = |nodes: &[NodeId]| nodes.iter().filter(|it| peers.contains(it)).count();
+            let Some((quorum, _)) = requirement.quorum else {
+                return owners.lists().all(|set| 2 * up(set) > set.len());
+            };
+            // A fallback takes only a slot of its own datacenter. Owners that are down outside the
+            // clause may use up the fallbacks first.
+            let substitutes = |clause: &QuorumClause, id: DatacenterId| {
+                let is_local = |node: &&NodeId| view.datacenter_of(**node) == Some(id);
+                let fallbacks = peers.iter().filter(is_local).filter(|it| !all.contains(it));
+                let down = all.iter().filter(is_local).filter(|it| !peers.contains(it));
+                let (inside, outside): (Vec<&NodeId>, _) =
+                    down.partition(|owner| clause.owners.contains(owner));
+                fallbacks.count().saturating_sub(outside.len()).min(inside.len())
+            };
+            let can_write = |clause: &QuorumClause| {
+                let usable = owners.datacenters().iter().filter(|_| quorum.sloppy());
+                let substitutes: usize = usable.map(|id| substitutes(clause, id)).sum();
+                up(&clause.owners) >= usize::from(clause.owner_acks)
+                    && up(&clause.owners) + substitutes >= usize::from(clause.acks)
+            };
+            let can_read = |clause: &QuorumClause| up(&clause.owners) >= usize::from(clause.acks);
+            quorum.read_requirements().clauses(owners).iter().all(can_read)
+                && quorum.write_requirements().clauses(owners).iter().all(can_write)
         })
     }
 
@@ -152,15 +174,18 @@ impl Remaining {
     fn explain(&self, view: &View, requirement: Requirement, buckets: &[&str]) -> Option<String> {
         let loses_quorum = |partition: &_| {
             let scheduled = view.scheduled_moves().get(partition);
-            !self.meets(view.owners(*partition), requirement)
-                || scheduled.is_some_and(|new| {
-                    !self.meets(PartitionOwners::One(view.owner_list(new)), requirement)
-                })
+            let scheduled = scheduled.map(|new| PartitionOwners::One(view.owner_list(new)));
+            let mut stages = scheduled.into_iter().chain([view.owners(*partition)]);
+            stages.any(|owners| !self.meets(view, owners, requirement))
         };
         let count = view.partitions().all().filter(loses_quorum).count();
-        let quorum = match requirement {
-            Requirement::Majority { n } => format!("a majority (N = {n})"),
-            Requirement::Quorum(it) => {
+        let quorum = match requirement.quorum {
+            None => format!("a majority (N = {})", requirement.replication.n),
+            Some((_, id)) if view.has_several_datacenters() => {
+                let name = view.datacenter_names(DatacenterSet::only(id));
+                format!("the default quorum of clients in {name}")
+            }
+            Some((it, _)) => {
                 format!("the default quorum (N = {}, R = {}, W = {})", it.n(), it.r(), it.w())
             }
         };

@@ -12,17 +12,23 @@ const TWO_OF_THREE: &str = "All data is available: every partition has at least 
 struct TestCluster {
     view: View,
     responses: Vec<Result<NodeStatus, String>>,
-    bucket_ns: BTreeSet<u8>,
+    bucket_ns: Vec<u8>,
 }
 
 impl TestCluster {
     fn new(size: u32) -> TestCluster {
-        let member = |id| Member {
+        TestCluster::in_datacenters(&vec!["dc1"; size as usize])
+    }
+
+    /// Creates one node for each item.
+    fn in_datacenters(datacenters: &[&str]) -> TestCluster {
+        let size = u32::try_from(datacenters.len()).unwrap();
+        let member = |id: u32| Member {
             id: NodeId(id),
             incarnation: 0,
             address: ([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap()).into(),
             client_address: None,
-            datacenter: atoll_ring::Datacenter::default(),
+            datacenter: datacenters[id as usize - 1].parse().unwrap(),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
@@ -44,6 +50,10 @@ impl TestCluster {
         TestCluster { view, responses: (1..=size).map(status).collect(), bucket_ns: [3].into() }
     }
 
+    fn replications(&self) -> BTreeSet<Replication> {
+        self.bucket_ns.iter().copied().map(Replication::everywhere).collect()
+    }
+
     fn status(&mut self, node: u32) -> &mut NodeStatus {
         self.responses[node as usize - 1].as_mut().unwrap()
     }
@@ -63,7 +73,7 @@ impl TestCluster {
     }
 
     fn kill(&mut self, node: u32) {
-        self.fail_pings(&[1, 2, 3, 4, 5], &[node]);
+        self.fail_pings(&[1, 2, 3, 4, 5, 6], &[node]);
         self.responses[node as usize - 1] = Err("no response".into());
     }
 
@@ -77,7 +87,8 @@ impl TestCluster {
     }
 
     fn cluster_status(&self) -> ClusterStatus {
-        let (nodes, availability) = diagnose(&self.view, self.responses.clone(), &self.bucket_ns);
+        let (nodes, availability) =
+            diagnose(&self.view, self.responses.clone(), &self.replications());
         ClusterStatus {
             view: Arc::new(self.view.clone()),
             nodes,
@@ -88,6 +99,7 @@ impl TestCluster {
             leader_problem: None,
             voters_reachable: None,
             voters_wait: None,
+            removal_wait: None,
         }
     }
 
@@ -253,11 +265,16 @@ fn bucket_with_more_replicas_than_owners_uses_all_owners() {
     cluster.assert(&["n2 unreachable"], true, TWO_OF_THREE);
 }
 
+fn reading(r: u8) -> Quorum {
+    let r = Some(atoll_ring::ConsistencyLevel::Count(r));
+    Quorum::new(&atoll_ring::QuorumRequest { r, ..Default::default() }, 3).unwrap()
+}
+
 /// Returns the inputs of `/readyz` and of `atoll_partitions_without_majority` for R = W = 2.
 fn unavailable_partitions(cluster: &TestCluster) -> (usize, u32) {
     let status = cluster.cluster_status();
     let without_majority = status.availability.default_bucket().partitions_without_majority();
-    (status.partitions_below_quorum(3, 2, None), without_majority)
+    (status.partitions_below_quorum(&reading(2), None), without_majority)
 }
 
 #[test]
@@ -266,9 +283,9 @@ fn responding_nodes_without_links_have_no_quorum() {
     cluster.cut(&[1], &[2, 3]);
     assert_eq!(unavailable_partitions(&cluster), (0, 0));
     let status = cluster.cluster_status();
-    let via = |node| status.partitions_below_quorum(3, 2, Some(NodeId(node)));
+    let via = |node| status.partitions_below_quorum(&reading(2), Some(NodeId(node)));
     assert_eq!([1, 2, 3].map(via), [64, 0, 0]);
-    assert_eq!(status.partitions_below_quorum(3, 3, None), 64);
+    assert_eq!(status.partitions_below_quorum(&reading(3), None), 64);
     cluster.cut(&[2], &[3]);
     assert_eq!(unavailable_partitions(&cluster), (64, 64));
 }
@@ -313,7 +330,7 @@ fn cut_off_leader_is_marked_until_a_successor_is_known() {
 
 impl TestCluster {
     fn stop_check(&self, buckets: &[Definition], nodes: &[u32]) -> StopCheck {
-        let (members, _) = diagnose(&self.view, self.responses.clone(), &self.bucket_ns);
+        let (members, _) = diagnose(&self.view, self.responses.clone(), &self.replications());
         let nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
         StopCheck::new(&self.view, &members, buckets, &nodes)
     }
@@ -377,4 +394,44 @@ fn stop_check_covers_every_bucket_and_scheduled_moves() {
     let entry = atoll_ring::MembershipEntry { epoch: atoll_ring::Epoch(2), at_ms: 0, command };
     cluster.view = cluster.view.apply(&entry).unwrap();
     assert!(affected(&cluster) > before, "n1 and n2 are about to share more partitions");
+}
+
+const TWO_DATACENTERS: [&str; 6] = ["eu", "eu", "eu", "us", "us", "us"];
+
+fn available_datacenters(cluster: &TestCluster) -> Vec<String> {
+    let datacenters = cluster.cluster_status().availability.datacenters;
+    datacenters.iter().filter(|it| it.local.available).map(|it| it.name.to_string()).collect()
+}
+
+#[test]
+fn datacenters_that_are_cut_off_keep_their_local_quorums() {
+    let mut cluster = TestCluster::in_datacenters(&TWO_DATACENTERS);
+    cluster.cut(&[1, 2, 3], &[4, 5, 6]);
+    assert_eq!(available_datacenters(&cluster), ["eu", "us"]);
+    let status = cluster.cluster_status();
+    assert_eq!(status.availability.default_bucket().partitions_without_quorum, 64);
+    let below = |datacenter: Option<&str>| {
+        let datacenter = datacenter.map(|name| name.parse().unwrap());
+        let request = atoll_ring::QuorumRequest { datacenter, ..Default::default() };
+        let quorum = Quorum::resolve(&request, &cluster.view, Replication::everywhere(3));
+        status.partitions_below_quorum(&quorum.unwrap(), None)
+    };
+    assert_eq!((below(Some("us")), below(None)), (0, 64));
+}
+
+/// Four of six replicas remain, which is a majority of all owners.
+#[test]
+fn loss_of_a_local_quorum_is_reported_and_forbids_a_stop() {
+    let mut cluster = TestCluster::in_datacenters(&TWO_DATACENTERS);
+    let buckets = [Definition::default_bucket(3)];
+    assert!(cluster.stop_check(&buckets, &[1, 4]).is_ok());
+    cluster.kill(5);
+    assert_eq!(
+        cluster.stop_check(&buckets, &[6]).reasons,
+        ["64 of 64 partitions would lack the default quorum of clients in us in bucket default"]
+    );
+    cluster.kill(6);
+    assert_eq!(available_datacenters(&cluster), ["eu"]);
+    assert!(!cluster.cluster_status().availability.available);
+    assert!(cluster.stop_check(&buckets, &[1]).is_ok(), "eu keeps its quorums");
 }

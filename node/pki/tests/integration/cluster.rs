@@ -32,7 +32,7 @@ fn member(id: u32, address: &str) -> Member {
 
 fn spec(members: Vec<Member>) -> ClusterSpec {
     let validity = ValidityDays::days(365).unwrap();
-    ClusterSpec { members, replicas: 2, partitions: Partitions::DEFAULT, validity }
+    ClusterSpec { members, replicas: 2.into(), partitions: Partitions::DEFAULT, validity }
 }
 
 fn two_members() -> Vec<Member> {

@@ -30,7 +30,7 @@ fn create_cluster() -> (tempfile::TempDir, ClusterDir) {
     });
     let spec = ClusterSpec {
         members: members.collect(),
-        replicas: 3,
+        replicas: 3.into(),
         partitions: Partitions::new(64).unwrap(),
         validity: ValidityDays::days(30).unwrap(),
     };

@@ -95,7 +95,15 @@ impl World {
         let expect = if self.scenario == Scenario::Wipes { 1 } else { 3 };
         let zone = "z1".into();
         let candidate = Candidate {
-            host: Host { ticket, node: None, address, client_address: None, zone, weight: 1 },
+            host: Host {
+                ticket,
+                node: None,
+                address,
+                client_address: None,
+                datacenter: None,
+                zone,
+                weight: 1,
+            },
             parameters: Some(Parameters {
                 expect,
                 replicas: None,
@@ -267,7 +275,15 @@ fn candidate(index: usize, join: &[usize]) -> Candidate {
     let (wildcard, version, zone) = (ClusterId([0; 16]), String::new(), "z1".into());
     let (ticket, address) = (index as u128, address(index));
     Candidate {
-        host: Host { ticket, node: None, address, client_address: None, zone, weight: 1 },
+        host: Host {
+            ticket,
+            node: None,
+            address,
+            client_address: None,
+            datacenter: None,
+            zone,
+            weight: 1,
+        },
         parameters: Some(Parameters {
             expect: 2,
             replicas: None,

@@ -129,12 +129,13 @@ fn initial_state(
             node,
             address,
             client_address: config.advertise_clients.clone(),
+            datacenter: settings.datacenter,
             zone: settings.zone.clone(),
             weight: settings.weight,
         },
         parameters: settings.expect.filter(|_| may_found).map(|expect| Parameters {
             expect,
-            replicas: settings.replicas,
+            replicas: settings.replicas.clone(),
             partitions: settings.partitions.count(),
             wildcard,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -270,6 +271,14 @@ async fn enter(
         Some((node, _)) => {
             tracing::warn!(%cluster, %node, "this host is a member whose data directory was lost");
             Ok(Start::new(node, view, false))
+        }
+        None if me.host.datacenter.is_none() && view.default_datacenter().is_err() => {
+            let choices = view.datacenter_names(view.member_datacenters());
+            let reason = format!(
+                "the cluster has several datacenters: set `datacenter` to one of {choices}, or to \
+                 a new name"
+            );
+            return Err(ConfigError::Setting(reason).into());
         }
         None => surveyor.register(me, &view).await.map(|(node, view)| Start::new(node, view, true)),
     })

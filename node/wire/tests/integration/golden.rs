@@ -700,7 +700,11 @@ fn moves() -> MovesReport {
 
 /// Returns a reply in which every field is set.
 fn backup_page() -> BackupPage {
-    let status = BackupStatus { epoch: 321, buckets: vec![(3, true)], incomplete: vec![5] };
+    let status = BackupStatus {
+        epoch: 321,
+        buckets: vec![(atoll_ring::Replication::everywhere(3), true)],
+        incomplete: vec![5],
+    };
     BackupPage { status, checksum: [7; 16], is_cached: true, data: "part of a file".into() }
 }
 

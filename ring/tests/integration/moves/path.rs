@@ -110,7 +110,7 @@ impl ViewHistory {
         let topology_change = if row.len() == usize::from(self.last().replicas()) {
             TopologyChange::Rebalance
         } else {
-            TopologyChange::Replicas { replicas: row.len() as u8 }
+            TopologyChange::Replicas { replicas: (row.len() as u8).into() }
         };
         let change = MembershipCommand::Change {
             base,

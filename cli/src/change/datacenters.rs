@@ -1,0 +1,68 @@
+//! Checks and notes for the topology changes that add or remove a datacenter.
+
+use atoll_client::{Client, NodeId, NodeStatus, View};
+use atoll_ring::TopologyChange;
+
+use super::{NODE_TIMEOUT, is_reachable, request_error};
+use crate::exit::{CliError, CliResult};
+
+/// Refuses to declare a datacenter dead while one of its nodes is reachable, and to remove the last
+/// datacenter of a pinned bucket.
+pub async fn check_removal(
+    client: &Client,
+    view: &View,
+    change: &TopologyChange,
+    statuses: &[(NodeId, Option<NodeStatus>)],
+) -> CliResult<()> {
+    if let TopologyChange::RemoveDeadDatacenter { datacenter } = change
+        && let Some(node) = dead_nodes(view, change).find(|node| is_reachable(*node, statuses))
+    {
+        let message = format!(
+            "{node} is reachable, so datacenter {datacenter} cannot be removed with --dead"
+        );
+        let hint = format!("atoll cluster replicas {datacenter}=0");
+        return Err(CliError::unchanged(message).hint(hint));
+    }
+    let Some(remaining) = view.datacenters_after_removal(change) else { return Ok(()) };
+    let responding = statuses.iter().find(|(_, status)| status.is_some()).map(|(node, _)| *node);
+    let registry = client.buckets(responding, NODE_TIMEOUT).await;
+    let registry = registry.map_err(|error| request_error(&error))?;
+    registry.check_datacenters_remain(remaining).map_err(CliError::unchanged)
+}
+
+/// Returns the members of the datacenter that a change declares dead, if it does.
+pub fn dead_nodes(view: &View, change: &TopologyChange) -> impl Iterator<Item = NodeId> {
+    let dead = match change {
+        TopologyChange::RemoveDeadDatacenter { datacenter } => Some(*datacenter),
+        _ => None,
+    };
+    view.members().iter().filter(move |it| Some(it.datacenter) == dead).map(|member| member.id)
+}
+
+/// Returns the consequence of a change for a datacenter, if the operator must know of one.
+pub fn warning(view: &View, change: &TopologyChange) -> Option<String> {
+    match change {
+        TopologyChange::RemoveDeadDatacenter { datacenter } => Some(format!(
+            "writes that only {datacenter} has stored are lost, including those acknowledged at \
+             local-quorum. A datacenter that is only cut off looks the same from here: make sure \
+             that its nodes are stopped"
+        )),
+        TopologyChange::Join { node } => {
+            let name = view.member(*node)?.datacenter;
+            (view.replicas_in(view.datacenter_id(name)?) == 0).then(|| {
+                format!(
+                    "datacenter {name} has no replicas, so {node} receives no data until you run \
+                     `atoll cluster replicas {name}=N`"
+                )
+            })
+        }
+        _ => {
+            let remaining = view.datacenters_after_removal(change)?;
+            let removed = view.populated_datacenters().iter().filter(|id| !remaining.contains(*id));
+            Some(format!(
+                "local consistency levels stop working in {}: move its clients first",
+                view.datacenter_names(removed.collect())
+            ))
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Membership changes and restarts in a cluster with several datacenters.
+
+use std::time::Duration;
+
+use atoll_ring::ConsistencyLevel::LocalQuorum;
+
+use crate::cluster::{TestCluster, at, blind, values};
+
+const RTT: Duration = Duration::from_millis(60);
+
+/// Asserts that a strict local read through the first owner in a datacenter returns `v`.
+async fn assert_readable(cluster: &TestCluster, name: &str, key: &str) {
+    let found = cluster.get(cluster.owners_in(name, key)[0], key, &at(LocalQuorum, name)).await;
+    assert_eq!(values(&found.expect("the datacenter has a quorum")), ["v"], "{key} in {name}");
+}
+
+async fn put(cluster: &TestCluster, name: &str, key: &str) {
+    let (via, options) = (cluster.owners_in(name, key)[0], at(LocalQuorum, name));
+    cluster.put(via, key, "v", &blind(), &options).await.expect("the datacenter has a quorum");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_moves_to_another_datacenter_in_two_changes() {
+    let mut cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
+    put(&cluster, "eu", "before").await;
+    let nodes = cluster.add_nodes("us", 3).await;
+    assert!(cluster.owners_in("us", "before").is_empty());
+    cluster.set_replicas("us=3").await;
+    assert_readable(&cluster, "us", "before").await;
+    put(&cluster, "eu", "between").await;
+    cluster.remove_datacenter("eu").await;
+    assert_eq!(cluster.view.voters(), nodes);
+    assert_readable(&cluster, "us", "before").await;
+    assert_readable(&cluster, "us", "between").await;
+}
+
+/// The survivor has fewer replicas than the N of the default bucket.
+#[tokio::test(start_paused = true)]
+async fn smaller_datacenter_takes_over_from_a_lost_one() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=1", "eu=3,us=1", RTT).await;
+    put(&cluster, "eu", "before").await;
+    cluster.settle().await;
+    cluster.lose_datacenter("eu").await;
+    assert_eq!(cluster.view.members().len(), 1);
+    assert_readable(&cluster, "us", "before").await;
+    put(&cluster, "us", "after").await;
+}
+
+/// Neither side has a majority of the members, and no restarted node reaches enough voters to
+/// confirm its view.
+#[tokio::test(start_paused = true)]
+async fn datacenters_restart_and_serve_while_cut_off() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
+    cluster.set_wan_rtt(Duration::from_millis(300));
+    cluster.enable_anti_entropy();
+    put(&cluster, "eu", "before").await;
+    cluster.settle().await;
+    cluster.cut_off("us");
+    cluster.log.set_majority(false);
+    let all = cluster.up();
+    cluster.crash_all(&all);
+    cluster.boot_all(&all).await;
+    cluster.settle().await;
+    cluster.settle().await;
+    for name in ["eu", "us"] {
+        assert_readable(&cluster, name, "before").await;
+        put(&cluster, name, name).await;
+        assert_readable(&cluster, name, name).await;
+    }
+}
