@@ -24,13 +24,16 @@ use crate::{
 ///
 /// Shows the key's partition, its owners and fallbacks with their state, the consistency that the
 /// quorum options provide, the number of node failures tolerated, and the expected read and write
-/// latency. The key is neither read nor written.
+/// latency. With several datacenters, also shows the WAN traffic and the effect of losing each
+/// datacenter. The key is neither read nor written.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll explain cart:7
   atoll explain cart:7 -r 1 -w all        evaluate other quorum options
   atoll explain cart:7 --strict --via n3  use the view and measurements of n3
+  atoll explain cart:7 -w each-quorum     wait for a majority in every datacenter
+  atoll explain cart:7 --max-staleness 200ms
 
 Latencies are upper bounds (at most 25% too high) from the requests that the responding node has
 recently coordinated, so choose an owner that has had traffic. FETCH is the round trip of a replica
@@ -42,6 +45,10 @@ pub struct ExplainArgs {
 
     #[command(flatten)]
     quorum: QuorumFlags,
+
+    /// Evaluate reads with this staleness bound, e.g. 200ms
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    max_staleness: Option<Duration>,
 
     /// Bucket name
     #[arg(long, value_name = "NAME", default_value = "default")]
@@ -63,6 +70,7 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
     let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
     let mut options =
         Options { bucket: Some(bucket), quorum, timeout: Some(timeout), via, ..Options::default() };
+    options.max_staleness = args.max_staleness;
     let client = connect_in(cluster, quorum.datacenter).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
@@ -103,7 +111,7 @@ fn show(
             0 => "-".to_owned(),
             micros => format!("{:.1} ms", ms(micros)),
         };
-        cells![
+        let mut cells = cells![
             NodeId(replica.node),
             replica.zone,
             role(details, replica.node),
@@ -111,10 +119,18 @@ fn show(
             format_percentiles(replica.fetch),
             format_percentiles(replica.durable),
             state,
-        ]
+        ];
+        if let Some(datacenter) = details.datacenters.of(replica.node) {
+            cells.insert(1, datacenter.name.to_string());
+        }
+        cells
     };
     let rows: Vec<Vec<String>> = details.replicas.iter().map(row).collect();
-    let headings = ["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
+    let mut headings =
+        vec!["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
+    if !details.datacenters.is_empty() {
+        headings.insert(1, "DATACENTER");
+    }
     if format == OutputFormat::Plain {
         output::rows(format, &headings, &rows);
         summary_lines(details, read_only, is_strong)

@@ -116,7 +116,8 @@ fn describe_failed_replicas(failure: &Failure) -> String {
 /// Returns the options that avoid a failed blocking read repair. It needs max(r, n - r + 1)
 /// replicas, which is lowest if r is a majority, so lowering r can make it worse.
 fn blocking_repair_advice(failure: &Failure) -> String {
-    let majority = failure.receipt.as_ref().map(|receipt| receipt.n / 2 + 1);
+    let receipt = failure.receipt.as_ref().filter(|receipt| receipt.datacenters.is_none());
+    let majority = receipt.map(|receipt| receipt.n / 2 + 1);
     match majority.filter(|majority| failure.received >= *majority) {
         Some(majority) => format!("use -r {majority}, or omit --repair blocking"),
         None => "omit --repair blocking".into(),
@@ -208,11 +209,15 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         missing if missing.is_empty() => "run `atoll status` to see which nodes are down".into(),
         missing => format!("{missing}; see `atoll status`"),
     };
+    let datacenters = failure.receipt.as_ref().and_then(|receipt| receipt.datacenters.as_ref());
+    let is_global = datacenters.is_some_and(|quorum| !quorum.level().level.is_local());
     let change_quorum = match request_class.writes() {
+        true if is_global => "wait only for your own datacenter with -w local-quorum".into(),
         true => "lower the write quorum with -w".into(),
         false if failure.detail.starts_with("blocking read repair") => {
             blocking_repair_advice(failure)
         }
+        false if is_global => "read only in your own datacenter with -r local-quorum".into(),
         false => "lower the read quorum with -r".into(),
     };
     let (check_or_change, raise_timeout) = match request_class {
@@ -469,6 +474,7 @@ mod tests {
             trace: None,
             consensus: None,
             staleness: None,
+            datacenters: None,
         };
         let code = ErrorCode::WriteQuorumNotMet;
         let receipt = Some(Box::new(receipt));

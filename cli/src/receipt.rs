@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use atoll_client::{FieldChange, Guarantee, NodeId, Operation, Receipt, View};
+use atoll_client::{FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaReport, View};
 use atoll_output::receipt::{ballot, is_response};
 
 use crate::{output::OutputFormat, steps};
+
+mod datacenters;
 
 pub use crate::failure::failure;
 pub use atoll_output::receipt::{for_read, for_write};
@@ -77,6 +79,10 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
                 false => "-".into(),
             };
             let zone = zones.get(&replica.node).cloned().unwrap_or_else(|| "?".into());
+            let zone = match receipt.datacenter_of(replica.node) {
+                Some(datacenter) => format!("{datacenter}/{zone}"),
+                None => zone,
+            };
             let outcome = replica.outcome.as_str().into();
             [NodeId(replica.node).to_string(), zone, role, outcome, time]
         })
@@ -85,7 +91,7 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: [usize; 5] = std::array::from_fn(width);
     let mut lines =
-        vec![format!("{} coordinated at epoch {}", NodeId(receipt.coordinator), receipt.epoch)];
+        vec![format!("{} coordinated at epoch {}", coordinator(receipt), receipt.epoch)];
     for [node, zone, role, outcome, time] in &rows {
         let [a, b, c, d, e] = widths;
         lines.push(format!("  {node:a$}  {zone:b$}  {role:c$}  {outcome:d$}  {time:>e$}"));
@@ -103,7 +109,12 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
         true => ("acknowledged this write", "serve a read"),
         false => ("served this read", "acknowledged a write"),
     };
+    let clauses = receipt.datacenters.as_deref().map(datacenters::describe_clauses);
     let mut reason = match receipt.guarantee() {
+        Guarantee::LocalStrict { .. } => clauses.unwrap_or_default(),
+        Guarantee::Strict { .. } | Guarantee::Eventual if clauses.is_some() => {
+            clauses.unwrap_or_default()
+        }
         Guarantee::Strict { overlaps_with } => format!(
             "{owners_needed} + {overlaps_with} > {n}, so the {owners_needed} of {n} owners that \
              {this_request} overlap with any {overlaps_with} that {other_request}"
@@ -137,7 +148,11 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
 
 /// Describes the guarantee that the request achieved.
 pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
+    if let Some(text) = datacenters::describe_guarantee(request_class, receipt) {
+        return text;
+    }
     match (receipt.guarantee(), request_class) {
+        (Guarantee::LocalStrict { datacenter, .. }, _) => format!("local-strict in {datacenter}"),
         (Guarantee::Strict { overlaps_with }, request_class) if request_class.writes() => {
             format!("strict: visible to every read from {}", owners(overlaps_with))
         }
@@ -164,28 +179,36 @@ fn owners(count: u8) -> String {
 
 /// Formats a receipt as one line, e.g. `n2 coordinated: n2 durable 0.4 ms, n5 pending`.
 pub fn line(receipt: &Receipt) -> String {
-    let replicas: Vec<String> = receipt
-        .replicas
-        .iter()
-        .map(|replica| {
-            let node = match replica.fallback_for {
-                Some(owner) if owner == replica.node => format!("{} (recovering)", NodeId(owner)),
-                Some(owner) => format!("{} for {}", NodeId(replica.node), NodeId(owner)),
-                None => NodeId(replica.node).to_string(),
-            };
-            if is_response(replica.outcome) {
-                let ms = f64::from(replica.micros) / 1000.0;
-                format!("{node} {} {ms:.1} ms", replica.outcome.as_str())
-            } else {
-                format!("{node} {}", replica.outcome.as_str())
-            }
-        })
-        .collect();
-    let mut line = format!("{} coordinated: {}", NodeId(receipt.coordinator), replicas.join(", "));
+    let replicas = match receipt.datacenters.as_deref() {
+        Some(datacenters) => datacenters::describe_replicas(receipt, datacenters),
+        None => receipt.replicas.iter().map(describe_replica).collect::<Vec<_>>().join(", "),
+    };
+    let mut line = format!("{} coordinated: {replicas}", coordinator(receipt));
     if let Some(rest) = hints_and_repairs(receipt) {
         line.push_str(&format!("; {rest}"));
     }
     line
+}
+
+/// Names the coordinator, with its datacenter if the cluster has several.
+fn coordinator(receipt: &Receipt) -> String {
+    let place = receipt.datacenter_of(receipt.coordinator).map(|name| format!(" in {name}"));
+    format!("{}{}", NodeId(receipt.coordinator), place.unwrap_or_default())
+}
+
+/// Describes one replica's response, e.g. `n4 for n2 durable 0.9 ms`.
+fn describe_replica(replica: &ReplicaReport) -> String {
+    let node = match replica.fallback_for {
+        Some(owner) if owner == replica.node => format!("{} (recovering)", NodeId(owner)),
+        Some(owner) => format!("{} for {}", NodeId(replica.node), NodeId(owner)),
+        None => NodeId(replica.node).to_string(),
+    };
+    if is_response(replica.outcome) {
+        let ms = f64::from(replica.micros) / 1000.0;
+        format!("{node} {} {ms:.1} ms", replica.outcome.as_str())
+    } else {
+        format!("{node} {}", replica.outcome.as_str())
+    }
 }
 
 /// Describes the hints and read repairs that the request caused.
@@ -264,7 +287,7 @@ fn has_increment(operation: &Operation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use atoll_client::{ReplicaOutcome, ReplicaReport};
+    use atoll_client::ReplicaOutcome;
     use atoll_ring::Epoch;
 
     use super::*;
@@ -294,6 +317,7 @@ mod tests {
             trace: None,
             consensus: None,
             staleness: None,
+            datacenters: None,
         }
     }
 

@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Quorum, QuorumRequest};
-use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::Definition};
+use atoll_ring::{NodeId, Quorum, QuorumRequest};
+use atoll_wire::{ErrorCode, Failure, WriteEffect};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
@@ -109,10 +109,25 @@ impl Coordinator {
 }
 
 /// Resolves a request's quorum, using the bucket's defaults for unspecified values.
+///
+/// A request names no datacenter only if its client has not yet learned that the cluster has
+/// several. It then refers to the datacenter of this node.
 pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum, Failure> {
-    let Definition { n, properties, .. } = route.definition();
-    Quorum::resolve(&properties.fill(request, *n), &route.view, route.definition().replication())
-        .map_err(|error| Failure::refused(ErrorCode::BadQuorum, error.to_string()))
+    let mut request = *request;
+    if request.datacenter.is_none() && route.view.has_several_datacenters() {
+        request.datacenter = route.view.member(route.local_id).map(|member| member.datacenter);
+    }
+    route.definition().quorum(&request, &route.view).map_err(|error| {
+        let is_datacenter = error.is_about_datacenter();
+        let code = if is_datacenter { ErrorCode::BadDatacenter } else { ErrorCode::BadQuorum };
+        Failure::refused(code, error.to_string())
+    })
+}
+
+/// Returns true if a node is in another datacenter than this one.
+fn is_distant(route: &KeyRoute, node: NodeId) -> bool {
+    let view = &route.view;
+    view.has_several_datacenters() && view.datacenter_of(node) != view.datacenter_of(route.local_id)
 }
 
 /// Returns the error for a request that reached its replanning limit because the partition kept

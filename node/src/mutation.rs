@@ -69,6 +69,8 @@ pub enum Mutation {
     CountJoining,
     /// While a partition is moving, reads query only its old owners.
     ReadOldOnly,
+    /// A read at a level that is not local counts only the owners in the coordinator's datacenter.
+    ReadOneDatacenter,
     /// A move is copied and finished before the leaving owner has seen it start.
     SkipBarrier,
     /// A former owner deletes its rows before a new owner has fsynced them.
@@ -229,7 +231,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 106] = [
+    pub const ALL: [Mutation; 107] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -259,6 +261,7 @@ impl Mutation {
         Mutation::PublishViewEarly,
         Mutation::CountJoining,
         Mutation::ReadOldOnly,
+        Mutation::ReadOneDatacenter,
         Mutation::SkipBarrier,
         Mutation::DeleteEarly,
         Mutation::AcceptDeadSession,

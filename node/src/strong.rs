@@ -32,10 +32,10 @@
 //! earlier ballot can continue. It must also have synchronized with the other owners
 //! ([`crate::replica::unverified`]).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use atoll_paxos::Majority;
-use atoll_ring::{NodeId, PartitionOwners, QuorumRequest};
+use atoll_ring::{NodeId, PartitionOwners, QuorumRequest, QuorumRequirements, clause_time};
 use atoll_wire::{ErrorCode, Failure, ReplicaOutcome, ReplicaReport};
 use tokio::time::Instant;
 
@@ -100,10 +100,28 @@ fn majority(owners: PartitionOwners) -> Majority {
     }
 }
 
+/// Returns the round-trip time from this node to the nearest majority of a key's reachable owners.
+/// Waits and backoffs are at least this long, so that they also suit owners in other datacenters.
+fn majority_round_trip(cluster: &Cluster, route: &KeyRoute) -> Duration {
+    let (n, detector) = (route.bucket_n(), &cluster.failure_detector);
+    let clauses = QuorumRequirements::majority(n).clauses(route.owners(n));
+    let round_trip = |owner| (!detector.is_down(owner)).then(|| detector.round_trip(owner));
+    clause_time(&clauses, |clause| clause.acks, round_trip).unwrap_or_default()
+}
+
 /// Rejects explicit quorum settings, which do not apply to strong buckets.
 fn reject_quorum_options(request: &QuorumRequest) -> Result<(), Failure> {
-    if *request == QuorumRequest::default() {
+    if *request == (QuorumRequest { datacenter: request.datacenter, ..QuorumRequest::default() }) {
         return Ok(());
+    }
+    let levels = [request.r, request.w, request.pr, request.pw, request.dw];
+    if let Some(level) = levels.into_iter().flatten().find(|level| level.is_local()) {
+        let detail = format!(
+            "{level} cannot be used with a strong bucket, which needs a majority of its owners in \
+             all datacenters together; omit the level. For local latency, pin the bucket to one \
+             datacenter with `atoll bucket create --datacenters NAME`"
+        );
+        return Err(Failure::refused(ErrorCode::BadQuorum, detail));
     }
     let detail = "the bucket is strong: every read and write uses a majority of the owners, so n, \
                   r, w, pr, pw, dw, --sloppy and --strict do not apply; omit them";

@@ -63,7 +63,9 @@ pub use quorum::{
 pub use rejected::Rejected;
 pub use tally::{QuorumOutcome, QuorumTally, ReplicaVote};
 pub use token::{Partition, Partitions, PartitionsError, Token};
-pub use tolerance::{Consistency, EventualReason, LossTolerance, Tolerance, quorum_time};
+pub use tolerance::{
+    Consistency, EventualReason, LossTolerance, Tolerance, clause_time, quorum_time,
+};
 pub use update::{ViewUpdate, ViewUpdateError};
 pub use view::{Invitation, PartitionMove, RemovedMember, View};
 pub use voters::voters;

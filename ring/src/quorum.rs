@@ -16,6 +16,9 @@
 //!
 //! A sloppy quorum lets fallbacks substitute for unreachable owners. This improves availability but
 //! weakens the guarantee: only `pr` or `pw` of the responses are certain to come from owners.
+//!
+//! With several datacenters, [`Quorum::resolve`] gives each level a scope, and a request must meet
+//! the resulting [`QuorumClause`]s.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -26,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::Datacenter;
 
 mod clauses;
+mod overlap;
 mod resolve;
 
 pub use clauses::{
@@ -66,6 +70,8 @@ pub struct QuorumRequest {
 pub struct Quorum {
     n: u8,
     replicas: u8,
+    /// The number of participating owners in the datacenter to which local levels refer, or 0.
+    local_replicas: u8,
     r: Threshold,
     w: Threshold,
     pr: Threshold,
@@ -88,6 +94,7 @@ impl Quorum {
         Quorum {
             n: n.get(),
             replicas: n.get(),
+            local_replicas: 0,
             r: count(request.r.unwrap_or(ConsistencyLevel::Quorum)),
             w,
             pr: request.pr.map_or(Threshold::ZERO, count),
@@ -455,12 +462,28 @@ pub enum QuorumError {
     },
 }
 
+impl QuorumError {
+    /// Returns true if the request's datacenter is the cause, rather than its levels.
+    #[must_use]
+    pub fn is_about_datacenter(&self) -> bool {
+        matches!(
+            self,
+            QuorumError::UnknownDatacenter { .. }
+                | QuorumError::NoDatacenter { .. }
+                | QuorumError::NoLocalReplica { .. }
+                | QuorumError::DatacenterNotServing { .. }
+        )
+    }
+}
+
 /// Deserialized quorum settings that have not been validated yet.
 #[derive(Deserialize)]
 #[serde(rename = "Quorum")]
 struct UncheckedQuorum {
     n: u8,
     replicas: u8,
+    #[serde(default)]
+    local_replicas: u8,
     r: Threshold,
     w: Threshold,
     pr: Threshold,
@@ -473,7 +496,7 @@ impl TryFrom<UncheckedQuorum> for Quorum {
     type Error = QuorumError;
 
     fn try_from(unchecked: UncheckedQuorum) -> Result<Self, QuorumError> {
-        let UncheckedQuorum { n, replicas, r, w, pr, pw, dw, sloppy } = unchecked;
-        Quorum { n, replicas, r, w, pr, pw, dw, sloppy }.validated()
+        let UncheckedQuorum { n, replicas, local_replicas, r, w, pr, pw, dw, sloppy } = unchecked;
+        Quorum { n, replicas, local_replicas, r, w, pr, pw, dw, sloppy }.validated()
     }
 }

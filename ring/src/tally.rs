@@ -10,6 +10,9 @@
 //!   new: n1 n2 n4   2        pending                reached
 //! ```
 //!
+//! With several datacenters, each owner set can have several [`QuorumClause`]s, all of which must be
+//! met.
+//!
 //! Counting a joining node as an ordinary ack instead would lose acknowledged writes.
 //!
 //! In a sloppy quorum, a fallback may fill the replica slot of an owner. Each slot counts once,
@@ -49,6 +52,23 @@ impl QuorumTally {
             requirements,
             sloppy,
         }
+    }
+
+    /// Returns a tally without votes for writing back the result of this read. Each clause requires
+    /// as many replicas as the read did, and enough that a later read with that clause overlaps them.
+    #[must_use]
+    pub fn for_write_back(&self) -> QuorumTally {
+        let mut tally = QuorumTally { slots: SmallVec::new(), ..self.clone() };
+        for clause in &mut tally.clauses {
+            let n = u8::try_from(clause.owners.len()).unwrap_or(u8::MAX);
+            let overlapping = |read: u8| match read {
+                0 => 0,
+                read => read.max(n.saturating_sub(read) + 1),
+            };
+            clause.owner_acks = overlapping(clause.owner_acks);
+            clause.acks = overlapping(clause.acks).max(clause.owner_acks);
+        }
+        tally
     }
 
     /// Records an owner's vote and returns the current outcome.
@@ -125,7 +145,38 @@ impl QuorumTally {
         self.requirements
     }
 
-    fn outcome_in(&self, clause: &QuorumClause) -> QuorumOutcome {
+    /// Returns true if this owner's slot counts toward any clause.
+    #[must_use]
+    pub fn counts(&self, owner: NodeId) -> bool {
+        self.share_clause(owner, owner)
+    }
+
+    /// Returns true if both owners' slots count toward the same clause.
+    #[must_use]
+    pub fn share_clause(&self, one: NodeId, other: NodeId) -> bool {
+        let mut clauses = self.clauses.iter();
+        clauses.any(|clause| clause.owners.contains(&one) && clause.owners.contains(&other))
+    }
+
+    /// Returns the clause that is furthest from being met, with its number of acked slots. A clause
+    /// that has failed ranks before one that is pending. Returns `None` if no response is needed.
+    #[must_use]
+    pub fn weakest(&self) -> Option<(&QuorumClause, u8)> {
+        let acks = |clause: &QuorumClause| {
+            let slots = clause.owners.iter().map(|owner| self.slot(*owner));
+            count(slots, |slot| slot.any(AckState::acked))
+        };
+        let clause = self.clauses.iter().max_by_key(|clause| {
+            let (outcome, missing) =
+                (self.outcome_in(clause), clause.acks.saturating_sub(acks(clause)));
+            (outcome == QuorumOutcome::Failed, outcome == QuorumOutcome::Pending, missing)
+        })?;
+        Some((clause, acks(clause)))
+    }
+
+    /// Returns the outcome of one clause.
+    #[must_use]
+    pub fn outcome_in(&self, clause: &QuorumClause) -> QuorumOutcome {
         let slots = || clause.owners.iter().map(|owner| self.slot(*owner));
         let QuorumClause { acks, owner_acks: owners, durable, .. } = *clause;
         let is_durable = |state| state == AckState::Durable;

@@ -18,7 +18,10 @@
 
 use std::fmt;
 
-use crate::{NodeId, PartitionOwners, Quorum};
+use crate::{
+    DatacenterId, NodeId, PartitionOwners, Quorum, QuorumClause, QuorumRequirements, QuorumScope,
+    Threshold,
+};
 
 /// Whether a read sees every write acknowledged before it began, or a successor of that write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -29,7 +32,8 @@ pub enum Consistency {
         r: u8,
         /// The minimum number of owners that acknowledge a write.
         w: u8,
-        /// The number of participating owners.
+        /// The number of participating owners, or if the quorums overlap within one datacenter, the
+        /// number there. `r` and `w` count among these.
         n: u8,
         /// True if the guarantee survives a cluster-wide power failure after the acknowledgement.
         after_power_loss: bool,
@@ -62,23 +66,40 @@ pub enum EventualReason {
 }
 
 impl Consistency {
-    /// Returns the guarantee for these read and write settings. If their n differs, the larger one
-    /// applies.
+    /// Returns the guarantee for these read and write settings. Both must have been resolved in the
+    /// same view, each with its own datacenter. If their n differs, the larger one applies.
     #[must_use]
     pub fn for_quorums(read: &Quorum, write: &Quorum) -> Consistency {
-        let n = read.n().max(write.n());
-        let (r, w) = (read.r(), write.w());
-        let (pr, pw) = (read.pr(), write.pw());
-        // The guaranteed number of fsynced owner acks. In the worst case, all unsynced acks are
-        // from owners.
-        let fsynced = (pw + write.dw()).saturating_sub(w);
-        if pr + pw > n {
-            Consistency::Strict { r: pr, w: pw, n, after_power_loss: pr + fsynced > n }
-        } else if r + w > n {
+        let (reading, writing) = (read.read_requirements(), write.write_requirements());
+        let n = read.replicas().max(write.replicas());
+        if let Some((r, w, n)) = read.overlap(reading.owners, write, writing.owners) {
+            let fsynced = read.overlap(reading.owners, write, write.fsynced_owners());
+            Consistency::Strict { r, w, n, after_power_loss: fsynced.is_some() }
+        } else if let Some((_, _, n)) = read.overlap(reading.acks, write, writing.acks) {
+            let (pr, pw) = (read.pr(), write.pw());
             Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n })
         } else {
-            Consistency::Eventual(EventualReason::TooFew { r, w, n })
+            Consistency::Eventual(EventualReason::TooFew { r: read.r(), w: write.w(), n })
         }
+    }
+
+    /// Returns true if the read sees every acknowledged write.
+    #[must_use]
+    pub fn is_strict(&self) -> bool {
+        matches!(self, Consistency::Strict { .. })
+    }
+
+    /// Returns the label for clients that use these settings in every datacenter: `strict`,
+    /// `eventual`, or `local-strict` if the overlap is certain only within one datacenter.
+    #[must_use]
+    pub fn label(read: &Quorum, write: &Quorum) -> &'static str {
+        let consistency = Consistency::for_quorums(read, write);
+        let (pr, pw) = (read.read_requirements().owners, write.write_requirements().owners);
+        let spans_all =
+            |other: Threshold| other.scope == QuorumScope::Each || other.total == read.replicas();
+        let is_local =
+            (read.is_confined(pr) && !spans_all(pw)) || (write.is_confined(pw) && !spans_all(pr));
+        if consistency.is_strict() && is_local { "local-strict" } else { consistency.as_str() }
     }
 
     /// Returns the name used in text and JSON output.
@@ -149,7 +170,7 @@ pub struct LossTolerance {
 
 impl Tolerance {
     /// Computes the tolerance for a key with these owners, some of which may already be down.
-    /// `fallbacks` is the number of reachable fallbacks.
+    /// `fallbacks` is the number of reachable fallbacks in each datacenter.
     #[must_use]
     pub fn for_owners(
         owners: PartitionOwners,
@@ -157,49 +178,104 @@ impl Tolerance {
         fallbacks: usize,
         is_down: impl Fn(NodeId) -> bool,
     ) -> Tolerance {
+        Tolerance::with_fallbacks(owners, quorum, |_| fallbacks, is_down)
+    }
+
+    /// Like [`Tolerance::for_owners`], with the number of reachable fallbacks by datacenter. A
+    /// fallback substitutes only for an owner in its own datacenter.
+    #[must_use]
+    pub fn with_fallbacks(
+        owners: PartitionOwners,
+        quorum: &Quorum,
+        fallbacks: impl Fn(DatacenterId) -> usize,
+        is_down: impl Fn(NodeId) -> bool,
+    ) -> Tolerance {
         let owners = owners.first(quorum.n());
-        let all = owners.all();
-        let fallbacks = if quorum.sloppy() { fallbacks } else { 0 };
-        let mut read = Some(u8::MAX);
-        let mut write = Some(u8::MAX);
-        for set in owners.lists() {
-            let reachable = set.iter().filter(|owner| !is_down(**owner)).count();
+        let reachable = |nodes: &[NodeId]| nodes.iter().filter(|node| !is_down(**node)).count();
+        let capacity = |clause: &QuorumClause, id| {
+            let (counted, others): (Vec<NodeId>, Vec<NodeId>) = owners
+                .in_datacenter(id)
+                .all()
+                .into_iter()
+                .partition(|owner| clause.owners.contains(owner));
             // Unreachable owners that are only in the other set may use up the fallbacks first.
-            let elsewhere = all.iter().filter(|owner| is_down(**owner) && !set.contains(owner));
-            let free_fallbacks = fallbacks.saturating_sub(elsewhere.count());
-            let slots = (reachable + free_fallbacks).min(set.len());
-            read = read.min(spare_count(reachable, quorum.r()));
-            let acks = match slots >= usize::from(quorum.w()) {
-                true => spare_count(reachable + free_fallbacks, quorum.w()),
-                false => None,
-            };
-            write = write.min(acks);
-            if quorum.pw() > 0 {
-                write = write.min(spare_count(reachable, quorum.pw()));
+            let fallbacks = if quorum.sloppy() { fallbacks(id) } else { 0 };
+            let free_fallbacks = fallbacks.saturating_sub(others.len() - reachable(&others));
+            SlotCapacity { slots: counted.len(), nodes: reachable(&counted) + free_fallbacks }
+        };
+        let mut read = Some(u8::MAX);
+        for clause in quorum.read_requirements().clauses(owners) {
+            read = read.min(spare_count(reachable(&clause.owners), clause.acks));
+        }
+        let mut write = Some(u8::MAX);
+        for clause in quorum.write_requirements().clauses(owners) {
+            let capacities: Vec<_> =
+                owners.datacenters().iter().map(|id| capacity(&clause, id)).collect();
+            write = write.min(spare_nodes(&capacities, clause.acks));
+            if clause.owner_acks > 0 {
+                write = write.min(spare_count(reachable(&clause.owners), clause.owner_acks));
             }
         }
         Tolerance { read, write, loss: LossTolerance::for_owners(owners, quorum) }
     }
 }
 
+/// The replica slots of a clause in one datacenter, and the reachable nodes that can fill them.
+struct SlotCapacity {
+    slots: usize,
+    nodes: usize,
+}
+
+/// Returns the number of arbitrary nodes that may fail while `needed` slots can still be filled, or
+/// `None` if they cannot be filled now.
+fn spare_nodes(datacenters: &[SlotCapacity], needed: u8) -> Option<u8> {
+    let filled = |capacity: &SlotCapacity| capacity.slots.min(capacity.nodes);
+    let total: usize = datacenters.iter().map(filled).sum();
+    let fatal = total.checked_sub(usize::from(needed))? + 1;
+    // `failures[lost]` is the smallest number of failures that empties `lost` slots. The first slot
+    // of a datacenter becomes empty only after its surplus nodes have failed.
+    let mut failures = vec![usize::MAX; fatal + 1];
+    failures[0] = 0;
+    for capacity in datacenters {
+        let surplus = capacity.nodes - filled(capacity);
+        for lost in (1..=fatal).rev() {
+            let lost_here = 1..=filled(capacity).min(lost);
+            let options =
+                lost_here.map(|here| failures[lost - here].saturating_add(surplus + here));
+            failures[lost] = options.fold(failures[lost], usize::min);
+        }
+    }
+    Some(u8::try_from(failures[fatal] - 1).unwrap_or(u8::MAX))
+}
+
 impl LossTolerance {
     fn for_owners(owners: PartitionOwners, quorum: &Quorum) -> LossTolerance {
-        let tolerated_losses = |needed: u8| min_holders(owners, needed).saturating_sub(1);
+        let QuorumRequirements { acks, durable, .. } = quorum.write_requirements();
+        let tolerated_losses = |needed| min_holders(owners, needed).saturating_sub(1);
         LossTolerance {
-            running: tolerated_losses(quorum.w()),
-            after_power_loss: (quorum.dw() > 0).then(|| tolerated_losses(quorum.dw())),
+            running: tolerated_losses(acks),
+            after_power_loss: (durable.total > 0).then(|| tolerated_losses(durable)),
         }
     }
 }
 
-/// Returns the minimum number of distinct nodes that fill `needed` slots in each owner set.
-fn min_holders(owners: PartitionOwners, needed: u8) -> u8 {
-    match owners {
-        PartitionOwners::One(_) => needed,
+/// Returns the minimum number of distinct nodes that meet a threshold in each owner set.
+fn min_holders(owners: PartitionOwners, needed: Threshold) -> u8 {
+    let holders = |owners: PartitionOwners| match owners {
+        PartitionOwners::One(list) => needed.needed_of(&list),
         PartitionOwners::Joint { old, new } => {
+            let (in_old, in_new) = (needed.needed_of(&old), needed.needed_of(&new));
             let shared = old.iter().filter(|owner| new.contains(owner)).count();
-            let shared = u8::try_from(shared).unwrap_or(u8::MAX);
-            needed + needed.saturating_sub(shared)
+            let shared = u8::try_from(shared).unwrap_or(u8::MAX).min(in_old).min(in_new);
+            in_old.saturating_add(in_new - shared)
+        }
+    };
+    match needed.scope {
+        QuorumScope::Global => holders(owners),
+        QuorumScope::Local(id) => holders(owners.in_datacenter(id)),
+        QuorumScope::Each => {
+            let each = owners.datacenters().iter().map(|id| holders(owners.in_datacenter(id)));
+            each.fold(0, u8::saturating_add)
         }
     }
 }
@@ -218,13 +294,24 @@ pub fn quorum_time<T: Ord + Copy>(
     needed: u8,
     time_of: impl Fn(NodeId) -> Option<T>,
 ) -> Option<T> {
-    let nth = |set: &[NodeId]| {
-        let mut times: Vec<T> = set.iter().filter_map(|owner| time_of(*owner)).collect();
+    let clauses = QuorumRequirements::counts(needed, 0, 0).clauses(owners);
+    clause_time(&clauses, |clause| clause.acks, time_of)
+}
+
+/// Returns the time at which every clause has `needed(clause)` responses, given each owner's
+/// response time. Returns `None` if too few response times are known or no response is needed.
+#[must_use]
+pub fn clause_time<T: Ord + Copy>(
+    clauses: &[QuorumClause],
+    needed: impl Fn(&QuorumClause) -> u8,
+    time_of: impl Fn(NodeId) -> Option<T>,
+) -> Option<T> {
+    let mut slowest = None;
+    for clause in clauses {
+        let Some(index) = usize::from(needed(clause)).checked_sub(1) else { continue };
+        let mut times: Vec<T> = clause.owners.iter().filter_map(|owner| time_of(*owner)).collect();
         times.sort_unstable();
-        times.get(usize::from(needed).checked_sub(1)?).copied()
-    };
-    match owners {
-        PartitionOwners::One(set) => nth(&set),
-        PartitionOwners::Joint { old, new } => Some(nth(&old)?.max(nth(&new)?)),
+        slowest = slowest.max(Some(*times.get(index)?));
     }
+    slowest
 }

@@ -386,6 +386,7 @@ impl FakeClusterNode {
             trace: None,
             consensus: None,
             staleness: None,
+            datacenters: None,
         }
     }
 }

@@ -97,7 +97,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             max_staleness_ms: None,
         }),
         Request::List(ListRequest { prefix: empty(), page: empty(), limit: 9, quorum }),
-        Request::Explain(ExplainRequest { key: key.clone(), quorum }),
+        Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Replicate(ReplicateRequest {
             key: key.clone(),
             ack: AckLevel::Durable,

@@ -128,10 +128,7 @@ impl Client {
         options: &Options,
         bucket: &Definition,
     ) -> Result<Quorum, RequestError> {
-        let resolve = || {
-            let request = bucket.properties.fill(&self.quorum_request(options), bucket.n);
-            Quorum::resolve(&request, &self.view(), bucket.replication())
-        };
+        let resolve = || bucket.quorum(&self.quorum_request(options), &self.view());
         if let Ok(quorum) = resolve() {
             return Ok(quorum);
         }

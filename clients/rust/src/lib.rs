@@ -63,11 +63,12 @@ pub use atoll_ring::{
     QuorumRequest, Tolerance, View,
 };
 pub use atoll_wire::{
-    BucketChangeReply, BucketId, ConsensusResult, DumpReply, DumpRequest, DumpedRow, ErrorCode,
-    ExplainReply, Failure, GcBlocker, Guarantee, HopLatencyReport, LatencyEstimate, LatencySummary,
-    MoveReport, MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus,
-    ReadRepairMode, Receipt, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport,
-    ResidualReport, RowKind, SparseHistogram, Staleness, Trace, TraceEvent, TraceStep, WriteEffect,
+    BucketChangeReply, BucketId, ConsensusResult, DatacenterLoss, DatacenterReceipt, DumpReply,
+    DumpRequest, DumpedRow, ErrorCode, ExplainReply, Failure, GcBlocker, Guarantee,
+    HopLatencyReport, LatencyEstimate, LatencySummary, MoveReport, MovesReport, NodeHopLatencies,
+    NodeStatus, PartitionRepair, PeerStatus, PlacedLevel, ReadRepairMode, Receipt, ReplicaHealth,
+    ReplicaInfo, ReplicaOutcome, ReplicaReport, ResidualReport, RowKind, SparseHistogram,
+    Staleness, Trace, TraceEvent, TraceStep, WriteEffect,
 };
 
 pub use atoll_wire::bucket;

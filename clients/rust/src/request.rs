@@ -358,6 +358,7 @@ impl Client {
         let explain = Request::Explain(ExplainRequest {
             key: key.clone(),
             quorum: self.quorum_request(options),
+            max_staleness_ms: options.max_staleness_ms(),
         });
         let response = self.send_with_metadata(&bucket, &key, &explain, options).await?;
         let NodeResponse { node, epoch, reply, latency } = response;

@@ -3,13 +3,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::{
-    Client, ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate, LatencySummary,
-    LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth, ReplicaInfo,
+    Client, Consistency, ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate,
+    LatencySummary, LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth, ReplicaInfo,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::{name::ByteName, object};
+
+mod datacenters;
 
 /// The time that a replica has to report whether it is read-only.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,6 +60,7 @@ pub fn document(
     let replicas = details.replicas.iter().map(|replica| {
         object! {
             node: NodeId(replica.node).to_string(),
+            ?datacenter: details.datacenters.of(replica.node).map(|group| group.name),
             zone: &replica.zone,
             role: role(details, replica.node),
             state: state(replica, read_only),
@@ -71,6 +74,7 @@ pub fn document(
             fsynced: replica.durable.map(measured),
         }
     });
+    let levels = datacenters::levels(details);
     let summary = summary_lines(details, read_only, is_strong).into_iter();
     let summary = summary.map(|[label, text]| object! { label: label, text: text });
     object! {
@@ -82,13 +86,16 @@ pub fn document(
         partition: details.partition,
         changed_in: details.changed_in,
         settings: object! {
-            n: quorum.n(),
+            n: quorum.replicas(),
             r: quorum.r(),
             w: quorum.w(),
             pr: quorum.pr(),
             pw: quorum.pw(),
             dw: quorum.dw(),
             sloppy: quorum.sloppy(),
+            ?read_level: levels.map(|[read, _]| read.level.to_string()),
+            ?write_level: levels.map(|[_, write]| write.level.to_string()),
+            ?datacenter: levels.and_then(|[read, write]| read.datacenter.or(write.datacenter)),
         },
         consistency: consistency,
         consistency_reason: reason,
@@ -104,6 +111,9 @@ pub fn document(
             write: details.expected_write().map(expected),
         },
         replicas: replicas.collect::<Vec<_>>(),
+        ?datacenters: datacenters::document(details),
+        ?wan_copies_per_write: levels.map(|_| datacenters::wan_copies(details, is_strong)),
+        ?staleness: datacenters::staleness_document(details).filter(|_| !is_strong),
         // human-readable summary; the wording may change
         summary: summary.collect::<Vec<_>>(),
         took_ms: explanation.latency.as_secs_f64() * 1000.0,
@@ -117,7 +127,20 @@ pub fn consistency(details: &ExplainReply, is_strong: bool) -> [String; 2] {
         return ["linearizable".into(), reason.into()];
     }
     let consistency = details.consistency();
-    [consistency.as_str().into(), consistency.to_string()]
+    let label = Consistency::label(&details.quorum, &details.quorum);
+    let is_spread = details.datacenter_losses().len() > 1;
+    let reason = match datacenters::levels(details).filter(|_| is_spread) {
+        Some([read, write])
+            if label != "strict" && read.datacenter.is_some() && write.datacenter.is_some() =>
+        {
+            format!("{consistency}. Reads may miss recent writes from other datacenters")
+        }
+        _ if label == "local-strict" => {
+            format!("{consistency}. This may not hold for requests from other datacenters")
+        }
+        Some(_) | None => consistency.to_string(),
+    };
+    [label.into(), reason]
 }
 
 /// Returns the human-readable summary as pairs of label and text.
@@ -132,14 +155,24 @@ pub fn summary_lines(
         true => format!("sloppy, pr {}, pw {}", quorum.pr(), quorum.pw()),
         false => "strict, owners only".into(),
     };
-    let settings = format!(
-        "n {} of {}, r {}, w {}, dw {}, {mode}",
-        quorum.n(),
-        details.bucket_n,
-        quorum.r(),
-        quorum.w(),
-        quorum.dw()
-    );
+    let settings = match datacenters::levels(details) {
+        _ if is_strong => format!("strong, {} of {} owners", quorum.w(), quorum.replicas()),
+        Some([read, write]) => format!(
+            "{} owners, r {read} ({}), w {write} ({}), dw {}, {mode}",
+            quorum.replicas(),
+            quorum.r(),
+            quorum.w(),
+            quorum.dw()
+        ),
+        None => format!(
+            "n {} of {}, r {}, w {}, dw {}, {mode}",
+            quorum.replicas(),
+            details.bucket_n,
+            quorum.r(),
+            quorum.w(),
+            quorum.dw()
+        ),
+    };
     let moving = details.joining.as_ref().map(
         |_| "the partition is moving: a quorum is required of both the old and the new owners",
     );
@@ -170,10 +203,6 @@ pub fn summary_lines(
             if needed == 1 { "no owner".into() } else { format!("fewer than {needed} owners") }
         ),
     };
-    let settings = match is_strong {
-        true => format!("strong, {} of {} owners", quorum.w(), details.bucket_n),
-        false => settings,
-    };
     let mut all = vec![["settings".into(), settings]];
     all.extend(moving.map(|text| ["moving".into(), text.into()]));
     all.extend([
@@ -184,6 +213,8 @@ pub fn summary_lines(
         ["read latency".into(), time(details.expected_read(), quorum.r())],
         ["write latency".into(), time(details.expected_write(), quorum.w())],
     ]);
+    all.extend(datacenters::summary_lines(details, is_strong));
+    all.extend(datacenters::staleness_line(details).filter(|_| !is_strong));
     all
 }
 
@@ -226,10 +257,12 @@ fn describe_tolerance(count: u8) -> String {
 }
 
 /// Returns the node's role for the key: `owner 2`, `owner 3, leaving`, `joining as owner 3` or
-/// `fallback 1`.
+/// `fallback 1`. The number counts within the node's datacenter.
 pub fn role(details: &ExplainReply, node: u32) -> String {
-    let position_in =
-        |nodes: &[u32]| nodes.iter().position(|other| *other == node).map(|index| index + 1);
+    let is_beside = |other: &&u32| details.datacenters.of(**other) == details.datacenters.of(node);
+    let position_in = |nodes: &[u32]| {
+        nodes.iter().filter(is_beside).position(|other| *other == node).map(|index| index + 1)
+    };
     let joins = details.joining.as_deref().map(position_in);
     match (position_in(&details.owners), joins, position_in(&details.fallbacks)) {
         (Some(number), Some(None), _) => format!("owner {number}, leaving"),
@@ -250,12 +283,12 @@ pub fn ms(micros: u32) -> f64 {
 /// # Errors
 /// Fails if `options` already specifies a quorum.
 pub fn apply_strong_quorum(options: &mut Options) -> Result<(), &'static str> {
-    if options.quorum != QuorumRequest::default() {
+    let unset = QuorumRequest { datacenter: options.quorum.datacenter, ..QuorumRequest::default() };
+    if options.quorum != unset {
         return Err("quorum options cannot be used with a strong bucket");
     }
     let majority = Some(ConsistencyLevel::Quorum);
-    options.quorum =
-        QuorumRequest { r: majority, w: majority, sloppy: Some(false), ..QuorumRequest::default() };
+    options.quorum = QuorumRequest { r: majority, w: majority, sloppy: Some(false), ..unset };
     Ok(())
 }
 
@@ -289,6 +322,8 @@ mod tests {
             partition: 2,
             changed_in: 3,
             quorum: Quorum::new(settings, 3).expect("valid quorum"),
+            max_staleness_ms: None,
+            datacenters: Default::default(),
             bucket_n: 3,
             owners: vec![1, 2, 3],
             joining,

@@ -1,6 +1,6 @@
 //! JSON for receipts (replica responses and the guarantee achieved) and request traces.
 
-use atoll_client::{Guarantee, NodeId, Receipt, ReplicaOutcome, Trace};
+use atoll_client::{Guarantee, NodeId, PlacedLevel, Receipt, ReplicaOutcome, Trace};
 use serde::Serialize;
 
 use crate::object;
@@ -21,11 +21,13 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
     let replicas = receipt.replicas.iter().map(|replica| {
         object! {
             node: name(&replica.node),
+            ?datacenter: receipt.datacenter_of(replica.node),
             ?fallback_for: replica.fallback_for.as_ref().map(name),
             outcome: replica.outcome.as_str(),
             ?ms: is_response(replica.outcome).then(|| f64::from(replica.micros) / 1000.0),
         }
     });
+    let datacenters = datacenters(receipt, durable_needed.is_some());
     object! {
         epoch: receipt.epoch.0,
         coordinator: name(&receipt.coordinator),
@@ -36,8 +38,9 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
         guarantee: receipt.guarantee().as_str(),
         ?meets: match receipt.guarantee() {
             Guarantee::Strict { overlaps_with: meets } => Some(meets),
-            Guarantee::Eventual | Guarantee::Linearizable => None,
+            Guarantee::LocalStrict { .. } | Guarantee::Eventual | Guarantee::Linearizable => None,
         },
+        ..datacenters,
         ?revision: receipt.consensus.as_ref().map(|consensus| consensus.revision),
         ?ballot: receipt.consensus.as_ref().map(|consensus| ballot(consensus.ballot)),
         ?round_trips: receipt.consensus.as_ref().map(|consensus| consensus.round_trips),
@@ -47,6 +50,32 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
         repaired: names(&receipt.repaired),
         ?trace: receipt.trace.as_deref().map(trace),
     }
+}
+
+/// Builds the fields that a receipt has only in a cluster with several datacenters.
+fn datacenters(receipt: &Receipt, is_write: bool) -> Option<impl Serialize + use<>> {
+    let datacenters = receipt.datacenters.as_deref()?;
+    let level = |placed: PlacedLevel| {
+        object! { level: placed.level.to_string(), ?datacenter: placed.datacenter }
+    };
+    let clauses = datacenters.clauses().into_iter().map(|clause| {
+        object! {
+            ?datacenter: datacenters.datacenter_of_clause(&clause),
+            owners: clause.owners.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+            needed: clause.acks,
+            owners_needed: clause.owner_acks,
+            ?durable_needed: is_write.then_some(clause.durable),
+        }
+    });
+    let own = level(datacenters.level());
+    let overlaps = || datacenters.overlaps().into_iter().map(level).collect::<Vec<_>>();
+    Some(object! {
+        ..own,
+        ?coordinator_datacenter: receipt.datacenter_of(receipt.coordinator),
+        clauses: clauses.collect::<Vec<_>>(),
+        ?overlaps: receipt.consensus.is_none().then(overlaps),
+        ?may_be_lost_with: is_write.then(|| datacenters.may_be_lost_with()),
+    })
 }
 
 /// Formats a ballot as `PARTITION_EPOCH.ROUND.NODE`.

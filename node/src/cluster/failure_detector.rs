@@ -213,6 +213,11 @@ impl FailureDetector {
         })
     }
 
+    /// Returns the smoothed ping round-trip time; zero for this node and before the first ping.
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
+        Duration::from_micros(self.rank(node).1.into())
+    }
+
     /// Returns the node's health and its ping round-trip time in microseconds.
     pub(crate) fn health(&self, node: NodeId) -> (ReplicaHealth, u32) {
         let peers = self.peers.lock();

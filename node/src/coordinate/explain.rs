@@ -2,7 +2,10 @@
 //! latencies, without sending anything.
 
 use atoll_ring::{NodeId, PartitionOwners};
-use atoll_wire::{ExplainReply, ExplainRequest, Failure, ReplicaHealth, ReplicaInfo, Reply};
+use atoll_wire::{
+    ExplainReply, ExplainRequest, Failure, NodeDatacenters, ReplicaHealth, ReplicaInfo, Reply,
+    explain::REPLICAS_MAX,
+};
 
 use crate::{
     coordinate::{Coordinator, fallbacks::Fallbacks, quorum},
@@ -34,23 +37,30 @@ fn build_explanation(
     let route = KeyRoute::new(&coordinator.replica, ctx.bucket, request.key.clone())?;
     let quorum = quorum(&request.quorum, &route)?;
     let owners = route.owners(quorum.n());
-    let fallbacks = Fallbacks::for_route(&route).all();
+    let mut all = owners.all();
+    let mut fallbacks = Fallbacks::for_route(&route).all();
+    fallbacks.truncate(REPLICAS_MAX - all.len());
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<u32>>();
     let (old, joining) = match owners {
         PartitionOwners::One(set) => (ids(&set), None),
         PartitionOwners::Joint { old, new } => (ids(&old), Some(ids(&new))),
     };
-    let all = owners.all().into_iter().chain(fallbacks.iter().copied());
+    all.extend(&fallbacks);
+    all.sort_by_key(|node| route.view.datacenter_of(*node));
+    let mentioned = all.iter().copied().chain([coordinator.cluster.id]);
     Ok(ExplainReply {
         node: coordinator.cluster.id.0,
         token: route.token().0,
         partition: route.partition.0,
         changed_in: route.view.last_changed(route.partition).0,
         quorum,
+        max_staleness_ms: request.max_staleness_ms,
         bucket_n: route.bucket_n(),
         owners: old,
         joining,
+        datacenters: NodeDatacenters::new(&route.view, mentioned),
         replicas: all
+            .into_iter()
             .map(|replica| describe_replica(coordinator, &route, replica, is_recovering(replica)))
             .collect(),
         fallbacks: ids(&fallbacks),

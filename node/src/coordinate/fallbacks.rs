@@ -53,6 +53,17 @@ impl Fallbacks {
         }
     }
 
+    /// Returns the next fallback in this owner's datacenter that is not known to be down.
+    pub(crate) fn next_for(&mut self, cluster: &Cluster, owner: NodeId) -> Option<NodeId> {
+        let view = self.route.as_ref()?.0.clone();
+        let remaining = self.remaining();
+        let index = remaining.iter().position(|next| {
+            view.datacenter_of(*next) == view.datacenter_of(owner)
+                && (*next == cluster.id || !cluster.failure_detector.is_down(*next))
+        })?;
+        remaining.remove(index)
+    }
+
     /// Returns the number of remaining fallbacks that are not known to be down.
     pub(crate) fn reachable(&mut self, cluster: &Cluster) -> usize {
         self.remaining().iter().filter(|next| !cluster.failure_detector.is_down(**next)).count()

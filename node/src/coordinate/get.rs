@@ -2,10 +2,13 @@
 //!
 //! A read queries `r` owners: the local replica first if this node is an owner, then the nearest
 //! others. An owner that fails is replaced by the next one immediately. A slower response than
-//! usual triggers a hedged request ([`crate::request::hedge`]), and an owner that has not responded
+//! usual triggers a hedged request ([`hedging`]), and an owner that has not responded
 //! after a quarter of the timeout is replaced. If no owners remain and the quorum is sloppy,
 //! fallbacks are queried for their hints; a fallback without a hint does not count. After `r`
 //! responses the states are joined and returned to the client.
+//!
+//! With several datacenters, the responses must meet every clause of the level. [`query`] keeps a
+//! local level within its datacenter, and [`distant`] keeps values off the WAN.
 //!
 //! While the partition is moving, `r` responses are required from both the old and the new owner
 //! set ([`replica_selection`]). If the partition changes during the read, the responses are
@@ -31,34 +34,33 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, CrdtState, WatermarkedState};
-use atoll_ring::{
-    NodeId, OwnerSet, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote,
-};
+use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
     ReplicaReport, Reply, TraceEvent, WriteEffect,
 };
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use smallvec::SmallVec;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, fallbacks::Fallbacks, replanning_exhausted,
-    response_tracker::may_still_respond,
 };
 use crate::{
     mutation::{self, Mutation},
     replica::{fence, route::KeyRoute, strong::is_strong},
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros},
+    request::{RequestContext, failed, micros},
     strong,
 };
 
 mod all_replicas;
+mod distant;
 mod fetch;
+mod hedging;
 mod large;
 mod local;
+mod query;
 mod repair;
 mod replica_selection;
 mod reply;
@@ -206,16 +208,17 @@ struct QuorumRead {
     ctx: RequestContext,
     started: Instant,
     tally: QuorumTally,
-    /// The owner sets that each need a quorum: one, or two while the partition is moving.
-    sets: SmallVec<[OwnerSet; 1]>,
     reports: Vec<ReplicaReport>,
-    /// Owners not yet queried, best first.
+    /// Owners that count toward a clause and have not been queried yet, best first.
     reserve: VecDeque<NodeId>,
     /// Fallbacks not yet queried.
     fallbacks: Fallbacks,
     /// Owners that did not respond and have no replacement yet.
     vacant_slots: VecDeque<NodeId>,
     in_flight: FuturesUnordered<BoxFuture<(ReadTarget, FetchOutcome)>>,
+    distant: distant::DistantFetches,
+    /// True if a read at a local level has queried the owners in other datacenters.
+    has_left_datacenter: bool,
     responses: Vec<(ReadTarget, ReplicaState)>,
     /// The nodes reported to the client as repaired.
     repaired: Vec<u32>,
@@ -253,64 +256,6 @@ impl ReadTarget {
 }
 
 impl QuorumRead {
-    fn start(
-        coordinator: &Arc<Coordinator>,
-        route: KeyRoute,
-        options: ReadOptions,
-        ctx: RequestContext,
-        permit: Option<LargeReadPermit>,
-    ) -> Box<Self> {
-        let quorum = options.quorum;
-        let owners = route.owners_to_read(quorum.n());
-        let (all, sets) = (owners.all(), owners.sets());
-        let mut order = all.clone();
-        // During a move, break ties in favor of owners in both sets: their responses count twice.
-        let is_in_all_sets = |owner: &NodeId| sets.iter().all(|set| set.contains(owner));
-        order.sort_by_key(|owner| {
-            let (state, round_trip) = coordinator.cluster.failure_detector.rank(*owner);
-            (*owner != coordinator.cluster.id, state, !is_in_all_sets(owner), round_trip)
-        });
-        let (reserve, initial_count) = replica_selection::select_owners(&order, &sets, quorum.r());
-        let report = |owner: NodeId| ReplicaReport {
-            node: owner.0,
-            fallback_for: None,
-            outcome: ReplicaOutcome::NotContacted,
-            micros: 0,
-        };
-        let mut read = Box::new(QuorumRead {
-            coordinator: coordinator.clone(),
-            tally: QuorumTally::new(owners, quorum.read_requirements(), quorum.sloppy()),
-            reports: all.into_iter().map(report).collect(),
-            sets,
-            reserve,
-            fallbacks: match quorum.sloppy() {
-                true => Fallbacks::for_route(&route),
-                false => Fallbacks::none(),
-            },
-            vacant_slots: VecDeque::new(),
-            in_flight: FuturesUnordered::new(),
-            responses: Vec::new(),
-            repaired: Vec::new(),
-            has_stale_view: false,
-            known_context: CausalContext::new(),
-            saw_corruption: false,
-            unconfirmed: Vec::new(),
-            local_state: None,
-            permit,
-            too_large: 0,
-            started: coordinator.clock.now(),
-            route,
-            options,
-            ctx,
-        });
-        for _ in 0..initial_count {
-            if let Some(owner) = read.reserve.pop_front() {
-                read.query(ReadTarget::Owner(owner));
-            }
-        }
-        read
-    }
-
     /// Returns true if the partition has changed since this read was planned.
     fn is_stale(&self) -> bool {
         fence::check_local_plan(&self.coordinator.cluster, self.route.partition, self.route.epoch())
@@ -388,147 +333,14 @@ impl QuorumRead {
         }
     }
 
-    async fn wait_for_quorum(&mut self) {
-        let remaining = self.ctx.deadline.saturating_duration_since(self.started);
-        let timeout: Duration = remaining / RESPONSE_TIMEOUT_DIVISOR;
-        let mut give_up_at = self.started + timeout;
-        let mut hedge_at = match self.in_flight.is_empty() {
-            true => None,
-            false => self.coordinator.hedge.on_read().map(|timeout| self.started + timeout),
-        };
-        while self.needs_more_responses() && !self.is_stale() && self.too_large == 0 {
-            if self.in_flight.is_empty()
-                && !self.query_replacement(None)
-                && !self.query_extra_fallback()
-            {
-                return;
-            }
-            let next = hedge_at.unwrap_or(give_up_at).min(give_up_at);
-            tokio::select! { biased;
-                Some((target, fetched)) = self.in_flight.next() => self.record_response(target, fetched),
-                () = tokio::time::sleep_until(self.ctx.deadline) => return,
-                () = tokio::time::sleep_until(next) => {
-                    if hedge_at.take_if(|at| *at <= next).is_some() {
-                        if !self.reserve.is_empty() && self.coordinator.hedge.try_acquire() {
-                            self.coordinator.traces.record(self.ctx, TraceEvent::Hedged);
-                            self.query_next_owners(None);
-                        }
-                    } else {
-                        self.replace_unresponsive();
-                        give_up_at += timeout;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Queries a replica. The local replica is read immediately.
-    fn query(&mut self, target: ReadTarget) {
-        self.update_report(target, ReplicaOutcome::Pending);
-        let node = target.node();
-        if node == self.coordinator.cluster.id {
-            self.query_local(target);
-        } else if self.coordinator.cluster.failure_detector.is_down(node) {
-            // The connection to a killed process appears alive for a while; a call on it would
-            // waste the timeout.
-            self.record_response(target, FetchOutcome::Down);
-        } else {
-            let event = match target {
-                ReadTarget::Owner(_) => TraceEvent::Sent,
-                ReadTarget::Fallback(..) => TraceEvent::SentToFallback,
-            };
-            self.coordinator.traces.record_with_peer(self.ctx, event, node);
-            self.in_flight.push(self.fetch(target, self.local_state.clone()));
-        }
-    }
-
-    /// Queries a replacement for the owner `unresponsive`, or one extra owner if it is `None`.
-    /// During a move this applies to each owner set. If no owner remains, queries a fallback for a
-    /// vacant slot.
-    fn query_replacement(&mut self, unresponsive: Option<NodeId>) -> bool {
-        let (has_queried, covers_all_sets) = self.query_next_owners(unresponsive);
-        match covers_all_sets {
-            true => has_queried,
-            false => self.query_fallback() || has_queried,
-        }
-    }
-
-    /// Queries the next owners. Returns whether any was queried, and whether every affected set got
-    /// one.
-    fn query_next_owners(&mut self, unresponsive: Option<NodeId>) -> (bool, bool) {
-        let (next, covers_all_sets) =
-            replica_selection::select_replacements(&mut self.reserve, &self.sets, unresponsive);
-        let has_queried = !next.is_empty();
-        for owner in next {
-            self.query(ReadTarget::Owner(owner));
-        }
-        (has_queried, covers_all_sets)
-    }
-
-    /// Queries another fallback when the owners' responses do not cover the session's context. The
-    /// missing write may be in a hint.
-    fn query_extra_fallback(&mut self) -> bool {
-        if self.tally.is_pending() || !self.vacant_slots.is_empty() {
-            return false;
-        }
-        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else { return false };
-        let owner = self.route.first_owner();
-        self.report_fallback(fallback, owner);
-        self.query(ReadTarget::Fallback(fallback, owner));
-        true
-    }
-
-    fn report_fallback(&mut self, fallback: NodeId, owner: NodeId) {
-        self.reports.push(ReplicaReport {
-            node: fallback.0,
-            fallback_for: Some(owner.0),
-            outcome: ReplicaOutcome::NotContacted,
-            micros: 0,
-        });
-    }
-
-    fn query_fallback(&mut self) -> bool {
-        let Some(owner) = self.vacant_slots.pop_front() else { return false };
-        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else {
-            self.vacant_slots.push_front(owner);
-            for owner in std::mem::take(&mut self.vacant_slots) {
-                let mut reports = self.reports.iter();
-                let is_for_owner = |report: &ReplicaReport| report.fallback_for == Some(owner.0);
-                if !reports.any(|report| is_for_owner(report) && may_still_respond(report.outcome))
-                {
-                    self.tally.add_fallback(owner, ReplicaVote::Refused);
-                }
-            }
-            return false;
-        };
-        self.report_fallback(fallback, owner);
-        self.query(ReadTarget::Fallback(fallback, owner));
-        true
-    }
-
-    /// Queries replacements for all replicas that have not responded yet. Their late responses
-    /// still count.
-    fn replace_unresponsive(&mut self) {
-        let pending =
-            self.reports.iter_mut().filter(|report| report.outcome == ReplicaOutcome::Pending);
-        let mut unresponsive = Vec::new();
-        for report in pending {
-            report.outcome = ReplicaOutcome::Silent;
-            self.coordinator.traces.record_with_peer(
-                self.ctx,
-                TraceEvent::StoppedWaiting,
-                NodeId(report.node),
-            );
-            self.coordinator.cluster.failure_detector.mark_unresponsive(NodeId(report.node));
-            unresponsive.push(NodeId(report.fallback_for.unwrap_or(report.node)));
-        }
-        self.vacant_slots.extend(&unresponsive);
-        for owner in unresponsive {
-            self.query_replacement(Some(owner));
-        }
-    }
-
     fn record_response(&mut self, target: ReadTarget, fetched: FetchOutcome) {
+        if !self.defer_omitted(target, &fetched) {
+            self.count_response(target, fetched);
+        }
+        self.release_deferred();
+    }
+
+    fn count_response(&mut self, target: ReadTarget, fetched: FetchOutcome) {
         if target.node() != self.coordinator.cluster.id {
             let event = match fetched {
                 FetchOutcome::State(_) => TraceEvent::Answered,

@@ -6,9 +6,12 @@
 //! therefore contains every key that a read with the same r would have found when the partition was
 //! scanned. A listing is not a snapshot: it misses keys written to positions that it has already
 //! passed.
+//!
+//! If the level needs owners in another datacenter, several partitions are scanned at once, because
+//! a round trip for each would take most of the time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -19,11 +22,12 @@ use atoll_wire::{
     Reply, Request, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
 use super::{
     Coordinator,
     get::{ReadOptions, read_state},
+    is_distant,
 };
 use crate::{
     replica::{LocalReplica, listing::scan, route::KeyRoute},
@@ -40,6 +44,9 @@ const SCAN_ROWS_MIN: u16 = 64;
 /// Time after which another owner is scanned in addition to one that has not responded. The failure
 /// detector takes several seconds to notice a crash.
 const SCAN_HEDGE_DELAY: Duration = Duration::from_millis(200);
+
+/// Maximum number of concurrent scans or reads that cross the WAN.
+const DISTANT_CONCURRENCY: usize = 32;
 
 /// Returns one page of keys.
 pub(crate) async fn list(
@@ -66,8 +73,27 @@ async fn try_list(
     let started = coordinator.clock.now();
     let halfway = started + ctx.deadline.saturating_duration_since(started) / 2;
     let (mut keys, mut scanned, mut cursor) = (Vec::new(), 0, page);
+    // The results for the partitions from the cursor on, and the number to scan at once.
+    let (mut ahead, mut window) = (VecDeque::new(), 1);
     while u32::from(cursor.partition) < count {
-        let partition_page = list_partition(coordinator, list, &cursor, ctx).await?;
+        if ahead.is_empty() {
+            let later = (cursor.partition + 1..).take_while(|next| u32::from(*next) < count);
+            let later =
+                later.map(|partition| PageToken { partition, after: Bytes::new(), ..cursor });
+            let cursors: Vec<_> =
+                std::iter::once(cursor.clone()).chain(later).take(window).collect();
+            let scans: Vec<_> =
+                cursors.iter().map(|from| list_partition(coordinator, list, from, ctx)).collect();
+            ahead.extend(join_all(scans).await);
+        }
+        let partition_page = ahead.pop_front().expect("at least one partition was scanned")?;
+        if partition_page.complete_to.is_some() {
+            (ahead, window) = (VecDeque::new(), 1);
+        } else if ahead.is_empty() && partition_page.is_distant {
+            // Scan about as many partitions as it takes to fill the page.
+            let rows = partition_page.rows_scanned as usize + 1;
+            window = (4 * window).min(2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
+        }
         scanned += partition_page.rows_scanned;
         let mut last_row = None;
         for (row, alive) in partition_page.rows {
@@ -96,7 +122,8 @@ async fn try_list(
                 PageToken { partition: cursor.partition + 1, after: Bytes::new(), ..cursor }
             }
         };
-        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || coordinator.clock.now() >= halfway {
+        let is_late = ahead.is_empty() && coordinator.clock.now() >= halfway;
+        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || is_late {
             break;
         }
     }
@@ -115,6 +142,8 @@ struct PartitionPage {
     /// The last row up to which the list is complete, if more rows may follow.
     complete_to: Option<Bytes>,
     rows_scanned: u32,
+    /// True if an owner in another datacenter was scanned.
+    is_distant: bool,
 }
 
 async fn list_partition(
@@ -137,6 +166,7 @@ async fn list_partition(
     };
     let responses = scan_quorum(&coordinator.replica, &route, &quorum, &request, ctx).await?;
     let rows_scanned = responses.values().map(|response| response.examined).sum();
+    let is_distant = responses.keys().any(|owner| is_distant(&route, *owner));
     let ends = responses.values().filter(|response| !response.last.is_empty());
     let complete_to: Option<Bytes> = ends.map(|response| response.last.clone()).min();
     let mut entries_by_row: BTreeMap<Bytes, Vec<(bool, ScannedRow)>> = BTreeMap::new();
@@ -157,7 +187,7 @@ async fn list_partition(
             }
         }
     }
-    let mut all = Vec::with_capacity(entries_by_row.len());
+    let (mut all, mut disputed) = (Vec::with_capacity(entries_by_row.len()), Vec::new());
     for (row, entries) in entries_by_row {
         let first = &entries[0].1;
         let is_on_all_counted = entries.iter().filter(|(counts, _)| *counts).count() == counted;
@@ -165,13 +195,19 @@ async fn list_partition(
         let agree = is_on_all_counted
             && !is_corrupt
             && entries.iter().all(|(_, entry)| entry.digest == first.digest);
-        let alive = match agree {
-            true => first.alive,
-            false => has_value(coordinator, &route, quorum, &data_row(&row, cursor), ctx).await?,
-        };
-        all.push((row, alive));
+        if !agree {
+            disputed.push((all.len(), data_row(&row, cursor)));
+        }
+        all.push((row, first.alive));
     }
-    Ok(PartitionPage { rows: all, complete_to, rows_scanned })
+    for batch in disputed.chunks(if is_distant { DISTANT_CONCURRENCY } else { 1 }) {
+        let reads: Vec<_> =
+            batch.iter().map(|(_, row)| has_value(coordinator, &route, quorum, row, ctx)).collect();
+        for ((index, _), alive) in batch.iter().zip(join_all(reads).await) {
+            all[*index].1 = alive?;
+        }
+    }
+    Ok(PartitionPage { rows: all, complete_to, rows_scanned, is_distant })
 }
 
 /// Returns the data row key of a scanned row.
@@ -196,8 +232,8 @@ async fn has_value(
     Ok(state.has_value(coordinator.clock.wall_ms()))
 }
 
-/// Scans r owners, in each owner set if the partition is moving. The result also includes the
-/// responses of unverified owners, which do not count.
+/// Scans enough owners to meet every clause of r. The result also includes the responses of
+/// unverified owners, which do not count.
 async fn scan_quorum(
     replica: &LocalReplica,
     route: &KeyRoute,
@@ -206,7 +242,7 @@ async fn scan_quorum(
     ctx: RequestContext,
 ) -> Result<BTreeMap<NodeId, ScanReply>, Failure> {
     let owners = route.owners_to_read(quorum.n());
-    let (mut order, sets) = (owners.all(), owners.sets());
+    let (mut order, clauses) = (owners.all(), quorum.read_requirements().clauses(owners));
     order.sort_by_key(|owner| {
         let (state, round_trip) = replica.cluster.failure_detector.rank(*owner);
         (*owner != replica.cluster.id, state, round_trip)
@@ -216,11 +252,12 @@ async fn scan_quorum(
     let mut pending = FuturesUnordered::new();
     loop {
         let (mut to_query, mut has_quorum) = (BTreeSet::new(), true);
-        for set in &sets {
+        for clause in &clauses {
+            let set = &clause.owners;
             let has_counted_response = |owner: &&NodeId| {
                 responses.get(owner).is_some_and(|response| is_counted(route, quorum, response))
             };
-            let missing = usize::from(quorum.r())
+            let missing = usize::from(clause.acks)
                 .saturating_sub(set.iter().filter(has_counted_response).count());
             let next = order.iter().filter(|owner| set.contains(owner) && !tried.contains(*owner));
             to_query.extend(next.take(missing).copied());
@@ -231,6 +268,12 @@ async fn scan_quorum(
             {
                 if all_owners_responded(route, &responses) {
                     return Ok(responses);
+                }
+                // The remaining owners can still complete the responses of unverified ones.
+                let untried = || order.iter().filter(|owner| !tried.contains(*owner));
+                if set.iter().all(|owner| responses.contains_key(owner)) && untried().count() > 0 {
+                    to_query.extend(untried().copied());
+                    continue;
                 }
                 let is_corrupt = |owner: &NodeId| {
                     responses
@@ -245,12 +288,17 @@ async fn scan_quorum(
                     );
                     return Err(Failure::refused(ErrorCode::Corrupt, detail));
                 }
+                let view = &route.view;
+                let datacenter = clause.datacenter.filter(|_| view.has_several_datacenters());
+                let datacenter = datacenter.and_then(|id| view.datacenter_name(id));
+                let place = datacenter.map(|name| format!(" in datacenter {name}"));
                 let detail = format!(
-                    "only {} of {} required owners of partition {} responded; try again or lower \
+                    "only {} of {} required owners of partition {} responded{}; try again or lower \
                      -r (`atoll status` shows which nodes are down)",
                     set.iter().filter(has_counted_response).count(),
-                    quorum.r(),
-                    route.partition
+                    clause.acks,
+                    route.partition,
+                    place.unwrap_or_default()
                 );
                 return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
             }
@@ -267,7 +315,10 @@ async fn scan_quorum(
             }
         };
         // After the delay, the pending scans continue and the next iteration adds owners.
-        let _ = tokio::time::timeout(SCAN_HEDGE_DELAY, receive).await;
+        let round_trip = |owner: &NodeId| replica.cluster.failure_detector.round_trip(*owner);
+        let delay =
+            tried.iter().map(|owner| 2 * round_trip(owner)).fold(SCAN_HEDGE_DELAY, Duration::max);
+        let _ = tokio::time::timeout(delay, receive).await;
     }
 }
 

@@ -9,10 +9,11 @@
 //!
 //! A change of a key's deadline affects only the writes that the coordinator knows, so it is
 //! preceded by a read too. The removal of an expired key reads all owners, because any of them may
-//! hold an extension.
+//! hold an extension. That is background work; every other read here stays within the scope of `w`,
+//! so a local write waits for another datacenter only to fetch writes that its client has observed.
 
 use atoll_antientropy::{CausalContext, ExpiryRule, Kind, Operation, WatermarkedState};
-use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
+use atoll_ring::Quorum;
 use atoll_wire::{ErrorCode, Failure, ReadRepairMode, TraceEvent};
 
 use super::{
@@ -42,7 +43,7 @@ impl PlannedWrite<'_> {
         if self.change.expired_by_ms.is_some() {
             let others = match self.route.kind.expires_as_a_whole() {
                 true => {
-                    let all = self.read_quorum(ConsistencyLevel::All, false)?;
+                    let all = self.quorum.read_of_all();
                     Some(self.read_unrepaired(all, CausalContext::new()).await?)
                 }
                 false => None,
@@ -71,12 +72,11 @@ impl PlannedWrite<'_> {
             required_context.join(&self.context);
         }
         // Read no more replicas than the write needs, so that the read costs no availability.
-        let r = self.quorum.r().min(self.quorum.w());
+        let quorum = self.quorum.read_within_write();
         let needs_quorum = (sets_deadline && self.context.is_empty())
             || (operation.resumes_session()
                 && self.read_in_order(|| self.is_session_doubtful()).await??);
-        let others = if needs_quorum && r > 1 {
-            let quorum = self.read_quorum(ConsistencyLevel::Count(r), self.quorum.sloppy())?;
+        let others = if needs_quorum && quorum.r() > 1 {
             Some(self.read_unrepaired(quorum, required_context.clone()).await?)
         } else {
             self.read_missing_context(&required_context).await?
@@ -93,9 +93,7 @@ impl PlannedWrite<'_> {
         &self,
         required_context: CausalContext,
     ) -> Result<WatermarkedState, Failure> {
-        let (n, w) = (self.quorum.n(), self.quorum.w());
-        let r = ConsistencyLevel::Count(self.quorum.r().max(n - w + 1));
-        let quorum = self.read_quorum(r, false)?;
+        let quorum = self.quorum.read_before_removal(self.change.request.quorum.r.is_some());
         let options = ReadOptions {
             quorum,
             repair: ReadRepairMode::Async,
@@ -128,7 +126,7 @@ impl PlannedWrite<'_> {
                 return Ok(None);
             }
         }
-        let quorum = self.read_quorum(ConsistencyLevel::Count(1), self.quorum.sloppy())?;
+        let quorum = self.quorum.read_of_one();
         self.read_unrepaired(quorum, required_context.clone()).await.map(Some)
     }
 
@@ -154,11 +152,6 @@ impl PlannedWrite<'_> {
     /// counter that starts again from zero.
     pub(super) fn returns_corrupt_copy(&self) -> bool {
         self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.route.row)
-    }
-
-    fn read_quorum(&self, r: ConsistencyLevel, sloppy: bool) -> Result<Quorum, Failure> {
-        let (n, r, sloppy) = (Some(self.quorum.n()), Some(r), Some(sloppy));
-        super::quorum(&QuorumRequest { n, r, sloppy, ..QuorumRequest::default() }, &self.route)
     }
 }
 

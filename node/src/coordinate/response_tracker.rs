@@ -271,6 +271,7 @@ impl ResponseTracker {
             trace: None,
             consensus: None,
             staleness: None,
+            datacenters: None,
         }
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct KeyRoute {
     pub(crate) key: Bytes,
     pub(crate) row: Bytes,
     pub(crate) entry: Arc<RegistryEntry>,
+    /// The node that has resolved the route.
+    pub(crate) local_id: NodeId,
 }
 
 impl KeyRoute {
@@ -54,7 +56,16 @@ impl KeyRoute {
         let token = Token::for_key(&bucket.0, &key);
         let partition = view.partition(token);
         let row = rows::data(partition, bucket, &key);
-        Ok(KeyRoute { view, partition, bucket, kind, key, row, entry })
+        Ok(KeyRoute {
+            view,
+            partition,
+            bucket,
+            kind,
+            key,
+            row,
+            entry,
+            local_id: replica.cluster.id,
+        })
     }
 
     /// Returns the placement shared by all of a bucket's keys in one partition.

@@ -1,6 +1,6 @@
 //! Hedged requests (speculative retry): decides when a read queries one more owner than it needs.
 //!
-//! A read queries only as many owners as its quorum requires. If one of them is slower than the
+//! A read queries only as many owners as its quorum requires. If one of them is slower than its
 //! recent p95, the next owner is queried too, and the first responses count (Dean and Barroso, "The
 //! Tail at Scale", 2013). This cuts tail latency. To avoid amplifying an overload, hedges draw on a
 //! budget to which each read adds a twentieth, so they never exceed 5 % of reads.
@@ -22,9 +22,9 @@ const READS_PER_HEDGE: u32 = 20;
 const SAVED_MAX: u32 = 10;
 
 /// Minimum number of latency samples before any read is hedged.
-const SAMPLES_MIN: u16 = 64;
+pub(super) const SAMPLES_MIN: u16 = 64;
 
-/// The recent response times of owners, and the hedge budget.
+/// The recent response times of all owners in this datacenter, and the hedge budget.
 #[derive(Default)]
 pub(crate) struct HedgePolicy {
     state: Mutex<HedgeState>,
@@ -42,9 +42,19 @@ impl HedgePolicy {
     /// Adds a read's share to the budget and returns the hedging delay, or `None` if there are too
     /// few samples.
     pub(crate) fn on_read(&self) -> Option<Duration> {
+        self.count_read();
+        self.p95()
+    }
+
+    /// Adds a read's share to the budget.
+    pub(crate) fn count_read(&self) {
         let mut state = self.state.lock();
         state.budget = (state.budget + 1).min(SAVED_MAX * READS_PER_HEDGE);
-        state.p95()
+    }
+
+    /// Returns the p95 of all recorded response times, or `None` if there are too few samples.
+    pub(crate) fn p95(&self) -> Option<Duration> {
+        self.state.lock().p95()
     }
 
     /// Records an owner's response time.

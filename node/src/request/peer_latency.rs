@@ -74,6 +74,13 @@ impl PeerLatencies {
         })
     }
 
+    /// Returns a replica's p95 for a hop, or `None` if there are too few samples for hedging.
+    pub(crate) fn p95(&self, node: NodeId, hop: Hop) -> Option<Duration> {
+        let nodes = self.nodes.lock();
+        let histogram = &nodes.get(&node)?[hop as usize];
+        histogram.tail_quantile(20).filter(|_| histogram.total() >= super::hedge::SAMPLES_MIN)
+    }
+
     /// Returns the full histograms. In a large cluster, includes only the nodes with the most
     /// samples.
     pub(crate) fn report(&self) -> HopLatencyReport {

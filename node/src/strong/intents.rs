@@ -29,7 +29,8 @@ use crate::{
     request::{RequestContext, trace::TraceHandle},
 };
 
-/// The time that an operation waits for a transaction before it tries to abort it.
+/// The time that an operation waits for a transaction before it tries to abort it; see
+/// [`lock_wait`].
 const LOCK_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The time after which an operation also aborts a transaction whose coordinator is running. An
@@ -41,6 +42,11 @@ const PARALLEL_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The reply to a yielding cancel of a running transaction. No other cancel returns this code.
 pub(super) const STILL_RUNNING: ErrorCode = ErrorCode::ConditionNotMet;
+
+/// Returns [`LOCK_WAIT_TIMEOUT`], or the three round trips that a transaction takes if that is more.
+fn lock_wait(strong: &StrongCoordinator, route: &KeyRoute) -> Duration {
+    LOCK_WAIT_TIMEOUT.max(3 * super::majority_round_trip(&strong.cluster, route))
+}
 
 /// Waits until a prepare is the first in its key's queue and is likely to find the key unlocked.
 /// The caller must keep the returned position until the prepare has been decided.
@@ -98,7 +104,8 @@ pub(super) async fn wait_for_unlock(
     loop {
         let wait = match proposal.phase {
             TransactionPhase::Prepare { .. } if yields => PARALLEL_WAIT_TIMEOUT,
-            _ => LOCK_WAIT_TIMEOUT,
+            _ => lock_wait(strong, route)
+                .min(LOCK_WAIT_TIMEOUT.max(ctx.deadline.saturating_duration_since(now) / 4)),
         };
         if timeout_at(ctx.deadline.min(strong.clock.now() + wait), &mut unlocked).await.is_ok() {
             return Ok(());
@@ -182,7 +189,7 @@ fn monitor_intent(strong: &Arc<StrongCoordinator>, route: &KeyRoute, holder: u12
     }
     let (strong, route) = (strong.clone(), route.clone());
     strong.tasks.clone().spawn_in(route.scope(), async move {
-        tokio::time::sleep(LOCK_WAIT_TIMEOUT).await;
+        tokio::time::sleep(lock_wait(&strong, &route)).await;
         let ctx = background_context(&strong.cluster, &route);
         if let Ok(current) = read::agreed_record(&strong, route.key.clone(), ctx).await
             && let Ok(record) = current.record()

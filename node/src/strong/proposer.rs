@@ -21,7 +21,7 @@ use atoll_paxos::{
     CollectionHorizon, HorizonVotes, Majority, MajorityVerdict, ProposalError, ProposalPlan,
     Proposer, RegisterRecord,
 };
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::{Epoch, NodeId, QuorumRequirements};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     BucketId, ConsensusResult, ErrorCode, Failure, FetchRequest, Receipt, RecoveryStatus,
@@ -44,7 +44,8 @@ use crate::{
     storage::{commit::CommitTicket, summary::RecordSummary},
 };
 
-/// The initial and maximum backoff of a proposer whose ballot was rejected.
+/// The initial and maximum backoff of a proposer whose ballot was rejected. Both grow with the
+/// round-trip time, so that the competing proposer can finish its round.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -209,6 +210,11 @@ impl<'a> ProposerRound<'a> {
                 }
                 Err(AttemptError::Retry) => {}
             }
+            let (cluster, StrongKeyId { bucket, key, .. }) = (&self.strong.cluster, self.key_id);
+            let route = KeyRoute::new(&self.strong.replica, *bucket, key.clone());
+            let round_trip =
+                route.map_or(Duration::ZERO, |route| super::majority_round_trip(cluster, &route));
+            backoff = backoff.max(round_trip);
             // Vary the delay by node ID so that competing proposers do not retry at the same time.
             let delay = backoff * (2 + self.strong.cluster.id.0 % 3) / 2;
             self.fail_expired(now + delay);
@@ -216,7 +222,7 @@ impl<'a> ProposerRound<'a> {
                 return;
             }
             tokio::time::sleep(delay).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff = (backoff * 2).min(MAX_BACKOFF.max(2 * round_trip));
         }
     }
 
@@ -692,22 +698,12 @@ pub(super) fn receipt(
     reports: ReplicaReports,
     consensus: ConsensusResult,
 ) -> Receipt {
-    let n = route.bucket_n();
-    let needed = n / 2 + 1;
+    let owners = route.owners(route.bucket_n());
+    let n = owners.lists().last().map_or(0, |list| list.count());
+    let majority = QuorumRequirements::majority(n);
     Receipt {
-        epoch: route.epoch(),
-        coordinator: cluster.id.0,
-        n,
-        needed,
-        owners_needed: needed,
-        durable_needed: needed,
-        replicas: reports.entries,
-        hinted: Vec::new(),
-        unhinted: Vec::new(),
-        repaired: Vec::new(),
-        trace: None,
         consensus: Some(Box::new(consensus)),
-        staleness: None,
+        ..Receipt::new(&route.view, owners, n, majority, cluster.id, reports.entries)
     }
 }
 

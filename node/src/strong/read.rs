@@ -284,8 +284,14 @@ impl<'a> MajorityRead<'a> {
         let remaining = self.ctx.deadline.saturating_duration_since(self.strong.clock.now());
         let hedge_delay =
             self.strong.hedge.on_read().unwrap_or(remaining / RESPONSE_TIMEOUT_DIVISOR);
-        let mut hedge_at =
-            self.strong.clock.now() + hedge_delay.min(remaining / RESPONSE_TIMEOUT_DIVISOR);
+        // A distant owner is late only after more than a round trip.
+        let detector = &self.strong.cluster.failure_detector;
+        let pending =
+            self.reports.entries.iter().filter(|entry| entry.outcome == ReplicaOutcome::Pending);
+        let hedge_delay = pending
+            .map(|entry| (detector.round_trip(NodeId(entry.node)) * 3 / 2).min(remaining / 2))
+            .fold(hedge_delay.min(remaining / RESPONSE_TIMEOUT_DIVISOR), Duration::max);
+        let mut hedge_at = self.strong.clock.now() + hedge_delay;
         loop {
             if self.responses.is_empty() && !self.query_next() {
                 return Err(self.quorum_failure(ErrorCode::ReadQuorumNotMet));

@@ -11,7 +11,7 @@
 //!
 //! The steps of a transaction take the same path ([`transact`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use atoll_antientropy::{ChangeError, Increment, Operation};
 use atoll_paxos::{
@@ -271,9 +271,16 @@ pub(super) fn decode_change(
 
 /// Returns the owners to try, in order: those that are up in preference order, with unresponsive
 /// ones last. A node that received a forwarded request puts itself first if it can propose.
+///
+/// The datacenter with the most owners comes first, because it needs the fewest distant votes.
 fn proposer_candidates(replica: &LocalReplica, route: &KeyRoute, hops: u8) -> Vec<NodeId> {
     let me = replica.cluster.id;
-    let mut owners = route.owners(route.bucket_n()).all();
+    let placement = route.owners(route.bucket_n());
+    let mut owners = placement.all();
+    if route.view.has_several_datacenters() {
+        let size = |id| placement.in_datacenter(id).max_len();
+        owners.sort_by_key(|owner| Reverse(placement.datacenter_of(*owner).map(size)));
+    }
     owners.retain(|owner| *owner == me || !replica.cluster.failure_detector.is_down(*owner));
     let can_propose = owners.contains(&me) && proposer::check_can_propose(replica, route).is_ok();
     // The sort is stable; unresponsive owners come last.
@@ -331,7 +338,8 @@ async fn forward(
     let now = replica.clock.now();
     let limit = ctx.deadline.min(now + HOP_TIMEOUT);
     let probe_after = ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
-    let probe_after = probe_after.min(probe_max);
+    let round_trip = replica.cluster.failure_detector.round_trip(to);
+    let probe_after = probe_after.min(probe_max).max(round_trip * 3 / 2);
     let forward_failure = |effect, reason: String| {
         let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }

@@ -734,7 +734,11 @@ impl TestClient {
         options: &RequestOptions,
     ) -> Result<ExplainReply, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let request = Request::Explain(ExplainRequest { key, quorum: options.quorum() });
+        let request = Request::Explain(ExplainRequest {
+            key,
+            quorum: options.quorum(),
+            max_staleness_ms: None,
+        });
         match self.call(via, request, options.timeout_ms).await? {
             Reply::Explained(explained) => Ok(*explained),
             other => panic!("unexpected reply to an explain request: {other:?}"),

@@ -223,7 +223,11 @@ async fn explain_applies_the_bucket_defaults() {
     let put = Operation::Put { value: "v".into(), expires_ms: None };
     let write = atoll_wire::WriteRequest::new("k".into(), quorum, &put);
     client.call(NodeId(2), Request::Write(write), 1000).await.expect("the owners are up");
-    let request = Request::Explain(atoll_wire::ExplainRequest { key: "k".into(), quorum });
+    let request = Request::Explain(atoll_wire::ExplainRequest {
+        key: "k".into(),
+        quorum,
+        max_staleness_ms: None,
+    });
     let explanation = client.call(NodeId(3), request, 1000).await.expect("the owners are up");
     let Reply::Explained(explanation) = explanation else { panic!("{explanation:?}") };
     assert_eq!(

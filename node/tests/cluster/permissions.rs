@@ -133,8 +133,11 @@ async fn user_can_do_only_what_was_granted() {
     change_access(&cluster, N1, AccessChange::Grant(grant("ann read default"))).await;
     let (quorum, key) = (DEFAULT.quorum(), Bytes::from_static(b"k"));
     let list = ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum };
-    for request in [get("k"), Request::List(list), Request::Explain(ExplainRequest { key, quorum })]
-    {
+    for request in [
+        get("k"),
+        Request::List(list),
+        Request::Explain(ExplainRequest { key, quorum, max_staleness_ms: None }),
+    ] {
         send_as(&cluster, N3, &ann(), request).await.expect("ann may read");
     }
     let write = send_as(&cluster, N3, &ann(), Request::Write(write_request("k"))).await;

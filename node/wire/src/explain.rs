@@ -8,13 +8,16 @@
 use std::{fmt, marker::PhantomData};
 
 use atoll_ring::{
-    Consistency, NodeId, PartitionOwners, Quorum, QuorumRequest, Tolerance, quorum_time,
+    Consistency, Datacenter, NodeId, PartitionOwners, Quorum, QuorumClause, QuorumRequest,
+    QuorumRequirements, QuorumScope, QuorumSize, Threshold, Tolerance, clause_time,
 };
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{Error as _, SeqAccess, Visitor},
 };
+
+use crate::NodeDatacenters;
 
 /// Requests the execution plan for a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +26,8 @@ pub struct ExplainRequest {
     pub key: Bytes,
     /// The settings, as for a get or a write.
     pub quorum: QuorumRequest,
+    /// The staleness bound of the read in milliseconds, as for a get.
+    pub max_staleness_ms: Option<u32>,
 }
 
 /// The placement of a key, as seen by one node.
@@ -38,7 +43,9 @@ pub struct ExplainReply {
     pub changed_in: u64,
     /// The quorum settings, with the bucket's defaults filled in.
     pub quorum: Quorum,
-    /// The bucket's replication factor.
+    /// The staleness bound of the request, in milliseconds.
+    pub max_staleness_ms: Option<u32>,
+    /// The bucket's replication factor per datacenter.
     pub bucket_n: u8,
     /// The participating owners, in preference order.
     pub owners: Vec<u32>,
@@ -46,6 +53,8 @@ pub struct ExplainReply {
     pub joining: Option<Vec<u32>>,
     /// The nodes that can substitute for owners, in preference order.
     pub fallbacks: Vec<u32>,
+    /// The datacenters of the responding node and the nodes listed above.
+    pub datacenters: NodeDatacenters,
     /// Details of each node listed above, without duplicates; at most [`REPLICAS_MAX`].
     #[serde(deserialize_with = "bounded_nodes::<_, _, REPLICAS_MAX>")]
     pub replicas: Vec<ReplicaInfo>,
@@ -128,6 +137,21 @@ pub struct LatencyEstimate {
     pub samples: u32,
 }
 
+/// The effect of losing every node in one datacenter, in addition to the nodes that are down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatacenterLoss {
+    /// The datacenter.
+    pub datacenter: Datacenter,
+    /// Its owners of the key.
+    pub owners: Vec<NodeId>,
+    /// True if reads with the explained settings would still succeed.
+    pub reads_succeed: bool,
+    /// True if writes with the explained settings would still succeed.
+    pub writes_succeed: bool,
+    /// True if every write is acknowledged only after it has reached another datacenter.
+    pub keeps_acknowledged_writes: bool,
+}
+
 impl ExplainReply {
     /// Returns whether a read with these settings sees every write acknowledged with the same
     /// settings.
@@ -144,40 +168,103 @@ impl ExplainReply {
     /// Returns how many more nodes may fail, given the nodes that are read-only. The reply does not
     /// identify them, because a node does not know the disk usage of its peers.
     pub fn tolerance_with_read_only(&self, is_read_only: impl Fn(u32) -> bool) -> Tolerance {
-        let is_unwritable = |node: NodeId| !self.is_reachable(node.0) || is_read_only(node.0);
-        let fallbacks = self.fallbacks.iter().filter(|node| !is_unwritable(NodeId(**node))).count();
-        let (quorum, is_unreadable) = (&self.quorum, |node: NodeId| !self.counts_for_reads(node.0));
-        self.with_owners(|owners| Tolerance {
-            read: Tolerance::for_owners(owners, quorum, fallbacks, is_unreadable).read,
-            ..Tolerance::for_owners(owners, quorum, fallbacks, is_unwritable)
-        })
+        self.tolerance_without(|_| false, is_read_only)
+    }
+
+    fn tolerance_without(
+        &self,
+        is_lost: impl Fn(u32) -> bool,
+        is_read_only: impl Fn(u32) -> bool,
+    ) -> Tolerance {
+        let is_unreadable = |node: NodeId| is_lost(node.0) || !self.counts_for_reads(node.0);
+        let is_unwritable =
+            |node: NodeId| is_lost(node.0) || !self.is_reachable(node.0) || is_read_only(node.0);
+        let fallbacks = |id| {
+            let is_there = |node| self.datacenters.of(node).is_none_or(|group| group.id == id);
+            let there = self.fallbacks.iter().filter(|node| is_there(**node));
+            there.filter(|node| !is_unwritable(NodeId(**node))).count()
+        };
+        let (owners, quorum) = (self.partition_owners(), &self.quorum);
+        Tolerance {
+            read: Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unreadable).read,
+            ..Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unwritable)
+        }
+    }
+
+    /// Returns the effect of losing each datacenter that stores the key. The list is empty in a
+    /// cluster with one datacenter.
+    pub fn datacenter_losses(&self) -> Vec<DatacenterLoss> {
+        let (owners, writing) = (self.partition_owners(), self.quorum.write_requirements());
+        let groups = self.datacenters.0.iter();
+        groups
+            .filter(|group| owners.datacenters().contains(group.id))
+            .map(|group| {
+                let left = self.tolerance_without(|node| group.nodes.contains(&node), |_| false);
+                DatacenterLoss {
+                    datacenter: group.name,
+                    owners: owners.in_datacenter(group.id).all(),
+                    reads_succeed: left.read.is_some(),
+                    writes_succeed: left.write.is_some(),
+                    keeps_acknowledged_writes: !writing.can_be_met_in(owners, group.id),
+                }
+            })
+            .collect()
+    }
+
+    /// Returns the number of copies that cross the WAN when this node receives a write: one for
+    /// each other datacenter that stores the key.
+    pub fn wan_copies_per_write(&self) -> usize {
+        let Some(here) = self.datacenters.of(self.node) else { return 0 };
+        self.partition_owners().datacenters().iter().filter(|id| *id != here.id).count()
+    }
+
+    /// Estimates the smallest staleness bound, in microseconds, at which this node can usually
+    /// answer without waiting for other owners. Returns `None` if too few owners are up.
+    ///
+    /// A vote is renewed four times per bound and is one round trip old when it arrives, so the
+    /// bound must exceed 4/3 of the round trip to the farthest owner that the quorum needs. Without
+    /// a bound in the request, the quorum is `each-quorum`.
+    pub fn smallest_bound_micros(&self) -> Option<u32> {
+        let each = Threshold { scope: QuorumScope::Each, size: QuorumSize::Majority, total: 1 };
+        let reading = match self.max_staleness_ms {
+            Some(_) => self.quorum.read_requirements(),
+            None => QuorumRequirements { acks: each, ..self.quorum.read_requirements() },
+        };
+        let round_trip = |node: NodeId| {
+            let replica = self.replica(node.0).filter(|_| self.counts_for_reads(node.0));
+            replica.map(|replica| replica.round_trip_micros)
+        };
+        let clauses = reading.clauses(self.partition_owners());
+        let farthest = clause_time(&clauses, |clause| clause.acks, round_trip)?;
+        // The factor includes 1 % for the drift of the clock.
+        Some((farthest / 100).saturating_mul(135))
     }
 
     /// Estimates the latency of a read coordinated by this node. Returns `None` if too few owners
     /// have measurements.
     pub fn expected_read(&self) -> Option<LatencyEstimate> {
-        let r = self.quorum.r();
-        let fetch =
-            |replica: &ReplicaInfo| replica.fetch.filter(|_| self.counts_for_reads(replica.node));
-        self.estimate(fetch, |time| self.quorum_latency(r, time))
+        let fetch = |replica: &ReplicaInfo| {
+            self.or_ping(replica, replica.fetch).filter(|_| self.counts_for_reads(replica.node))
+        };
+        self.estimate(self.quorum.read_requirements(), |clause| clause.acks, fetch)
     }
 
     /// Estimates the latency of a write coordinated by this node. Returns `None` if too few owners
     /// have measurements.
     pub fn expected_write(&self) -> Option<LatencyEstimate> {
-        let (w, dw) = (self.quorum.w(), self.quorum.dw());
-        if dw == w {
-            return self.estimate(|replica| replica.durable, |time| self.quorum_latency(w, time));
+        let writing = self.quorum.write_requirements();
+        let written = |replica: &ReplicaInfo| self.or_ping(replica, replica.written);
+        let fsynced = |replica: &ReplicaInfo| self.or_ping(replica, replica.durable);
+        if self.quorum.dw() == self.quorum.w() {
+            return self.estimate(writing, |clause| clause.acks, fsynced);
         }
-        let fast = self.estimate(|replica| replica.written, |time| self.quorum_latency(w, time))?;
-        if dw == 0 {
+        let fast = self.estimate(writing, |clause| clause.acks, written)?;
+        if self.quorum.dw() == 0 {
             return Some(fast);
         }
         // The durable acknowledgement is requested after the fast one has arrived.
-        let first =
-            self.estimate(|replica| replica.written, |time| self.quorum_latency(dw, time))?;
-        let durable =
-            self.estimate(|replica| replica.durable, |time| self.quorum_latency(dw, time))?;
+        let first = self.estimate(writing, |clause| clause.durable, written)?;
+        let durable = self.estimate(writing, |clause| clause.durable, fsynced)?;
         Some(LatencyEstimate {
             p50_micros: fast.p50_micros.max(first.p50_micros.saturating_add(durable.p50_micros)),
             p99_micros: fast.p99_micros.max(first.p99_micros.saturating_add(durable.p99_micros)),
@@ -207,29 +294,36 @@ impl ExplainReply {
         self.is_reachable(node) && !self.replica(node).is_some_and(is_recovering)
     }
 
-    fn with_owners<T>(&self, visit: impl FnOnce(PartitionOwners) -> T) -> T {
-        let ids = |nodes: &[u32]| nodes.iter().copied().map(NodeId).collect::<Vec<NodeId>>();
-        let old = ids(&self.owners);
-        match self.joining.as_deref().map(ids) {
-            None => visit(PartitionOwners::single(&old)),
-            Some(new) => visit(PartitionOwners::joint(&old, &new)),
-        }
+    fn partition_owners(&self) -> PartitionOwners {
+        self.datacenters.owners(&self.owners, self.joining.as_deref())
     }
 
-    fn quorum_latency(&self, needed: u8, time: &dyn Fn(NodeId) -> Option<u32>) -> Option<u32> {
-        self.with_owners(|owners| quorum_time(owners, needed, time))
+    /// Substitutes the ping time for a missing measurement of a replica in another datacenter.
+    /// Local requests never measure such a replica, and the distance dominates its latency.
+    fn or_ping(
+        &self,
+        replica: &ReplicaInfo,
+        measured: Option<LatencySummary>,
+    ) -> Option<LatencySummary> {
+        let micros = replica.round_trip_micros;
+        let is_distant = self.datacenters.of(replica.node) != self.datacenters.of(self.node);
+        let ping = LatencySummary { p50_micros: micros, p99_micros: micros, samples: 0 };
+        measured.or((is_distant && micros > 0).then_some(ping))
     }
 
     /// Estimates a request's latency from the hop latencies of the reachable owners.
     fn estimate(
         &self,
+        requirements: QuorumRequirements,
+        needed: fn(&QuorumClause) -> u8,
         hop: impl Fn(&ReplicaInfo) -> Option<LatencySummary>,
-        combine: impl Fn(&dyn Fn(NodeId) -> Option<u32>) -> Option<u32>,
     ) -> Option<LatencyEstimate> {
+        let clauses = requirements.clauses(self.partition_owners());
+        let combine = |time: &dyn Fn(NodeId) -> Option<u32>| clause_time(&clauses, needed, time);
         let measured = |node: NodeId| {
             self.replica(node.0).filter(|_| self.is_reachable(node.0)).and_then(&hop)
         };
-        let all = self.with_owners(|owners| owners.all());
+        let all = self.partition_owners().all();
         Some(LatencyEstimate {
             p50_micros: combine(&|node| measured(node).map(|latency| latency.p50_micros))?,
             p99_micros: combine(&|node| measured(node).map(|latency| latency.p99_micros))?,

@@ -24,6 +24,7 @@ pub mod access;
 pub mod backup;
 mod batch;
 pub mod bucket;
+pub mod datacenters;
 pub mod explain;
 pub mod failure;
 pub mod faults;
@@ -55,8 +56,10 @@ pub use access::{
 pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
 pub use batch::{BatchReply, InternodeBatch};
 pub use bucket::BucketId;
+pub use datacenters::{DatacenterNodes, DatacenterReceipt, NodeDatacenters, PlacedLevel};
 pub use explain::{
-    ExplainReply, ExplainRequest, LatencyEstimate, LatencySummary, ReplicaHealth, ReplicaInfo,
+    DatacenterLoss, ExplainReply, ExplainRequest, LatencyEstimate, LatencySummary, ReplicaHealth,
+    ReplicaInfo,
 };
 pub use failure::{ErrorCode, Failure, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
@@ -76,6 +79,7 @@ pub use membership::{
     ProposeRequest, RaftReply, RaftRequest,
 };
 pub use messages::{MessageKind, Request};
+pub use receipt::Shortfall;
 pub use reply::{
     BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
     FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,

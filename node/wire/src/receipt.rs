@@ -1,35 +1,155 @@
-//! Validates the receipt of an acknowledged write against the requested quorum. The simulator and
-//! the load generator check every receipt that they record.
+//! Builds receipts, and compares the responses in a receipt with a quorum. The simulator and the
+//! load generator check the receipt of every acknowledged write.
 
 use std::collections::BTreeSet;
 
-use atoll_ring::Quorum;
+use atoll_ring::{
+    Datacenter, NodeId, PartitionOwners, Quorum, QuorumClause, QuorumRequirements, View,
+};
 
-use crate::{Receipt, ReplicaOutcome};
+use crate::{DatacenterReceipt, NodeDatacenters, Receipt, ReplicaOutcome, ReplicaReport};
+
+/// The clause of a failed request that is furthest from being met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The datacenter to which the clause is restricted, if any.
+    pub datacenter: Option<Datacenter>,
+    /// The number of replica slots that responded.
+    pub received: u8,
+    /// The number of replica slots that had to respond.
+    pub needed: u8,
+}
+
+impl Shortfall {
+    /// Returns ` in datacenter NAME` for use in a message, or an empty string.
+    pub fn place(&self) -> String {
+        self.datacenter.map(|name| format!(" in datacenter {name}")).unwrap_or_default()
+    }
+}
 
 impl Receipt {
+    /// Returns the receipt of a read of these owners, without repairs.
+    pub fn for_read(
+        view: &View,
+        owners: PartitionOwners,
+        quorum: &Quorum,
+        coordinator: NodeId,
+        replicas: Vec<ReplicaReport>,
+    ) -> Receipt {
+        let requirements = quorum.read_requirements();
+        Receipt::new(view, owners, quorum.replicas(), requirements, coordinator, replicas)
+    }
+
+    /// Returns the receipt of a write to these owners, without hints.
+    pub fn for_write(
+        view: &View,
+        owners: PartitionOwners,
+        quorum: &Quorum,
+        coordinator: NodeId,
+        replicas: Vec<ReplicaReport>,
+    ) -> Receipt {
+        let requirements = quorum.write_requirements();
+        Receipt::new(view, owners, quorum.replicas(), requirements, coordinator, replicas)
+    }
+
+    /// Returns the receipt of a request with these requirements. `n` is the number of owners in all
+    /// datacenters together.
+    pub fn new(
+        view: &View,
+        owners: PartitionOwners,
+        n: u8,
+        requirements: QuorumRequirements,
+        coordinator: NodeId,
+        replicas: Vec<ReplicaReport>,
+    ) -> Receipt {
+        let datacenters = view.has_several_datacenters().then(|| {
+            let mut lists = owners.lists().map(|list| list.iter().map(|node| node.0).collect());
+            let reported = replicas.iter().map(|report| NodeId(report.node));
+            let nodes = owners.lists().flatten().copied().chain(reported).chain([coordinator]);
+            Box::new(DatacenterReceipt {
+                requirements,
+                owners: lists.next().unwrap_or_default(),
+                joining: lists.next(),
+                nodes: NodeDatacenters::new(view, nodes),
+            })
+        });
+        Receipt {
+            epoch: view.epoch(),
+            coordinator: coordinator.0,
+            n,
+            needed: requirements.acks.total,
+            owners_needed: requirements.owners.total,
+            durable_needed: requirements.durable.total,
+            replicas,
+            hinted: Vec::new(),
+            unhinted: Vec::new(),
+            repaired: Vec::new(),
+            trace: None,
+            consensus: None,
+            staleness: None,
+            datacenters,
+        }
+    }
+
+    /// Returns the datacenter of the coordinator or a replica; `None` in a cluster with one
+    /// datacenter.
+    pub fn datacenter_of(&self, node: u32) -> Option<Datacenter> {
+        Some(self.datacenters.as_ref()?.nodes.of(node)?.name)
+    }
+
+    /// Returns the clause that is furthest from being met; `None` in a cluster with one datacenter.
+    /// A clause that pending replicas could still meet ranks after one that has failed.
+    pub fn shortfall(&self) -> Option<Shortfall> {
+        let datacenters = self.datacenters.as_deref()?;
+        let responded = |outcome| {
+            is_ack(outcome) || matches!(outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
+        };
+        let may_respond = |outcome| {
+            responded(outcome)
+                || matches!(outcome, ReplicaOutcome::Pending | ReplicaOutcome::NotContacted)
+        };
+        let missing = |clause: &QuorumClause, counts: &dyn Fn(ReplicaOutcome) -> bool| {
+            let slots = clause.acks.saturating_sub(self.slots(clause, counts));
+            slots.max(clause.owner_acks.saturating_sub(self.owners(clause, counts)))
+        };
+        let clauses = datacenters.clauses();
+        let worst = clauses
+            .iter()
+            .max_by_key(|clause| (missing(clause, &may_respond), missing(clause, &responded)))?;
+        Some(Shortfall {
+            datacenter: datacenters.datacenter_of_clause(worst),
+            received: self.slots(worst, &responded),
+            needed: worst.acks,
+        })
+    }
+
     /// Returns a description of the violation if this receipt does not satisfy the write's quorum.
     pub fn write_violation(&self, quorum: &Quorum) -> Option<&'static str> {
-        let acks = |durable: bool| {
-            let counts = move |outcome| match outcome {
-                ReplicaOutcome::Durable => true,
-                ReplicaOutcome::Written => !durable,
-                _ => false,
-            };
-            self.replicas.iter().filter(move |report| counts(report.outcome))
+        let requirements = quorum.write_requirements();
+        let unmet = match self.datacenters.as_deref() {
+            Some(datacenters) => {
+                let clauses = requirements.clauses(datacenters.partition_owners());
+                clauses.iter().find_map(|clause| self.clause_violation(clause))
+            }
+            None => {
+                let slots: BTreeSet<u32> = self.replicas.iter().map(slot).collect();
+                self.clause_violation(&QuorumClause {
+                    owners: slots.into_iter().map(NodeId).collect(),
+                    datacenter: None,
+                    acks: quorum.w(),
+                    owner_acks: quorum.pw(),
+                    durable: quorum.dw(),
+                })
+            }
         };
-        let slots = |durable| {
-            let slots = acks(durable).map(|report| report.fallback_for.unwrap_or(report.node));
-            slots.collect::<BTreeSet<u32>>().len()
-        };
-        let owners = acks(false).filter(|report| report.fallback_for.is_none()).count();
         let nodes: BTreeSet<u32> = self.replicas.iter().map(|report| report.node).collect();
-        if slots(false) < usize::from(quorum.w()) {
-            Some("shows too few replica slots")
-        } else if slots(true) < usize::from(quorum.dw()) {
-            Some("shows too few fsyncs")
-        } else if owners < usize::from(quorum.pw()) {
-            Some("shows too few owners")
+        let is_foreign = |report: &ReplicaReport| {
+            self.datacenter_of(report.node) != self.datacenter_of(slot(report))
+        };
+        if unmet.is_some() {
+            unmet
+        } else if self.replicas.iter().any(is_foreign) {
+            Some("shows a fallback outside its owner's datacenter")
         } else if nodes.len() < self.replicas.len() {
             Some("lists a node twice")
         } else if self.hinted.iter().any(|owner| self.unhinted.contains(owner)) {
@@ -38,4 +158,43 @@ impl Receipt {
             None
         }
     }
+
+    fn clause_violation(&self, clause: &QuorumClause) -> Option<&'static str> {
+        if self.slots(clause, &is_ack) < clause.acks {
+            Some("shows too few replica slots")
+        } else if self.slots(clause, &|outcome| outcome == ReplicaOutcome::Durable) < clause.durable
+        {
+            Some("shows too few fsyncs")
+        } else if self.owners(clause, &is_ack) < clause.owner_acks {
+            Some("shows too few owners")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the number of a clause's slots in which the owner or a fallback has such an outcome.
+    fn slots(&self, clause: &QuorumClause, counts: &dyn Fn(ReplicaOutcome) -> bool) -> u8 {
+        self.count(clause, |report| counts(report.outcome))
+    }
+
+    /// Returns the number of a clause's owners that have such an outcome themselves.
+    fn owners(&self, clause: &QuorumClause, counts: &dyn Fn(ReplicaOutcome) -> bool) -> u8 {
+        self.count(clause, |report| report.fallback_for.is_none() && counts(report.outcome))
+    }
+
+    fn count(&self, clause: &QuorumClause, counts: impl Fn(&ReplicaReport) -> bool) -> u8 {
+        let is_filled = |owner: &&NodeId| {
+            self.replicas.iter().any(|report| slot(report) == owner.0 && counts(report))
+        };
+        u8::try_from(clause.owners.iter().filter(is_filled).count()).unwrap_or(u8::MAX)
+    }
+}
+
+/// Returns the owner whose replica slot a report fills.
+fn slot(report: &ReplicaReport) -> u32 {
+    report.fallback_for.unwrap_or(report.node)
+}
+
+fn is_ack(outcome: ReplicaOutcome) -> bool {
+    matches!(outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
 }

@@ -5,7 +5,7 @@
 
 use atoll_antientropy::GcWatermark;
 use atoll_paxos::Ballot;
-use atoll_ring::{Address, Epoch, NodeId};
+use atoll_ring::{Address, Datacenter, Epoch, NodeId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -435,9 +435,9 @@ pub struct Receipt {
     pub epoch: Epoch,
     /// The coordinating node.
     pub coordinator: u32,
-    /// The number of participating owners.
+    /// The number of participating owners, in all datacenters together.
     pub n: u8,
-    /// The number of responses required.
+    /// The number of responses required, in all datacenters together.
     pub needed: u8,
     /// The number of responses required from owners: pr or pw.
     pub owners_needed: u8,
@@ -457,6 +457,8 @@ pub struct Receipt {
     pub consensus: Option<Box<ConsensusResult>>,
     /// The proven freshness, for a read with a staleness bound.
     pub staleness: Option<Staleness>,
+    /// The level and the datacenters of the replicas; `None` in a cluster with one datacenter.
+    pub datacenters: Option<Box<crate::DatacenterReceipt>>,
 }
 
 /// The proven freshness of a read with a staleness bound.
@@ -493,7 +495,10 @@ impl Receipt {
             _ if self.consensus.is_some() => Guarantee::Linearizable,
             0 => Guarantee::Eventual,
             // r + w > n, counting only owners; see docs/concepts/guarantees.md.
-            counted => Guarantee::Strict { overlaps_with: self.n.saturating_sub(counted) + 1 },
+            counted => match &self.datacenters {
+                Some(datacenters) => datacenters.strict_guarantee(),
+                None => Guarantee::Strict { overlaps_with: self.n.saturating_sub(counted) + 1 },
+            },
         }
     }
 }
@@ -507,6 +512,14 @@ pub enum Guarantee {
         /// The minimum number of owners that the other request must have waited for.
         overlaps_with: u8,
     },
+    /// Like `Strict`, but only among the owners in one datacenter. A read may miss writes that
+    /// were acknowledged elsewhere, and a write may be missed by reads elsewhere.
+    LocalStrict {
+        /// The datacenter whose owners were counted.
+        datacenter: Datacenter,
+        /// The minimum number of owners there that the other request must have waited for.
+        overlaps_with: u8,
+    },
     /// A fallback may have counted towards the quorum. Writes become visible eventually.
     Eventual,
     /// Any request that starts after this reply sees the same or a newer value.
@@ -518,6 +531,7 @@ impl Guarantee {
     pub fn as_str(self) -> &'static str {
         match self {
             Guarantee::Strict { .. } => "strict",
+            Guarantee::LocalStrict { .. } => "local-strict",
             Guarantee::Eventual => "eventual",
             Guarantee::Linearizable => "linearizable",
         }

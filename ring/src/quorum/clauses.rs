@@ -37,6 +37,8 @@ pub enum QuorumSize {
     Majority,
     /// Every owner.
     All,
+    /// Every owner except this many, but at least one.
+    AllBut(u8),
 }
 
 impl QuorumSize {
@@ -48,6 +50,7 @@ impl QuorumSize {
             QuorumSize::Count(count) => count,
             QuorumSize::Majority => owners / 2 + 1,
             QuorumSize::All => owners.max(1),
+            QuorumSize::AllBut(spare) => owners.saturating_sub(spare).max(1),
         }
     }
 }
@@ -105,7 +108,7 @@ impl<'de> Deserialize<'de> for Threshold {
 }
 
 /// The responses that a request needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QuorumRequirements {
     /// The acks: r or w.
     pub acks: Threshold,
@@ -142,6 +145,15 @@ impl QuorumRequirements {
             owners: Threshold::count(owners),
             durable: Threshold::count(durable),
         }
+    }
+
+    /// Returns the requirements of a majority of the owners, of which there are `replicas` when
+    /// the partition is not moving. Fallbacks do not count.
+    #[must_use]
+    pub fn majority(replicas: u8) -> QuorumRequirements {
+        let (scope, size) = (QuorumScope::Global, QuorumSize::Majority);
+        let majority = Threshold { scope, size, total: size.of(replicas) };
+        QuorumRequirements { acks: majority, owners: majority, durable: majority }
     }
 
     /// Returns the clauses that must all be met for a key with these owners.

@@ -7,8 +7,10 @@ impl Quorum {
     /// Applies the defaults and validates the settings for a bucket in this view.
     ///
     /// r and w default to `local-quorum` if the bucket is stored in several datacenters and the
-    /// request's datacenter is one of them, and to `quorum` otherwise. A number given for pr, pw or
-    /// dw counts among the owners to which r or w refers.
+    /// request's datacenter is one of them, and to `quorum` otherwise. While that datacenter is
+    /// being added or removed, r defaults to `each-quorum`, so that its clients still see the
+    /// writes that they made at `local-quorum`. A number given for pr, pw or dw counts among the
+    /// owners to which r or w refers.
     ///
     /// # Errors
     /// The datacenter is unknown, a local level has no replicas, or the counts are unsatisfiable.
@@ -27,11 +29,7 @@ impl Quorum {
         if view.datacenters().len() == 1 {
             return Quorum::new(request, replication.n);
         }
-        let resolver = Resolver { view, replication, local };
-        match resolver.datacenters().len() {
-            0 | 1 => resolver.in_one_datacenter(request),
-            _ => resolver.across_datacenters(request),
-        }
+        Resolver { view, replication, local }.resolve(request)
     }
 }
 
@@ -48,31 +46,36 @@ impl Resolver<'_> {
         self.view.populated_datacenters().intersection(self.replication.datacenters)
     }
 
-    /// Resolves a request for a bucket that one datacenter stores, where every level is a count.
-    fn in_one_datacenter(&self, request: &QuorumRequest) -> Result<Quorum, QuorumError> {
-        let levels = [request.r, request.w, request.pr, request.pw, request.dw];
-        if let Some(level) = levels.into_iter().flatten().find(|level| level.is_local())
-            && self.local.is_some()
-        {
-            self.local_datacenter(level)?;
-        }
-        Quorum::new(request, self.view.replica_count(self.replication).max(1))
-    }
-
-    fn across_datacenters(&self, request: &QuorumRequest) -> Result<Quorum, QuorumError> {
+    /// Resolves a request. Named levels are not reduced to counts, even for a bucket in one
+    /// datacenter, because the number of owners changes while replicas are added or removed.
+    fn resolve(mut self, request: &QuorumRequest) -> Result<Quorum, QuorumError> {
         use ConsistencyLevel::{EachQuorum, LocalQuorum};
-        if let Some(n) = request.n {
-            let datacenters = self.view.datacenter_names(self.datacenters());
-            return Err(QuorumError::NWithDatacenters { n, datacenters });
+        let is_spread = self.datacenters().len() > 1;
+        if !is_spread {
+            self.local = self.local.or(self.datacenters().iter().next());
         }
-        let default = |parts: [Option<ConsistencyLevel>; 2]| {
+        if let Some(n) = request.n {
+            if is_spread {
+                let datacenters = self.view.datacenter_names(self.datacenters());
+                return Err(QuorumError::NWithDatacenters { n, datacenters });
+            }
+            for level in [request.r, request.w, request.pr, request.pw, request.dw] {
+                level.map(|level| self.threshold(level)).transpose()?;
+            }
+            return Quorum::new(request, self.view.replica_count(self.replication).max(1));
+        }
+        let (default_r, default_w) = match self.local.filter(|_| is_spread) {
+            Some(id) if self.choices().contains(id) => (LocalQuorum, LocalQuorum),
+            Some(id) if self.datacenters().contains(id) => (EachQuorum, ConsistencyLevel::Quorum),
+            Some(_) | None => (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum),
+        };
+        let default = |parts: [Option<ConsistencyLevel>; 2], usual| {
             let is_wide = |level: &_| matches!(level, ConsistencyLevel::Quorum | EachQuorum);
-            let is_local = self.local.is_some_and(|id| self.choices().contains(id));
-            let usual = if is_local { LocalQuorum } else { ConsistencyLevel::Quorum };
             parts.into_iter().flatten().find(is_wide).unwrap_or(usual)
         };
-        let r = self.threshold(request.r.unwrap_or_else(|| default([request.pr, None])))?;
-        let w = self.threshold(request.w.unwrap_or_else(|| default([request.pw, request.dw])))?;
+        let r = self.threshold(request.r.unwrap_or(default([request.pr, None], default_r)))?;
+        let w =
+            self.threshold(request.w.unwrap_or(default([request.pw, request.dw], default_w)))?;
         let part = |level: Option<ConsistencyLevel>, whole: Threshold, unset: Threshold| match (
             level,
             whole.scope,
@@ -86,6 +89,7 @@ impl Resolver<'_> {
         Quorum {
             n: self.replication.n,
             replicas: self.view.replica_count(self.replication),
+            local_replicas: self.local.map_or(0, |id| self.owners_in(id)),
             r,
             w,
             pr: part(request.pr, r, Threshold::ZERO)?,
@@ -109,16 +113,21 @@ impl Resolver<'_> {
             }
             ConsistencyLevel::EachQuorum => (QuorumScope::Each, QuorumSize::Majority),
         };
-        let owners_in = |id| self.view.replicas_in(id).min(self.replication.n);
         let total = match scope {
             QuorumScope::Global => size.of(self.view.replica_count(self.replication)),
-            QuorumScope::Local(id) => size.of(owners_in(id)),
+            QuorumScope::Local(id) => size.of(self.owners_in(id)),
             QuorumScope::Each => {
-                let counts = self.datacenters().iter().map(owners_in);
+                let counts = self.datacenters().iter().map(|id| self.owners_in(id));
                 counts.filter(|owners| *owners > 0).map(|owners| size.of(owners)).sum()
             }
         };
         Ok(Threshold { scope, size, total })
+    }
+
+    /// Returns the number of the bucket's owners in a datacenter once all moves have completed.
+    fn owners_in(&self, id: DatacenterId) -> u8 {
+        let datacenters = self.replication.datacenters.intersection(DatacenterSet::only(id));
+        self.view.replica_count(Replication { datacenters, ..self.replication })
     }
 
     /// Returns the datacenters in which local levels are available for the bucket.

@@ -91,7 +91,13 @@ async fn check_suspension(world: &RefCell<SimWorld>) {
 /// Returns true if the node serves the user a request that needs read access and involves no other
 /// node.
 async fn is_served(world: &RefCell<SimWorld>, user: NodeId, via: NodeId) -> bool {
-    let explain = |key| Request::Explain(ExplainRequest { key, quorum: QuorumRequest::default() });
+    let explain = |key| {
+        Request::Explain(ExplainRequest {
+            key,
+            quorum: QuorumRequest::default(),
+            max_staleness_ms: None,
+        })
+    };
     matches!(call(world, user, via, "key", explain).await, Some(Reply::Explained(_)))
 }
 

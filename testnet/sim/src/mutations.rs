@@ -64,6 +64,7 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::PublishViewEarly => "publish-view-early",
         Mutation::CountJoining => "count-joining",
         Mutation::ReadOldOnly => "read-old-only",
+        Mutation::ReadOneDatacenter => "read-one-datacenter",
         Mutation::SkipBarrier => "skip-barrier",
         Mutation::DeleteEarly => "delete-early",
         Mutation::AcceptDeadSession => "accept-dead-session",
@@ -232,6 +233,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince
         | Mutation::OneMajority
+        | Mutation::ReadOneDatacenter
         | Mutation::EarlyNotMet
         | Mutation::ReuseLostRevisions
         | Mutation::ReuseDroppedRevisions

@@ -122,8 +122,7 @@ impl Requirement {
     fn for_bucket(view: &View, bucket: &Definition, clients_in: DatacenterId) -> Requirement {
         let (datacenter, replication) = (view.datacenter_name(clients_in), bucket.replication());
         let request = QuorumRequest { datacenter, ..QuorumRequest::default() };
-        let quorum =
-            Quorum::resolve(&bucket.properties.fill(&request, bucket.n), view, replication);
+        let quorum = bucket.quorum(&request, view);
         let quorum = quorum.ok().filter(|_| bucket.kind != Kind::Strong);
         Requirement { replication, quorum: quorum.map(|quorum| (quorum, clients_in)) }
     }

@@ -3,13 +3,17 @@
 //! Together these responses contain all surviving data, so the read can succeed. This lets a fully
 //! restored cluster serve reads immediately. Querying only the owners is not enough: the last copy
 //! of a write may be a hint, which would appear a moment later through hinted handoff.
+//!
+//! This includes other datacenters even at a local level, because the read would otherwise fail.
 
 use std::time::Duration;
 
+use atoll_ring::NodeId;
 use atoll_wire::ReplicaOutcome;
 use futures_util::stream::StreamExt as _;
 
-use super::{Fallbacks, QuorumRead, RESPONSE_TIMEOUT_DIVISOR, ReadTarget};
+use super::{Fallbacks, QuorumRead, ReadTarget};
+use crate::request::RESPONSE_TIMEOUT_DIVISOR;
 
 impl QuorumRead {
     /// Returns true if a response did not count because the replica's data is unverified.
@@ -24,18 +28,29 @@ impl QuorumRead {
     /// their hints.
     pub(super) async fn query_all_replicas(&mut self) -> bool {
         self.query_remaining_owners().await;
-        let answered =
-            |owner| self.responses.iter().any(|(target, _)| *target == ReadTarget::Owner(owner));
+        let has_answered = |read: &Self, owner| {
+            read.responses.iter().any(|(target, _)| *target == ReadTarget::Owner(owner))
+        };
         let owners = self.route.owners(self.route.bucket_n()).all();
-        if self.saw_corruption || !owners.into_iter().all(answered) {
+        let is_missing = |owner: &NodeId| self.tally.counts(*owner) && !has_answered(self, *owner);
+        if self.saw_corruption || owners.iter().any(is_missing) {
+            return false;
+        }
+        if self.query_other_datacenters() {
+            self.await_in_flight(self.response_timeout()).await;
+        }
+        if self.saw_corruption || !owners.into_iter().all(|owner| has_answered(self, owner)) {
             return false;
         }
         let (fallbacks, owner) =
             (Fallbacks::for_route(&self.route).all(), self.route.first_owner());
         for fallback in &fallbacks {
             if self.outcome_of(ReadTarget::Fallback(*fallback, owner)).is_none() {
-                self.report_fallback(*fallback, owner);
-                self.query(ReadTarget::Fallback(*fallback, owner));
+                let datacenter = self.route.view.datacenter_of(*fallback).unwrap_or_default();
+                let beside = self.route.owners(1).in_datacenter(datacenter).all();
+                let slot = beside.first().copied().unwrap_or(owner);
+                self.report_fallback(*fallback, slot);
+                self.query(ReadTarget::Fallback(*fallback, slot));
             }
         }
         self.await_in_flight(self.response_timeout()).await;
@@ -58,9 +73,15 @@ impl QuorumRead {
         self.await_in_flight(self.response_timeout()).await;
     }
 
+    /// Returns a share of the remaining time, or one and a half round trips to the farthest pending
+    /// replica if that is more.
     fn response_timeout(&self) -> Duration {
-        self.ctx.deadline.saturating_duration_since(self.coordinator.clock.now())
-            / RESPONSE_TIMEOUT_DIVISOR
+        let remaining = self.ctx.deadline.saturating_duration_since(self.coordinator.clock.now());
+        let pending =
+            self.reports.iter().filter(|report| report.outcome == ReplicaOutcome::Pending);
+        let detector = &self.coordinator.cluster.failure_detector;
+        let allowances = pending.map(|report| detector.round_trip(NodeId(report.node)) * 3 / 2);
+        allowances.fold(remaining / RESPONSE_TIMEOUT_DIVISOR, Duration::max).min(remaining)
     }
 
     /// Waits up to `timeout` for in-flight responses.

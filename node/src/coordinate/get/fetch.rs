@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{QuorumRead, ReadTarget};
 use crate::{
-    coordinate::Coordinator,
+    coordinate::{Coordinator, is_distant},
     fast_paths,
     replica::{fence, route::KeyRoute},
     request::{RequestContext, peer_latency::Hop},
@@ -73,13 +73,23 @@ impl QuorumRead {
         target: ReadTarget,
         expected: Option<EncodedState>,
     ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
+        self.fetch_up_to(target, expected, self.bytes_max())
+    }
+
+    /// Like [`Self::fetch`], but a state above `bytes_max` bytes is omitted; 0 means no limit.
+    pub(super) fn fetch_up_to(
+        &self,
+        target: ReadTarget,
+        expected: Option<EncodedState>,
+        bytes_max: usize,
+    ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
         let expected =
             expected.filter(|_| matches!(target, ReadTarget::Owner(_)) && fast_paths::are_on());
         let request = FetchRequest {
             key: self.route.key.clone(),
             durable: self.options.durable(),
             hints: matches!(target, ReadTarget::Fallback(..)),
-            bytes_max: u32::try_from(self.bytes_max()).unwrap_or(0),
+            bytes_max: u32::try_from(bytes_max).unwrap_or(0),
             known_digest: expected
                 .as_ref()
                 .map(|expected| expected.state.digest_with(&expected.bytes).0),
@@ -99,12 +109,12 @@ fn fetch(
 ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
     let (coordinator, durable) = (coordinator.clone(), request.durable);
     let (envelope, planned) = (route.envelope(&coordinator.cluster, ctx), route.epoch());
-    let sent_at = coordinator.clock.now();
+    let (sent_at, is_distant) = (coordinator.clock.now(), is_distant(route, target.node()));
     let call = coordinator.cluster.call_batched(target.node(), envelope, Request::Fetch(request));
     Box::pin(async move {
         let mut response = call.await;
         coordinator.cluster.failure_detector.record_result(target.node(), &response);
-        if response.is_ok() && !durable {
+        if response.is_ok() && !durable && !is_distant {
             coordinator.hedge.record_latency(coordinator.clock.now() - sent_at);
         }
         if let Ok((_, Reply::Fetched(reply))) = &mut response {

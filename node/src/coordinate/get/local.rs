@@ -22,6 +22,14 @@ use crate::{
 };
 
 impl QuorumRead {
+    /// Loads the cached local record only for its digest. Used if the request refers to another
+    /// datacenter, so that this owner's response does not count.
+    pub(super) fn load_local_digest(&mut self) {
+        let target = ReadTarget::Owner(self.coordinator.cluster.id);
+        let read = || read_local(&self.coordinator, &self.route, target, self.permit.is_some()).1;
+        self.local_state = self.coordinator.replica.disk.try_step(read).ok().flatten();
+    }
+
     /// Reads the local record or hints.
     pub(super) fn query_local(&mut self, target: ReadTarget) {
         let (ctx, has_permit) = (self.ctx, self.permit.is_some());

@@ -6,13 +6,11 @@
 use std::sync::Arc;
 
 use atoll_antientropy::{CrdtState, WatermarkedState};
-use atoll_ring::{
-    NodeId, QuorumOutcome as TallyOutcome, QuorumRequirements, QuorumTally, ReplicaVote,
-};
+use atoll_ring::{NodeId, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     AckLevel, Channel, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Reply, Request,
-    WriteEffect,
+    Shortfall, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -74,7 +72,7 @@ impl PendingRepairs {
 
 impl QuorumRead {
     /// Waits until the joined state is fsynced on enough replicas that any later read with the same
-    /// r overlaps them: n - r + 1, as for a write, and at least r.
+    /// r overlaps them: n - r + 1, as for a write, and at least r, in each clause.
     pub(super) async fn repair_blocking(
         &mut self,
         joined: &WatermarkedState,
@@ -83,14 +81,13 @@ impl QuorumRead {
         if state.is_empty() {
             return Ok(()); // There is nothing that a later read could miss.
         }
-        let needs = self.blocking_repair_quorum();
-        let mut tally = {
-            let owners = self.route.owners_to_read(self.options.quorum.n());
-            QuorumTally::new(owners, needs, self.options.quorum.sloppy())
-        };
+        let mut tally = self.tally.for_write_back();
         let mut repairs = PendingRepairs::default();
         for (target, response) in &self.responses {
             match target {
+                // A session's response from outside a local level's datacenter.
+                ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)
+                    if !tally.counts(*owner) => {}
                 // Always repair an unverified replica: its response shows whether it still counts
                 // as an owner.
                 _ if response.state != state || self.is_unverified(target.node()) => {
@@ -116,16 +113,18 @@ impl QuorumRead {
         let now = self.coordinator.clock.now();
         let timeout = self.ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
         let mut give_up_at = now + timeout;
-        let sets = self.sets.clone();
+        let clauses = tally.clauses().to_vec();
+        let sets = || clauses.iter().map(|clause| &clause.owners[..]);
         while tally.is_pending() {
-            for set in &sets {
-                while repairs.potential_acks(&tally, set) < usize::from(needs.acks.total)
-                    && self.repair_next_replica(set, &mut repairs, joined, &state)
-                {}
+            for clause in &clauses {
+                while repairs.potential_acks(&tally, &clause.owners) < usize::from(clause.acks)
+                    && self.repair_next_replica(&clause.owners, &mut repairs, joined, &state)
+                {
+                }
             }
             if repairs.steps.is_empty() {
                 let mut has_started = false;
-                for set in &sets {
+                for set in sets() {
                     has_started |= self.repair_next_replica(set, &mut repairs, joined, &state);
                 }
                 if !has_started {
@@ -140,7 +139,7 @@ impl QuorumRead {
                     break;
                 }
                 give_up_at += timeout;
-                for set in &sets {
+                for set in sets() {
                     self.repair_next_replica(set, &mut repairs, joined, &state);
                 }
                 continue;
@@ -187,18 +186,18 @@ impl QuorumRead {
                         report.outcome = ReplicaOutcome::Down;
                     }
                 }
+                let Shortfall { received, needed, .. } = self.shortfall(&tally);
                 Err(Failure {
                     code,
                     effect: WriteEffect::NotApplied,
-                    received: tally.acks(),
-                    needed: needs.acks.total,
+                    received,
+                    needed,
                     retry_after_ms: 0,
                     detail: format!(
-                        "blocking read repair with r={} requires {} replicas, but only {} \
-                         confirmed it; the key can be read without repair=blocking",
-                        self.options.quorum.r(),
-                        needs.acks.total,
-                        tally.acks()
+                        "blocking read repair with r={} requires {needed} replicas{}, but only \
+                         {received} confirmed it; the key can be read without repair=blocking",
+                        self.level(),
+                        self.shortfall(&tally).place(),
                     ),
                     receipt: Some(Box::new(self.receipt())),
                 })
@@ -213,16 +212,6 @@ impl QuorumRead {
         self.unconfirmed.contains(&node)
             || reports
                 .any(|report| report.node == node.0 && report.outcome == ReplicaOutcome::Unverified)
-    }
-
-    fn blocking_repair_quorum(&self) -> QuorumRequirements {
-        let quorum = &self.options.quorum;
-        let (n, acks, owners) = (quorum.replicas(), quorum.r(), quorum.pr());
-        let owners = match owners {
-            0 => 0,
-            owners => owners.max(n + 1 - owners),
-        };
-        QuorumRequirements::counts(acks.max(n + 1 - acks).max(owners), owners, 0)
     }
 
     /// Starts verifying the next unqueried owner in `set`. If there is none, repairs a fallback for
@@ -242,14 +231,13 @@ impl QuorumRead {
             }
             self.vacant_slots.push_back(owner);
         }
-        let Some(index) = self.vacant_slots.iter().position(|owner| set.contains(owner)) else {
+        let mut slots = self.vacant_slots.iter().enumerate().filter(|(_, slot)| set.contains(slot));
+        let Some((index, fallback)) = slots.find_map(|(index, slot)| {
+            Some((index, self.fallbacks.next_for(&self.coordinator.cluster, *slot)?))
+        }) else {
             return false;
         };
         let owner = self.vacant_slots.remove(index).expect("the index is valid");
-        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else {
-            self.vacant_slots.push_front(owner);
-            return false;
-        };
         let target = ReadTarget::Fallback(fallback, owner);
         repairs.push(target, self.repair(target, joined, state));
         true

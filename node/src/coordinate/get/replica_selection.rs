@@ -1,7 +1,6 @@
-//! Replica selection for reads: picks the minimum number of owners from each owner set. Does no
-//! I/O.
+//! Replica selection for reads: picks the minimum number of owners for each clause. Does no I/O.
 //!
-//! A moving partition has two owner sets. Most owners are in both, and their responses count for
+//! A moving partition has each clause for two owner sets. Most owners are in both, and their responses count for
 //! each.
 //!
 //! ```text
@@ -11,27 +10,26 @@
 
 use std::collections::VecDeque;
 
-use atoll_ring::{NodeId, OwnerSet};
-use smallvec::{SmallVec, smallvec};
+use atoll_ring::{NodeId, QuorumClause};
+use smallvec::SmallVec;
 
 /// Returns the owners in query order and the number to query initially. `order` lists them by
 /// preference.
 pub(super) fn select_owners(
     order: &[NodeId],
-    sets: &[OwnerSet],
-    needed: u8,
+    clauses: &[QuorumClause],
 ) -> (VecDeque<NodeId>, usize) {
-    let mut shortfall: SmallVec<[u8; 2]> = smallvec![needed; sets.len()];
+    let mut shortfall: SmallVec<[u8; 2]> = clauses.iter().map(|clause| clause.acks).collect();
     let (mut selected, mut reserve) = (VecDeque::new(), VecDeque::new());
     for owner in order {
-        let is_member = |set: &OwnerSet| set.contains(owner);
-        if !sets.iter().zip(&shortfall).any(|(set, shortfall)| *shortfall > 0 && is_member(set)) {
+        let counts = |clause: &QuorumClause| clause.owners.contains(owner);
+        if !clauses.iter().zip(&shortfall).any(|(clause, missing)| *missing > 0 && counts(clause)) {
             reserve.push_back(*owner);
             continue;
         }
         selected.push_back(*owner);
-        for (set, shortfall) in sets.iter().zip(&mut shortfall) {
-            *shortfall = shortfall.saturating_sub(u8::from(is_member(set)));
+        for (clause, missing) in clauses.iter().zip(&mut shortfall) {
+            *missing = missing.saturating_sub(u8::from(counts(clause)));
         }
     }
     let initial_count = selected.len();
@@ -39,30 +37,30 @@ pub(super) fn select_owners(
     (selected, initial_count)
 }
 
-/// Removes from `reserve` the replacements for the owner `unresponsive`, or one extra owner per set
-/// if it is `None`. Prefers a single owner that is in all affected sets. Also returns whether every
-/// affected set got a replacement.
+/// Removes from `reserve` one more owner for each affected clause. Prefers a single owner that
+/// counts toward all of them. Also returns whether every affected clause got an owner.
 pub(super) fn select_replacements(
     reserve: &mut VecDeque<NodeId>,
-    sets: &[OwnerSet],
-    unresponsive: Option<NodeId>,
+    affected: &[&QuorumClause],
 ) -> (Vec<NodeId>, bool) {
-    let affected =
-        |set: &&OwnerSet| unresponsive.is_none_or(|unresponsive| set.contains(&unresponsive));
-    let affected: Vec<&OwnerSet> = sets.iter().filter(affected).collect();
-    if let Some(index) =
-        reserve.iter().position(|next| affected.iter().all(|set| set.contains(next)))
-    {
+    if affected.is_empty() {
+        return (Vec::new(), false);
+    }
+    let counts_for_all = |next: &NodeId| affected.iter().all(|clause| clause.owners.contains(next));
+    if let Some(index) = reserve.iter().position(counts_for_all) {
         return (reserve.remove(index).into_iter().collect(), true);
     }
-    let mut next = Vec::new();
-    for set in &affected {
-        if let Some(index) = reserve.iter().position(|next| set.contains(next)) {
-            next.extend(reserve.remove(index));
+    let (mut next, mut covers_all) = (Vec::new(), true);
+    for clause in affected {
+        if next.iter().any(|owner| clause.owners.contains(owner)) {
+            continue;
+        }
+        match reserve.iter().position(|owner| clause.owners.contains(owner)) {
+            Some(index) => next.extend(reserve.remove(index)),
+            None => covers_all = false,
         }
     }
-    let covers_all_sets = next.len() == affected.len();
-    (next, covers_all_sets)
+    (next, covers_all)
 }
 
 #[cfg(test)]
@@ -73,12 +71,17 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
+    fn clause(owners: &[u32], acks: u8) -> QuorumClause {
+        let owners = nodes(owners).into();
+        QuorumClause { owners, datacenter: None, acks, owner_acks: 0, durable: 0 }
+    }
+
     /// The selection is the first owners that belong to a set that still needs responses.
     #[test]
     fn initial_selection_is_minimal_and_meets_the_quorum_in_both_sets() {
         let check = |order: &[u32], sets: &[&[u32]], needed: u8, first: &[u32], rest: &[u32]| {
-            let sets: Vec<OwnerSet> = sets.iter().map(|set| nodes(set).into()).collect();
-            let (mut selected, initial_count) = select_owners(&nodes(order), &sets, needed);
+            let sets: Vec<_> = sets.iter().map(|set| clause(set, needed)).collect();
+            let (mut selected, initial_count) = select_owners(&nodes(order), &sets);
             let reserve = selected.split_off(initial_count);
             assert_eq!(Vec::from(selected), nodes(first), "{order:?} in {sets:?}, {needed}");
             assert_eq!(Vec::from(reserve), nodes(rest), "{order:?} in {sets:?}, {needed}");
@@ -94,14 +97,18 @@ mod tests {
 
     #[test]
     fn unresponsive_owner_is_replaced_in_each_of_its_sets() {
-        let sets = [nodes(&[1, 2, 3]).into(), nodes(&[1, 2, 4]).into()];
+        let sets = [clause(&[1, 2, 3], 2), clause(&[1, 2, 4], 2)];
         let check = |reserve: &[u32],
                      unresponsive: Option<u32>,
                      next: &[u32],
                      covers_all_sets: bool,
                      remaining: &[u32]| {
             let mut queue = VecDeque::from(nodes(reserve));
-            let outcome = select_replacements(&mut queue, &sets, unresponsive.map(NodeId));
+            let is_affected = |set: &&QuorumClause| {
+                unresponsive.is_none_or(|id| set.owners.contains(&NodeId(id)))
+            };
+            let affected: Vec<_> = sets.iter().filter(is_affected).collect();
+            let outcome = select_replacements(&mut queue, &affected);
             assert_eq!(outcome, (nodes(next), covers_all_sets), "{reserve:?} for {unresponsive:?}");
             assert_eq!(Vec::from(queue), nodes(remaining), "{reserve:?} for {unresponsive:?}");
         };

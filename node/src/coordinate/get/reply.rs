@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
-use atoll_ring::{NodeId, OwnerSet};
+use atoll_ring::{ConsistencyLevel, NodeId, PartitionOwners, QuorumTally};
 use atoll_wire::{
     ErrorCode, Failure, ReadRepairMode, ReadResponse, Receipt, ReplicaOutcome, ReplicaReport,
-    WriteEffect,
+    Shortfall, WriteEffect,
 };
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::coordinate::{STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX
 
 impl QuorumRead {
     /// Returns the owners whose state differs from `state` or whose record is corrupt. Hints are
-    /// not repaired.
+    /// not repaired, nor are owners outside a local level's datacenter.
     pub(super) fn stale_owners(&self, state: &Bytes) -> Vec<NodeId> {
         let answered = self.responses.iter().filter(|(_, response)| response.state != state);
         let behind = answered.filter_map(|(target, _)| match target {
@@ -31,7 +31,7 @@ impl QuorumRead {
         let damaged = damaged.map(|report| NodeId(report.node));
         match state.is_empty() {
             true => Vec::new(), // The key has no state, so there is nothing to repair.
-            false => behind.chain(damaged).collect(),
+            false => behind.chain(damaged).filter(|owner| self.tally.counts(*owner)).collect(),
         }
     }
 
@@ -67,7 +67,7 @@ impl QuorumRead {
             false => {
                 // No background repair will need them.
                 let replicas = std::mem::take(&mut self.reports);
-                Receipt { replicas, ..self.receipt() }
+                self.receipt_with(replicas)
             }
         };
 
@@ -132,21 +132,33 @@ impl QuorumRead {
     }
 
     pub(super) fn receipt(&self) -> Receipt {
+        self.receipt_with(self.reports.clone())
+    }
+
+    fn receipt_with(&self, replicas: Vec<ReplicaReport>) -> Receipt {
+        let (route, quorum) = (&self.route, &self.options.quorum);
+        let owners = route.owners(quorum.n());
         Receipt {
-            epoch: self.route.epoch(),
-            coordinator: self.coordinator.cluster.id.0,
-            n: self.options.quorum.n(),
-            needed: self.options.quorum.r(),
-            owners_needed: self.options.quorum.pr(),
-            durable_needed: 0,
-            replicas: self.reports.clone(),
-            hinted: Vec::new(),
-            unhinted: Vec::new(),
             repaired: self.repaired.clone(),
-            trace: None,
-            consensus: None,
-            staleness: None,
+            ..Receipt::for_read(&route.view, owners, quorum, route.local_id, replicas)
         }
+    }
+
+    /// Returns the read's r for use in a message: a number, unless there are several datacenters.
+    pub(super) fn level(&self) -> ConsistencyLevel {
+        match self.route.view.has_several_datacenters() {
+            true => self.options.quorum.read_requirements().acks.level(),
+            false => ConsistencyLevel::Count(self.options.quorum.r()),
+        }
+    }
+
+    /// Returns the clause of a tally that is furthest from being met.
+    pub(super) fn shortfall(&self, tally: &QuorumTally) -> Shortfall {
+        let (clause, received) = tally.weakest().expect("a read needs at least one response");
+        let view = &self.route.view;
+        let datacenter = clause.datacenter.filter(|_| view.has_several_datacenters());
+        let datacenter = datacenter.and_then(|id| view.datacenter_name(id));
+        Shortfall { datacenter, received, needed: clause.acks }
     }
 
     /// Returns an error if no owner has an intact record. "Not found" would be wrong, and a retry
@@ -255,24 +267,24 @@ impl QuorumRead {
         if let Some(failure) = self.all_corrupt_failure() {
             return failure;
         }
-        let acked = |set: &OwnerSet| {
-            let acks = set.iter().filter(|owner| self.tally.has_acked(**owner)).count();
-            u8::try_from(acks).expect("a partition has at most 16 owners")
+        let shortfall = self.shortfall(&self.tally);
+        let Shortfall { received, needed, .. } = shortfall;
+        let joint_suffix = match self.route.owners(self.options.quorum.n()) {
+            PartitionOwners::Joint { .. } => JOINT_QUORUM_SUFFIX,
+            PartitionOwners::One(_) => "",
         };
-        let received = self.sets.iter().map(acked).min().unwrap_or(0);
-        let joint_suffix = if self.sets.len() > 1 { JOINT_QUORUM_SUFFIX } else { "" };
         let answered = |owner: &&NodeId| {
             self.reports.iter().any(|report| {
                 let is_from_owner = report.node == owner.0 && report.fallback_for.is_none();
                 is_from_owner && report.outcome == ReplicaOutcome::Current
             })
         };
-        let owners = self.sets.iter().map(|set| set.iter().filter(answered).count());
-        let owners_suffix = match (self.options.quorum.sloppy(), self.options.quorum.pr()) {
-            (true, pr @ 1..) => {
-                format!(", {} of {pr} from owners (--pr)", owners.min().unwrap_or(0))
+        let owners_suffix = match self.tally.weakest() {
+            Some((clause, _)) if self.options.quorum.sloppy() && clause.owner_acks > 0 => {
+                let owners = clause.owners.iter().filter(answered).count();
+                format!(", {owners} of {} from owners (--pr)", clause.owner_acks)
             }
-            (true, 0) | (false, _) => String::new(),
+            Some(_) | None => String::new(),
         };
         let cause = match code {
             ErrorCode::DeadlinePassed => "before the deadline",
@@ -283,12 +295,12 @@ impl QuorumRead {
             code,
             effect: WriteEffect::NotApplied,
             received,
-            needed: self.options.quorum.r(),
+            needed,
             retry_after_ms: 0,
             detail: format!(
-                "received only {received} of {} required responses \
-                     {cause}{owners_suffix}{joint_suffix}{}",
-                self.options.quorum.r(),
+                "received only {received} of {needed} required responses{} \
+                 {cause}{owners_suffix}{joint_suffix}{}",
+                shortfall.place(),
                 self.describe_unverified()
             ),
             receipt: Some(Box::new(self.receipt())),

@@ -137,6 +137,7 @@ async fn apply_change(
         replica.buckets.free_capacity();
     }
     let result = replica.buckets.change(|registry| {
+        let before = registry.clone();
         let (bucket, changed) = match change {
             RegistryChange::Create(spec) => {
                 let (bucket, is_new) = registry.create(spec, replicas, me)?;
@@ -153,6 +154,12 @@ async fn apply_change(
                 unreachable!("joins and access changes are handled separately")
             }
         };
+        if let Some(entry) = registry.entry(bucket).filter(|entry| changed && !entry.dropped)
+            && let Err(error) = entry.definition.check_levels(&replica.cluster.view())
+        {
+            *registry = before;
+            return Err(error.into());
+        }
         Ok(((bucket, changed), changed.then_some(bucket)))
     });
     let ((bucket, changed), commit) = result.map_err(|refused| failure(&refused))?;

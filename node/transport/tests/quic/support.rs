@@ -190,6 +190,8 @@ impl StubNode {
                 partition: 0,
                 changed_in: 1,
                 quorum: Quorum::new(&QuorumRequest::default(), 3).unwrap(),
+                max_staleness_ms: None,
+                datacenters: Default::default(),
                 bucket_n: 3,
                 owners: Vec::new(),
                 joining: None,
@@ -359,6 +361,7 @@ fn receipt() -> Receipt {
         consensus: None,
         trace: None,
         staleness: None,
+        datacenters: None,
     }
 }
 
@@ -469,7 +472,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::Many => Request::Many(ManyRequest::new(&[])),
         MessageKind::Explain => {
             let (key, quorum) = (Bytes::from_static(b"key"), QuorumRequest::default());
-            Request::Explain(ExplainRequest { key, quorum })
+            Request::Explain(ExplainRequest { key, quorum, max_staleness_ms: None })
         }
         MessageKind::List => {
             let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), QuorumRequest::default());

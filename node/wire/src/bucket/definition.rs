@@ -3,7 +3,9 @@
 use std::fmt;
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Datacenter, DatacenterId, DatacenterSet, QuorumError, Replication};
+use atoll_ring::{
+    Datacenter, DatacenterId, DatacenterSet, Quorum, QuorumError, QuorumRequest, Replication, View,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{BucketId, DEFAULT_BUCKET, Properties};
@@ -73,7 +75,31 @@ impl Definition {
         if self.is_default() && (self.kind != Kind::Register || self.generation != 0) {
             return Err(DefinitionError::Default);
         }
-        self.properties.check(self.kind, self.n)
+        self.properties.check(self.kind)
+    }
+
+    /// Checks that the default levels can be met in this view, in every datacenter that serves the
+    /// bucket.
+    ///
+    /// # Errors
+    /// Returns the first unsatisfiable level.
+    pub fn check_levels(&self, view: &View) -> Result<(), DefinitionError> {
+        let serving = view.serving_datacenters().intersection(self.replication().datacenters);
+        for datacenter in serving.iter().map(|id| view.datacenter_name(id)) {
+            let request = QuorumRequest { datacenter, ..self.properties.quorum() };
+            Quorum::resolve(&request, view, self.replication())?;
+        }
+        Ok(())
+    }
+
+    /// Resolves a request's quorum in this view, with the bucket's defaults for unset fields. A
+    /// default that contradicts the request is lowered, as in [`Properties::fill`].
+    ///
+    /// # Errors
+    /// See [`Quorum::resolve`].
+    pub fn quorum(&self, request: &QuorumRequest, view: &View) -> Result<Quorum, QuorumError> {
+        let replication = self.replication();
+        self.properties.resolve(request, |filled| Quorum::resolve(filled, view, replication)).1
     }
 }
 

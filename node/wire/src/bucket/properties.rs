@@ -7,7 +7,7 @@
 use std::fmt;
 
 use atoll_antientropy::Kind;
-use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest, REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::DefinitionError;
@@ -21,9 +21,9 @@ use crate::{
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Properties {
-    /// The number of responses that a read needs. Default: a majority of n.
+    /// The number of responses that a read needs. Default: a majority of n, or `local-quorum`.
     pub r: Option<ConsistencyLevel>,
-    /// The number of acknowledgements that a write needs. Default: a majority of n.
+    /// The number of acknowledgements that a write needs. Default: as for `r`.
     pub w: Option<ConsistencyLevel>,
     /// The number of read responses that must come from owners. Default: 0.
     pub pr: Option<ConsistencyLevel>,
@@ -81,12 +81,16 @@ impl std::str::FromStr for Compression {
 }
 
 impl Properties {
-    /// Validates the properties for a bucket with the given kind and replication factor.
+    /// Validates the properties for a bucket of the given kind. The number of owners changes with
+    /// the cluster, so [`Definition::check_levels`](super::Definition::check_levels) compares the
+    /// levels with it.
     ///
     /// # Errors
     /// Returns the rule that the properties violate.
-    pub fn check(&self, kind: Kind, n: u8) -> Result<(), DefinitionError> {
-        Quorum::new(&self.quorum(), n)?;
+    pub fn check(&self, kind: Kind) -> Result<(), DefinitionError> {
+        Quorum::check(&self.quorum())?;
+        let (r, w) = (self.r, self.w);
+        Quorum::new(&QuorumRequest { r, w, ..QuorumRequest::default() }, REPLICAS_MAX)?;
         if kind == Kind::Strong
             && (self.quorum() != QuorumRequest::default() || self.repair.is_some())
         {
@@ -120,17 +124,29 @@ impl Properties {
     }
 
     /// Returns the quorum settings of these properties.
-    fn quorum(&self) -> QuorumRequest {
+    pub(super) fn quorum(&self) -> QuorumRequest {
         let Properties { r, w, pr, pw, dw, sloppy, .. } = *self;
         QuorumRequest { n: None, r, w, pr, pw, dw, sloppy, datacenter: None }
     }
 
-    /// Returns `request` with its unset fields filled in from these properties.
+    /// Returns `request` with its unset fields filled in from these properties, for a bucket with
+    /// `bucket_n` replicas in one datacenter. A caller that has a view uses
+    /// [`Definition::quorum`](super::Definition::quorum).
     ///
     /// Explicit request settings take precedence. A bucket default that exceeds the request's bound
     /// (`pr` above r, `pw` or `dw` above w, r or w above a smaller n) is lowered to that bound.
     #[must_use]
     pub fn fill(&self, request: &QuorumRequest, bucket_n: u8) -> QuorumRequest {
+        self.resolve(request, |filled| Quorum::new(filled, bucket_n)).0
+    }
+
+    /// Fills in the request as [`Properties::fill`] does, and returns it with the result of
+    /// `resolve` for it.
+    pub(super) fn resolve(
+        &self,
+        request: &QuorumRequest,
+        resolve: impl Fn(&QuorumRequest) -> Result<Quorum, QuorumError>,
+    ) -> (QuorumRequest, Result<Quorum, QuorumError>) {
         let mut filled = QuorumRequest {
             n: request.n,
             r: request.r.or(self.r),
@@ -141,9 +157,9 @@ impl Properties {
             sloppy: request.sloppy.or(self.sloppy),
             datacenter: request.datacenter,
         };
-        // Each iteration fixes one of the five levels.
-        loop {
-            match Quorum::new(&filled, bucket_n) {
+        // Each iteration fixes one of the five levels, and the last one finds the result.
+        for _ in 0..5 {
+            match resolve(&filled) {
                 Err(QuorumError::RAboveN { .. }) if request.r.is_none() => {
                     filled.r = Some(ConsistencyLevel::All);
                 }
@@ -159,9 +175,11 @@ impl Properties {
                 Err(QuorumError::DwAboveW { w, .. }) if request.dw.is_none() => {
                     filled.dw = Some(ConsistencyLevel::Count(w));
                 }
-                Ok(_) | Err(_) => return filled,
+                Err(QuorumError::MixedScopes) => (filled.pr, filled.pw) = (request.pr, request.pw),
+                result => return (filled, result),
             }
         }
+        (filled, resolve(&filled))
     }
 
     /// Returns the maximum value size in bytes.

@@ -548,6 +548,8 @@ fn replicas_of_zeros() -> Vec<u8> {
         partition: 0,
         changed_in: 0,
         quorum,
+        max_staleness_ms: None,
+        datacenters: Default::default(),
         bucket_n: 3,
         owners: Vec::new(),
         joining: None,

@@ -51,7 +51,7 @@ fn update_sets_and_unsets_only_named_properties() {
 
 #[test]
 fn invalid_properties_are_rejected_with_specific_errors() {
-    let check = |properties: Properties, kind| properties.check(kind, 3);
+    let check = |properties: Properties, kind| properties.check(kind);
     let none = Properties::default();
     for kind in Kind::ALL {
         assert_eq!(check(none, kind), Ok(()));
@@ -75,9 +75,9 @@ fn invalid_properties_are_rejected_with_specific_errors() {
     assert_eq!(check(elements(1000), Kind::Set), Ok(()));
     assert_eq!(check(elements(1001), Kind::Map), Err(DefinitionError::Elements { elements: 1001 }));
     assert_eq!(check(elements(9), kind), Err(DefinitionError::ElementsUnsupported { kind }));
-    let quorum = Properties { r: Some(ConsistencyLevel::Count(4)), ..none };
+    let quorum = Properties { r: Some(ConsistencyLevel::Count(17)), ..none };
     assert_eq!(
         check(quorum, kind),
-        Err(DefinitionError::Quorum(QuorumError::RAboveN { r: 4, n: 3 }))
+        Err(DefinitionError::Quorum(QuorumError::RAboveN { r: 17, n: 16 }))
     );
 }

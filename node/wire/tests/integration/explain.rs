@@ -51,6 +51,8 @@ fn explain_reply(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -
         partition: 0,
         changed_in: 1,
         quorum: Quorum::new(request, 3).expect("a quorum"),
+        max_staleness_ms: None,
+        datacenters: Default::default(),
         bucket_n: 3,
         owners: vec![1, 2, 3],
         joining: None,

@@ -587,6 +587,7 @@ fn empty_receipt() -> Receipt {
         trace: None,
         consensus: None,
         staleness: None,
+        datacenters: None,
     }
 }
 
@@ -654,8 +655,11 @@ fn request() -> impl Strategy<Value = Request> {
         (bytes(), bytes(), any::<u16>(), quorum()).prop_map(|(prefix, page, limit, quorum)| {
             Request::List(ListRequest { prefix, page, limit, quorum })
         }),
-        (bytes(), quorum())
-            .prop_map(|(key, quorum)| Request::Explain(ExplainRequest { key, quorum })),
+        (bytes(), quorum()).prop_map(|(key, quorum)| Request::Explain(ExplainRequest {
+            key,
+            quorum,
+            max_staleness_ms: None
+        })),
         Just(Request::HopLatencies(HopLatencyQuery {})),
         bytes().prop_map(|requests| Request::Batch(InternodeBatch { requests })),
         (any::<u16>(), bytes(), any::<u16>()).prop_map(|(partition, after, limit)| {
@@ -963,6 +967,7 @@ fn receipt() -> BoxedStrategy<Receipt> {
                         })
                     }),
                     staleness: None,
+                    datacenters: None,
                 }
             },
         )
@@ -1006,6 +1011,8 @@ fn explain_reply() -> BoxedStrategy<ExplainReply> {
             partition: head.2,
             changed_in: head.3,
             quorum: Quorum::new(&QuorumRequest::default(), n).expect("n is above 0"),
+            max_staleness_ms: None,
+            datacenters: Default::default(),
             bucket_n: head.4,
             owners,
             joining,

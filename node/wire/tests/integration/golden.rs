@@ -351,7 +351,7 @@ fn requests() -> Vec<Request> {
             known_digest: 0x6162_6364_6566_6768,
             tokens: Some(vec![atoll_wire::TokenHash([0x74; 32])]),
         }),
-        Request::Explain(ExplainRequest { key: key.clone(), quorum }),
+        Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
         Request::HopLatencies(HopLatencyQuery {}),
         Request::History(HistoryQuery {
@@ -769,6 +769,7 @@ fn receipt() -> Receipt {
             round_trips: 2,
         })),
         staleness: None,
+        datacenters: None,
     }
 }
 
@@ -817,6 +818,8 @@ fn explain_reply() -> ExplainReply {
         partition: 1016,
         changed_in: 297,
         quorum: Quorum::new(&settings, 3).expect("a valid quorum"),
+        max_staleness_ms: None,
+        datacenters: Default::default(),
         bucket_n: 4,
         owners: vec![1, 2, 3],
         joining: Some(vec![1, 2, 4]),

@@ -27,6 +27,7 @@ fn write_violation_names_the_unmet_requirement() {
             trace: None,
             consensus: None,
             staleness: None,
+            datacenters: None,
         };
         assert_eq!(receipt.write_violation(&quorum), expected, "{reports:?}");
     };
