@@ -173,6 +173,6 @@ fn name(threshold: Threshold) -> NamedQuorum {
         (QuorumScope::Global, QuorumSize::Majority) => NamedQuorum::Quorum,
         (QuorumScope::Local(id), QuorumSize::Majority) => NamedQuorum::LocalQuorum(id.0),
         (QuorumScope::Each, QuorumSize::Majority) => NamedQuorum::EachQuorum,
-        (_, QuorumSize::Count(_) | QuorumSize::All) => NamedQuorum::One,
+        (_, QuorumSize::Count(_) | QuorumSize::AllBut(_) | QuorumSize::All) => NamedQuorum::One,
     }
 }
