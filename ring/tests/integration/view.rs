@@ -113,16 +113,19 @@ fn invalid_views_are_rejected_with_specific_errors() {
     check(&|view| view["partitions"] = json!(7), "power of two");
     check(&|view| view["partitions"] = json!(16), "owners has 8 entries for 16 partitions");
     check(&|view| view["last_changed"] = json!([1]), "last_changed has 1 entries for 8 partitions");
-    check(&|view| view["replicas"] = json!(0), "invalid replica count 0");
+    check(&|view| view["datacenters"][0]["replicas"] = json!(0), "invalid replica count 0");
     check(
-        &|view| view["replicas"] = json!(2),
+        &|view| view["datacenters"][0]["replicas"] = json!(2),
         "N is 3, but must be between 1 and the replica count 2",
     );
     check(
         &|view| view["bucket_n"] = json!(0),
         "N is 0, but must be between 1 and the replica count 3",
     );
-    check(&|view| view["replicas"] = json!(5), "5 replicas require at least as many members");
+    check(
+        &|view| view["datacenters"][0]["replicas"] = json!(5),
+        "5 replicas require at least as many members",
+    );
     check(&|view| view["members"][1]["id"] = json!(1), "member n1 is listed twice");
     check(&|view| view["members"][1]["id"] = json!(9), "members are not sorted by ID at n3");
     check(&|view| view["members"][1]["weight"] = json!(0), "n2 has weight 0");
