@@ -194,6 +194,8 @@ pub struct NodeConfig {
     pub server: ServerSettings,
     /// Delays that tests shorten. The configuration file cannot set them.
     pub timers: Timers,
+    /// The file with the simulated WAN of a testnet. The configuration file cannot set it.
+    pub simulated_wan: Option<PathBuf>,
 }
 
 /// The long delays that a test of real processes would otherwise have to wait for.
@@ -488,6 +490,7 @@ impl NodeConfig {
             log_format: file.log_format.unwrap_or_default(),
             server,
             timers: Timers::default(),
+            simulated_wan: None,
         })
     }
 

@@ -37,7 +37,7 @@ use crate::{
         meta, rows,
     },
     testing::{
-        faults::{ActiveFaults, FaultInjectors},
+        faults::{ActiveFaults, FaultInjectors, WanDelays},
         faulty_store::{FaultyStore, StoreFaults},
     },
     threads::{self, Scope},
@@ -190,6 +190,7 @@ async fn serve(
     let injectors = faults.map(|store| FaultInjectors {
         store,
         links: Arc::new(LinkFaults::new(config.node)),
+        wan: config.simulated_wan.clone().map(|file| WanDelays { file, node: config.node }),
         clock: Arc::default(),
     });
     let (store, clock): (Arc<dyn Store>, Arc<dyn Clock>) = match &injectors {

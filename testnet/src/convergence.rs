@@ -21,7 +21,7 @@ use atoll_check::{
     Checker, HistoryEvent, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
 };
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
-use atoll_ring::{Partition, Token};
+use atoll_ring::{Partition, Replication, Token};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -38,8 +38,8 @@ pub struct ConvergenceWaiter<'a> {
 #[derive(Clone)]
 struct HistoryKey {
     name: String,
-    /// The replication factor of its bucket.
-    replication_factor: u8,
+    /// The replication of its bucket.
+    replication: Replication,
     /// The kind of its bucket.
     kind: Kind,
     as_register: bool,
@@ -119,25 +119,29 @@ impl<'a> ConvergenceWaiter<'a> {
         &mut self,
         name: &str,
         as_register: bool,
-        buckets: &mut BTreeMap<String, (BucketId, Kind, u8)>,
+        buckets: &mut BTreeMap<String, (BucketId, Kind, Replication)>,
     ) -> Result<(), RequestError> {
         let view = self.client.view();
-        let default_bucket =
-            (BucketId::default_bucket(view.bucket_n()), Kind::Register, view.bucket_n());
+        let default_bucket = (
+            BucketId::default_bucket(view.bucket_n()),
+            Kind::Register,
+            Replication::everywhere(view.bucket_n()),
+        );
         let (bucket, bytes) = match name.split_once('/') {
             None => (default_bucket, name),
             Some((bucket, bytes)) => {
                 if !buckets.contains_key(bucket) {
                     let (id, definition) = self.client.bucket_named(bucket).await?;
-                    buckets.insert(bucket.to_owned(), (id, definition.kind, definition.n));
+                    buckets
+                        .insert(bucket.to_owned(), (id, definition.kind, definition.replication()));
                 }
                 (buckets[bucket], bytes)
             }
         };
-        let (id, kind, replication_factor) = bucket;
+        let (id, kind, replication) = bucket;
         let bytes = Bytes::copy_from_slice(bytes.as_bytes());
         let partition = view.partition(Token::for_key(&id.0, &bytes));
-        let key = HistoryKey { name: name.to_owned(), replication_factor, kind, as_register };
+        let key = HistoryKey { name: name.to_owned(), replication, kind, as_register };
         self.keys.entry(partition).or_default().insert(bytes, key);
         Ok(())
     }
@@ -216,8 +220,8 @@ impl<'a> ConvergenceWaiter<'a> {
                 let mut watermarks = BTreeMap::new();
                 for (bytes, key) in keys {
                     let state = rows.get(bytes);
-                    let is_owner = owners.first(key.replication_factor).all().contains(&node);
-                    let shard = (key.replication_factor, key.kind.deletes_unobserved_writes());
+                    let is_owner = owners.of(key.replication).contains(node);
+                    let shard = (key.replication, key.kind.deletes_unobserved_writes());
                     let watermark = match watermarks.entry(shard) {
                         Entry::Occupied(cached) => cached.into_mut(),
                         Entry::Vacant(new) => {

@@ -16,7 +16,7 @@ use atoll_ring::{View, ViewError};
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
 use atoll_wire::Role;
 
-use crate::{node::TestnetNode, testnet::Testnet};
+use crate::{node::TestnetNode, testnet::Testnet, wan};
 
 /// An error from writing the credentials of a testnet.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +76,8 @@ pub(crate) fn issue(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
     }
     let roles = [Role::Client, Role::Operator];
     let seeds = nodes.iter().map(|node| node.address.into()).collect();
-    Ok(credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)?)
+    credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)?;
+    Ok(write_seeds(testnet)?)
 }
 
 /// Returns true if the CA key is available to sign certificates for new nodes.
@@ -113,10 +114,17 @@ fn issue_node(
     Ok(credentials.write(node.dir(), authority, VALIDITY)?)
 }
 
-/// Rewrites the profile with the current nodes as seeds.
+/// Rewrites the profile with the current nodes as seeds. In a testnet with datacenters, also writes
+/// the simulated WAN, and places the profile's clients in the first datacenter.
 pub(crate) fn write_seeds(testnet: &Testnet) -> Result<(), FileError> {
     let seeds = testnet.nodes().iter().map(|node| node.address.into()).collect();
-    credentials::write_profile(testnet.dir(), testnet.spec().cluster, seeds)
+    let mut profile = credentials::user_profile(testnet.spec().cluster, seeds);
+    if testnet.spec().datacenters.is_some() || testnet.has_datacenters() {
+        testnet.write_wan_file()?;
+        profile.datacenter = testnet.datacenters().first().copied();
+        profile.simulated_wan = testnet.spec().allow_faults.then(|| wan::FILE.into());
+    }
+    credentials::save_profile(testnet.dir(), &profile)
 }
 
 /// The validity of the testnet's certificates. One year is enough for a testnet that is never

@@ -125,6 +125,7 @@ impl TestnetGateway {
         let mut command = Command::new(&launcher.program);
         command.arg("--cluster").arg(&self.profile);
         command.args(["serve", "--http", &self.address.to_string()]).current_dir(&self.dir);
+        command.env_remove("ATOLL_DATACENTER"); // the profile names the first datacenter
         let log = self.dir.join("log");
         let (child, log_from) = start::spawn_detached(command, &log)?;
         let mut child = child.map_err(FileError::context("start", &launcher.program))?;

@@ -10,7 +10,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use atoll_client::{Client, ProposeError, View};
-use atoll_ring::{Address, MemberState, MembershipCommand, NodeId};
+use atoll_ring::{Address, Datacenter, MemberState, MembershipCommand, NodeId};
 use tokio::time::Instant;
 
 use crate::{
@@ -72,6 +72,15 @@ pub enum AddError {
     },
 }
 
+/// The requested location of a new node. Each part defaults to the one with the fewest nodes.
+#[derive(Clone, Debug, Default)]
+pub struct NodeLocation {
+    /// The datacenter, which may be new.
+    pub datacenter: Option<Datacenter>,
+    /// The zone within the datacenter.
+    pub zone: Option<String>,
+}
+
 /// Registers a new node, writes its credentials, starts it and waits until it is ready. The node
 /// owns no partitions yet. Resumes an earlier `add` that was interrupted after the registration.
 ///
@@ -82,7 +91,7 @@ pub async fn add(
     testnet: &mut Testnet,
     launcher: &Launcher,
     client: &Arc<Client>,
-    zone: Option<String>,
+    location: NodeLocation,
     interrupted: impl Future<Output = ()>,
     on_event: EventSink<'_>,
 ) -> Result<TestnetNode, AddError> {
@@ -93,17 +102,17 @@ pub async fn add(
     }
     let view = client.refresh(REFRESH_TIMEOUT).await;
     let interrupted_add = testnet.membership_changes().adding.clone();
-    let resumed = interrupted_add.filter(|added| is_registered(&view, added, zone.as_deref()));
+    let resumed = interrupted_add.filter(|added| is_registered(&view, added, &location));
     let (added, _reservation) = match resumed {
         Some(added) => (added, None),
         None => {
-            let (added, reservation) = allocate_node(state_dir, testnet, &view, zone)?;
+            let (added, reservation) = allocate_node(state_dir, testnet, &view, location)?;
             testnet.begin_adding(added.clone())?;
             (added, Some(reservation))
         }
     };
     let node = added.node;
-    let view = match is_registered(&view, &added, None) {
+    let view = match is_registered(&view, &added, &NodeLocation::default()) {
         true => view,
         false => register(client, &added).await?,
     };
@@ -119,13 +128,14 @@ pub async fn add(
     Ok(new)
 }
 
-/// Returns true if the node is registered but has not joined, as after an interrupted `add`. If
-/// `zone` is given, it must match.
-fn is_registered(view: &View, added: &AddedNode, zone: Option<&str>) -> bool {
+/// Returns true if the node is registered but has not joined, as after an interrupted `add`. The
+/// given parts of `location` must match.
+fn is_registered(view: &View, added: &AddedNode, location: &NodeLocation) -> bool {
     view.member(added.node).is_some_and(|member| {
         member.state == MemberState::Joining
             && member.address == address(added)
-            && zone.is_none_or(|zone| zone == member.zone)
+            && location.datacenter.is_none_or(|datacenter| datacenter == member.datacenter)
+            && location.zone.as_ref().is_none_or(|zone| *zone == member.zone)
     })
 }
 
@@ -201,12 +211,12 @@ async fn stop_and_record_removal(
     Ok(credentials::write_seeds(testnet)?)
 }
 
-/// Chooses an unused ID, a free port and, unless `zone` is given, the zone with the fewest nodes.
+/// Chooses an unused ID, a free port and the missing parts of the location.
 fn allocate_node(
     state_dir: &StateDir,
     testnet: &Testnet,
     view: &View,
-    zone: Option<String>,
+    location: NodeLocation,
 ) -> Result<(AddedNode, PortReservation), AddError> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|gone| gone.id);
@@ -229,13 +239,20 @@ fn allocate_node(
         .filter(is_available)
         .find_map(|port| Some((port, PortReservation::acquire(port)?)))
         .ok_or(NoPorts { base_port: from, nodes: 1 })?;
-    let zone = zone.unwrap_or_else(|| emptiest_zone(view));
-    Ok((AddedNode { node, port, zone }, reservation))
+    let datacenter = location.datacenter.unwrap_or_else(|| emptiest_datacenter(testnet));
+    let zone = location.zone.unwrap_or_else(|| emptiest_zone(view, datacenter));
+    Ok((AddedNode { node, port, datacenter, zone }, reservation))
 }
 
-fn emptiest_zone(view: &View) -> String {
+fn emptiest_datacenter(testnet: &Testnet) -> Datacenter {
+    let nodes = testnet.nodes();
+    let size = |name: &Datacenter| nodes.iter().filter(|node| node.datacenter == *name).count();
+    testnet.datacenters().into_iter().min_by_key(size).unwrap_or_default()
+}
+
+fn emptiest_zone(view: &View, datacenter: Datacenter) -> String {
     let mut zones: Vec<(usize, &str)> = Vec::new();
-    for member in view.members() {
+    for member in view.members().iter().filter(|member| member.datacenter == datacenter) {
         match zones.iter_mut().find(|(_, zone)| *zone == member.zone) {
             Some((nodes, _)) => *nodes += 1,
             None => zones.push((1, &member.zone)),
@@ -246,7 +263,7 @@ fn emptiest_zone(view: &View) -> String {
 
 /// Invites the node and immediately registers it, which an operator may do on its behalf.
 async fn register(client: &Arc<Client>, added: &AddedNode) -> Result<Arc<View>, AddError> {
-    let AddedNode { node, zone, .. } = added.clone();
+    let AddedNode { node, datacenter, zone, .. } = added.clone();
     let invitation = rand::random();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let expires = now.unwrap_or_default() + INVITATION_TTL;
@@ -255,14 +272,8 @@ async fn register(client: &Arc<Client>, added: &AddedNode) -> Result<Arc<View>, 
         .propose(&MembershipCommand::Invite { invitation, node, expires_ms }, PROPOSE_TIMEOUT)
         .await?;
     let address = address(added);
-    let register = MembershipCommand::Register {
-        invitation,
-        node,
-        address,
-        datacenter: Default::default(),
-        zone,
-        weight: 1,
-    };
+    let register =
+        MembershipCommand::Register { invitation, node, address, datacenter, zone, weight: 1 };
     let epoch = client.propose(&register, PROPOSE_TIMEOUT).await?;
     let deadline = Instant::now() + VIEW_TIMEOUT;
     loop {

@@ -16,7 +16,7 @@ pub enum LinkStatus {
         /// The smoothed round-trip time in microseconds, or 0 if not measured yet.
         micros: u32,
     },
-    /// The peer responds more slowly than expected on one machine.
+    /// The peer responds more slowly than expected on one machine and the simulated WAN.
     Slow {
         /// The smoothed round-trip time in microseconds.
         micros: u32,
@@ -61,15 +61,22 @@ impl TestnetSnapshot {
         self.reports.iter().find(|report| report.node.id == node)
     }
 
+    /// Returns true if the nodes are in more than one datacenter.
+    #[must_use]
+    pub fn has_several_datacenters(&self) -> bool {
+        self.reports.windows(2).any(|pair| pair[0].node.datacenter != pair[1].node.datacenter)
+    }
+
     /// Returns the status of the link to `other`, as reported by `observer`.
     #[must_use]
     pub fn link_status(&self, observer: NodeId, other: NodeId) -> LinkStatus {
         let status = self.report(observer).and_then(|report| report.status.as_ref());
         let peers = status.map_or(&[][..], |status| &status.peers);
+        let wan_micros = self.wan.rtt_ms(observer, other).saturating_mul(1000);
         match peers.iter().find(|peer| peer.node == other.0) {
             None => LinkStatus::Unknown,
             Some(peer) if !peer.up => LinkStatus::Down { reason: peer.reason.clone() },
-            Some(peer) if peer.round_trip_micros < SLOW_MICROS => {
+            Some(peer) if peer.round_trip_micros.saturating_sub(wan_micros) < SLOW_MICROS => {
                 LinkStatus::Healthy { micros: peer.round_trip_micros }
             }
             Some(peer) => LinkStatus::Slow { micros: peer.round_trip_micros },
@@ -203,7 +210,7 @@ mod tests {
                 ..NodeStatus::default()
             }),
         };
-        TestnetSnapshot { reports: ids().map(report).collect(), view: None }
+        TestnetSnapshot { reports: ids().map(report).collect(), ..TestnetSnapshot::default() }
     }
 
     fn status(snapshot: &mut TestnetSnapshot, node: u32) -> &mut NodeStatus {

@@ -8,6 +8,7 @@
 //! - [`spec`]: the settings, which are fixed at creation.
 //! - [`ports`] and `credentials`: port allocation, certificates and configuration files.
 //! - [`start`], [`stop`] and [`process`]: process control and protection against stale PIDs.
+//! - `wan`: datacenters and the simulated delay between them.
 //! - [`select`]: node selectors.
 //! - [`grow`]: adds and removes nodes of a running testnet.
 //! - [`faults`]: injects faults through the nodes' fault lists. [`torture`] injects and heals
@@ -54,6 +55,7 @@ mod testnet;
 pub mod torture;
 mod up;
 pub mod usage;
+mod wan;
 
 pub use atoll_pki::FileError;
 pub use claim::ClaimError;
@@ -82,3 +84,4 @@ pub use status::{
 pub use stop::Outage;
 pub use testnet::{Testnet, TestnetLock, TestnetOpenError};
 pub use up::{UpError, UpResult, up};
+pub use wan::{DatacenterSizes, RoundTripTimes};

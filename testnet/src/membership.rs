@@ -16,7 +16,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, path::Path};
 
-use atoll_ring::{Address, Member, MemberState, NodeId};
+use atoll_ring::{Address, Datacenter, Member, MemberState, NodeId};
 use atoll_transport::small_file;
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,15 @@ pub struct AddedNode {
     pub node: NodeId,
     /// Its UDP port.
     pub port: u16,
+    /// Its datacenter.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub datacenter: Datacenter,
     /// Its zone.
     pub zone: String,
+}
+
+fn is_default(datacenter: &Datacenter) -> bool {
+    *datacenter == Datacenter::default()
 }
 
 #[derive(Serialize, Deserialize)]
@@ -100,7 +107,7 @@ impl MembershipChanges {
             incarnation: 0,
             address: Address::from((Ipv4Addr::LOCALHOST, added.port)),
             client_address: None,
-            datacenter: atoll_ring::Datacenter::default(),
+            datacenter: added.datacenter,
             zone: added.zone.clone(),
             weight: 1,
             state: MemberState::Active,
@@ -127,7 +134,12 @@ mod tests {
     fn membership_file_round_trips_and_lists_all_members() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(MembershipChanges::load(dir.path()).unwrap(), MembershipChanges::default());
-        let added = AddedNode { node: NodeId(4), port: 7444, zone: "z9".into() };
+        let added = AddedNode {
+            node: NodeId(4),
+            port: 7444,
+            datacenter: Datacenter::default(),
+            zone: "z9".into(),
+        };
         let adding =
             MembershipChanges { adding: Some(added.clone()), ..MembershipChanges::default() };
         adding.save(dir.path()).unwrap();

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_ring::{Member, NodeId};
+use atoll_ring::{Datacenter, Member, NodeId};
 use rustix::process::Signal;
 
 use crate::{
@@ -30,6 +30,8 @@ pub struct TestnetNode {
     pub id: NodeId,
     /// Its listen address.
     pub address: SocketAddr,
+    /// Its datacenter.
+    pub datacenter: Datacenter,
     /// Its zone.
     pub zone: String,
     dir: PathBuf,
@@ -44,7 +46,13 @@ impl TestnetNode {
     pub fn new(testnet: &Path, member: Member) -> TestnetNode {
         let dir = testnet.join(member.id.to_string());
         let address = member.address.socket_addr().expect("testnets use loopback addresses");
-        TestnetNode { id: member.id, address, zone: member.zone, dir }
+        TestnetNode {
+            id: member.id,
+            address,
+            datacenter: member.datacenter,
+            zone: member.zone,
+            dir,
+        }
     }
 
     /// Returns the node's directory.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_pki::credentials as pki_credentials;
-use atoll_ring::{Address, Member, NodeId, View};
+use atoll_ring::{Address, Datacenter, Member, NodeId, View};
 
 use crate::{
     claim::claim,
@@ -18,6 +18,7 @@ use crate::{
     state_dir::StateDir,
     testnet::{Testnet, TestnetLock},
     up::{UpError, ports_of_other_testnets},
+    wan::DatacenterSizes,
 };
 
 /// Creates a testnet with the members of `view` on free ports. The nodes have credentials but no
@@ -79,21 +80,55 @@ fn derive_spec(name: &str, view: &View) -> Result<(TestnetSpec, MembershipChange
         view.member(id).is_some() || view.removal_epoch(id).is_some()
     };
     let nodes = u32::try_from((1..).take_while(was_member).count()).expect("ids have 32 bits");
+    let datacenters = initial_datacenters(view, nodes);
+    let nodes = datacenters.as_ref().map_or(nodes, DatacenterSizes::nodes);
     let (initial_members, added_members): (Vec<&Member>, Vec<&Member>) =
         view.members().iter().partition(|member| member.id.0 <= nodes);
+    let position = |member: &Member| {
+        let index = member.id.0 - 1;
+        let location = datacenters.as_ref().and_then(|sizes| sizes.locations().nth(index as usize));
+        location.map_or(index, |(_, position)| position)
+    };
     let zones_fit = |zones: &u32| {
         initial_members
             .iter()
-            .all(|member| member.zone == format!("z{}", (member.id.0 - 1) % zones + 1))
+            .all(|member| member.zone == format!("z{}", position(member) % zones + 1))
     };
-    let spec = TestnetSpec::from_view(name, view, nodes, (1..=nodes).find(zones_fit).unwrap_or(1))?;
-    let added = |member: &Member| AddedNode { node: member.id, port: 0, zone: member.zone.clone() };
+    let zones_max = datacenters.as_ref().map_or(nodes, DatacenterSizes::largest);
+    let zones = (1..=zones_max).find(zones_fit).unwrap_or(1);
+    let spec = TestnetSpec::from_view(name, view, nodes, zones, datacenters)?;
+    let added = |member: &Member| AddedNode {
+        node: member.id,
+        port: 0,
+        datacenter: member.datacenter,
+        zone: member.zone.clone(),
+    };
     let changes = MembershipChanges {
         added: added_members.into_iter().map(added).collect(),
         gone: (1..=nodes).map(NodeId).filter(|id| view.member(*id).is_none()).collect(),
         adding: None,
     };
     Ok((spec, changes))
+}
+
+/// Returns the longest prefix of n1 to `nodes` in which the nodes of each datacenter are
+/// consecutive, or `None` if all members are in the default datacenter.
+fn initial_datacenters(view: &View, nodes: u32) -> Option<DatacenterSizes> {
+    if view.members().iter().all(|member| member.datacenter == Datacenter::default()) {
+        return None;
+    }
+    let mut sizes = vec![(view.members().first()?.datacenter, 0)];
+    for id in (1..=nodes).map(NodeId) {
+        // A removed node counts toward the datacenter of its predecessor.
+        let datacenter = view.member(id).map(|member| member.datacenter);
+        let (current, count) = sizes.last_mut()?;
+        match datacenter.filter(|datacenter| datacenter != current) {
+            None => *count += 1,
+            Some(next) if sizes.iter().any(|(name, _)| *name == next) => break,
+            Some(next) => sizes.push((next, 1)),
+        }
+    }
+    Some(DatacenterSizes(sizes))
 }
 
 #[cfg(test)]
@@ -133,6 +168,20 @@ mod tests {
         drop(lock);
         assert_eq!(Testnet::open(&state_dir, Some("again")).unwrap().nodes().len(), 4);
         assert!(recreate(&state_dir, "again", &view).await.is_err(), "it already exists");
+    }
+
+    #[test]
+    fn interleaved_datacenters_are_kept() {
+        let mut members = view(&[(1, "z1"), (2, "z1"), (3, "z1"), (4, "z1")]).members().to_vec();
+        for (member, name) in members.iter_mut().zip(["us", "eu", "us", "eu"]) {
+            member.datacenter = name.parse().unwrap();
+        }
+        let partitions = Partitions::new(16).unwrap();
+        let (view, _) = View::create(ClusterId([7; 16]), partitions, 2, members).unwrap();
+        let (spec, changes) = derive_spec("x", &view).unwrap();
+        let names: Vec<String> =
+            changes.all_members(&spec).iter().map(|member| member.datacenter.to_string()).collect();
+        assert_eq!(names, ["us", "eu", "us", "eu"]);
     }
 
     #[test]

@@ -42,11 +42,15 @@ pub struct Scenario {
 }
 
 /// The testnet that a scenario needs: the `[testnet]` table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScenarioRequirements {
-    /// The number of nodes.
+    /// The number of nodes. It is derived from `datacenters` if that is set.
     pub nodes: u32,
+    /// The datacenters and their sizes.
+    pub datacenters: Option<crate::DatacenterSizes>,
+    /// The round-trip times between the datacenters.
+    pub rtt: Option<crate::RoundTripTimes>,
     /// The number of zones.
     pub zones: u32,
     /// The replication factor.
@@ -64,6 +68,8 @@ impl Default for ScenarioRequirements {
     fn default() -> Self {
         ScenarioRequirements {
             nodes: 5,
+            datacenters: None,
+            rtt: None,
             zones: 1,
             replicas: 3,
             partitions: 256,

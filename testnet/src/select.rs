@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use atoll_ring::NodeId;
+use atoll_ring::{Datacenter, NodeId};
 use rand::{SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
 
 use crate::{node::TestnetNode, testnet::Testnet, testnet::TestnetOpenError};
@@ -18,6 +18,8 @@ use crate::{node::TestnetNode, testnet::Testnet, testnet::TestnetOpenError};
 pub enum Selector {
     /// `n3` or `3`: one node.
     Node(NodeId),
+    /// `eu` or `datacenter:eu`: all nodes in the datacenter.
+    Datacenter(Datacenter),
     /// `zone:z1`: all nodes in the zone.
     Zone(String),
     /// `owners-of:KEY`: the owners of the key.
@@ -55,8 +57,8 @@ pub struct RandomSample {
 /// An error from parsing a selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, zone:ZONE or \
-     owners-of:KEY"
+    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, a datacenter, \
+     zone:ZONE or owners-of:KEY"
 )]
 pub struct InvalidSelector {
     /// The invalid text.
@@ -69,6 +71,16 @@ pub enum SelectError {
     /// No such node.
     #[error(transparent)]
     Node(#[from] TestnetOpenError),
+    /// The name is neither a keyword nor a datacenter.
+    #[error("{invalid}; the datacenters of testnet {testnet} are {datacenters}")]
+    NoDatacenter {
+        /// The testnet.
+        testnet: String,
+        /// The selector.
+        invalid: InvalidSelector,
+        /// The existing datacenters.
+        datacenters: String,
+    },
     /// No such zone.
     #[error("testnet {testnet} has no zone {zone}: it has {zones}")]
     NoZone {
@@ -111,11 +123,17 @@ impl FromStr for Selector {
         match text.split_once(':') {
             Some(("zone", zone)) if !zone.is_empty() => Ok(Selector::Zone(zone.to_owned())),
             Some(("owners-of", key)) if !key.is_empty() => Ok(Selector::OwnersOf(key.to_owned())),
+            Some(("datacenter", name)) => {
+                name.parse().map(Selector::Datacenter).map_err(|_| invalid())
+            }
             Some(_) => Err(invalid()),
             None if text == "minority" => Ok(Selector::Minority),
             None if text == "majority" => Ok(Selector::Majority),
             None if text == "all" => Ok(Selector::All),
-            None => text.parse().map(Selector::Node).map_err(|_| invalid()),
+            None => match text.parse() {
+                Ok(node) => Ok(Selector::Node(node)),
+                Err(_) => text.parse().map(Selector::Datacenter).map_err(|_| invalid()),
+            },
         }
     }
 }
@@ -148,6 +166,7 @@ impl NodeSelection {
         self.selectors.iter().filter_map(|selector| match selector {
             Selector::OwnersOf(key) => Some(key.as_str()),
             Selector::Node(_)
+            | Selector::Datacenter(_)
             | Selector::Zone(_)
             | Selector::Minority
             | Selector::Majority
@@ -189,6 +208,16 @@ impl Selector {
         let testnet_name = || testnet.name().to_owned();
         match self {
             Selector::Node(id) => Ok(ids(&testnet.select(&[*id])?)),
+            Selector::Datacenter(name) if !testnet.datacenters().contains(name) => {
+                Err(SelectError::NoDatacenter {
+                    testnet: testnet_name(),
+                    invalid: InvalidSelector { text: name.to_string() },
+                    datacenters: crate::wan::list(&testnet.datacenters()),
+                })
+            }
+            Selector::Datacenter(name) => {
+                Ok(all.iter().filter(|node| node.datacenter == *name).map(|node| node.id).collect())
+            }
             Selector::Zone(zone) => {
                 let mut in_zone = all.to_vec();
                 in_zone.retain(|node| node.zone == *zone);
@@ -296,6 +325,17 @@ mod tests {
         check("n3,owners-of:a,b", "n1 n3");
         check("minority n1", "n1 n4 n5");
         check("all", "n1 n2 n3 n4 n5");
+    }
+
+    #[test]
+    fn datacenter_name_selects_its_nodes() {
+        let datacenters = Some("us=2,eu=1,all=1".parse().unwrap());
+        let overrides = SpecOverrides { datacenters, ..SpecOverrides::default() };
+        let spec = overrides.resolve(ClusterId([7; 16])).unwrap().0;
+        let select = |text| select_names(&Testnet::new("/nowhere".into(), spec.clone()), text);
+        assert_eq!(select("us").unwrap(), "n1 n2");
+        assert_eq!(select("eu,datacenter:all").unwrap(), "n3 n4");
+        assert!(select("ap").unwrap_err().ends_with("of testnet dev are us, eu, all"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub struct SmokeCheck {
     /// The value.
     pub value: String,
     /// The W of the put and the R of the get.
-    pub quorum: u8,
+    pub quorum: ConsistencyLevel,
     /// The receipt of the put.
     pub put: Receipt,
     /// The latency of the put, as seen by the client.
@@ -27,7 +27,8 @@ pub struct SmokeCheck {
     pub get_latency: Duration,
 }
 
-/// Writes and reads a reserved key, with W=2 and R=2 if there are at least two replicas.
+/// Writes and reads a reserved key, with W=2 and R=2 if there are at least two replicas, or at
+/// `local-quorum` if there are several datacenters.
 ///
 /// # Errors
 /// Returns a message if connecting or either request fails.
@@ -36,10 +37,13 @@ pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, Str
     let client = Client::connect(&profile).await.map_err(|error| error.to_string())?;
     // R=2 and W=2 overlap only for N <= 3.
     let owners = testnet.spec().replicas.min(3);
-    let quorum = owners.min(2);
-    let level = Some(ConsistencyLevel::Count(quorum));
+    let (n, quorum) = match testnet.has_datacenters() {
+        true => (None, ConsistencyLevel::LocalQuorum),
+        false => (Some(owners), ConsistencyLevel::Count(owners.min(2))),
+    };
+    let level = Some(quorum);
     let options = Options {
-        quorum: QuorumRequest { n: Some(owners), r: level, w: level, ..QuorumRequest::default() },
+        quorum: QuorumRequest { n, r: level, w: level, ..QuorumRequest::default() },
         timeout: Some(Duration::from_secs(5)),
         ..Options::default()
     };
@@ -50,7 +54,7 @@ pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, Str
 
 async fn put_and_get(
     client: &Client,
-    quorum: u8,
+    quorum: ConsistencyLevel,
     options: &Options,
 ) -> Result<SmokeCheck, RequestError> {
     // Overwrite the value from the previous start.

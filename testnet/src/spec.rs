@@ -11,8 +11,8 @@ use std::{
 
 use atoll_node::UnverifiedStart;
 use atoll_ring::{
-    Address, ClusterId, Member, MemberState, NodeId, Partitions, PartitionsError, PlacementWarning,
-    View, ViewError,
+    Address, ClusterId, Datacenter, Member, MemberState, NodeId, Partitions, PartitionsError,
+    PlacementWarning, View, ViewError,
 };
 use atoll_transport::small_file;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{self, FileError},
     ports,
+    wan::{DatacenterSizes, RoundTripTimes},
 };
 
 /// The options of one `up` command. `None` means the existing value, or the default for a new
@@ -30,9 +31,14 @@ pub struct SpecOverrides {
     pub name: Option<String>,
     /// Nodes, 1 to [`NODES_MAX`], default 5.
     pub nodes: Option<u32>,
-    /// Zones, default 1. Nodes are assigned round-robin.
+    /// The datacenters and their sizes, which determine the number of nodes. Enables fault
+    /// injection. Default one datacenter.
+    pub datacenters: Option<DatacenterSizes>,
+    /// The simulated round-trip times between the datacenters. Default none.
+    pub rtt: Option<RoundTripTimes>,
+    /// Zones in each datacenter, default 1. Nodes are assigned round-robin.
     pub zones: Option<u32>,
-    /// Replication factor, default 3.
+    /// Replicas in each datacenter, default 3. A smaller datacenter has one on each node.
     pub replicas: Option<u8>,
     /// Partitions of the ring, default 1024.
     pub partitions: Option<u32>,
@@ -61,9 +67,15 @@ pub struct TestnetSpec {
     pub cluster: ClusterId,
     /// The initial number of nodes, named `n1`, `n2` and so on.
     pub nodes: u32,
-    /// The number of zones, named `z1`, `z2` and so on.
+    /// The datacenters of those nodes. `None` means that all are in the default datacenter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub datacenters: Option<DatacenterSizes>,
+    /// The simulated round-trip times between datacenters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rtt: Option<RoundTripTimes>,
+    /// The number of zones in each datacenter, named `z1`, `z2` and so on.
     pub zones: u32,
-    /// The replication factor.
+    /// The replication factor of the largest datacenter.
     pub replicas: u8,
     /// Partitions of the ring.
     pub partitions: Partitions,
@@ -108,6 +120,14 @@ pub enum SpecError {
         replicas: u8,
         /// The number of nodes.
         nodes: u32,
+    },
+    /// An option does not fit the datacenters.
+    #[error("invalid --{option}: {reason}")]
+    Datacenters {
+        /// The name of the option.
+        option: &'static str,
+        /// The cause.
+        reason: String,
     },
     /// The partition count is invalid.
     #[error(transparent)]
@@ -161,6 +181,7 @@ impl SpecError {
             SpecError::Replicas { replicas, nodes } => {
                 Some(format!("--replicas {nodes}, or --nodes {replicas}"))
             }
+            SpecError::Datacenters { .. } => Some("e.g. --datacenters eu=3,us=3 --rtt 60ms".into()),
             SpecError::Partitions(_) => Some("--partitions 1024".into()),
             SpecError::Conflict { name, option, .. } => Some(format!(
                 "omit --{option}, choose another --name, or remove the testnet first: atoll \
@@ -194,13 +215,17 @@ impl SpecOverrides {
         cluster: ClusterId,
     ) -> Result<(TestnetSpec, Vec<PlacementWarning>), SpecError> {
         let base_port = self.base_port.unwrap_or(ports::BASE_PORT);
+        let sizes = self.datacenters.as_ref();
+        let largest = sizes.and_then(|sizes| u8::try_from(sizes.largest()).ok());
         let spec = TestnetSpec {
             format: FORMAT,
             name: self.name().to_owned(),
             cluster,
-            nodes: self.nodes.unwrap_or(5),
+            nodes: self.nodes.or(sizes.map(DatacenterSizes::nodes)).unwrap_or(5),
+            datacenters: self.datacenters.clone(),
+            rtt: self.rtt.clone(),
             zones: self.zones.unwrap_or(1),
-            replicas: self.replicas.unwrap_or(3),
+            replicas: self.replicas.unwrap_or(largest.map_or(3, |nodes| nodes.min(3))),
             partitions: match self.partitions {
                 None => Partitions::DEFAULT,
                 Some(count) => Partitions::new(count)?,
@@ -208,7 +233,7 @@ impl SpecOverrides {
             base_port,
             first_port: base_port,
             ephemeral: self.ephemeral,
-            allow_faults: self.allow_faults,
+            allow_faults: self.allow_faults || sizes.is_some(),
             unverified_start: self.unverified_start,
         };
         spec.check_numbers()?;
@@ -224,14 +249,18 @@ impl TestnetSpec {
         view: &View,
         nodes: u32,
         zones: u32,
+        datacenters: Option<DatacenterSizes>,
     ) -> Result<TestnetSpec, SpecError> {
+        let largest = datacenters.as_ref().and_then(|sizes| u8::try_from(sizes.largest()).ok());
         let spec = TestnetSpec {
             format: FORMAT,
             name: name.to_owned(),
             cluster: view.cluster(),
             nodes,
+            datacenters,
+            rtt: None,
             zones,
-            replicas: view.replicas(),
+            replicas: view.max_replicas().min(largest.unwrap_or(u8::MAX)),
             partitions: view.partitions(),
             base_port: ports::BASE_PORT,
             first_port: ports::BASE_PORT,
@@ -271,6 +300,7 @@ impl TestnetSpec {
         if nodes == 0 || nodes > NODES_MAX {
             return Err(SpecError::Nodes { nodes });
         }
+        self.check_datacenters()?;
         if zones == 0 || zones > nodes {
             return Err(SpecError::Zones { zones, nodes });
         }
@@ -278,6 +308,26 @@ impl TestnetSpec {
             return Err(SpecError::Replicas { replicas, nodes });
         }
         Ok(())
+    }
+
+    fn check_datacenters(&self) -> Result<(), SpecError> {
+        let invalid = |option, reason| Err(SpecError::Datacenters { option, reason });
+        let Some(sizes) = &self.datacenters else {
+            return match self.rtt {
+                Some(_) => invalid("rtt", "it requires --datacenters".into()),
+                None => Ok(()),
+            };
+        };
+        if sizes.nodes() != self.nodes {
+            return invalid("nodes", format!("the datacenters {sizes} have {}", sizes.nodes()));
+        }
+        let per_datacenter = [("replicas", u32::from(self.replicas)), ("zones", self.zones)];
+        let largest = sizes.largest();
+        if let Some((option, _)) = per_datacenter.into_iter().find(|(_, count)| *count > largest) {
+            return invalid(option, format!("the largest datacenter has only {largest} nodes"));
+        }
+        let times = self.rtt.as_ref().map_or(Ok(()), |times| times.check(sizes));
+        times.or_else(|reason| invalid("rtt", reason))
     }
 
     /// Writes the spec to a testnet's directory.
@@ -317,6 +367,16 @@ impl TestnetSpec {
                 Some(_) | None => {}
             }
         }
+        let sizes = [&overrides.datacenters, &self.datacenters];
+        let texts = [
+            ("datacenters", sizes.map(|sizes| sizes.clone().map(String::from))),
+            ("rtt", [&overrides.rtt, &self.rtt].map(|times| times.clone().map(String::from))),
+        ];
+        for (option, [requested, saved]) in texts {
+            if let Some(requested) = requested.filter(|text| Some(text) != saved.as_ref()) {
+                return Err(conflict(option, requested, saved.unwrap_or_else(|| "none".into())));
+            }
+        }
         if overrides.ephemeral && !self.ephemeral {
             return Err(conflict("ephemeral", "true".into(), "false (its data is kept)".into()));
         }
@@ -326,8 +386,11 @@ impl TestnetSpec {
     /// Returns the initial members, with consecutive ports and round-robin zones.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
+        let mut locations = self.datacenters.iter().flat_map(DatacenterSizes::locations);
         (0..self.nodes)
             .map(|index| {
+                let (datacenter, position) =
+                    locations.next().unwrap_or((Datacenter::default(), index));
                 let port = u32::from(self.first_port) + index;
                 // Overflow is possible only before the ports are allocated.
                 let port = u16::try_from(port).unwrap_or(u16::MAX);
@@ -336,8 +399,8 @@ impl TestnetSpec {
                     incarnation: 0,
                     address: Address::from((Ipv4Addr::LOCALHOST, port)),
                     client_address: None,
-                    datacenter: atoll_ring::Datacenter::default(),
-                    zone: format!("z{}", index % self.zones + 1),
+                    datacenter,
+                    zone: format!("z{}", position % self.zones + 1),
                     weight: 1,
                     state: MemberState::Active,
                 }
@@ -350,7 +413,11 @@ impl TestnetSpec {
     /// # Errors
     /// The placement planner rejects the settings.
     pub(crate) fn view(&self) -> Result<(View, Vec<PlacementWarning>), ViewError> {
-        View::create(self.cluster, self.partitions, self.replicas, self.members())
+        let (cluster, partitions, members) = (self.cluster, self.partitions, self.members());
+        match self.datacenters.as_ref().map(|sizes| sizes.replicas(self.replicas)) {
+            Some(replicas) => View::create_with(cluster, partitions, &replicas, members),
+            None => View::create(cluster, partitions, self.replicas, members),
+        }
     }
 }
 

@@ -240,6 +240,9 @@ impl Launcher {
         if testnet.spec().allow_faults && !self.allows_faults() {
             command.arg(ALLOW_FAULTS);
         }
+        if testnet.spec().rtt.is_some() {
+            command.arg("--simulated-wan").arg(testnet.wan_file());
+        }
         for setting in SETTINGS.iter().filter(|setting| !INHERITED.contains(&setting.name)) {
             command.env_remove(setting.variable()).env_remove(setting.variable() + "_FILE");
         }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use atoll_client::NodeStatus;
 use atoll_ring::{NodeId, View};
 use atoll_transport::Link;
+use atoll_wire::faults::SimulatedWan;
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
@@ -68,6 +69,8 @@ pub struct TestnetSnapshot {
     pub reports: Vec<NodeReport>,
     /// The newest view reported by any node, if there is one.
     pub view: Option<Arc<View>>,
+    /// The configured delays between the nodes.
+    pub wan: SimulatedWan,
 }
 
 /// Queries all nodes once and returns their reports, sorted by ID. Takes at most
@@ -150,7 +153,7 @@ impl TestnetMonitor {
             self.testnet.reload()?;
             gone.into_iter().try_for_each(|node| self.testnet.record_removed(node))?;
         }
-        Ok(TestnetSnapshot { reports, view: self.view.clone() })
+        Ok(TestnetSnapshot { reports, view: self.view.clone(), wan: self.testnet.simulated_wan() })
     }
 
     async fn query_all(&mut self, limit: Duration) -> Result<Vec<NodeReport>, FileError> {

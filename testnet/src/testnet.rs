@@ -4,6 +4,7 @@
 //! dev/
 //! ├── testnet.toml                        the creation settings
 //! ├── grown.toml                          nodes added and removed since
+//! ├── wan.toml                            with datacenters: see `wan`
 //! ├── view.json, cluster.secret           written once
 //! ├── ca.pem, ca.key, user.pem, user.key  the CA, and the user's certificate (reissued by `up`)
 //! ├── profile.toml                        the client profile
@@ -271,7 +272,7 @@ impl Testnet {
 const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "min-revision-"];
 
 /// The other files of a testnet, apart from the node directories.
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     crate::gateway::DIR,
     PROFILE,
     "ca.key",
@@ -281,6 +282,7 @@ const FILES: [&str; 12] = [
     "cluster.secret",
     REGISTER,
     "view.json",
+    crate::wan::FILE,
     LOCK,
     crate::membership::FILE,
     crate::spec::FILE,

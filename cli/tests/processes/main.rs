@@ -42,6 +42,7 @@ mod reports;
 mod residuals;
 mod scenarios;
 mod selectors;
+mod simulated_wan;
 mod start;
 mod testnet;
 mod torture;

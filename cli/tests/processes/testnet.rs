@@ -100,6 +100,18 @@ impl ProcessTestnet {
         ProcessTestnet::start(nodes, base_port, partitions, &[], &[])
     }
 
+    /// Starts a testnet with a simulated WAN, such as `eu=2,us=1` with `60ms`.
+    pub fn up_with_datacenters(datacenters: &str, rtt: &str, base_port: u16) -> ProcessTestnet {
+        let state_dir = tempfile::tempdir().expect("a directory");
+        let testnet = ProcessTestnet { state_dir, environment: Default::default() };
+        let wan = ["--datacenters", datacenters, "--rtt", rtt];
+        let ring = ["--base-port", &base_port.to_string(), "--partitions", "16"];
+        testnet.ok(&[&["testnet", "up"][..], &wan, &ring].concat());
+        testnet.until_healthy();
+        testnet.until_ok(&["bucket", "alter", "default", "--timeout", TIMEOUT]);
+        testnet
+    }
+
     fn start(
         nodes: u32,
         base_port: u16,

@@ -54,7 +54,7 @@ Examples:
   atoll testnet fault add partition n1,n2 n3,n4,n5
                                              needs `up --allow-faults`; undo with `testnet heal`
   atoll testnet pause n3 n4                  freeze nodes; their sockets stay open
-  atoll testnet kill minority                other selectors: zone:z1, owners-of:cart:7
+  atoll testnet kill minority                other selectors: eu, zone:z1, owners-of:cart:7
   atoll testnet restart --random 2 --seed 7  two random nodes, reproducibly
   atoll testnet add                          add a node while the cluster is running
   atoll testnet decommission n2              move a node's data to the others and stop it
@@ -116,17 +116,35 @@ pub enum TestnetCommand {
 A new testnet uses the first free block of UDP ports at or above the base port: n3 listens on 7403,
 or on 7413 in a second testnet. The HTTP gateway listens on the TCP port before n1's. The settings
 and ports are saved and cannot be changed. To change the membership,
-use `testnet add`, `testnet decommission` or `cluster leave`.")]
+use `testnet add`, `testnet decommission` or `cluster leave`.
+
+Example with two sites:
+  atoll testnet up --datacenters eu=3,us=3 --rtt 60ms      n1 to n3 in eu, n4 to n6 in us
+  ATOLL_DATACENTER=us atoll get greeting                   a client in us
+  atoll testnet fault add isolate eu                       cut the WAN
+
+Clients and the HTTP gateway are in the first datacenter by default. Their traffic to the other
+datacenters is delayed and cut like that of the nodes.")]
 pub struct UpArgs {
     /// Number of nodes, 1 to 64 [default: 5]
     #[arg(short = 'n', long, value_name = "N")]
     nodes: Option<u32>,
 
-    /// Number of zones; the replicas of a key are spread across them [default: 1]
+    /// Datacenters and their numbers of nodes, e.g. eu=3,us=3; implies --allow-faults
+    #[arg(long, value_name = "NAME=NODES,...")]
+    datacenters: Option<atoll_testnet::DatacenterSizes>,
+
+    /// Round-trip time between datacenters, for nodes and clients: 60ms, or per pair, as in
+    /// 60ms,eu:ap=150ms [default: no delay]
+    #[arg(long, value_name = "TIME")]
+    rtt: Option<atoll_testnet::RoundTripTimes>,
+
+    /// Number of zones per datacenter; the replicas of a key are spread across them [default: 1]
     #[arg(long, value_name = "N")]
     zones: Option<u32>,
 
-    /// Replication factor [default: 3]
+    /// Replication factor per datacenter; a smaller datacenter has a replica on each node [default:
+    /// 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u8>,
 

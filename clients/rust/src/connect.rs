@@ -105,7 +105,10 @@ impl Client {
         if profile.seeds.is_empty() {
             return Err(ConnectError::NoSeeds);
         }
-        let quic = Quic::bind_outbound(&identity)?;
+        let quic = match &profile.simulated_wan {
+            Some(file) => Quic::bind_in_simulated_wan(&identity, file, profile.datacenter)?,
+            None => Quic::bind_outbound(&identity)?,
+        };
         let dialer = Dialer { quic, cluster: profile.cluster, node_identity };
         let discovered = dialer.discover(&profile.seeds, false).await.map_err(unreachable)?;
         let seeds = SeedUpdater::for_profile(profile);

@@ -164,7 +164,13 @@ pub fn write_user(
 /// # Errors
 /// The file cannot be written.
 pub fn write_profile(dir: &Path, cluster: ClusterId, seeds: Vec<Address>) -> Result<(), FileError> {
-    let profile = Profile {
+    save_profile(dir, &user_profile(cluster, seeds))
+}
+
+/// Returns the profile of a user whose certificate and key are in the profile's directory.
+#[must_use]
+pub fn user_profile(cluster: ClusterId, seeds: Vec<Address>) -> Profile {
+    Profile {
         cluster,
         seeds,
         ca: CA.into(),
@@ -174,7 +180,14 @@ pub fn write_profile(dir: &Path, cluster: ClusterId, seeds: Vec<Address>) -> Res
         remote_failover: false,
         simulated_wan: None,
         file: None,
-    };
-    let text = toml::to_string(&profile).expect("a profile is always serializable");
+    }
+}
+
+/// Writes a profile to a directory.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn save_profile(dir: &Path, profile: &Profile) -> Result<(), FileError> {
+    let text = toml::to_string(profile).expect("a profile is always serializable");
     files::write(&dir.join(PROFILE), &text, PUBLIC)
 }

@@ -110,6 +110,7 @@ pub fn run(command: NodeCommand) -> ExitCode {
         return report(EXIT_REFUSED, &error);
     }
     config.timers = timers.timers();
+    config.simulated_wan = timers.simulated_wan;
     match supervise::run(config, first_start, faults) {
         Ok(()) => ExitCode::SUCCESS,
         Err(supervise::ServerError::Node(NodeRunError::Superseded)) => {

@@ -1,6 +1,6 @@
-//! Options with which tests shorten the node's long delays.
+//! Options with which tests shorten the node's long delays and lengthen its round trips.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use atoll_node::config::Timers;
 use clap::Args;
@@ -19,6 +19,10 @@ pub struct TimerArgs {
     /// Interval between rounds of tombstone garbage collection [default: 8s]
     #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = parse_duration, requires = "allow_faults")]
     gc_period: Option<Duration>,
+
+    /// Delay the traffic to other datacenters as this file describes; set by `testnet up --rtt`
+    #[arg(long, value_name = "FILE", requires = "allow_faults")]
+    pub(crate) simulated_wan: Option<PathBuf>,
 }
 
 impl TimerArgs {
@@ -35,7 +39,9 @@ impl TimerArgs {
         let argument = |(name, time): (&str, Option<Duration>)| {
             Some(format!("--{name}={}ms", time?.as_millis()))
         };
-        options.into_iter().filter_map(argument)
+        let wan = self.simulated_wan.as_ref();
+        let wan = wan.map(|file| format!("--simulated-wan={}", file.display()));
+        options.into_iter().filter_map(argument).chain(wan)
     }
 }
 

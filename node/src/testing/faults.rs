@@ -20,10 +20,12 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_transport::{
-    LinkFaults,
+    LinkFaults, read_simulated_wan,
     small_file::{self, SETTINGS_BYTES_MAX},
 };
-use atoll_wire::{ErrorCode, Failure, FaultList, FaultsReport, FaultsRequest, Reply};
+use atoll_wire::{
+    ErrorCode, Failure, FaultList, FaultsReport, FaultsRequest, Reply, faults::LinkFault,
+};
 use parking_lot::Mutex;
 
 use crate::{
@@ -37,7 +39,17 @@ pub struct ActiveFaults {
     file: PathBuf,
     clock: Arc<dyn Clock>,
     injectors: FaultInjectors,
+    wan_delays: Mutex<Vec<LinkFault>>,
     list: Mutex<FaultList>,
+}
+
+/// The simulated WAN of a testnet, whose delays apply in addition to the fault list.
+#[derive(Clone)]
+pub struct WanDelays {
+    /// The file that describes the WAN.
+    pub file: PathBuf,
+    /// The local node.
+    pub node: NodeId,
 }
 
 /// The components that inject faults.
@@ -47,6 +59,8 @@ pub struct FaultInjectors {
     pub store: Arc<StoreFaults>,
     /// Faults on outgoing links to other nodes.
     pub links: Arc<LinkFaults>,
+    /// The source of permanent delays on those links.
+    pub wan: Option<WanDelays>,
     /// The node's wall clock.
     pub clock: Arc<SkewedClock>,
 }
@@ -62,7 +76,8 @@ impl ActiveFaults {
         clock: Arc<dyn Clock>,
         injectors: FaultInjectors,
     ) -> Result<Arc<ActiveFaults>, String> {
-        let active = ActiveFaults { file, clock, injectors, list: Mutex::default() };
+        let (wan_delays, list) = Default::default();
+        let active = ActiveFaults { file, clock, injectors, wan_delays, list };
         active.reload()?;
         Ok(Arc::new(active))
     }
@@ -110,6 +125,10 @@ impl ActiveFaults {
 
     /// Reads the file and applies it. If it is invalid, the previous faults remain active.
     fn reload(&self) -> Result<(), String> {
+        if let Some(WanDelays { file, node }) = &self.injectors.wan {
+            let wan = read_simulated_wan(file).map_err(|error| error.to_string())?;
+            *self.wan_delays.lock() = wan.delays_from(*node);
+        }
         let list = match small_file::read_text(&self.file, SETTINGS_BYTES_MAX) {
             Ok(text) => FaultList::parse(&text).map_err(|error| error.to_string())?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => FaultList::default(),
@@ -122,12 +141,13 @@ impl ActiveFaults {
     /// Passes the currently active faults to each injector.
     fn apply(&self, list: FaultList) {
         let current = list.active_at(self.clock.wall_ms());
-        let FaultInjectors { store, links, clock } = &self.injectors;
+        let FaultInjectors { store, links, clock, wan: _ } = &self.injectors;
         store.set_free_bytes(current.free_bytes);
         store.set_sync_delay(Duration::from_millis(current.slow_ms.unwrap_or(0).into()));
         store.hold(current.hold);
         clock.set_ahead(current.clock_ahead_ms.unwrap_or(0));
-        links.set_faults(list.seed, &list.links); // Link faults evaluate their own schedules.
+        // Link faults evaluate their own schedules.
+        links.set_faults(list.seed, &[&list.links[..], &self.wan_delays.lock()[..]].concat());
         *self.list.lock() = list;
     }
 }
@@ -227,7 +247,8 @@ mod tests {
     }
 
     fn new_injectors(store: Arc<StoreFaults>) -> FaultInjectors {
-        FaultInjectors { store, links: Arc::new(LinkFaults::new(NodeId(1))), clock: Arc::default() }
+        let links = Arc::new(LinkFaults::new(NodeId(1)));
+        FaultInjectors { store, links, wan: None, clock: Arc::default() }
     }
 
     fn list(text: &str) -> FaultList {

@@ -3,7 +3,7 @@
 //! It sits between QUIC and the real socket, and is used only on nodes started with
 //! `--allow-faults`. Datagrams to addresses without faults pass through. Every other datagram gets
 //! a [`DatagramOutcome`]: it is dropped, or queued and sent by a background task at its scheduled
-//! time. Incoming datagrams are never affected.
+//! time. Incoming datagrams are affected only in the client of a testnet with datacenters.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +21,7 @@ use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{EcnCodepoint, RecvMeta, Transmit},
 };
-use tokio::{sync::Notify, task::JoinHandle};
+use tokio::{sync::Notify, task::JoinHandle, time::Sleep};
 
 use crate::link_faults::{DatagramOutcome, LinkFaults};
 
@@ -37,6 +37,10 @@ pub(crate) struct FaultySocket {
     delayed: Arc<DelayQueue>,
     /// The task that sends delayed datagrams.
     sender: JoinHandle<()>,
+    /// The incoming datagrams that are waiting for their arrival time.
+    arriving: DelayQueue,
+    /// Wakes the receiver when the earliest of them arrives.
+    arrival_timer: Mutex<Pin<Box<Sleep>>>,
 }
 
 /// The datagrams that are waiting for their send time.
@@ -59,8 +63,8 @@ struct DelayHeap {
 struct Datagram {
     at_micros: u64,
     number: u64,
-    to: SocketAddr,
-    from: Option<IpAddr>,
+    remote: SocketAddr,
+    local: Option<IpAddr>,
     ecn: Option<u8>,
     contents: Vec<u8>,
 }
@@ -70,7 +74,56 @@ impl FaultySocket {
     pub(crate) fn new(socket: Arc<dyn AsyncUdpSocket>, faults: Arc<LinkFaults>) -> Self {
         let delayed = Arc::new(DelayQueue::default());
         let sender = tokio::spawn(send_delayed(socket.clone(), faults.clone(), delayed.clone()));
-        FaultySocket { socket, faults, delayed, sender }
+        let arrival_timer = Mutex::new(Box::pin(tokio::time::sleep(std::time::Duration::ZERO)));
+        let arriving = DelayQueue::default();
+        FaultySocket { socket, faults, delayed, sender, arriving, arrival_timer }
+    }
+
+    /// Returns the delayed datagrams that have arrived, or else the datagrams from the socket.
+    fn receive_with_faults(
+        &self,
+        faults: &LinkFaults,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let next = match self.arriving.pop(faults.micros(tokio::time::Instant::now())) {
+                Ok(datagram) if faults.is_cut(datagram.remote) => continue,
+                Ok(datagram) => {
+                    datagram.copy_to(&mut bufs[0], &mut meta[0]);
+                    return Poll::Ready(Ok(1));
+                }
+                Err(next) => next,
+            };
+            if let Poll::Ready(count) = self.socket.poll_recv(cx, bufs, meta)? {
+                for (buffer, meta) in bufs.iter().zip(meta.iter_mut()).take(count) {
+                    if faults.has_faults(meta.addr) {
+                        self.hold_back(faults, &buffer[..meta.len], meta);
+                        meta.len = 0; // QUIC skips an empty buffer
+                    }
+                }
+                return Poll::Ready(Ok(count));
+            }
+            let Some(at_micros) = next else { return Poll::Pending };
+            let mut timer = self.arrival_timer.lock();
+            timer.as_mut().reset(faults.instant(at_micros));
+            std::task::ready!(timer.as_mut().poll(cx));
+        }
+    }
+
+    /// Drops or queues each datagram of a received buffer.
+    fn hold_back(&self, faults: &LinkFaults, buffer: &[u8], meta: &RecvMeta) {
+        for contents in buffer.chunks(meta.stride.max(1)) {
+            let DatagramOutcome::Arrives { at_micros, duplicated } =
+                faults.decide_outcome(meta.addr, contents.len())
+            else {
+                continue;
+            };
+            let RecvMeta { addr: destination, ecn, dst_ip: src_ip, .. } = *meta;
+            let datagram = Transmit { destination, ecn, contents, segment_size: None, src_ip };
+            (0..=u8::from(duplicated)).for_each(|_| self.arriving.push(at_micros, &datagram));
+        }
     }
 
     /// Drops, sends or delays one datagram. QUIC considers it sent in all cases.
@@ -132,7 +185,10 @@ impl AsyncUdpSocket for FaultySocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.socket.poll_recv(cx, bufs, meta)
+        match self.faults.inbound() {
+            Some(faults) => self.receive_with_faults(faults, cx, bufs, meta),
+            None => self.socket.poll_recv(cx, bufs, meta),
+        }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -165,8 +221,8 @@ impl DelayQueue {
         queue.datagrams.push(Reverse(Datagram {
             at_micros,
             number,
-            to: datagram.destination,
-            from: datagram.src_ip,
+            remote: datagram.destination,
+            local: datagram.src_ip,
             ecn: datagram.ecn.map(|ecn| ecn as u8),
             contents: datagram.contents.to_vec(),
         }));
@@ -192,12 +248,20 @@ impl DelayQueue {
 impl Datagram {
     fn transmit(&self) -> Transmit<'_> {
         Transmit {
-            destination: self.to,
+            destination: self.remote,
             ecn: self.ecn.and_then(EcnCodepoint::from_bits),
             contents: &self.contents,
             segment_size: None,
-            src_ip: self.from,
+            src_ip: self.local,
         }
+    }
+
+    /// Fills a receive buffer. The datagram fits, because it came from a buffer of the same size.
+    fn copy_to(&self, buffer: &mut [u8], meta: &mut RecvMeta) {
+        let length = self.contents.len();
+        buffer[..length].copy_from_slice(&self.contents);
+        (meta.addr, meta.dst_ip, meta.len, meta.stride) = (self.remote, self.local, length, length);
+        meta.ecn = self.ecn.and_then(EcnCodepoint::from_bits);
     }
 }
 
@@ -210,7 +274,7 @@ async fn send_delayed(
     let mut poller = socket.clone().create_io_poller();
     loop {
         match delayed.pop(faults.micros(tokio::time::Instant::now())) {
-            Ok(datagram) if faults.is_cut(datagram.to) => {}
+            Ok(datagram) if faults.is_cut(datagram.remote) => {}
             Ok(datagram) => {
                 // Send errors count as packet loss, which QUIC detects.
                 while let Err(error) = socket.try_send(&datagram.transmit())

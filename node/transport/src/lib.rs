@@ -57,6 +57,7 @@ pub mod resolver;
 pub mod rng;
 pub mod serve;
 mod signing_key;
+mod simulated_wan;
 pub mod small_file;
 pub mod tls;
 mod trust;
@@ -76,6 +77,7 @@ pub use peers::Peers;
 pub use relay::Relay;
 pub use renewal::{CertificateState, Renewal};
 pub use resolver::{ResolveError, resolve};
+pub use simulated_wan::read_simulated_wan;
 pub use tls::{DialError, ExpectedPeer, Quic};
 
 /// A boxed future, needed because `async fn` in a trait is not object safe.

@@ -4,7 +4,8 @@
 //! the socket, which consults it for every datagram. Rules refer to node IDs, and
 //! [`LinkFaults::set_members`] maps these to addresses as the view changes, so a rule for a node
 //! takes effect once that node joins. Only traffic to members is affected, never traffic to
-//! clients.
+//! clients. The client of a testnet with datacenters has faults of its own, for both directions
+//! (`simulated_wan`).
 //!
 //! `model` is the pure model of one link. Its decisions depend only on the rules, the seed, the
 //! datagram's sequence number and the time. The socket (`faulty_socket`) carries them out.
@@ -34,6 +35,8 @@ pub struct LinkFaults {
     /// True if any member has a rule. If not, the lock is skipped.
     has_rules: AtomicBool,
     state: Mutex<LinkFaultState>,
+    /// The faults on incoming datagrams. Only a client has them.
+    inbound: Option<Box<LinkFaults>>,
 }
 
 #[derive(Debug, Default)]
@@ -53,7 +56,19 @@ impl LinkFaults {
             started: Instant::now(),
             has_rules: AtomicBool::new(false),
             state: Mutex::default(),
+            inbound: None,
         }
+    }
+
+    /// Creates an empty set of faults for both directions of a client's links.
+    pub(crate) fn for_client() -> Self {
+        let new = || LinkFaults::new(NodeId(0));
+        LinkFaults { inbound: Some(Box::new(new())), ..new() }
+    }
+
+    /// Returns the faults on incoming datagrams, by the address of their sender.
+    pub(crate) fn inbound(&self) -> Option<&LinkFaults> {
+        self.inbound.as_deref()
     }
 
     /// Replaces all faults. A link whose rules and seed are unchanged keeps its state. The random

@@ -194,7 +194,7 @@ impl Quic {
         Ok(Quic {
             endpoint,
             listens,
-            book: AddressBook::new(faults),
+            book: AddressBook::new(faults.filter(|_| listens)),
             answered: None,
             trust: watch::Sender::new(identity.contents.trust.clone()),
             inbound_trust: Arc::default(),
@@ -238,7 +238,14 @@ impl Quic {
     /// # Errors
     /// As [`Quic::bind`].
     pub fn bind_outbound(identity: &Identity) -> Result<Self, std::io::Error> {
-        let open = |ip: IpAddr| Self::open(&[(ip, 0).into()], identity, false, None);
+        Self::open_outbound(identity, None)
+    }
+
+    pub(crate) fn open_outbound(
+        identity: &Identity,
+        faults: Option<&Arc<LinkFaults>>,
+    ) -> Result<Self, std::io::Error> {
+        let open = |ip: IpAddr| Self::open(&[(ip, 0).into()], identity, false, faults.cloned());
         let opened =
             open(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| open(Ipv4Addr::UNSPECIFIED.into()));
         opened.map_err(|error| error.source)

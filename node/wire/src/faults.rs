@@ -44,6 +44,10 @@ use crate::limits::{
     FAULT_TIME_MS_MAX,
 };
 
+mod wan;
+
+pub use wan::{ClientLinks, SimulatedWan, WanLink, WanNode};
+
 /// The faults to inject on one node. The default is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -11,7 +11,7 @@ use crate::{select::Selectors, stop::Outage};
 
 /// The fault grammar, as shown in the help. Errors quote the line of the fault concerned.
 pub const GRAMMAR: &str = "\
-Network faults (traffic between nodes only; clients reach every node as before):
+Network faults (clients reach every node as before, unless the fault affects their datacenter):
   partition NODES... [in|out]    cut the links between the groups; the rest is one more group
   isolate NODES [in|out]         cut the links between these nodes and all others
   half                           cut the first half of the nodes off from the rest
@@ -44,7 +44,8 @@ Process, data and certificate faults:
   truncate-wal NODES [BYTES]     kill and cut BYTES off the end of the WAL [default: 4096]
   expire-cert NODES...           let the certificates expire; new connections are refused
 
-NODES is a comma-separated list of n3, all, minority, majority, zone:ZONE or owners-of:KEY.
+NODES is a comma-separated list of n3, all, minority, majority, a datacenter, zone:ZONE or
+owners-of:KEY. `isolate eu` cuts the nodes and clients of datacenter eu off from all other nodes.
 LINKS is NODES (all their links) or NODES NODES (the links between them) [default: all links].
 `in` and `out` restrict a fault to the traffic to or from the first NODES.
 Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repeat it.";

@@ -1,7 +1,7 @@
 //! The built-in scenarios.
 
 /// The names and files of the built-in scenarios, in the suggested order for new users.
-pub const BUILT_IN: [(&str, &str); 15] = [
+pub const BUILT_IN: [(&str, &str); 16] = [
     ("stale-read", include_str!("../../scenarios/stale-read.toml")),
     ("sloppy-quorum", include_str!("../../scenarios/sloppy-quorum.toml")),
     ("shopping-cart", include_str!("../../scenarios/shopping-cart.toml")),
@@ -14,6 +14,7 @@ pub const BUILT_IN: [(&str, &str); 15] = [
     ("split-and-heal", include_str!("../../scenarios/split-and-heal.toml")),
     ("redis-counters", include_str!("../../scenarios/redis-counters.toml")),
     ("lose-a-zone", include_str!("../../scenarios/lose-a-zone.toml")),
+    ("cut-the-wan", include_str!("../../scenarios/cut-the-wan.toml")),
     ("wiped-node", include_str!("../../scenarios/wiped-node.toml")),
     ("clock-jump", include_str!("../../scenarios/clock-jump.toml")),
     ("grow-under-load", include_str!("../../scenarios/grow-under-load.toml")),

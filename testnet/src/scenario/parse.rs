@@ -102,7 +102,10 @@ impl Scenario {
             }
         }
         let steps = steps.into_iter().flatten().collect();
-        let ScenarioFile { title, description, testnet: requirements, .. } = raw;
+        let ScenarioFile { title, description, testnet: mut requirements, .. } = raw;
+        if let Some(sizes) = &requirements.datacenters {
+            requirements.nodes = sizes.nodes();
+        }
         Ok(Scenario { name: name.to_owned(), title, description, requirements, values, steps })
     }
 }

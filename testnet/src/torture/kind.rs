@@ -27,11 +27,13 @@ pub enum FaultKind {
     DiskSlow,
     /// Sets the clock of one node ahead or back.
     Clock,
+    /// Cuts the nodes and clients of one datacenter off from the others.
+    CutDatacenter,
 }
 
 impl FaultKind {
     /// All fault kinds.
-    pub const ALL: [FaultKind; 11] = [
+    pub const ALL: [FaultKind; 12] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Stop,
@@ -43,6 +45,7 @@ impl FaultKind {
         FaultKind::DiskFull,
         FaultKind::DiskSlow,
         FaultKind::Clock,
+        FaultKind::CutDatacenter,
     ];
 
     /// Returns the name used on the command line.
@@ -77,6 +80,7 @@ impl FaultKind {
             FaultKind::DiskFull => ("disk-full", 1, (1000, 10_000)),
             FaultKind::DiskSlow => ("disk-slow", 1, (1000, 12_000)),
             FaultKind::Clock => ("clock", 1, (1000, 10_000)),
+            FaultKind::CutDatacenter => ("cut-datacenter", 5, (500, 20_000)),
         }
     }
 }

@@ -43,7 +43,8 @@ impl fmt::Display for TortureStep {
 }
 
 impl TorturePlan {
-    /// Generates a plan of the given length for the nodes. It is empty if `kinds` is empty.
+    /// Generates a plan of the given length for the nodes of one datacenter. It is empty if `kinds`
+    /// is empty.
     #[must_use]
     pub fn generate(
         seed: u64,
@@ -51,10 +52,25 @@ impl TorturePlan {
         nodes: &[NodeId],
         kinds: &[FaultKind],
     ) -> TorturePlan {
+        TorturePlan::for_datacenters(seed, length, &[nodes.to_vec()], kinds)
+    }
+
+    /// Generates a plan for the nodes of each datacenter. [`FaultKind::CutDatacenter`] is ignored
+    /// unless there are several.
+    #[must_use]
+    pub fn for_datacenters(
+        seed: u64,
+        length: Duration,
+        datacenters: &[Vec<NodeId>],
+        kinds: &[FaultKind],
+    ) -> TorturePlan {
+        let mut kinds = kinds.to_vec();
+        kinds.retain(|kind| *kind != FaultKind::CutDatacenter || datacenters.len() > 1);
         let mut generator = PlanGenerator {
             rng: SeededRng::from_seed(seed),
-            nodes,
-            kinds,
+            nodes: &datacenters.concat(),
+            datacenters,
+            kinds: &kinds,
             end: ms(length.saturating_sub(FINAL_QUIET_PERIOD)),
             now: ms(INITIAL_QUIET_PERIOD),
             next_wipe: ms(INITIAL_QUIET_PERIOD),
@@ -72,6 +88,7 @@ impl TorturePlan {
 struct PlanGenerator<'a> {
     rng: SeededRng,
     nodes: &'a [NodeId],
+    datacenters: &'a [Vec<NodeId>],
     kinds: &'a [FaultKind],
     end: u64,
     now: u64,
@@ -90,7 +107,7 @@ impl PlanGenerator<'_> {
             };
             self.now += pause;
             let kind = self.kind()?;
-            if kind == FaultKind::Wipe {
+            if matches!(kind, FaultKind::Wipe | FaultKind::CutDatacenter) {
                 // Start after all active faults have ended.
                 let last_end = self.active.iter().map(|(until, _)| *until).max().unwrap_or(0);
                 self.now = self.now.max(last_end);
@@ -144,7 +161,12 @@ impl PlanGenerator<'_> {
             (_, 17 | 18) => self.nodes.len() / 2 + 1,
             _ => self.nodes.len(),
         };
-        let nodes = self.pick_idle_nodes(wanted);
+        let nodes = match kind {
+            FaultKind::CutDatacenter => {
+                self.datacenters[self.rng.below(self.datacenters.len() as u64) as usize].clone()
+            }
+            _ => self.pick_idle_nodes(wanted),
+        };
         if nodes.is_empty() {
             return None;
         }
@@ -163,6 +185,10 @@ impl PlanGenerator<'_> {
                     1 => TestnetFaultEffect::Link(LinkEffect::Isolate),
                     _ => TestnetFaultEffect::Link(LinkEffect::Partition),
                 }
+            }
+            FaultKind::CutDatacenter => {
+                direction = rng.happens(200).then_some(Direction::Out);
+                TestnetFaultEffect::Link(LinkEffect::Isolate)
             }
             FaultKind::Slow => {
                 direction = Some(Direction::Out);
@@ -277,7 +303,8 @@ mod tests {
         for seed in 0..400 {
             let count = [1, 3, 5, 9][seed as usize % 4];
             let length = Duration::from_secs([5, 20, 120, 900][seed as usize / 4 % 4]);
-            let plan = TorturePlan::generate(seed, length, &nodes(count), &FaultKind::ALL);
+            let sites: Vec<_> = nodes(count).chunks(5).map(<[NodeId]>::to_vec).collect();
+            let plan = TorturePlan::for_datacenters(seed, length, &sites, &FaultKind::ALL);
             let until = |step: &TortureStep| step.at + step.duration;
             for (index, step) in plan.steps.iter().enumerate() {
                 seen.insert(step.kind);
@@ -303,7 +330,10 @@ mod tests {
     #[test]
     fn plan_contains_only_requested_kinds() {
         for kind in FaultKind::ALL {
-            let plan = TorturePlan::generate(3, Duration::from_secs(400), &nodes(5), &[kind]);
+            let sites = [nodes(3), vec![NodeId(4), NodeId(5)]];
+            let plan = TorturePlan::for_datacenters(3, Duration::from_secs(400), &sites, &[kind]);
+            let cuts_site = |step: &TortureStep| sites.contains(&step.fault.groups[0]);
+            assert!(kind != FaultKind::CutDatacenter || plan.steps.iter().all(cuts_site));
             assert!(!plan.steps.is_empty(), "{}", kind.as_str());
             assert!(plan.steps.iter().all(|step| step.kind == kind));
             assert_eq!(kind.as_str().parse(), Ok(kind));

@@ -13,14 +13,14 @@ use atoll_check::{
     CheckResult, Checker, HistoryEvent, HistoryLineError, ViolationContext, read_history,
     write_event,
 };
-use atoll_client::Client;
+use atoll_client::{Client, Profile};
 use atoll_testnet::{ConvergenceError, ConvergenceWaiter, FinalState};
 use clap::Args;
 
 use crate::{
     exit::{CliError, CliResult, Exit},
     output::OutputFormat,
-    request::connect,
+    request::{connect_as, profile},
 };
 
 pub mod verdict;
@@ -77,7 +77,8 @@ pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -
         }
         (false, true) => None,
         (false, false) => {
-            let client = connect(cluster).await?;
+            // The final state is collected from all nodes, without the delay of a simulated WAN.
+            let client = connect_as(&Profile { simulated_wan: None, ..profile(cluster)? }).await?;
             let final_state = collect_final_state(&checker, &client, args.wait).await;
             client.close().await;
             let final_state = final_state?;

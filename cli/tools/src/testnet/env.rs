@@ -49,6 +49,7 @@ pub fn run(state_dir: &StateDir, args: &EnvArgs, format: OutputFormat) -> CliRes
             object! {
                 node: node.id.to_string(),
                 address: node.address.to_string(),
+                datacenter: node.datacenter,
                 zone: &node.zone,
                 directory: node.dir(),
                 log: node.log(),
@@ -96,6 +97,13 @@ fn variables(
         let name = node.id.to_string().to_uppercase();
         variables.push((format!("ATOLL_{name}_ADDRESS"), node.address.to_string()));
         variables.push((format!("ATOLL_{name}_DIR"), path(node.dir())));
+    }
+    if testnet.has_datacenters() {
+        variables.push(("ATOLL_DATACENTERS".to_owned(), list(testnet.datacenters().iter())));
+        for (node, _) in nodes {
+            let name = node.id.to_string().to_uppercase();
+            variables.push((format!("ATOLL_{name}_DATACENTER"), node.datacenter.to_string()));
+        }
     }
     variables
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use atoll_client::{Client, NodeId, Profile};
-use atoll_ring::{MemberState, RebalancePlan, TopologyChange};
+use atoll_ring::{Datacenter, MemberState, RebalancePlan, TopologyChange};
 use atoll_testnet::failure::{credentials_error, start_error};
 use atoll_testnet::{AddError, Launcher, ProcessCondition, StateDir, Testnet, grow};
 use atolld::FaultArgs;
@@ -26,12 +26,19 @@ use crate::{
 Examples:
   atoll testnet add                   add a node to the zone with the fewest nodes
   atoll testnet add --zone z4
+  atoll testnet add --datacenter us
+  atoll testnet add --datacenter ap && atoll cluster replicas ap=1      a new datacenter
   atoll bench run & atoll testnet add && atoll testnet add
 
 The node gets the next unused ID and a permanent port. The command starts it, prints the rebalancing
 plan and waits until all data has moved. Ctrl-C stops the waiting but not the rebalancing. If the
 command is interrupted before the node starts, run it again to continue with the same node.")]
 pub struct AddArgs {
+    /// Datacenter of the new node; a new datacenter has no replicas until `atoll cluster replicas`
+    /// adds them [default: the datacenter with the fewest nodes]
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<Datacenter>,
+
     /// Zone of the new node [default: the zone with the fewest nodes]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
@@ -76,7 +83,7 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> C
         &mut testnet,
         &launcher,
         &client,
-        zone,
+        grow::NodeLocation { datacenter: args.datacenter, zone },
         during_start.wait(),
         &mut on_event,
     );
@@ -85,14 +92,21 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> C
     let result =
         commit_and_wait(&client, TopologyChange::Join { node: node.id }, format, during_moves)
             .await;
-    let epoch = client.view().epoch().0;
+    let view = client.view();
+    let epoch = view.epoch().0;
     client.close().await;
     result?;
+    if view.datacenter_id(node.datacenter).is_some_and(|id| view.replicas_in(id) == 0) {
+        let name = node.datacenter;
+        let nodes = testnet.nodes().iter().filter(|node| node.datacenter == name).count().min(3);
+        eprintln!("{name} has no replicas yet; to add them: atoll cluster replicas {name}={nodes}");
+    }
     let (id, address) = (node.id, node.address);
     let document = object! {
         schema: "atoll.testnet-add/v1",
         node: id.to_string(),
         address: address.to_string(),
+        datacenter: node.datacenter,
         zone: &node.zone,
         log: node.log(),
         epoch,

@@ -26,7 +26,8 @@ Examples:
 
 With -f and --merged, lines are delayed by 300 ms so that they can be sorted across nodes.")]
 pub struct LogsArgs {
-    /// Nodes: n3 or 3, all, minority, majority, zone:ZONE, owners-of:KEY [default: all]
+    /// Nodes: n3 or 3, all, minority, majority, a datacenter, zone:ZONE, owners-of:KEY [default:
+    /// all]
     #[arg(value_name = "NODE")]
     nodes: Vec<Selectors>,
 

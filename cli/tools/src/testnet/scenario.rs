@@ -218,7 +218,9 @@ fn ls(format: OutputFormat) {
             title: &scenario.title,
             nodes: scenario.requirements.nodes,
             zones: scenario.requirements.zones,
-            allows_faults: scenario.requirements.faults,
+            ?datacenters: scenario.requirements.datacenters.clone(),
+            allows_faults: scenario.requirements.faults
+                || scenario.requirements.datacenters.is_some(),
         }
     });
     let document =

@@ -42,8 +42,8 @@ pub struct NodeSelectionArgs {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 struct NodeSelectorArgs {
-    /// Nodes: n3 or 3, all, minority, majority, zone:ZONE, owners-of:KEY; several select their
-    /// union
+    /// Nodes: n3 or 3, all, minority, majority, a datacenter, zone:ZONE, owners-of:KEY; several
+    /// select their union
     #[arg(value_name = "NODE")]
     selectors: Vec<Selectors>,
 
@@ -180,6 +180,7 @@ fn select_error(error: SelectError) -> CliError {
     let failed = CliError::refused(&error);
     match error {
         SelectError::Node(error) => error.into(),
+        SelectError::NoDatacenter { .. } => failed,
         SelectError::NoZone { .. } => {
             failed.hint("`atoll testnet status` lists the zone of each node")
         }

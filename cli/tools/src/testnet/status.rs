@@ -28,7 +28,7 @@ SHARE       the node's share of all partition replicas
 KEYS        stored records, including tombstones
 HINTS       hinted writes stored for other nodes
 REPAIR LAG  longest time since one of its partitions was in sync with all other owners
-NET         links to other running nodes: ok, slow (round trip of 20 ms or more) or cut
+NET         links to other running nodes: ok, slow (20 ms or more above --rtt) or cut
 
 Exits with 0 if all nodes are up and none is cut off, recovering or read-only; otherwise with 5.
 This command shows local processes. See `atoll status` for details of each node, and
@@ -110,11 +110,14 @@ fn text(testnet: &Testnet, snapshot: &TestnetSnapshot, format: OutputFormat) -> 
     }
 }
 
+/// The position of the column that only a testnet with several datacenters has.
+const DATACENTER_COLUMN: usize = 3;
+
 /// Formats the table of nodes.
 pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
     let rows: Vec<Vec<ColoredCell>> =
         snapshot.reports.iter().map(|report| row(snapshot, report)).collect();
-    let headings = [
+    let mut headings = vec![
         "NODE",
         "STATE",
         "ADDRESS",
@@ -128,6 +131,9 @@ pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
         "UPTIME",
         "RSS",
     ];
+    if snapshot.has_several_datacenters() {
+        headings.insert(DATACENTER_COLUMN, "DATACENTER");
+    }
     output::render_colored(format, &headings, rows)
 }
 
@@ -144,6 +150,9 @@ fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
             .map_or("-".into(), |share| format!("{:.1} %", share * 100.0))
             .into(),
     ];
+    if snapshot.has_several_datacenters() {
+        row.insert(DATACENTER_COLUMN, node.datacenter.to_string().into());
+    }
     let Some(status) = &report.status else {
         row.extend((0..7).map(|_| "-".into()));
         return row;
@@ -270,6 +279,7 @@ pub fn documents(snapshot: &TestnetSnapshot) -> Vec<impl Serialize> {
             state: report.state.as_str(),
             ?pid: report.pid,
             address: node.address.to_string(),
+            datacenter: node.datacenter,
             zone: node.zone.clone(),
             log: node.log(),
             // The node's share of all partition replicas, from 0 to 1.

@@ -15,7 +15,7 @@ use std::{
 use atoll_bench::{FaultNote, TortureLoad, TortureReport, TortureSettings};
 use atoll_client::{Client, NodeId, Profile};
 use atoll_testnet::{
-    Launcher, SpecOverrides, StateDir, Testnet,
+    DatacenterSizes, Launcher, RoundTripTimes, SpecOverrides, StateDir, Testnet,
     torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
 };
 use clap::Args;
@@ -40,12 +40,16 @@ Examples:
   atoll testnet torture --for 10m --seed 7           a reproducible fault plan
   atoll testnet torture --faults kill,pause          only these kinds of faults
   atoll testnet torture --faults none                only the workload
+  atoll testnet torture --datacenters eu=3,us=3 --rtt 60ms
   atoll testnet check HISTORY                        check a recorded history again
 
 The command starts a dedicated testnet, and removes it unless the run fails. The workload writes,
 reads, increments and deletes values in all bucket kinds, with random consistency levels and
 contexts; half of it uses sessions. The fault plan is determined by the seed, the duration, the
 number of nodes and the fault kinds. The behavior of the processes still varies between runs.
+
+With several datacenters, the clients are spread over them, the workload also uses the datacenter
+levels, and the plan cuts datacenters off.
 
 A disk is wiped only when the cluster is healthy, so a wipe may delay the steps after it. All other
 faults can occur at any time.
@@ -64,13 +68,21 @@ pub struct TortureArgs {
     seed: Option<u64>,
 
     /// Faults to inject: kill, pause, stop, wipe, partition, isolate, slow, flaky, disk-full,
-    /// disk-slow, clock, all or none
+    /// disk-slow, clock, cut-datacenter, all or none
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', default_value = "all")]
     faults: Vec<FaultKindsArg>,
 
     /// Number of nodes
     #[arg(short = 'n', long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
     nodes: u32,
+
+    /// Datacenters and their numbers of nodes, e.g. eu=3,us=3
+    #[arg(long, value_name = "NAME=NODES,...", conflicts_with_all = ["nodes", "name"])]
+    datacenters: Option<DatacenterSizes>,
+
+    /// Round-trip time between the datacenters, as in `testnet up` [default: no delay]
+    #[arg(long, value_name = "TIME", requires = "datacenters")]
+    rtt: Option<RoundTripTimes>,
 
     /// Number of concurrent clients
     #[arg(long, short = 'c', value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -184,6 +196,11 @@ impl TortureArgs {
             self.faults.iter().flat_map(|FaultKindsArg(kinds)| kinds.iter().copied()).collect();
         kinds.sort_unstable();
         kinds.dedup();
+        let cuts = |FaultKindsArg(kinds): &FaultKindsArg| *kinds == [FaultKind::CutDatacenter];
+        if self.faults.iter().any(cuts) && self.datacenters.is_none() && self.name.is_none() {
+            return Err(CliError::refused("`cut-datacenter` requires several datacenters")
+                .hint("add --datacenters eu=3,us=3"));
+        }
         Ok(kinds)
     }
 }
@@ -217,7 +234,9 @@ impl TortureEnvironment {
         let is_dedicated = args.name.is_none();
         let overrides = SpecOverrides {
             name: Some(name),
-            nodes: is_dedicated.then_some(args.nodes),
+            nodes: (is_dedicated && args.datacenters.is_none()).then_some(args.nodes),
+            datacenters: args.datacenters.clone(),
+            rtt: args.rtt.clone(),
             replicas: (is_dedicated && args.nodes < 3)
                 .then(|| u8::try_from(args.nodes).expect("less than 3")),
             partitions: is_dedicated.then_some(PARTITIONS),
@@ -275,6 +294,8 @@ impl TortureEnvironment {
         let profile = Profile::load(&self.testnet.profile());
         let profile = profile.map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
         let run_result = self.torture(args, kinds, &profile, interrupts).await?;
+        // The final state is collected from all nodes, without the delay of the WAN.
+        let profile = Profile { simulated_wan: None, ..profile };
         let client = Client::connect(&profile).await.map_err(|error| {
             CliError::new(
                 Exit::Degraded,
@@ -325,8 +346,12 @@ impl TortureEnvironment {
             },
         };
         let load = TortureLoad::prepare(&load, profile).await.map_err(bench::to_cli_error)?;
-        let ids: Vec<NodeId> = self.testnet.nodes().iter().map(|node| node.id).collect();
-        let plan = TorturePlan::generate(self.seed, args.length, &ids, kinds);
+        let nodes = self.testnet.nodes();
+        let nodes_in = |name| {
+            nodes.iter().filter(|node| node.datacenter == name).map(|node| node.id).collect()
+        };
+        let ids: Vec<Vec<NodeId>> = self.testnet.datacenters().into_iter().map(nodes_in).collect();
+        let plan = TorturePlan::for_datacenters(self.seed, args.length, &ids, kinds);
         let length = humantime::format_duration(args.length);
         eprintln!(
             "\ntorture of {} for {length}, seed {}: {} steps are planned",

@@ -5,7 +5,9 @@ use std::{env, path::PathBuf, time::Duration};
 
 pub use atoll_cli::interrupt::Interrupt;
 use atoll_client::NodeId;
-use atoll_testnet::{SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, UpResult};
+use atoll_testnet::{
+    SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, TestnetSnapshot, UpResult,
+};
 use serde::Serialize;
 
 use super::{
@@ -24,6 +26,8 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
     let overrides = SpecOverrides {
         name: args.name.or_else(|| state_dir.selected().map(str::to_owned)),
         nodes: args.nodes,
+        datacenters: args.datacenters,
+        rtt: args.rtt,
         zones: args.zones,
         replicas: args.replicas,
         partitions: args.partitions,
@@ -60,7 +64,7 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
         }),
         OutputFormat::Plain => print!("{}", status::table(&snapshot, format)),
         OutputFormat::Table => {
-            headline(&up);
+            headline(&up, &snapshot);
             print!("{}", status::table(&snapshot, format));
             rest_of_banner(&up, url.as_deref(), overrides.ephemeral);
         }
@@ -92,15 +96,17 @@ async fn run_in_foreground(
     Ok(atoll_testnet::down(state_dir, &launcher()?, testnet, true, &mut print_event).await?)
 }
 
-fn headline(up: &UpResult) {
+fn headline(up: &UpResult, snapshot: &TestnetSnapshot) {
     let spec = up.testnet.spec();
+    let view = snapshot.view.as_ref().filter(|_| up.testnet.has_datacenters());
+    let copies = view.map_or(spec.replicas, |view| view.replicas());
     let nodes = u32::try_from(up.testnet.nodes().len()).unwrap_or(u32::MAX);
     let status_text = if up.was_up { "was already up" } else { "is up" };
     println!(
         "\n\x1b[1mtestnet {} {status_text}\x1b[0m: {}, {} of each key, {}, {} partitions\n",
         up.testnet.name(),
         plural(nodes, "node", "nodes"),
-        plural(spec.replicas.into(), "copy", "copies"),
+        plural(copies.into(), "copy", "copies"),
         plural(spec.zones, "zone", "zones"),
         spec.partitions.count(),
     );
@@ -113,6 +119,14 @@ fn rest_of_banner(up: &UpResult, url: Option<&str>, ephemeral: bool) {
     println!("\ndirectory  {}", up.testnet.dir().display());
     if let Some(url) = url {
         println!("http       {url}");
+    }
+    let datacenters = up.testnet.datacenters();
+    for link in up.testnet.simulated_wan().links {
+        let [first, second] = link.between;
+        println!("wan        {first} to {second}: round trip of {} ms", link.rtt_ms);
+    }
+    if let [first, _, ..] = &datacenters[..] {
+        println!("clients    in {first}, unless ATOLL_DATACENTER is set");
     }
     if let Some(smoke_check) = &up.smoke_check {
         let SmokeCheck { key, value, quorum, .. } = smoke_check;
@@ -131,6 +145,10 @@ fn rest_of_banner(up: &UpResult, url: Option<&str>, ephemeral: bool) {
             "  eval \"$({atoll} testnet env)\"; curl -K \"$ATOLL_CURL\" \
              $ATOLL_HTTP/v1/buckets/default/keys/greeting"
         );
+    }
+    if let [first, second, ..] = &datacenters[..] {
+        println!("  {atoll} get greeting --datacenter {second} --max-staleness 200ms");
+        println!("  {atoll} testnet fault add isolate {first}   # undo with: testnet heal");
     }
     println!("  {atoll} testnet kill {node}   # undo with: testnet start {node}");
     if ephemeral {

@@ -195,6 +195,8 @@ async fn create_dedicated(
     let overrides = SpecOverrides {
         name: Some(name),
         nodes: Some(scenario.requirements.nodes),
+        datacenters: scenario.requirements.datacenters.clone(),
+        rtt: scenario.requirements.rtt.clone(),
         zones: Some(scenario.requirements.zones),
         replicas: Some(scenario.requirements.replicas),
         partitions: Some(scenario.requirements.partitions),
@@ -218,12 +220,18 @@ async fn open_existing(
     let testnet = Testnet::open(state_dir, Some(name))?;
     let hint_text = "omit --on to run the scenario on a temporary testnet";
     let refused = |message: String| Err(CliError::new(Exit::Refused, message).hint(hint_text));
-    let (required, spec) = (scenario.requirements, testnet.spec());
+    let (required, spec) = (&scenario.requirements, testnet.spec());
     if required.dedicated {
         return refused(format!(
             "{} changes the cluster membership and needs a dedicated testnet",
             scenario.name
         ));
+    }
+    if required.datacenters != spec.datacenters {
+        let [required, actual] = [&required.datacenters, &spec.datacenters].map(|sizes| {
+            sizes.as_ref().map_or("one datacenter".into(), |sizes| format!("datacenters {sizes}"))
+        });
+        return refused(format!("{} needs {required}; {name} has {actual}", scenario.name));
     }
     let nodes = testnet.nodes().len();
     if nodes < required.nodes as usize

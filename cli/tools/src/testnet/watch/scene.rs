@@ -34,6 +34,8 @@ pub struct NodeRow {
     pub id: NodeId,
     pub state: (String, StatusColor),
     pub address: String,
+    /// `None` if all nodes are in one datacenter.
+    pub datacenter: Option<String>,
     pub zone: String,
     pub share: Option<f64>,
     pub net: Option<(String, StatusColor)>,
@@ -115,6 +117,7 @@ impl NodeRow {
             id: node.id,
             state: status::state(snapshot, report),
             address: node.address.to_string(),
+            datacenter: snapshot.has_several_datacenters().then(|| node.datacenter.to_string()),
             zone: node.zone.clone(),
             share: snapshot.share(node.id),
             net: snapshot.connectivity(node.id).map(|net| status::describe_connectivity(&net)),

@@ -52,13 +52,17 @@ const fn number_column(
     TableColumn { title, width, extra_width: 0, is_right_aligned: true, min_screen_width, cell }
 }
 
+/// The title of the column that is shown only if there are several datacenters.
+const DATACENTER: &str = "DC";
+
 /// All columns, in order. NET uses the remaining width.
-const COLUMNS: [TableColumn; 13] = [
+static COLUMNS: [TableColumn; 14] = [
     TableColumn {
         extra_width: 8,
         ..text_column("STATE", 12, 0, |node| (node.state.0.clone(), Some(node.state.1)))
     },
     text_column("ADDRESS", 15, WIDE_SCREEN_WIDTH, |node| (node.address.clone(), None)),
+    text_column(DATACENTER, 7, 0, |node| (node.datacenter.clone().unwrap_or_default(), None)),
     text_column("ZONE", 5, 90, |node| (node.zone.clone(), None)),
     number_column("SHARE", 6, 0, |node| {
         optional_cell(node.share, |share| format!("{:.1}%", share * 100.0))
@@ -84,7 +88,10 @@ impl Canvas<'_> {
     /// Draws as many nodes as fit.
     pub(super) fn nodes(&mut self, area: Rect, scene: &DashboardScene) {
         let bold = Style::new().add_modifier(Modifier::BOLD);
-        self.line(area, None, |column| (column.title.to_owned(), bold));
+        let has_datacenters = scene.nodes.iter().any(|node| node.datacenter.is_some());
+        let mut columns: Vec<&TableColumn> = COLUMNS.iter().collect();
+        columns.retain(|column| has_datacenters || column.title != DATACENTER);
+        self.line(area, &columns, None, |column| (column.title.to_owned(), bold));
         let rows = window(scene.nodes.len(), usize::from(area.height - 1), scene.selected);
         for (number, index) in (1..).zip(rows) {
             let node = &scene.nodes[index];
@@ -99,7 +106,7 @@ impl Canvas<'_> {
             ];
             let styles = styles
                 .map(|color| (color, color.map_or(Style::new(), |color| self.status_style(color))));
-            self.line(line, Some((node, is_selected)), |column| {
+            self.line(line, &columns, Some((node, is_selected)), |column| {
                 let (text, color) = (column.cell)(node);
                 let style = styles.iter().find(|(style_color, _)| *style_color == color);
                 let style = style.map_or(Style::new(), |(_, style)| *style);
@@ -112,6 +119,7 @@ impl Canvas<'_> {
     fn line(
         &mut self,
         area: Rect,
+        columns: &[&TableColumn],
         node: Option<(&NodeRow, bool)>,
         cell: impl Fn(&TableColumn) -> (String, Style),
     ) {
@@ -128,7 +136,7 @@ impl Canvas<'_> {
             }
         }
         let mut offset = NAME_WIDTH;
-        for column in COLUMNS.iter().filter(|column| column.min_screen_width <= area.width) {
+        for column in columns.iter().filter(|column| column.min_screen_width <= area.width) {
             let (text, style) = cell(column);
             let extra_width = if area.width >= WIDE_SCREEN_WIDTH { column.extra_width } else { 0 };
             let width =

@@ -59,7 +59,11 @@ fn healthy_snapshot(nodes: u32, uptime_ms: u64) -> TestnetSnapshot {
             status: Some(status),
         }
     };
-    TestnetSnapshot { reports: members.iter().map(report).collect(), view: Some(Arc::new(view)) }
+    TestnetSnapshot {
+        reports: members.iter().map(report).collect(),
+        view: Some(Arc::new(view)),
+        ..TestnetSnapshot::default()
+    }
 }
 
 fn times(count: u64, micros: u64) -> SparseHistogram {

@@ -1,0 +1,66 @@
+//! Tests of a testnet with datacenters. A simulated delay is a lower bound on every round trip, so
+//! no assertion depends on the speed of the machine.
+
+use std::time::{Duration, Instant};
+
+use atoll_client::{Client, NodeId};
+use serde_json::Value;
+
+use crate::testnet::{ProcessTestnet, until};
+
+const RTT: Duration = Duration::from_millis(80);
+
+fn json(testnet: &ProcessTestnet, line: &str) -> Value {
+    let arguments: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
+    serde_json::from_str(&testnet.ok(&arguments)).expect("a document")
+}
+
+/// Checks that both the client in eu and n1 need at least [`RTT`] to reach a node in us.
+async fn assert_distant(client: &Client, node: u32) {
+    let limit = Duration::from_secs(20);
+    let deadline = Instant::now() + 3 * limit;
+    loop {
+        let started = Instant::now();
+        let direct = client.status(NodeId(node), limit).await.map(|_| started.elapsed());
+        assert!(direct.as_ref().map_or(true, |time| *time >= RTT), "{direct:?} to n{node}");
+        let peers = client.status(NodeId(1), limit).await.expect("n1 is local").peers;
+        // The smoothed time may still include the first packets of a new node.
+        let is_delayed = |micros: u32| u128::from(micros) >= RTT.as_micros() * 9 / 10;
+        let mut peers = peers.iter().filter(|peer| peer.node == node && peer.up);
+        if direct.is_ok() && peers.any(|peer| is_delayed(peer.round_trip_micros)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "n1 has no delayed link to n{node}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delay_and_cuts_apply_to_nodes_and_clients() {
+    let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "80ms", 23_700);
+    let nodes = &json(&testnet, "testnet status")["nodes"];
+    assert_eq!((&nodes[0]["datacenter"], &nodes[1]["datacenter"]), (&"eu".into(), &"us".into()));
+    let client = std::sync::Arc::new(testnet.client().await);
+    assert_distant(&client, 2).await;
+
+    testnet.ok(&["testnet", "fault", "add", "isolate", "eu"]);
+    for (datacenter, other) in [("eu", "us"), ("us", "eu")] {
+        testnet.until_ok(&["put", datacenter, "open", "--strict", "--datacenter", datacenter]);
+        let remote_node = if other == "us" { "n2" } else { "n1" };
+        let via = ["get", other, "--via", remote_node, "--timeout", "300ms"];
+        let refused = testnet.run(&[&via[..], &["--datacenter", datacenter]].concat());
+        assert!([4, 7].contains(&refused.code), "a client crossed the cut: {refused:?}");
+    }
+    assert_eq!(testnet.run(&["get", "eu", "--datacenter", "us"]).code, 3);
+
+    testnet.ok(&["testnet", "heal", "--all"]);
+    testnet.ok(&["testnet", "restart", "us"]);
+    until("us has the write", || testnet.run(&["get", "eu", "--datacenter", "us"]).code == 0);
+    assert_distant(&client, 2).await;
+
+    testnet.until_healthy();
+    assert_eq!(json(&testnet, "testnet add --datacenter us")["datacenter"], "us");
+    client.refresh(Duration::from_secs(20)).await;
+    assert_distant(&client, 3).await;
+    client.close().await;
+}
