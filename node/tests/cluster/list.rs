@@ -35,7 +35,7 @@ async fn page(
 }
 
 /// Returns the keys on all pages and the number of pages. Asserts that no key appears twice.
-async fn list_all(
+pub(crate) async fn list_all(
     bucket: &TestBucket,
     vias: &[NodeId],
     prefix: &str,

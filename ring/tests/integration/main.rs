@@ -2,6 +2,7 @@
 
 mod changes;
 mod datacenters;
+mod levels;
 mod member;
 mod moves;
 mod placement;

@@ -54,6 +54,10 @@ impl QuorumRead {
                 report.outcome = ReplicaOutcome::Behind;
             }
         }
+        if self.has_left_datacenter {
+            // The repair of the local owners must not wait for the remaining distant ones.
+            self.in_flight.clear();
+        }
         let unfinished = !behind.is_empty() || !self.in_flight.is_empty();
         let permit = match self.options.repair != ReadRepairMode::None && unfinished {
             true => self.coordinator.try_acquire_repair_permit(),
