@@ -191,14 +191,19 @@ fn consistency_level_parses_names_and_numbers() {
     check("7", ConsistencyLevel::Count(7), "7");
     for text in ["", "many", "-1", "+1", "1.5", "256", " 1", "four"] {
         let error = text.parse::<ConsistencyLevel>().unwrap_err().to_string();
-        assert!(error.contains("or one, two, three, quorum or all"), "{error}");
+        assert!(
+            error.contains(
+                "or one, two, three, quorum, all, local-one, local-quorum or each-quorum"
+            ),
+            "{error}"
+        );
     }
 }
 
 /// A deserialized quorum is validated, and all fields of a request are optional.
 #[test]
 fn json_quorum_is_validated_and_request_fields_are_optional() {
-    let json = r#"{"n":3,"r":2,"w":4,"pr":0,"pw":0,"dw":2,"sloppy":true}"#;
+    let json = r#"{"n":3,"replicas":3,"r":2,"w":4,"pr":0,"pw":0,"dw":2,"sloppy":true}"#;
     let error = serde_json::from_str::<Quorum>(json).unwrap_err().to_string();
     assert!(error.contains("w=4 is more than n=3"), "{error}");
     assert_eq!(serde_json::from_str::<QuorumRequest>("{}").unwrap(), QuorumRequest::default());
