@@ -201,7 +201,8 @@ mod tests {
         assert_eq!(sources(&more, ids[0]), None);
         let fewer = begin(&finish(&more), &[0, 1, 2]);
         let by_index = [0, 1, 2, 3, 4].map(|index| sources(&fewer, ids[index]));
-        assert_eq!(by_index, [Some(vec![ids[3]]), Some(vec![ids[4]]), None, None, None]);
+        let others = |index: usize| Some([&ids[..index], &ids[index + 1..]].concat());
+        assert_eq!(by_index, [others(0), others(1), others(2), None, None]);
         let again = begin(&finish(&fewer), &[0, 1, 2, 3, 4]);
         assert_eq!(sources(&again, ids[3]), Some(ids[..3].to_vec()));
     }

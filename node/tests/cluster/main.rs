@@ -23,6 +23,7 @@ mod coordinators;
 mod counting;
 mod damaged_ranges;
 mod damaged_strong_keys;
+mod datacenter_moves;
 mod datacenter_reads;
 mod drain;
 mod dump;
