@@ -7,6 +7,7 @@
 mod attacks;
 mod backup;
 mod buckets;
+mod client_datacenter;
 mod cluster;
 mod command_count;
 mod concurrent_clients;

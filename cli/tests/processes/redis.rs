@@ -281,17 +281,17 @@ fn replies_of_a_pipeline_may_exceed_the_budget() {
 }
 
 /// An `atoll serve --redis` process and a token with all permissions.
-struct RedisGatewayProcess {
+pub struct RedisGatewayProcess {
     process: Child,
     address: String,
     token: String,
 }
 
-struct RedisTestClient(BufReader<TcpStream>);
+pub struct RedisTestClient(BufReader<TcpStream>);
 
 impl RedisGatewayProcess {
     /// Serves buckets of these kinds, named after them, or the default database if there are none.
-    fn open(testnet: &ProcessTestnet, kinds: &[&str]) -> RedisGatewayProcess {
+    pub fn open(testnet: &ProcessTestnet, kinds: &[&str]) -> RedisGatewayProcess {
         for kind in kinds.iter().filter(|kind| **kind != "redis") {
             testnet.create_bucket(kind, kind);
         }
@@ -315,7 +315,7 @@ impl RedisGatewayProcess {
         RedisTestClient(BufReader::new(socket))
     }
 
-    fn client(&self) -> RedisTestClient {
+    pub fn client(&self) -> RedisTestClient {
         let mut client = self.unauthenticated_client();
         client.check(&[(&format!("AUTH {}", self.token), "+OK")]);
         client
@@ -333,7 +333,7 @@ impl RedisTestClient {
     /// Sends all commands as one pipeline, then compares the replies. A trailing `…` matches any
     /// suffix.
     #[track_caller]
-    fn check(&mut self, script: &[(&str, &str)]) {
+    pub fn check(&mut self, script: &[(&str, &str)]) {
         self.send(script.iter().map(|(line, _)| *line));
         for (line, expected) in script {
             let reply = self.reply();

@@ -77,7 +77,8 @@ fn settings_page_is_current() {
          ## Client profile\n\n\
          `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`, whose first five settings are\n\
          required. `ATOLL_SEEDS=HOST:PORT,...` supplies additional seeds for one command.\n\
-         `ATOLL_DATACENTER` and `ATOLL_REMOTE_FAILOVER` override the settings of the same name.\n\n{}",
+         `ATOLL_DATACENTER` and `ATOLL_REMOTE_FAILOVER` override the settings of the same\n\
+         name.\n\n{}",
         table(["Setting", "Value", "Default", "Meaning"], node),
         table(["Setting", "Type", "Meaning"], profile),
     );

@@ -90,7 +90,8 @@ class Browser:
     def click(self, label: str) -> None:
         script = """
             const button = [...document.querySelectorAll("button")]
-                .find((it) => it.checkVisibility() && it.textContent === arguments[0]);
+                .find((it) => it.checkVisibility() && !it.disabled
+                    && it.textContent === arguments[0]);
             button?.focus();
             button?.click();
             return Boolean(button);"""

@@ -54,9 +54,9 @@ const FEED_TIMEOUT_MS = 10_000;
 
 /**
  * The events that the gateway sends once per second. `status` and `moves` are the documents of /v1.
- * `cut` maps each node that is isolated by fault injection to the remaining seconds, and is null if
- * fault injection is disabled. If the connection fails, the last event is repeated with
- * `isDisconnected` set.
+ * `cut` maps each isolated node or datacenter to the remaining seconds, and is null if fault
+ * injection is disabled. `datacenter` is the gateway's. If the connection fails, the last event is
+ * repeated with `isDisconnected` set.
  */
 export const statusFeed = {
   last: null,

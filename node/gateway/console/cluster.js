@@ -1,6 +1,7 @@
 // The Cluster page: health, data availability, history, nodes, links and background activity.
 
 import { statusFeed } from "./api.js";
+import { datacenterNames, datacenterSection } from "./datacenters.js";
 import { html, scrollRegion, setAttributes, setChildren, setText } from "./dom.js";
 import {
   formatAge,
@@ -41,6 +42,7 @@ export function clusterPage(root, [range, scope]) {
   const title = html("h1");
   const availability = html("p", { class: "availability" });
   const problems = html("div", { class: "problems" });
+  const datacenters = html("div", { id: "datacenters" });
   const nodeRows = html("tbody");
   const links = html("table", { class: "link-matrix" });
   const activity = html("dl", { class: "properties" });
@@ -51,6 +53,7 @@ export function clusterPage(root, [range, scope]) {
   const history = historyPanels(range, scope);
   const details = html(
     "div",
+    datacenters,
     history.charts,
     html("h2", "Nodes"),
     html("p", { class: "muted" }, "Requests and latencies since the start of each node."),
@@ -87,8 +90,10 @@ export function clusterPage(root, [range, scope]) {
     );
     setChildren(problems, isDisconnected ? [] : problemLines(status));
     setAttributes(details, { class: isDisconnected ? "outdated" : null });
-    nodeRows.replaceChildren(...status.nodes.map(nodeRow));
-    links.replaceChildren(...linkMatrix(status.nodes));
+    setChildren(datacenters, datacenterSection(status));
+    const nodes = datacenterNames(status).length ? byDatacenter(status.nodes) : status.nodes;
+    nodeRows.replaceChildren(...nodes.map(nodeRow));
+    links.replaceChildren(...linkMatrix(nodes));
     setChildren(activity, backgroundActivity(status.nodes, moves));
   });
   return () => {
@@ -96,6 +101,11 @@ export function clusterPage(root, [range, scope]) {
     history.stop();
   };
 }
+
+const byDatacenter = (nodes) =>
+  nodes
+    .toSorted((a, b) => a.datacenter.localeCompare(b.datacenter))
+    .map((node) => ({ ...node, zone: `${node.datacenter}, ${node.zone}` }));
 
 /** Returns one paragraph per problem. Nodes that have the same problem share a paragraph. */
 function problemLines({ nodes, frozen, warning }) {

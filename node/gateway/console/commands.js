@@ -4,16 +4,16 @@ import { keyUrl } from "./api.js";
 import { html, setText } from "./dom.js";
 
 /** Returns one row with a copy button per command. */
-export function commandRows(bucket, key, value, { n, r, w, strict, via }) {
-  const flags = [`-n ${n} -r ${r} -w ${w}`, strict && "--strict", via && `--via ${via}`]
-    .filter(Boolean)
-    .join(" ");
-  const url = `"$ATOLL_HTTP${keyUrl(bucket, key, { n, r, w, strict, via })}"`;
+export function commandRows(bucket, key, value, read) {
+  const write = { ...read, "max-staleness": null };
+  const flag = ([name, it]) => `${name[1] ? "--" : "-"}${name}${it === true ? "" : ` ${it}`}`;
+  const flags = (options) => Object.entries(options).filter(([, it]) => it).map(flag).join(" ");
+  const url = (options) => `"$ATOLL_HTTP${keyUrl(bucket, key, options)}"`;
   return [
-    `atoll put ${shellQuote(key)} ${shellQuote(value)} ${flags}`,
-    `atoll get ${shellQuote(key)} ${flags}`,
-    `curl -K "$ATOLL_CURL" -X PUT -d ${shellQuote(value)} ${url}`,
-    `curl -K "$ATOLL_CURL" ${url}`,
+    `atoll put ${shellQuote(key)} ${shellQuote(value)} ${flags(write)}`,
+    `atoll get ${shellQuote(key)} ${flags(read)}`,
+    `curl -K "$ATOLL_CURL" -X PUT -d ${shellQuote(value)} ${url(write)}`,
+    `curl -K "$ATOLL_CURL" ${url(read)}`,
   ].map(commandRow);
 }
 

@@ -3,6 +3,7 @@
 import { CLIENT, buildAnimation } from "./animation.js";
 import { explain, fetchJson, keyUrl, statusFeed } from "./api.js";
 import { commandRows } from "./commands.js";
+import { datacenterNames } from "./datacenters.js";
 import { html, setAttributes, setChildren, setText } from "./dom.js";
 import { capitalize, formatList } from "./format.js";
 import { keyPageLink } from "./key.js";
@@ -121,7 +122,8 @@ class ExplorePage {
 
   async start() {
     const { settings } = await explain(BUCKET, this.replicas.key);
-    this.quorum = new QuorumControl(settings.n, () => this.run(() => this.loadGuarantees()));
+    const onChange = () => this.run(() => this.loadGuarantees());
+    this.quorum = await QuorumControl.create(settings.n, onChange);
     this.controls.prepend(this.quorum.element);
     await this.loadGuarantees();
     await this.replicas.refresh(this.cluster.owners);
@@ -184,7 +186,8 @@ class ExplorePage {
     const valuesBefore = replicas.values;
     const isolated = Object.keys(cluster.isolated);
     const { unreachable } = cluster;
-    const url = keyUrl(BUCKET, replicas.key, { ...quorum.options, via: cluster.via, trace: true });
+    const options = isWrite ? quorum.options : quorum.readOptions;
+    const url = keyUrl(BUCKET, replicas.key, { ...options, via: cluster.via, trace: true });
     const response = await fetchJson(url, isWrite ? { method: "PUT", body: value } : {}).catch(
       (problem) => ({ problem, receipt: problem.receipt }),
     );
@@ -250,7 +253,7 @@ class ExplorePage {
     };
     const steps = [
       () => this.isolate(null),
-      () => this.setQuorum({ n: this.quorum.maxN, r: 1, w: 1, strict: false }),
+      () => this.setQuorum({ n: this.quorum.maxN, r: 1, w: 1, strict: false, bound: "none" }),
       () => this.selectNode(writer),
       () => put("apples"),
       () => sleep(1000),
@@ -269,7 +272,8 @@ class ExplorePage {
   }
 
   async retryWithStrictQuorum() {
-    await this.setQuorum({ r: 2, w: 2, strict: true });
+    const levels = this.quorum.hasLevels ? { r: "each-quorum" } : { r: 2, w: 2 };
+    await this.setQuorum({ ...levels, strict: true, bound: "none" });
     await this.submit(false);
   }
 
@@ -284,7 +288,7 @@ class ExplorePage {
     await this.loadGuarantees();
   }
 
-  /** Temporarily isolates a node from its peers. Null reconnects the isolated node. */
+  /** Temporarily isolates a node or a datacenter. Null reconnects it. */
   async isolate(node) {
     const { cut } = await fetchJson(node ? `/ui/cut/${node}` : "/ui/cut", {
       method: node ? "PUT" : "DELETE",
@@ -314,6 +318,7 @@ class ExplorePage {
     const unreachable = status.nodes.filter(({ state }) => state !== "up").map(({ node }) => node);
     const hasChanged = String(unreachable) !== String(this.cluster.unreachable);
     Object.assign(this.cluster, { names, unreachable, isolated: cut ?? {} });
+    this.cluster.datacenters = datacenterNames(status);
     // Fault injection must update every node.
     this.allowsFaults = cut != null && !unreachable.length;
     this.layout();
@@ -375,7 +380,7 @@ class ExplorePage {
     const { via, isolated, unreachable, owners } = this.cluster;
     if (outcome === "stale") {
       return {
-        label: "Retry with strict R = 2 and W = 2",
+        label: `Retry with strict ${this.quorum.hasLevels ? "each-quorum" : "R = 2 and W = 2"}`,
         action: () => this.retryWithStrictQuorum(),
       };
     }
@@ -389,7 +394,7 @@ class ExplorePage {
       const action = () => location.assign(keyPageLink(BUCKET, this.replicas.key));
       return { label: "Resolve the conflict", action };
     }
-    if (!this.allowsFaults || owners.length < 3) return null;
+    if (!this.allowsFaults || owners.length < 3 || this.quorum.hasLevels) return null;
     return { label: "Demonstrate a stale read", action: () => this.runStaleReadDemo() };
   }
 
@@ -423,7 +428,7 @@ class ExplorePage {
 
   /** Renders the buttons that select the node to contact and the node to isolate. */
   renderNodeButtons() {
-    const { names, via, isolated } = this.cluster;
+    const { names, datacenters, via, isolated } = this.cluster;
     const state = JSON.stringify([names, via, Object.keys(isolated), this.allowsFaults]);
     if (state === this.nodeButtonsState) return;
     this.nodeButtonsState = state;
@@ -437,7 +442,7 @@ class ExplorePage {
       button(name, via === name, () => this.selectNode(name)),
     );
     const toggleIsolation = (name) => this.run(() => this.isolate(name in isolated ? null : name));
-    const isolateButtons = names.map((name) =>
+    const isolateButtons = [...names, ...datacenters].map((name) =>
       button(name, name in isolated, () => toggleIsolation(name)),
     );
     this.nodeButtons.replaceChildren(
@@ -447,7 +452,7 @@ class ExplorePage {
   }
 
   renderCommands() {
-    const options = { ...this.quorum.options, via: this.cluster.via };
+    const options = { ...this.quorum.readOptions, via: this.cluster.via };
     this.commands.replaceChildren(
       ...commandRows(BUCKET, this.keyInput.value, this.valueInput.value, options),
     );

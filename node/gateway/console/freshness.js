@@ -19,7 +19,7 @@ export async function freshnessPage(root) {
   const output = html("div", { class: "chart" });
   const button = html(
     "button",
-    { type: "button", class: "primary", click: measure },
+    { type: "button", class: "primary", click: measure, disabled: true },
     `Measure for ${DURATION_S} seconds`,
   );
   root.append(
@@ -36,12 +36,13 @@ export async function freshnessPage(root) {
       setText(button, `Measuring, ${seconds} s left`);
     }, 200);
     try {
-      const { n, r, w } = quorum;
-      const report = await fetchJson(`/ui/freshness${queryString(quorum.options)}`, {
+      const { n, r, w, datacenter } = quorum;
+      const report = await fetchJson(`/ui/freshness${queryString(quorum.readOptions)}`, {
         method: "POST",
       });
       setText(title, report.title);
-      setText(subtitle, `Measured with N = ${n}, R = ${r} and W = ${w}.`);
+      const scope = n ? `with N = ${n},` : `in ${datacenter} with`;
+      setText(subtitle, `Measured ${scope} R = ${r} and W = ${w}.`);
       output.replaceChildren(...(report.points.length ? [figure(report, output.clientWidth)] : []));
     } catch (problem) {
       setText(title, `Measurement failed: ${problem.title}`);
@@ -56,12 +57,13 @@ export async function freshnessPage(root) {
   try {
     // Any key reveals the replication factor of the default bucket.
     const { settings } = await explain("default", "cart");
-    quorum = new QuorumControl(settings.n, () => {});
-    quorum.set({ r: 1, w: 1 });
+    quorum = await QuorumControl.create(settings.n, () => {});
+    const one = quorum.hasLevels ? "local-one" : 1;
+    quorum.set({ r: one, w: one });
     button.before(quorum.element);
+    button.disabled = false;
   } catch (problem) {
     setText(subtitle, problem.detail ?? problem.title);
-    setAttributes(button, { disabled: true });
   }
 }
 

@@ -11,7 +11,16 @@ import { siblingNumber } from "./vector-clock.js";
 const isOrAre = (items) => (items.length > 1 ? "are" : "is");
 
 /** States whether a read with these settings returns the latest acknowledged write. */
-export function describeGuarantee({ n, r, w }, consistency) {
+export function describeGuarantee({ n, r, w, datacenter, bound }, consistency) {
+  const warn = (answer, reason) => ({ answer, severity: "warning", reason });
+  if (bound !== "none") {
+    return warn("Not always.", `One replica may answer with a result that is up to ${bound} old.`);
+  }
+  if (datacenter) {
+    const levels = `A write waits for ${w} and a read for ${r}.`;
+    if (consistency === "strict") return { answer: "Always.", severity: "ok", reason: levels };
+    return warn(consistency === "eventual" ? "Not always." : `Only within ${datacenter}.`, levels);
+  }
   const quorums = `A write waits for ${w} of ${formatCount(n, "replica")} and a read for ${r}.`;
   if (consistency !== "eventual") {
     return {
@@ -107,6 +116,9 @@ export function describeRead({ values, receipt }, { replicas, isolated, consiste
   const sources = nodesRead(receipt);
   const source = `The read used the data on ${formatList(sources)}`;
   const noOverlap = `R + W = ${r + w} is not greater than N = ${n}`;
+  let reason = n ? null : `The read used ${r} from ${quorum.datacenter}.`;
+  const { staleness } = receipt;
+  if (staleness) reason = `The result is at most ${formatMs(staleness.age_ms)} old.`;
 
   if (replicas.isStale(values)) {
     const isSourceIsolated = sources.some((node) => isolated.includes(node));
@@ -117,9 +129,10 @@ export function describeRead({ values, receipt }, { replicas, isolated, consiste
       details: [
         `${formatList(lastWrite.nodes)} had acknowledged “${lastWrite.value}”. ` +
           `${source}, which ${cause} that write.`,
-        r + w <= n
-          ? `${noOverlap}, so the read and write quorums need not overlap.`
-          : "Fallbacks substituted for unreachable owners. A strict quorum prevents this.",
+        reason ??
+          (r + w <= n
+            ? `${noOverlap}, so the read and write quorums need not overlap.`
+            : "Fallbacks substituted for unreachable owners. A strict quorum prevents this."),
       ],
     };
   }
@@ -147,7 +160,7 @@ export function describeRead({ values, receipt }, { replicas, isolated, consiste
   } else if (consistency === "eventual") {
     guarantee = "These settings return the latest value as long as no fallback is used.";
   }
-  return { outcome: "ok", title: `Read ${text}`, details: [`${source}.`, guarantee] };
+  return { outcome: "ok", title: `Read ${text}`, details: [`${source}.`, reason ?? guarantee] };
 }
 
 /** Describes a failed request from its problem document. */

@@ -1,7 +1,13 @@
 // Sliders for N, R and W, drawn as rows of cells. W fills from the left and R from the right, so
 // the cells that are filled in both rows show the overlap of the read and write quorums.
+// With several datacenters, named levels replace the sliders.
 
+import { statusFeed } from "./api.js";
+import { datacenterNames } from "./datacenters.js";
 import { html, setAttributes, setText } from "./dom.js";
+
+const LEVELS = ["local-quorum", "local-one", "quorum", "each-quorum", "one", "all"];
+const BOUNDS = ["none", "50ms", "200ms", "1s", "5s"];
 
 const SLIDERS = {
   n: { label: "Replicas", description: "nodes that store each key" },
@@ -11,13 +17,30 @@ const SLIDERS = {
 
 export class QuorumControl {
   /** `maxN` is the bucket's replication factor. `onChange` is called after each user input. */
-  constructor(maxN, onChange) {
+  static async create(maxN, onChange) {
+    let stop;
+    const event = await new Promise((resolve) => (stop = statusFeed.subscribe(resolve)));
+    stop();
+    return new QuorumControl(maxN, event, onChange);
+  }
+
+  constructor(maxN, { status, datacenter }, onChange) {
+    const datacenters = datacenterNames(status);
     this.maxN = maxN;
+    this.hasLevels = datacenters.length > 0;
     const onInput = (settings) => {
       this.set(settings);
       onChange();
     };
-    this.sliders = Object.entries(SLIDERS).map(([name, { label, description }]) => {
+    const levels = { datacenter: ["From", datacenters], w: ["Write", LEVELS], r: ["Read", LEVELS] };
+    const choices = { ...(this.hasLevels && levels), bound: ["Staleness", BOUNDS] };
+    this.selects = Object.entries(choices).map(([name, [label, values]]) => {
+      const change = () => onInput({ [name]: select.value });
+      const select = html("select", { name, change }, values.map((it) => html("option", it)));
+      return { name, select, row: html("label", { class: "slider" }, label, select) };
+    });
+    const sliders = this.hasLevels ? {} : SLIDERS;
+    this.sliders = Object.entries(sliders).map(([name, { label, description }]) => {
       const letter = name.toUpperCase();
       const input = html("input", {
         type: "range",
@@ -43,7 +66,7 @@ export class QuorumControl {
     });
     this.element = html(
       "div",
-      this.sliders.map(({ row }) => row),
+      [...this.sliders, ...this.selects].map(({ row }) => row),
       html(
         "label",
         { class: "checkbox" },
@@ -51,14 +74,16 @@ export class QuorumControl {
         " Strict quorum: owners only, no fallbacks",
       ),
     );
-    const majority = Math.floor(maxN / 2) + 1;
-    this.set({ n: maxN, r: majority, w: majority, strict: false });
+    const majority = this.hasLevels ? LEVELS[0] : Math.floor(maxN / 2) + 1;
+    const scope = this.hasLevels ? { datacenter } : { n: maxN };
+    this.set({ ...scope, r: majority, w: majority, strict: false, bound: "none" });
   }
 
-  /** Updates any of `n`, `r`, `w` and `strict`. R and W are capped at N. */
+  /** Updates any of the options, or the staleness `bound`. R and W are capped at N. */
   set(settings) {
     Object.assign(this, settings);
-    [this.r, this.w] = [this.r, this.w].map((level) => Math.min(level, this.n));
+    for (const { name, select } of this.selects) select.value = this[name];
+    if (this.n) [this.r, this.w] = [this.r, this.w].map((level) => Math.min(level, this.n));
     const { n, r, w } = this;
     for (const { name, input, cells, number, row } of this.sliders) {
       const max = name === "n" ? this.maxN : n;
@@ -77,7 +102,11 @@ export class QuorumControl {
 
   /** The settings as request options. */
   get options() {
-    const { n, r, w, strict } = this;
-    return { n, r, w, strict };
+    const { n, r, w, strict, datacenter } = this;
+    return { n, r, w, strict, datacenter };
+  }
+
+  get readOptions() {
+    return { ...this.options, "max-staleness": this.bound === "none" ? null : this.bound };
   }
 }

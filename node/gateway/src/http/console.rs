@@ -5,8 +5,8 @@
 //! `atoll console`, which sets an `HttpOnly` session cookie.
 //!
 //! [`live`] streams the cluster status to all viewers, and [`history`] provides the charts and
-//! events. [`cut`] isolates a node if fault injection is enabled. [`freshness`] measures how soon a
-//! read sees a write.
+//! events. [`cut`] isolates a node or a datacenter if fault injection is enabled. [`freshness`]
+//! measures how soon a read sees a write.
 
 pub(crate) mod cut;
 pub(crate) mod freshness;
@@ -23,7 +23,6 @@ use crate::{
     tokens::{SESSION_TTL, TokenGrant},
 };
 use atoll_output::{compact, object};
-use atoll_ring::NodeId;
 use atoll_wire::Right;
 use axum::{
     Extension, Router,
@@ -53,8 +52,8 @@ const FILES: &[Asset] = assets! {
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
         "animation.js" "api.js" "bytes.js" "chart.js" "cluster.js" "commands.js" "console.js"
-        "dom.js" "editors.js" "explore.js" "format.js" "freshness.js" "history.js" "key.js"
-        "key-list.js" "narration.js" "player.js" "quorum.js" "replicas.js" "ring.js"
+        "datacenters.js" "dom.js" "editors.js" "explore.js" "format.js" "freshness.js" "history.js"
+        "key.js" "key-list.js" "narration.js" "player.js" "quorum.js" "replicas.js" "ring.js"
         "ring-state.js" "theme.js" "timeline.js" "vector-clock.js";
 };
 
@@ -74,7 +73,7 @@ pub(crate) fn routes() -> Router<Arc<HttpGateway>> {
         .route("/ui/access/{bucket}", get(access))
         .route("/ui/freshness", post(measure))
         .route("/ui/cut", delete(heal))
-        .route("/ui/cut/{node}", put(isolate));
+        .route("/ui/cut/{name}", put(isolate));
     for asset in FILES {
         router = router.route(&format!("/ui/{}", asset.0), file(asset));
     }
@@ -182,30 +181,23 @@ fn wall_ms() -> u64 {
 
 async fn isolate(
     State(gateway): State<Arc<HttpGateway>>,
-    Path(node): Path<String>,
+    Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    match node.parse() {
-        Ok(node) => set_isolated_node(&gateway, &headers, Some(node)).await,
-        Err(_) => HttpProblem::bad_request("invalid node name; expected e.g. n3").into_response(),
-    }
+    set_isolated(&gateway, &headers, Some(&name)).await
 }
 
 async fn heal(State(gateway): State<Arc<HttpGateway>>, headers: HeaderMap) -> Response {
-    set_isolated_node(&gateway, &headers, None).await
+    set_isolated(&gateway, &headers, None).await
 }
 
-/// Isolates `node`, if given, and reconnects any other isolated node.
-async fn set_isolated_node(
-    gateway: &HttpGateway,
-    headers: &HeaderMap,
-    node: Option<NodeId>,
-) -> Response {
+/// Isolates the node or datacenter `name`, if given, and reconnects all others.
+async fn set_isolated(gateway: &HttpGateway, headers: &HeaderMap, name: Option<&str>) -> Response {
     let changed = async {
         let grant = authorize(gateway, headers, RequiredAccess::Right(Right::Write))?;
         guard::check_operator(grant.as_deref())?;
-        cut::set_isolated(&gateway.client, node).await?;
-        Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated_nodes(&gateway.client).await }))
+        cut::set_isolated(&gateway.client, name).await?;
+        Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated(&gateway.client).await }))
     };
     changed.await.into_response()
 }
@@ -218,20 +210,21 @@ async fn measure(
 ) -> Response {
     let measured = async {
         authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
-        let query = Query::parse(&query.unwrap_or_default(), &["n", "r", "w", "strict"]);
-        let quorum = query.map_err(HttpProblem::bad_request)?.options.quorum;
-        Ok::<_, HttpProblem>(document(&gateway.freshness.measure(&gateway.client, quorum).await?))
+        let accepted = ["n", "r", "w", "strict", "datacenter", "max-staleness"];
+        let query = Query::parse(&query.unwrap_or_default(), &accepted);
+        let options = query.map_err(HttpProblem::bad_request)?.options;
+        Ok::<_, HttpProblem>(document(&gateway.freshness.measure(&gateway.client, options).await?))
     };
     measured.await.into_response()
 }
 
 /// Builds the single-line status event that is sent to viewers.
 async fn status_event(gateway: &HttpGateway) -> String {
-    let (status, cut) =
-        tokio::join!(gateway.status_cache.status(), cut::isolated_nodes(&gateway.client));
+    let (status, cut) = tokio::join!(gateway.status_cache.status(), cut::isolated(&gateway.client));
     compact(&object! {
         status: status.document(None),
         moves: &status.moves,
+        datacenter: gateway.client.datacenter(),
         // null: fault injection is disabled
         cut: cut,
     })

@@ -381,3 +381,13 @@ async fn unplugged_node_aborts_requests_in_progress() {
     sleep(10 * SECOND).await;
     assert_eq!((server.started(), server.done()), (1, 0));
 }
+
+#[test]
+fn round_trip_time_is_the_delay_of_both_directions() {
+    let network = Network::new();
+    assert_eq!(network.port(ONE).round_trip_time(TWO), None);
+    network.plug(CountingNode::new(TWO, 1));
+    network.set_delay(ONE, TWO, SECOND);
+    network.set_delay(TWO, ONE, 2 * SECOND);
+    assert_eq!(network.port(ONE).round_trip_time(TWO), Some(3 * SECOND));
+}

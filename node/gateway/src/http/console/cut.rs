@@ -1,10 +1,10 @@
-//! Temporarily isolates a node from its peers to demonstrate the effect on reads and writes. This
+//! Temporarily isolates a node or a datacenter to demonstrate the effect on reads and writes. This
 //! requires nodes started with `--allow-faults` and an operator certificate. Clients can still
 //! reach every node.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use atoll_client::{Client, NodeId};
+use atoll_client::{Client, NodeId, View};
 use atoll_wire::{
     FaultsReport,
     faults::{FaultWindow, LinkFault},
@@ -23,40 +23,69 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// recognize.
 const FAULT_NAME: &str = "partition";
 
-/// Returns the isolated nodes and the remaining seconds for each. Returns `None` if fault injection
-/// is disabled or not permitted for this client.
-pub(crate) async fn isolated_nodes(client: &Client) -> Option<BTreeMap<String, f64>> {
+/// Returns the name and the nodes of each node and, if there are several, of each datacenter.
+fn groups(view: &View) -> BTreeMap<String, Vec<NodeId>> {
+    let mut groups = BTreeMap::<String, Vec<NodeId>>::new();
+    for member in view.members() {
+        groups.entry(member.datacenter.to_string()).or_default().push(member.id);
+    }
+    if groups.len() < 2 {
+        groups.clear();
+    }
+    groups.extend(view.members().iter().map(|member| (member.id.to_string(), vec![member.id])));
+    groups
+}
+
+/// Returns the isolated nodes and datacenters, and the remaining seconds for each. Returns `None`
+/// if fault injection is disabled or not permitted for this client.
+pub(crate) async fn isolated(client: &Client) -> Option<BTreeMap<String, f64>> {
     let members: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
     let fetch_faults = |node: &NodeId| client.faults(*node, None, NODE_TIMEOUT);
     let reports = join_all(members.iter().map(fetch_faults)).await;
-    let reports: Vec<(NodeId, FaultsReport)> = members
+    let reports: BTreeMap<NodeId, FaultsReport> = members
         .iter()
         .zip(reports)
         .filter_map(|(node, reports)| Some((*node, reports.ok()?)))
         .collect();
-    let remaining = |(node, report): &(NodeId, FaultsReport)| {
-        let cuts = report.list.links.iter().filter(|rule| rule.cut);
+    let remaining_ms = |report: &FaultsReport, peer: NodeId| {
+        let cuts = report.list.links.iter().filter(|rule| rule.cut && rule.peer == peer);
         let until = cuts.filter_map(|rule| match rule.when {
             Some(when) => when.until_ms.filter(|_| when.is_active_at(report.wall_ms)),
             None => Some(u64::MAX),
         });
-        let until: Vec<u64> = until.collect();
-        let is_isolated = until.len() + 1 >= members.len();
-        let ms = until.into_iter().min()?.saturating_sub(report.wall_ms);
-        is_isolated.then(|| (node.to_string(), Duration::from_millis(ms).as_secs_f64()))
+        Some(until.max()?.saturating_sub(report.wall_ms))
     };
-    (!reports.is_empty()).then(|| reports.iter().filter_map(remaining).collect())
+    let remaining = |(name, inside): (String, Vec<NodeId>)| {
+        let outside = || members.iter().filter(|node| !inside.contains(node));
+        let reports = inside.iter().filter_map(|node| reports.get(node));
+        let remaining_ms = &remaining_ms;
+        let links =
+            reports.flat_map(|report| outside().map(move |peer| remaining_ms(report, *peer)));
+        // A link that is not cut yields `None`, which is the minimum.
+        let ms = links.min()??;
+        Some((name, Duration::from_millis(ms).as_secs_f64()))
+    };
+    (!reports.is_empty())
+        .then(|| groups(&client.view()).into_iter().filter_map(remaining).collect())
 }
 
-/// Isolates the node `cut`, if given, and reconnects any previously isolated node.
-pub(crate) async fn set_isolated(client: &Client, cut: Option<NodeId>) -> Result<(), HttpProblem> {
-    let members: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
+/// Isolates the node or datacenter `name`, if given, and reconnects all others.
+pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> Result<(), HttpProblem> {
+    let view = client.view();
+    let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
+    let groups = groups(&view);
+    let inside = match name {
+        None => &[][..],
+        Some(name) => groups.get(name).ok_or_else(|| {
+            let choices = groups.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            HttpProblem::bad_request(format!("cannot isolate `{name}`; expected one of {choices}"))
+        })?,
+    };
     let update_node = async |node: NodeId| {
         let report = client.faults(node, None, NODE_TIMEOUT).await?;
         let (mut list, now_ms) = (report.list, report.wall_ms);
         list.links.retain(|rule| rule.name != FAULT_NAME);
-        let is_cut =
-            |other: &NodeId| *other != node && cut.is_some_and(|cut| cut == node || cut == *other);
+        let is_cut = |other: &NodeId| inside.contains(other) != inside.contains(&node);
         let until_ms = now_ms + ISOLATION_DURATION.as_millis() as u64;
         let when = Some(FaultWindow { from_ms: now_ms, until_ms: Some(until_ms), every_ms: None });
         list.links.extend(members.iter().filter(|other| is_cut(other)).map(|other| LinkFault {

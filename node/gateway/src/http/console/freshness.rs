@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_client::{
-    Client, Kind, Options, QuorumRequest, StalenessPoint, StalenessProbe,
+    Client, Kind, Options, StalenessPoint, StalenessProbe,
     bucket::{BucketSpec, Properties},
 };
 use atoll_output::object;
@@ -37,7 +37,7 @@ impl Freshness {
     pub(crate) async fn measure(
         &self,
         client: &Client,
-        quorum: QuorumRequest,
+        options: Options,
     ) -> Result<impl Serialize + use<>, HttpProblem> {
         let busy = |_| HttpProblem::busy("another measurement is running");
         let _running = self.running.try_lock().map_err(busy)?;
@@ -54,7 +54,7 @@ impl Freshness {
             interval: Duration::from_secs(1) / PROBES_PER_S,
             duration: DURATION,
         };
-        let options = Options { bucket: Some(BUCKET.to_owned()), quorum, ..Options::default() };
+        let options = Options { bucket: Some(BUCKET.to_owned()), ..options };
         let mut points = client.probe_staleness(&probe, &options).await.map_err(failed)?;
         let failures: u32 = points.iter().map(|point| point.failed).sum();
         points.retain(|point| point.reads > 0);

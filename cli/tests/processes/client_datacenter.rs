@@ -1,0 +1,49 @@
+//! Tests of the client's datacenter: routing, local levels, and errors in each interface.
+
+use serde_json::Value;
+
+use crate::{
+    http::HttpTestClient,
+    redis::RedisGatewayProcess,
+    testnet::{ProcessTestnet, until},
+};
+
+fn coordinator(document: &str) -> String {
+    let document: Value = serde_json::from_str(document).expect("a document");
+    document["receipt"]["coordinator"].as_str().expect("a coordinator").to_owned()
+}
+
+/// n1 and n2 are in eu, which the profile names, and n3 is in us.
+#[test]
+fn requests_stay_in_the_datacenter_that_they_name() {
+    let testnet = ProcessTestnet::up_with_datacenters("eu=2,us=1", "20ms", 29_600);
+    let json = |arguments: &[&str]| testnet.ok(&[arguments, &["-o", "json"]].concat());
+    assert_ne!(coordinator(&json(&["put", "k", "v", "-w", "each-quorum"])), "n3");
+    assert_eq!(coordinator(&json(&["get", "k", "-r", "local-one", "--datacenter", "us"])), "n3");
+    let batch = json(&["mget", "k", "--datacenter", "us"]);
+    assert!(batch.replace(' ', "").contains(r#""coordinator":"n3""#), "{batch}");
+
+    let unknown = testnet.run(&["get", "k", "--datacenter", "mars"]);
+    assert!(unknown.code == 2 && unknown.stderr.contains("eu, us"), "{unknown:?}");
+    let unknown = testnet.run(&["serve", "--http", "127.0.0.1:0", "--datacenter", "mars"]);
+    assert!(unknown.code == 2 && unknown.stderr.contains("eu, us"), "{unknown:?}");
+    let http = HttpTestClient::for_testnet(&testnet);
+    let status = |query| http.status_code(&format!("/v1/buckets/default/keys/k?{query}"));
+    assert_eq!(["r=local-quorum&datacenter=us", "datacenter=mars"].map(status), [200, 400]);
+    RedisGatewayProcess::open(&testnet, &["redis"]).client().check(&[
+        ("ATOLL.USE r local-quorum datacenter us", "+OK"),
+        ("SET k v", "+OK"),
+        ("ATOLL.USE datacenter mars", "-ERR no database allows these options: unknown datacenter…"),
+    ]);
+
+    testnet.ok(&["testnet", "stop", "n3"]);
+    let export = testnet.run(&["export", "--timeout", "1s"]);
+    assert_ne!(export.code, 0, "us may have writes that eu lacks: {export:?}");
+    let from_us = ["get", "k", "-r", "1", "--datacenter", "us", "--timeout", "2s"];
+    let confined = testnet.run(&from_us);
+    assert!(confined.code == 4 && confined.stderr.contains("remote_failover"), "{confined:?}");
+    until("a read fails over to eu", || {
+        let output = testnet.command(&from_us).env("ATOLL_REMOTE_FAILOVER", "true").output();
+        output.expect("the command runs").status.success()
+    });
+}

@@ -1,0 +1,47 @@
+"""Tests of the console in a cluster with two datacenters."""
+
+import re
+
+from browser import Browser, atoll
+
+
+def expect_table(browser: Browser, link: str) -> None:
+    """Waits until the link from eu to us matches a pattern."""
+
+    def matches() -> bool:
+        rows = browser.texts("#datacenters tbody tr")
+        return len(rows) == 2 and bool(re.fullmatch(f"eu 2 2 of 2 {link}", rows[0]))
+
+    browser.open("cluster")
+    browser.wait_until(f"the link to be {link}", matches)
+
+
+def test_datacenters(browser: Browser) -> None:
+    """Replaces the current testnet, so it must run last."""
+    atoll("testnet", "down", "--all")
+    atoll("testnet", "up", "--name", "sites", "--datacenters", "eu=2,us=2", "--rtt", "20ms")
+    browser.request("/url", {"url": atoll("console", "--print", "-o", "plain").strip()})
+    expect_table(browser, r"[\d.]+ ms, 0 hints, lag .*")
+    browser.screenshot("cluster-datacenters")
+
+    browser.open("explore")
+    browser.type(".checkbox input", " ")
+    browser.expect(".answer", ["Only within eu."])
+    browser.enter("select[name=r]", "each-quorum")
+    browser.expect(".answer", ["Always."])
+    browser.click("us")
+    browser.wait_for("[aria-labelledby=isolate] [aria-pressed=true]")
+    browser.click("Get")
+    browser.wait_for(".result.error")
+    browser.enter("select[name=r]", "local-quorum")
+    browser.click("Put")
+    browser.expect(".result.ok h2", ["Wrote apples"])
+
+    browser.enter("select[name=bound]", "200ms")
+    flags = "-r local-quorum -w local-quorum --strict --datacenter eu"
+    commands = [f"atoll put cart pears {flags}", f"atoll get cart {flags} --max-staleness 200ms"]
+    browser.wait_until("the commands", lambda: browser.texts(".commands code")[:2] == commands)
+    browser.click("Get")
+    browser.wait_until("the age", lambda: "is at most" in "".join(browser.texts(".result.ok")))
+    browser.screenshot("explore-datacenters")
+    expect_table(browser, r"unreachable, [1-9]\d* hints?, lag .*")
