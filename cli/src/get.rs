@@ -13,7 +13,7 @@ use crate::{
     only_if::FencingFlags,
     output::OutputFormat,
     reading,
-    request::RequestFlags,
+    request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
     stdio,
 };
@@ -28,6 +28,7 @@ Examples:
   atoll get cart:7
   atoll get cart:7 -r 1 --via n3        read one replica through n3: fast, but possibly stale
   atoll get cart:7 --strict             read two owners: sees every write acknowledged by two owners
+  atoll get cart:7 --max-staleness 1s   read one replica if it is provably at most 1 s behind
   atoll get photo --raw > photo.jpg     write the exact bytes; exits with 8 if there are siblings
   atoll get page --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
                                         also reject later writes with an older fencing token")]
@@ -50,6 +51,9 @@ pub struct GetArgs {
     repair: Option<ReadRepairMode>,
 
     #[command(flatten)]
+    staleness: StalenessFlag,
+
+    #[command(flatten)]
     fencing: FencingFlags,
 
     #[command(flatten)]
@@ -68,6 +72,7 @@ pub fn repair_mode_parser() -> impl TypedValueParser<Value = ReadRepairMode> {
 pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
     session.options.repair = args.repair;
+    session.options.max_staleness = args.staleness.max_staleness;
     session.options.token = args.fencing.fencing_token.unwrap_or(0);
     let read = session.read(&args.key).await;
     session.close().await;

@@ -19,7 +19,7 @@ use crate::{
     name::ByteName,
     output::OutputFormat,
     put, reading,
-    request::RequestFlags,
+    request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
 };
 
@@ -99,11 +99,13 @@ pub enum MaxCommand {
     Get(KeyArgs),
 }
 
-/// The arguments of a command that takes only a key.
+/// The arguments of a command that reads a key.
 #[derive(Args)]
 pub struct KeyArgs {
     /// Key name
     key: ByteName,
+    #[command(flatten)]
+    staleness: StalenessFlag,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -190,6 +192,8 @@ pub struct HasArgs {
     key: ByteName,
     /// Element to test
     element: ByteName,
+    #[command(flatten)]
+    staleness: StalenessFlag,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -324,7 +328,8 @@ async fn read(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    session.options.max_staleness = args.staleness.max_staleness;
     let read = session.read(&args.key).await;
     session.close().await;
     let read = read?;
@@ -334,7 +339,8 @@ async fn read(
 
 /// Prints `yes` and exits with 0, or prints `no` and exits with 3.
 async fn has(args: HasArgs, cluster: Option<&str>) -> CliResult<()> {
-    let session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    session.options.max_staleness = args.staleness.max_staleness;
     let read = session.read(&args.key).await;
     session.close().await;
     let read = read?;

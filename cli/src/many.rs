@@ -23,7 +23,7 @@ use crate::{
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
     reading,
     receipt::{self, RequestClass},
-    request::{RequestFlags, connect_in},
+    request::{RequestFlags, StalenessFlag, connect_in},
     stdio,
 };
 use lines::InputPair;
@@ -58,8 +58,11 @@ pub struct MgetArgs {
     keys: Vec<ByteName>,
 
     /// Read a consistent snapshot of all keys (strong buckets only)
-    #[arg(long)]
+    #[arg(long, conflicts_with = "max_staleness")]
     snapshot: bool,
+
+    #[command(flatten)]
+    staleness: StalenessFlag,
 
     #[command(flatten)]
     request_flags: RequestFlags,
@@ -105,7 +108,8 @@ type WriteOutcome = Result<Option<WriteReply>, RequestError>;
 
 /// Runs `atoll mget`.
 pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let options = args.request_flags.options()?;
+    let mut options = args.request_flags.options()?;
+    options.max_staleness = args.staleness.max_staleness;
     args.request_flags.reject_session()?;
     let bulk = open_bucket(cluster, &options).await?;
     let item = |key: ByteName| PipelineItem {

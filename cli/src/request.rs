@@ -11,7 +11,7 @@ use atoll_client::{
     Client, ConnectCause, ConnectError, ConsistencyLevel, Datacenter, NodeId, Options, Profile,
     QuorumRequest,
 };
-use atoll_output::options::{parse_flag, parse_operation};
+use atoll_output::options::{parse_flag, parse_max_staleness, parse_operation};
 use atoll_pki::{FileError, state_dir::StateDirError};
 use atoll_ring::Quorum;
 use clap::{
@@ -140,6 +140,15 @@ pub struct RequestFlags {
     /// Show a trace of the request on each node, in microseconds
     #[arg(long)]
     trace: bool,
+}
+
+/// The option of a read that lets one replica answer.
+#[derive(clap::Args)]
+pub struct StalenessFlag {
+    /// Accept a result that is at most this much older than that of a strict read, e.g. 200ms. One
+    /// replica answers if it can prove that; otherwise a quorum does [default -r: each-quorum]
+    #[arg(long, value_name = "DURATION", value_parser = parse_max_staleness)]
+    pub max_staleness: Option<std::time::Duration>,
 }
 
 impl RequestFlags {

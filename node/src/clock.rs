@@ -2,19 +2,26 @@
 //!
 //! The monotonic clock is used for deadlines and round trips. The wall clock may jump and is not
 //! relied on for ordering. All implementations read the monotonic clock from Tokio, so time is
-//! virtual on a paused runtime.
+//! virtual on a paused runtime. Staleness bounds use the uptime clock, which also counts the time
+//! during which the machine is suspended.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::{runtime::Handle, time::Instant};
 
 /// A source of time.
 pub trait Clock: Send + Sync {
     /// Returns the monotonic time.
     fn now(&self) -> Instant;
+
+    /// Returns the time since an arbitrary point before the process started, including any time for
+    /// which the machine was suspended. It never decreases.
+    fn uptime(&self) -> Duration;
 
     /// Returns the wall clock time in milliseconds since 1970. It may jump.
     fn wall_ms(&self) -> u64;
@@ -37,6 +44,15 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    fn uptime(&self) -> Duration {
+        #[cfg(target_os = "linux")]
+        const UPTIME: ClockId = ClockId::Boottime;
+        // On macOS, this clock advances during sleep.
+        #[cfg(not(target_os = "linux"))]
+        const UPTIME: ClockId = ClockId::Monotonic;
+        Duration::try_from(clock_gettime(UPTIME)).expect("the uptime is not negative")
     }
 
     fn wall_ms(&self) -> u64 {
@@ -70,6 +86,10 @@ impl Clock for SkewedClock {
         SystemClock.now()
     }
 
+    fn uptime(&self) -> Duration {
+        SystemClock.uptime()
+    }
+
     fn wall_ms(&self) -> u64 {
         SystemClock.wall_ms().saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
     }
@@ -88,6 +108,15 @@ pub struct SimulatedClock {
     /// The drift rate in parts per million.
     drift_ppm: AtomicI64,
     always_busy: AtomicBool,
+    uptime: Mutex<DriftingUptime>,
+}
+
+/// An uptime clock since the last change of its rate.
+struct DriftingUptime {
+    since: Instant,
+    reading: Duration,
+    /// The microseconds that it counts per second.
+    rate: u32,
 }
 
 impl SimulatedClock {
@@ -99,6 +128,11 @@ impl SimulatedClock {
             jumped_ms: AtomicI64::new(0),
             drift_ppm: AtomicI64::new(0),
             always_busy: AtomicBool::new(false),
+            uptime: Mutex::new(DriftingUptime {
+                since: Instant::now(),
+                reading: Duration::ZERO,
+                rate: 1_000_000,
+            }),
         }
     }
 
@@ -112,6 +146,17 @@ impl SimulatedClock {
         self.drift_ppm.store(ppm, Ordering::Relaxed);
     }
 
+    /// Sets the drift rate of the uptime clock in parts per million, from now on. -1,000,000 stops
+    /// the clock.
+    ///
+    /// # Panics
+    /// Panics if the clock would run backward.
+    pub fn set_uptime_drift(&self, ppm: i32) {
+        let rate = 1_000_000u32.checked_add_signed(ppm).expect("the uptime never decreases");
+        let reading = self.uptime();
+        *self.uptime.lock() = DriftingUptime { since: Instant::now(), reading, rate };
+    }
+
     /// Sets whether the runtime is reported as fully busy. Otherwise it appears idle, because work
     /// takes no virtual time.
     pub fn set_always_busy(&self, is_busy: bool) {
@@ -122,6 +167,11 @@ impl SimulatedClock {
 impl Clock for SimulatedClock {
     fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    fn uptime(&self) -> Duration {
+        let uptime = self.uptime.lock();
+        uptime.reading + uptime.since.elapsed() * uptime.rate / 1_000_000
     }
 
     fn wall_ms(&self) -> u64 {

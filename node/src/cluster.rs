@@ -187,6 +187,7 @@ impl Cluster {
             // These are read-only and can be sent by any peer at any rate.
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             Request::History(_) => Scope::Shared,
+            Request::Changes(_) => Scope::Shared,
             Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
             _ => Scope::Background,
         }

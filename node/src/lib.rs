@@ -19,7 +19,7 @@
 //! ```text
 //!   run                    the process: configuration, sockets, startup and shutdown
 //!   node                   builds the subsystems and passes requests and views to them
-//!   rebalance              moves partitions between nodes
+//!   rebalance, staleness   moves partitions between nodes; collects votes for bounded reads
 //!   gc                     removes tombstones and expired values
 //!   repair                 anti-entropy, hinted handoff, scrubbing
 //!   backup, coordinate     snapshots and restore; quorum reads and writes
@@ -51,6 +51,7 @@ mod repair;
 mod replica;
 mod request;
 pub mod run;
+mod staleness;
 pub mod storage;
 mod strong;
 mod tasks;

@@ -207,6 +207,24 @@ pub enum Mutation {
     KeepWatermark,
     /// The GC watermark is applied to a key whose record was corrupt.
     DamagedIsCollected,
+    /// A freshness vote dates from the arrival of the reply instead of the sending of the poll.
+    StampVoteAtReceipt,
+    /// The change log omits the keys that this node has never written as their coordinator.
+    LogOwnWritesOnly,
+    /// A freshness vote counts although the peer has reported a change that is missing here.
+    IgnorePendingChanges,
+    /// Freshness votes advance across a restart of the peer or an overflow of its change log.
+    IgnoreLogGap,
+    /// A comparison closes a gap in a change log without a later poll.
+    SkipGapConfirmation,
+    /// An owner with unverified data gives freshness votes.
+    CountUnverifiedVote,
+    /// A poll that was sent before a partition changed gets a freshness vote for it.
+    SkipPollFence,
+    /// Freshness votes remain valid after their partition has changed.
+    KeepVotesAcrossEpochs,
+    /// The age of a freshness vote has no margin for a slow clock.
+    IgnoreClockDrift,
     /// Keys in a quarantined range count as intact, so those that were lost read as absent.
     DamagedRangeIsAbsent,
     /// A corrupt metadata row is treated as missing instead of being repaired from its mirror.
@@ -231,7 +249,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 107] = [
+    pub const ALL: [Mutation; 116] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -329,6 +347,15 @@ impl Mutation {
         Mutation::CopyWithoutWatermark,
         Mutation::KeepWatermark,
         Mutation::DamagedIsCollected,
+        Mutation::StampVoteAtReceipt,
+        Mutation::LogOwnWritesOnly,
+        Mutation::IgnorePendingChanges,
+        Mutation::IgnoreLogGap,
+        Mutation::SkipGapConfirmation,
+        Mutation::CountUnverifiedVote,
+        Mutation::SkipPollFence,
+        Mutation::KeepVotesAcrossEpochs,
+        Mutation::IgnoreClockDrift,
         Mutation::DamagedRangeIsAbsent,
         Mutation::DamagedMetadataIsAbsent,
         Mutation::ListingSkipsDamage,

@@ -47,6 +47,7 @@ use crate::{
         activity::Activity, fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
         outcomes::RequestOutcomes, stats::RequestStats, trace::Traces,
     },
+    staleness::{VoteCollector, poller},
     storage::{StoreError, commit::CommitQueue, disk_space, meta, rows},
     strong::StrongCoordinator,
     tasks::Tasks,
@@ -120,6 +121,7 @@ pub struct Node {
     repair: Arc<AntiEntropy>,
     collector: Arc<GarbageCollector>,
     rebalance: Arc<Rebalance>,
+    votes: Arc<VoteCollector>,
     clock: Arc<dyn Clock>,
     tasks: Arc<Tasks>,
     traces: Arc<Traces>,
@@ -236,6 +238,8 @@ impl Node {
             activity.clone(),
             load_shedder.clone(),
         ));
+        let votes =
+            Arc::new(VoteCollector::new(replica.clone(), repair.clone(), collector.clone()));
         let node = Arc::new_cyclic(|node: &Weak<Node>| Node {
             membership: Arc::new(Membership::new(&replica, log.clone(), node.clone())),
             started: clock.now(),
@@ -249,6 +253,7 @@ impl Node {
             repair,
             collector,
             rebalance,
+            votes,
             clock,
             tasks,
             traces,
@@ -363,10 +368,11 @@ impl Node {
         Ok(())
     }
 
-    /// Starts hinted handoff and anti-entropy for a member. The tasks end when it leaves the
-    /// cluster.
+    /// Starts hinted handoff, anti-entropy and polling for a member. The tasks end when it leaves
+    /// the cluster.
     fn start_repair_tasks(self: &Arc<Self>, other: NodeId) {
         self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
+        self.tasks.spawn_in(Scope::Shared, poller::poll_peer(self.votes.clone(), other));
         let subsystems = (self.rebalance.clone(), self.repair.clone(), self.collector.clone());
         if let Some(period) = self.collector.period {
             self.tasks.spawn(gc::absent::report_loop(self.collector.clone(), other, period));

@@ -14,7 +14,9 @@
 
 pub(crate) mod batch;
 pub(crate) mod buckets;
+pub(crate) mod change_log;
 pub(crate) mod fence;
+pub(crate) mod freshness;
 pub(crate) mod hints;
 pub(crate) mod lifecycle;
 pub(crate) mod lifetimes;
@@ -98,6 +100,8 @@ pub(crate) struct LocalReplica {
     pub(crate) watermarks: WatermarkStore,
     pub(crate) paxos: PaxosCounters,
     pub(crate) watches: Watches,
+    pub(crate) changes: change_log::ChangeLog,
+    pub(crate) freshness: freshness::Freshness,
     orphans: Mutex<OrphanedRows>,
     corrupt: AtomicU64,
     collected: AtomicU64,
@@ -125,6 +129,8 @@ impl LocalReplica {
             watermarks: WatermarkStore::open(disk.clone(), &view, id)?,
             paxos: PaxosCounters::open(&disk)?,
             watches: Watches::default(),
+            changes: change_log::ChangeLog::new(&cluster.secret),
+            freshness: freshness::Freshness::default(),
             orphans: Mutex::default(),
             corrupt: AtomicU64::new(0),
             collected: AtomicU64::new(0),
@@ -807,7 +813,7 @@ fn join_with_watermark(
         );
     }
     let incoming = incoming.state;
-    let only_removes = incoming.is_tombstone();
+    let (only_removes, delta) = (incoming.is_tombstone(), replica.changes.digest_of(&incoming));
     let local =
         read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|local| match local {
             // The sender may delete its copy after this acknowledgement, so verify the record by
@@ -822,6 +828,7 @@ fn join_with_watermark(
         None => (None, None, incoming),
         Some(PriorCopy { note, state: mut local, summary, .. }) => {
             if local.covers(&incoming) {
+                change_log::note_covered(replica, row, delta);
                 return Ok(replica.disk.all_queued(ack));
             }
             let newest =
@@ -835,7 +842,7 @@ fn join_with_watermark(
         }
     };
     replica.check_change_allowed(only_removes)?;
-    Ok(store(replica, row, note.as_ref(), before, &state, ack))
+    Ok(store(replica, row, note.as_ref(), before, &state, delta, ack))
 }
 
 /// Handles the rare join in which one side may have obsolete values. It may remove the record
@@ -860,7 +867,7 @@ fn join_across_watermarks(
         }
     } else if joined != local {
         replica.check_change_allowed(joined.is_tombstone())?;
-        return Ok(store(replica, row, note.as_ref(), before, &joined, ack));
+        return Ok(store(replica, row, note.as_ref(), before, &joined, None, ack));
     }
     Ok(replica.disk.all_queued(ack))
 }
@@ -873,16 +880,19 @@ pub(crate) fn remove(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreErr
 }
 
 /// Queues a record and its digest, replacing the record summarized by `before`. The Merkle tree is
-/// updated immediately, at the same time as reads start to see the record.
+/// updated immediately, at the same time as reads start to see the record. See [`record_writes()`]
+/// for `delta`.
 pub(crate) fn store(
     replica: &LocalReplica,
     row: &Bytes,
     note: Option<&LocalNote>,
     before: Option<RecordSummary>,
     state: &CrdtState,
+    delta: Option<Digest>,
     ack: AckLevel,
 ) -> CommitTicket {
-    let RecordWrites { writes, summary, bytes } = record_writes(replica, row, note, before, state);
+    let RecordWrites { writes, summary, bytes } =
+        record_writes(replica, row, note, before, state, delta);
     let ticket = replica.disk.write(writes, ack);
     replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, summary, bytes));
     ticket

@@ -33,9 +33,10 @@ from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
 _Key = TypeVar("_Key", bound=Data)
 
 _QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
-_OPTIONS = (*_QUORUM, "repair", "trace", "ttl", "keep_ttl", "token")
+_OPTIONS = (*_QUORUM, "repair", "max_staleness", "trace", "ttl", "keep_ttl", "token")
+_DURATIONS = ("timeout", "ttl", "max_staleness")
 _OPTIONS_BY_METHOD = {
-    "GET": (*_QUORUM, "token", "trace", "repair"),
+    "GET": (*_QUORUM, "token", "trace", "repair", "max_staleness"),
     "PUT": (*_QUORUM, "token", "trace", "ttl"),
     "POST": (*_QUORUM, "token", "trace", "ttl", "keep_ttl"),
     "DELETE": (*_QUORUM, "token", "trace"),
@@ -68,7 +69,7 @@ class Bucket:
             raise TypeError(f"unknown option `{option}`; expected one of {', '.join(_OPTIONS)}")
         self._transport, self.name, self._path = transport, name, bucket_path(name)
         self._options = {
-            option: duration_text(value) if option in ("timeout", "ttl") else value
+            option: duration_text(value) if option in _DURATIONS else value
             for option, value in options.items()
             if value is not None
         }
@@ -365,7 +366,7 @@ class Bucket:
         if self._session_tokens is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
         # The gateway rejects a fencing token here. Omitting it would bypass the fence.
-        names = (*_QUORUM, "ttl", "keep_ttl", "repair", "token")
+        names = (*_QUORUM, "ttl", "keep_ttl", "repair", "max_staleness", "token")
         return with_query(f"{self._path}/many", self._select(names))
 
     def _request(

@@ -102,8 +102,16 @@ impl BulkClient {
 
     /// Reads the keys. The outcomes are in the order of the keys.
     pub async fn read(&self, keys: &[Bytes]) -> Vec<Result<ReadReply, RequestError>> {
-        let repair = self.options.repair(&self.bucket.definition().properties);
-        let requests = keys.iter().map(|key| BatchedRequest::get(key, repair, &self.options));
+        self.read_with(keys, &self.options).await
+    }
+
+    async fn read_with(
+        &self,
+        keys: &[Bytes],
+        options: &Options,
+    ) -> Vec<Result<ReadReply, RequestError>> {
+        let repair = options.repair(&self.bucket.definition().properties);
+        let requests = keys.iter().map(|key| BatchedRequest::get(key, repair, options));
         let outcomes = self.send(requests.collect(), |_| true).await;
         let value_bytes = outcomes.iter().map(|outcome| match outcome {
             Ok((_, Reply::Found(found))) => found.reading.len(),
@@ -139,7 +147,9 @@ impl BulkClient {
                 break;
             }
             let mut plans = Vec::new();
-            for (at, read) in unfinished.drain(..).zip(self.read(&keys).await) {
+            // An old value that equals the entry would suppress a necessary write.
+            let options = Options { max_staleness: None, ..self.options.clone() };
+            for (at, read) in unfinished.drain(..).zip(self.read_with(&keys, &options).await) {
                 let plan = read.and_then(|ReadReply { value, expires_ms, context, .. }| {
                     let plan =
                         ReplacementPlan::new(&value, expires_ms, context.as_ref(), &entries[at])?;

@@ -360,6 +360,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Buckets(_)
         | Request::Copy(_)
         | Request::Covered(_)
+        | Request::Changes(_)
         | Request::Collect(_)
         | Request::Residual(_)
         | Request::Batch(_)

@@ -68,6 +68,19 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the staleness bound of a read.
+///
+/// # Errors
+/// Fails unless the text is a duration from 1 ms to 24 hours.
+pub fn parse_max_staleness(text: &str) -> Result<Duration, String> {
+    let valid = Duration::from_millis(1)..=Duration::from_secs(24 * 60 * 60);
+    let bound = parse_duration(text).ok().filter(|bound| valid.contains(bound));
+    bound.ok_or_else(|| {
+        "expected a duration from 1ms to 24h, e.g. 200ms; for no staleness, use a strict read"
+            .into()
+    })
+}
+
 /// Parses a base64url-encoded causal context.
 pub fn parse_context(text: &str) -> Result<ContextToken, String> {
     let bytes = BASE64URL_NOPAD

@@ -55,6 +55,7 @@ use crate::{
 };
 
 mod all_replicas;
+pub(super) mod bounded;
 mod distant;
 mod fetch;
 mod hedging;
@@ -93,15 +94,15 @@ async fn try_get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
+    if let Some(bound_ms) = get.max_staleness_ms {
+        return Box::pin(bounded::get(coordinator, get, bound_ms, ctx)).await;
+    }
     if is_strong(&coordinator.replica, ctx.bucket) {
         return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
     }
     let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
     let quorum = super::quorum(&get.quorum, &route)?;
-    let session = get.session.filter(|_| !mutation::is_on(Mutation::ForgetSession));
-    let in_session = session.is_some();
-    let required_context = route.open_context(&coordinator.cluster, session.unwrap_or_default())?;
-    let options = ReadOptions { quorum, repair: get.repair, in_session, required_context };
+    let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
     let (read, joined) = read(coordinator, route, options, ctx).await?;
     coordinator.request_stats.count_read();
     Ok(read.into_reply(joined))
@@ -178,6 +179,19 @@ pub(super) struct ReadOptions {
 }
 
 impl ReadOptions {
+    fn for_request(
+        coordinator: &Coordinator,
+        get: &GetRequest,
+        quorum: Quorum,
+        route: &KeyRoute,
+    ) -> Result<Self, Failure> {
+        let session = get.session.clone().filter(|_| !mutation::is_on(Mutation::ForgetSession));
+        let in_session = session.is_some();
+        let required_context =
+            route.open_context(&coordinator.cluster, session.unwrap_or_default())?;
+        Ok(ReadOptions { quorum, repair: get.repair, in_session, required_context })
+    }
+
     /// Returns true if replicas must respond with durable state only.
     fn durable(&self) -> bool {
         self.in_session || self.repair == ReadRepairMode::Blocking

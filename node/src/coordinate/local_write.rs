@@ -5,7 +5,7 @@
 //! record, or the hint on a coordinating fallback.
 
 use atoll_antientropy::{
-    CausalContext, CausalPart, ChangeError, CrdtState, DotEvent, DotNote, Kind, ReadValue,
+    CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, Kind, ReadValue,
     SESSIONS_FREE, WatermarkedState, WriteStamp,
 };
 use atoll_ring::{NodeId, Quorum};
@@ -23,7 +23,7 @@ use crate::{
     membership::startup,
     mutation::{self, Mutation},
     replica::{
-        self, PriorCopy, fence,
+        self, PriorCopy, change_log, fence,
         watermarks::{self, KeyWatermark},
     },
     storage::{commit::CommitTicket, record::LocalNote, summary::RecordSummary},
@@ -161,6 +161,7 @@ impl PlannedWrite<'_> {
         let elements = state.unexpired_elements(now_ms);
         let mut before = RecordSize { bytes, siblings: state.siblings(), elements };
         let must_read = prior.others.is_none() && self.returns_corrupt_copy();
+        let has_joined_others = prior.others.is_some();
         let local = match prior.others {
             Some(others) => {
                 let joined = self.local_watermark().join(state, others)?;
@@ -193,11 +194,16 @@ impl PlannedWrite<'_> {
         state.join(delta.clone());
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
         self.check_limits(&before, &state, now_ms)?;
-        let on_disk = self.queue(&note, summary, &state)?;
         // A replica that has the change must also have everything the writer's session observed
         // before it. An expiry also covers the values that live siblings replaced, so those
         // siblings must be included.
         let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
+        let digest = self.coordinator.replica.changes.digest_of(&delta);
+        let only_change = digest.filter(|_| is_enough && !has_joined_others);
+        let on_disk = self.queue(&note, summary, &state, only_change)?;
+        if self.slot == ReplicaSlot::Owner && only_change.is_none() {
+            change_log::note_covered(&self.coordinator.replica, &self.route.row, digest);
+        }
         let delta = if is_enough { delta.into() } else { WatermarkedState { state, watermark } };
         Ok(LocalWrite { event, delta, on_disk, returned: returned.unwrap_or_default() })
     }
@@ -349,6 +355,7 @@ impl PlannedWrite<'_> {
         note: &DotNote,
         summary: Option<RecordSummary>,
         state: &CrdtState,
+        delta: Option<Digest>,
     ) -> Result<CommitTicket, Failure> {
         let (coordinator, row) = (self.coordinator, &self.route.row);
         match self.slot {
@@ -360,6 +367,7 @@ impl PlannedWrite<'_> {
                     Some(&LocalNote::Dot(*note)),
                     summary,
                     state,
+                    delta,
                     ack,
                 ))
             }

@@ -1,7 +1,7 @@
 //! The Prometheus metrics of a node. They are computed from local state alone, so a scrape sends no
 //! message and succeeds while all other nodes are down.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use atoll_metrics::{Metric, MetricDescription, counter, gauge, histogram, seconds};
 use atoll_ring::{DatacenterSet, NodeId, Replication, View};
@@ -51,6 +51,27 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "atoll_reads_behind_total",
         "Reads in which an owner returned stale data.",
         |source, out| out.set(source.status.reads_behind),
+    ),
+    counter(
+        "atoll_bounded_reads_total",
+        "Reads with a staleness bound, by `outcome` (one_replica, several_replicas, failed).",
+        |source, out| {
+            let counters = &source.node.replica.freshness.counters;
+            out.add(&[("outcome", "one_replica")], counters.reads_from_one_replica.load(Relaxed));
+            out.add(&[("outcome", "several_replicas")], counters.reads_from_several.load(Relaxed));
+            out.add(&[("outcome", "failed")], counters.reads_failed.load(Relaxed));
+        },
+    ),
+    counter(
+        "atoll_staleness_operations_total",
+        "Work done to prove freshness for reads with a staleness bound, by `kind`: poll (of a \
+         peer's changes), fetch (of a missing change) or comparison (after a gap in the changes).",
+        |source, out| {
+            let counters = &source.node.replica.freshness.counters;
+            out.add(&[("kind", "poll")], counters.polls.load(Relaxed));
+            out.add(&[("kind", "fetch")], counters.fetches.load(Relaxed));
+            out.add(&[("kind", "comparison")], counters.comparisons.load(Relaxed));
+        },
     ),
     counter(
         "atoll_hedges_total",

@@ -33,6 +33,7 @@ use crate::{
         time_left,
         trace::{TraceGuard, TraceHandle},
     },
+    staleness::responder::handle_poll,
     strong::{self, transact::transact},
     testing::faults,
     threads,
@@ -359,6 +360,9 @@ impl Node {
                 HandlerReply::Deferred(Box::pin(async move {
                     repair::responder::handle_request(&repair, caller, &envelope, &request).await
                 }))
+            }
+            Request::Changes(args) => {
+                HandlerReply::Ready(handle_poll(&self.votes, &caller, &envelope, &args))
             }
             Request::Collect(args) => {
                 let collector = self.collector.clone();

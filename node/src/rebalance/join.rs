@@ -116,7 +116,7 @@ fn join_row(
             (note, Some(before), local)
         }
     };
-    Some(record_writes(replica, row, note.as_ref(), before, &state).writes)
+    Some(record_writes(replica, row, note.as_ref(), before, &state, None).writes)
 }
 
 /// Returns true if `row` is a valid row key in the job's partition.

@@ -3,11 +3,12 @@
 //! Each function updates the in-memory indexes immediately and returns the rows that must change.
 //! The caller must queue these rows in one batch, in the same step.
 
-use atoll_antientropy::CrdtState;
+use atoll_antientropy::{CrdtState, Digest, Kind};
 use atoll_wire::bucket::Compression;
 use bytes::Bytes;
 
-use super::{LocalReplica, buckets::bucket_of_row};
+use super::{LocalReplica, buckets::bucket_of_row, change_log};
+use crate::mutation::{self, Mutation};
 use crate::storage::{
     Keyspace, RowWrite,
     commit::begin_changes,
@@ -24,13 +25,15 @@ pub(crate) struct RecordWrites {
     pub(crate) bytes: usize,
 }
 
-/// Returns the writes that store a state in place of the record summarized by `before`.
+/// Returns the writes that store a state in place of the record summarized by `before`, and logs
+/// the change. `delta` is the digest of a state whose join with that record gives `state`, if known.
 pub(crate) fn record_writes(
     replica: &LocalReplica,
     row: &Bytes,
     note: Option<&LocalNote>,
     before: Option<RecordSummary>,
     state: &CrdtState,
+    delta: Option<Digest>,
 ) -> RecordWrites {
     let may_compress = || {
         let entry = replica.buckets.entry(bucket_of_row(row));
@@ -40,6 +43,11 @@ pub(crate) fn record_writes(
         StoredRecord::build(row, note, state, may_compress);
     let mut writes = index_writes(replica, row, before, Some(summary));
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) });
+    let is_omitted = mutation::is_on(Mutation::LogOwnWritesOnly) && note.is_none();
+    // The record of a strong key may hold a value that is never chosen.
+    if state.kind() != Kind::Strong && !is_omitted {
+        change_log::append(replica, row, summary.digest, delta);
+    }
     RecordWrites { writes, summary, bytes }
 }
 

@@ -183,6 +183,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Raft(_)
         | Reply::Copied(_)
         | Reply::Covering(_)
+        | Reply::Changes(_)
         | Reply::Collected(_)
         | Reply::Residual(_)
         | Reply::Scanned(_)

@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["backup", "coordinate"],
     &["repair"],
     &["gc"],
-    &["rebalance"],
+    &["rebalance", "staleness"],
     &["node"],
     &["run"],
 ];

@@ -66,6 +66,8 @@ mod scrub;
 mod sessions;
 mod siblings;
 mod sloppy;
+mod staleness;
+mod staleness_load;
 mod startup;
 mod storage;
 mod storage_commit_queued;

@@ -355,6 +355,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::Buckets(_)
             | Request::Copy(_)
             | Request::Covered(_)
+            | Request::Changes(_)
             | Request::Collect(_)
             | Request::StrongWrite(_)
             | Request::Scan(_) => true,

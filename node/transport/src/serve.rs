@@ -528,6 +528,7 @@ impl InboundConnection {
             | MessageKind::Buckets
             | MessageKind::Copy
             | MessageKind::Covered
+            | MessageKind::Changes
             | MessageKind::Residual
             | MessageKind::List
             | MessageKind::Explain

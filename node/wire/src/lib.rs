@@ -10,6 +10,7 @@
 //! - [`limits`]: size limits
 //! - [`bucket`]: bucket definitions and their registry
 //! - [`membership`]: ring changes
+//! - [`changes`]: polls of a change log, for reads with a staleness bound
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
 //! - [`hop_latencies`], [`histogram`]: latency measurements
 //! - [`tails`]: encoding of long lists
@@ -25,6 +26,7 @@ pub mod backup;
 mod batch;
 pub mod bucket;
 pub mod datacenters;
+pub mod changes;
 pub mod explain;
 pub mod failure;
 pub mod faults;

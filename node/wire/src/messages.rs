@@ -13,6 +13,7 @@ use crate::{
     ListRequest, ManyRequest, MovesQuery, Ping, ProposeRequest, RaftRequest, RecallRequest,
     RepairQuery, RepairRun, ReplicateRequest, Reply, ResidualQuery, Role, ScanRequest, StatusQuery,
     StrongWrite, TransactRequest, ViewQuery, WriteRequest,
+    changes::ChangesRequest,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     history::HistoryQuery,
     limits::{
@@ -251,6 +252,8 @@ messages! {
     Covered = 41, NODES: CoverageRequest { rows <= COMPARE_TAIL_BYTES_MAX } => Covering { flags <= COMPARE_TAIL_BYTES_MAX };
     /// Carries several replicate or fetch requests.
     Batch = 43, NODES: InternodeBatch { requests <= MANY_TAIL_BYTES_MAX } => Batched { replies <= MANY_TAIL_BYTES_MAX };
+    /// Requests the changes that the receiver has applied since the last poll.
+    Changes = 47, NODES: ChangesRequest => Changes { changes <= COMPARE_TAIL_BYTES_MAX };
     /// Scans the receiver's rows of a bucket.
     Scan = 42, NODES: ScanRequest => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
     /// Performs one step of tombstone garbage collection.

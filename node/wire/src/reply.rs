@@ -75,6 +75,8 @@ pub enum Reply {
     Copied(DumpReply),
     /// Reply to a coverage request.
     Covering(CoverageReply),
+    /// Reply to a poll for changes.
+    Changes(crate::changes::ChangesReply),
     /// Reply to a tombstone GC step.
     Collected(GcReply),
     /// Reply to a query for residual records.

@@ -132,6 +132,15 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::CopyWithoutWatermark => "copy-without-watermark",
         Mutation::KeepWatermark => "keep-watermark",
         Mutation::DamagedIsCollected => "damaged-is-collected",
+        Mutation::StampVoteAtReceipt => "stamp-vote-at-receipt",
+        Mutation::LogOwnWritesOnly => "log-own-writes-only",
+        Mutation::IgnorePendingChanges => "ignore-pending-changes",
+        Mutation::IgnoreLogGap => "ignore-log-gap",
+        Mutation::SkipGapConfirmation => "skip-gap-confirmation",
+        Mutation::CountUnverifiedVote => "count-unverified-vote",
+        Mutation::SkipPollFence => "skip-poll-fence",
+        Mutation::KeepVotesAcrossEpochs => "keep-votes-across-epochs",
+        Mutation::IgnoreClockDrift => "ignore-clock-drift",
         Mutation::DamagedRangeIsAbsent => "damaged-range-is-absent",
         Mutation::DamagedMetadataIsAbsent => "damaged-metadata-is-absent",
         Mutation::ListingSkipsDamage => "listing-skips-damage",
@@ -288,6 +297,15 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::CopyWithoutWatermark
         | Mutation::KeepWatermark
         | Mutation::DamagedIsCollected
+        | Mutation::StampVoteAtReceipt
+        | Mutation::LogOwnWritesOnly
+        | Mutation::IgnorePendingChanges
+        | Mutation::IgnoreLogGap
+        | Mutation::SkipGapConfirmation
+        | Mutation::CountUnverifiedVote
+        | Mutation::SkipPollFence
+        | Mutation::KeepVotesAcrossEpochs
+        | Mutation::IgnoreClockDrift
         | Mutation::DamagedRangeIsAbsent
         | Mutation::DamagedMetadataIsAbsent
         | Mutation::ListingSkipsDamage

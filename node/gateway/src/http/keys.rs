@@ -35,6 +35,7 @@ use crate::http::{
 use crate::quota::Pool;
 
 const GUARANTEE: HeaderName = HeaderName::from_static("atoll-guarantee");
+const STALENESS: HeaderName = HeaderName::from_static("atoll-staleness");
 const WARNING: HeaderName = HeaderName::from_static("atoll-warning");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
@@ -301,10 +302,13 @@ fn write_options(request: &GatewayRequest) -> Result<Options, HttpProblem> {
     Ok(options)
 }
 
-/// Adds the guarantee header and the replica response times, which browsers show in their network
-/// panel.
+/// Adds the guarantee, the proven age and the replica response times, which browsers show in their
+/// network panel.
 fn add_receipt_headers(headers: &mut HeaderMap, receipt: &Receipt) {
     headers.insert(GUARANTEE, HeaderValue::from_static(receipt.guarantee().as_str()));
+    if let Some(staleness) = receipt.staleness {
+        headers.insert(STALENESS, HeaderValue::from(staleness.age_micros.div_ceil(1000)));
+    }
     let responded = receipt.replicas.iter().filter(|replica| {
         !matches!(
             replica.outcome,

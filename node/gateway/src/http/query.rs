@@ -9,7 +9,10 @@ use std::time::Duration;
 use atoll_client::{ChangeCondition, NodeId, Options, ReadRepairMode};
 use atoll_output::{
     key::parse_page,
-    options::{QUORUM, parse_duration, parse_fencing_token, parse_flag, parse_ttl, set_option},
+    options::{
+        QUORUM, parse_duration, parse_fencing_token, parse_flag, parse_max_staleness, parse_ttl,
+        set_option,
+    },
 };
 use atoll_ring::Quorum;
 use bytes::Bytes;
@@ -53,6 +56,8 @@ const LEVEL_OR_ZERO: ParameterFormat = ParameterFormat::Pattern(
 const NODE: ParameterFormat = ParameterFormat::Pattern("^n?0*[1-9][0-9]{0,8}$");
 const TIMEOUT: ParameterFormat =
     ParameterFormat::Pattern("^([1-9][0-9]{0,3}ms|[1-9]s|[1-5][0-9]s|60s)$");
+const STALENESS: ParameterFormat =
+    ParameterFormat::Pattern("^([1-9][0-9]{0,3}(ms|s)|[1-9][0-9]{0,2}m|([1-9]|1[0-9]|2[0-4])h)$");
 const WAIT: ParameterFormat = ParameterFormat::Pattern("^([0-9]{1,3}(ms|s)|[1-5]?[0-9]m|1h)$");
 const TTL: ParameterFormat =
     ParameterFormat::Pattern("^([1-9][0-9]{0,3}(s|m|h|days)|forever|bucket)$");
@@ -130,6 +135,12 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         "repair",
         ParameterFormat::OneOf(&["async", "blocking", "none"]),
         "Read repair mode.",
+    ),
+    parameter(
+        "max-staleness",
+        STALENESS,
+        "Accept a result that is at most this much older than that of a strict read, from `1ms` to \
+         `24h`. The response header `Atoll-Staleness` has the proven age in milliseconds.",
     ),
     parameter("ttl", TTL, "Time to live, e.g. `1h`; `forever` disables expiry."),
     parameter(
@@ -244,6 +255,7 @@ impl Query {
                 let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == text);
                 self.options.repair = Some(mode.ok_or("expected async, blocking or none")?);
             }
+            "max-staleness" => self.options.max_staleness = Some(parse_max_staleness(text)?),
             "keep-ttl" => self.options.keep_ttl = parse_flag(text)?,
             "ttl" => self.options.ttl = parse_ttl(text)?,
             "token" => self.options.token = parse_fencing_token(text)?,
@@ -308,7 +320,7 @@ mod tests {
                 (_, &NODE) => &["n3"],
                 (_, &TTL) => &["1h", "7days", "forever", "bucket"],
                 (_, &BASE64URL) => &["aGk"],
-                (_, &TIMEOUT | &WAIT) => &["200ms", "2s"],
+                (_, &TIMEOUT | &WAIT | &STALENESS) => &["200ms", "2s"],
                 (_, &LEVEL) => &["1", "one", "quorum", "all"],
                 (_, &LEVEL_OR_ZERO) => &["0", "1", "quorum", "all"],
                 (_, ParameterFormat::Number(min, max)) => &[&min.to_string(), &max.to_string()],
@@ -336,6 +348,8 @@ mod tests {
         check("timeout=2h", "at most 60s");
         check("timeout=18446744073709551615s+1000ms", "expected a duration");
         check("ttl=18446744073709551615s+1000ms", "too many digits");
+        check("max-staleness=0s", "from 1ms to 24h");
+        check("max-staleness=25h", "from 1ms to 24h");
         check("limit=0", "from 1 to 1000");
         check("page=", "omit it");
         check("if-value=a&if-at-least=1", "one condition");

@@ -171,7 +171,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Read,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, KEY, &["repair", "trace", "dot", "token"]],
+        parameter_groups: &[QUORUM, KEY, &["repair", "max-staleness", "trace", "dot", "token"]],
         headers: &[SESSION, IF_NONE_MATCH_ON_READ],
         body: None,
         description: "Read a key",
@@ -337,7 +337,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/many",
         endpoint: Endpoint::Many,
         access: RequiredAccess::Right(Right::Read), // changes also require the write permission
-        parameter_groups: &[QUORUM, &["repair", "ttl", "keep-ttl"]],
+        parameter_groups: &[QUORUM, &["repair", "max-staleness", "ttl", "keep-ttl"]],
         headers: &[],
         body: Some(BodyKind::Many),
         description: "Write and read up to 256 keys independently",

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, str::FromStr};
 
 use atoll_client::Options;
-use atoll_output::options::{QUORUM, set_option};
+use atoll_output::options::{QUORUM, parse_max_staleness, set_option};
 use atoll_ring::Quorum;
 use bytes::Bytes;
 
@@ -121,7 +121,7 @@ pub fn parse_options(text: &str) -> std::result::Result<Options, String> {
 pub(crate) fn apply_all_options(mut options: Options, argv: &[Bytes]) -> RedisResult<Options> {
     let [other, ..] = apply_leading_options(&mut options, argv)? else { return Ok(options) };
     Err(format!(
-        "ERR unknown option `{}`; expected one of {}, sloppy",
+        "ERR unknown option `{}`; expected one of {}, sloppy, max-staleness",
         keyword(other),
         QUORUM.join(", ")
     )
@@ -138,6 +138,13 @@ pub(crate) fn apply_leading_options<'a>(
         if name == "strict" || name == "sloppy" {
             options.quorum.sloppy = Some(name == "sloppy");
             argv = rest;
+        } else if name == "max-staleness" {
+            let value =
+                keyword(rest.first().ok_or("ERR `max-staleness` requires a value".to_owned())?);
+            let bound = (value != "NONE").then(|| parse_max_staleness(&value.to_lowercase()));
+            options.max_staleness =
+                bound.transpose().map_err(|reason| format!("ERR `{name}`: {reason}"))?;
+            argv = &rest[1..];
         } else if QUORUM.contains(&name.as_str()) {
             let value =
                 keyword(rest.first().ok_or_else(|| format!("ERR `{name}` requires a value"))?);
@@ -155,6 +162,14 @@ pub(crate) fn apply_leading_options<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn staleness_bound_is_parsed_and_can_be_removed() {
+        let bound = |text| parse_options(text).map(|options| options.max_staleness);
+        assert_eq!(bound("MAX-STALENESS 2s r 2"), Ok(Some(std::time::Duration::from_secs(2))));
+        assert_eq!(bound("max-staleness 2s max-staleness none"), Ok(None));
+        assert!(bound("max-staleness 0s").is_err_and(|error| error.contains("1ms to 24h")));
+    }
 
     /// The expected texts are the replies of Redis 8.8 to ZSCORE.
     #[test]

@@ -124,13 +124,16 @@ impl CommandSpec {
 impl CommandCall {
     pub(crate) fn new(
         argv: Vec<Bytes>,
-        options: Options,
+        mut options: Options,
         sequence: u64,
     ) -> RedisResult<CommandCall> {
         let command = table::find(argv.first().ok_or(RedisError::SYNTAX)?)?;
         let min = usize::from(command.arity.unsigned_abs());
         if argv.len() < min || (command.arity > 0 && argv.len() > min) {
             return Err(RedisError::arity(command.name));
+        }
+        if !matches!(command.action, CommandAction::Data(KeyAccess::Read, ..)) {
+            options.max_staleness = None; // A write must not be based on an old value.
         }
         Ok(CommandCall { command, argv, options, sequence, script: None })
     }

@@ -180,7 +180,8 @@ impl<'a> RedisSession<'a> {
     ) -> Vec<RedisResult<RespReply>> {
         // a script may be slow, so it must not delay the replies to ordinary commands before it
         let class = |call: &CommandCall| {
-            (call.is_evaluation(), call.options.quorum, call.options.via, call.options.timeout)
+            let Options { quorum, via, timeout, max_staleness, .. } = call.options;
+            (call.is_evaluation(), quorum, via, timeout, max_staleness)
         };
         let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
         let calls = &calls[..alike];
@@ -343,6 +344,14 @@ impl<'a> RedisSession<'a> {
             gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
+            if options.max_staleness.is_some() {
+                return Err(format!(
+                    "ERR database {} is strong, and its reads are never stale; use \
+                     `max-staleness none` or select a database that is not strong",
+                    self.database
+                )
+                .into());
+            }
             // strong buckets always use a majority, and the token's options apply to all databases
             let datacenter = options.quorum.datacenter;
             options.quorum = QuorumRequest { datacenter, ..QuorumRequest::default() };

@@ -191,7 +191,7 @@ pub(crate) fn store_moved_record(
     let row = &Bytes::copy_from_slice(row);
     replica.paxos.reserve_round(&replica.disk, acceptor.promised());
     let note = promise_note(&acceptor);
-    Ok(record_writes(replica, row, note.as_ref(), summary, &acceptor.record().0).writes)
+    Ok(record_writes(replica, row, note.as_ref(), summary, &acceptor.record().0, None).writes)
 }
 
 /// Promises to accept nothing below a ballot. The promise counts once it is on disk.
@@ -307,7 +307,15 @@ fn store(
 ) -> CommitTicket {
     replica.paxos.reserve_round(&replica.disk, acceptor.promised());
     replica.watches.accepted(row);
-    replica::store(replica, row, promise_note(acceptor).as_ref(), before, &acceptor.record().0, ack)
+    replica::store(
+        replica,
+        row,
+        promise_note(acceptor).as_ref(),
+        before,
+        &acceptor.record().0,
+        None,
+        ack,
+    )
 }
 
 /// Checks that this node owns the key and that its bucket is active.

@@ -74,6 +74,7 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::BucketChange => matches!(reply, Reply::BucketChanged(_)),
                 MessageKind::Buckets => matches!(reply, Reply::Buckets(_)),
                 MessageKind::Raft => matches!(reply, Reply::Raft(_)),
+                MessageKind::Changes => matches!(reply, Reply::Changes(_)),
                 MessageKind::Copy => matches!(reply, Reply::Copied(_)),
                 MessageKind::Collect => matches!(reply, Reply::Collected(_)),
                 MessageKind::Residual => matches!(reply, Reply::Residual(_)),

@@ -259,6 +259,7 @@ impl StubNode {
             }
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
             Request::Copy(_) => Reply::Copied(DumpReply::new(&[], false)),
+            Request::Changes(_) => Reply::Changes(Default::default()),
             Request::Collect(_) => Reply::Collected(Default::default()),
             Request::Residual(_) => Reply::Residual(Default::default()),
             Request::Covered(body) => Reply::Covering(CoverageReply { flags: body.rows }),
@@ -544,6 +545,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             blockers: Vec::new(),
             watermarks: Bytes::new(),
         }),
+        MessageKind::Changes => Request::Changes(Default::default()),
         MessageKind::Residual => Request::Residual(ResidualQuery { key: Bytes::new() }),
         MessageKind::Covered => Request::Covered(CoverageRequest::new(0, [(&b"row"[..], [7; 16])])),
     }

@@ -54,6 +54,7 @@ pub fn valid_inputs() -> Vec<(String, Bytes)> {
         small("page", DumpReply::new(&[row(b"a state"), row(b"")], true).rows.to_vec()),
         small("report", RepairReport::new(&[partition(3), partition(1023)]).partitions.to_vec()),
         small("moves", moves(&[move_report(3), move_report(1023)])),
+        small("changes", changes()),
         small("covered", coverage_rows()),
         small("batch", batch(2)),
         small("watermarks", watermarks(&[3, 1023])),
@@ -347,6 +348,12 @@ fn moves(list: &[MoveReport]) -> Vec<u8> {
     MovesReport::default().with_moves(list).moves.to_vec()
 }
 
+fn changes() -> Vec<u8> {
+    use atoll_wire::changes::{KeyChange, encode_changes};
+    let (bucket, key) = (atoll_wire::BucketId([1; 16]), Bytes::from_static(b"a key"));
+    encode_changes([KeyChange { bucket, key, fingerprint: 2 }]).to_vec()
+}
+
 fn coverage_rows() -> Vec<u8> {
     CoverageRequest::new(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
 }
@@ -381,6 +388,8 @@ fn lists() -> CorpusEntries {
         named("moves-not-in-order", moves(&[move_report(2), move_report(1)])),
         named("moves-one-partition-twice", moves(&[move_report(2)]).repeat(2)),
         named("moves-cut", moves(&[move_report(2), move_report(3)])[..20].to_vec()),
+        named("changes-cut", changes()[..20].to_vec()),
+        named("changes-key-past-the-end", [&[0x83, 0xff][..], &[0; 40]].concat()),
         named("covered-cut", coverage_rows()[..22].to_vec()),
         named("covered-row-past-the-end", [&[0xff, 0xff][..], &[0; 40]].concat()),
         named("covered-of-zeros", vec![0; 180]),

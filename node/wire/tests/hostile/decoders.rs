@@ -6,6 +6,7 @@ use atoll_antientropy::{
 use atoll_ring::{MEMBERS_MAX, View};
 use atoll_wire::{
     CoverageRequest, DumpReply, Frame, InternodeBatch, MovesReport, RepairReport,
+    changes::{CHANGES_MAX, ChangesReply, KeyChange, encode_changes},
     frame::{FramePrefix, encode_reply, encode_request, peek_length},
     gc::{decode_watermarks, encode_watermarks},
     limits::{BATCH_MAX, DUMP_ROWS_MAX, HEADER_MEMORY_BYTES_MAX},
@@ -37,6 +38,10 @@ pub fn feed(label: &str, bytes: &Bytes) -> String {
         }
     }
     if accepted_by.is_empty() { "-".into() } else { accepted_by.join(" ") }
+}
+
+fn decode_changes(tail: &Bytes) -> Option<Vec<KeyChange>> {
+    ChangesReply { changes: tail.clone(), ..ChangesReply::default() }.decode_changes()
 }
 
 /// An allowance for concurrent allocations by the test harness thread.
@@ -96,6 +101,18 @@ const DECODERS: &[Decoder] = &[
                 assert_eq!(frames.iter().map(Frame::length).sum::<usize>(), bytes.len());
                 frames.iter().for_each(|frame| drop((frame.request(), frame.reply())));
                 frames.len() > 1 // A single frame is covered by the decoders above.
+            }
+            None => false,
+        },
+    },
+    Decoder {
+        name: "changes",
+        read: |bytes| drop(decode_changes(bytes)),
+        memory_max: |_| 3 * size_of::<KeyChange>() * CHANGES_MAX, // The keys are slices of the input.
+        round_trip: |bytes| match decode_changes(bytes) {
+            Some(changes) => {
+                assert_eq!(decode_changes(&encode_changes(changes.clone())), Some(changes));
+                !bytes.is_empty()
             }
             None => false,
         },

@@ -3,6 +3,7 @@
 use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
+use atoll_wire::changes::{ChangesReply, ChangesRequest};
 use atoll_wire::{
     AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply,
     BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply,
@@ -312,6 +313,9 @@ fn decode_all(bytes: Vec<u8>) {
         if let Ok((_, Request::Collect(body))) = frame.request() {
             drop(decode_watermarks(&body.watermarks));
         }
+        if let Ok((_, Reply::Changes(body))) = frame.reply() {
+            drop(body.decode_changes());
+        }
         if let Ok((_, Request::Covered(body))) = frame.request() {
             drop(body.decode_rows());
         }
@@ -409,6 +413,7 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
             | MessageKind::Covered,
             0 | FLAG_REPLY,
         ) => COMPARE_TAIL_BYTES_MAX,
+        (MessageKind::Changes, FLAG_REPLY) => COMPARE_TAIL_BYTES_MAX,
         (MessageKind::Collect, 0 | FLAG_REPLY) => WATERMARKS_TAIL_BYTES_MAX,
         (_, _) => 0,
     }
@@ -543,6 +548,9 @@ fn write_with_tail(
             reply(Reply::Buckets(BucketsReply { digest: 1, registry: tail }))
         }
         (MessageKind::Covered, FLAG_REPLY) => reply(Reply::Covering(CoverageReply { flags: tail })),
+        (MessageKind::Changes, FLAG_REPLY) => {
+            reply(Reply::Changes(ChangesReply { changes: tail, ..ChangesReply::default() }))
+        }
         (MessageKind::Collect, 0) => request(Request::Collect(GcRequest {
             step: GcStep::Fence,
             round: 1,
@@ -829,6 +837,9 @@ fn membership_requests() -> BoxedStrategy<Request> {
         ),
         (any::<u16>(), bytes())
             .prop_map(|(partition, rows)| Request::Covered(CoverageRequest { partition, rows })),
+        any::<(Option<u64>, u64, bool)>().prop_map(|(log, cursor, is_pipelined)| {
+            Request::Changes(ChangesRequest { log, cursor, is_pipelined })
+        }),
     ]
     .boxed()
 }
@@ -1306,6 +1317,15 @@ fn membership_replies() -> BoxedStrategy<(MessageKind, Reply)> {
         (any::<bool>(), bytes())
             .prop_map(|(more, rows)| (MessageKind::Copy, Reply::Copied(DumpReply { more, rows }))),
         bytes().prop_map(|flags| (MessageKind::Covered, Reply::Covering(CoverageReply { flags }))),
+        (any::<[u64; 4]>(), any::<(bool, u16)>(), bytes()).prop_map(
+            |([log, oldest, from, to], (is_complete, partition), changes)| {
+                let (epoch, excluded) =
+                    (to, [atoll_ring::Partition(partition)].into_iter().collect());
+                let reply =
+                    ChangesReply { log, epoch, oldest, from, to, is_complete, excluded, changes };
+                (MessageKind::Changes, Reply::Changes(reply))
+            }
+        ),
     ]
     .boxed()
 }

@@ -16,6 +16,7 @@ use atoll_antientropy::Digest;
 use atoll_antientropy::{Actor, DotEvent, GcWatermark};
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
+use atoll_wire::changes::{ChangesReply, ChangesRequest, KeyChange, encode_changes};
 use atoll_wire::history::{
     HistoryEvent, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample,
 };
@@ -381,6 +382,7 @@ fn requests() -> Vec<Request> {
                 operation: Bytes::from_static(b"an operation, as it is"),
             }],
         )),
+        Request::Changes(ChangesRequest { log: Some(470), cursor: 471, is_pipelined: true }),
         Request::Collect(GcRequest {
             step: GcStep::Fence,
             round: 310,
@@ -580,6 +582,23 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Written(write_response(b"context after a change under a lock")),
         ),
         (MessageKind::Transact, Reply::Many(ManyReply::new())),
+        (
+            MessageKind::Changes,
+            Reply::Changes(ChangesReply {
+                log: 470,
+                epoch: 472,
+                oldest: 473,
+                from: 474,
+                to: 475,
+                is_complete: true,
+                excluded: [atoll_ring::Partition(9)].into_iter().collect(),
+                changes: encode_changes([476, 477].map(|fingerprint| KeyChange {
+                    bucket: BucketId([47; 16]),
+                    key: Bytes::from_static(b"a key"),
+                    fingerprint,
+                })),
+            }),
+        ),
         (
             MessageKind::Collect,
             Reply::Collected(GcReply {

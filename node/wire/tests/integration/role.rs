@@ -36,6 +36,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Raft, [true, false, false]),
         (MessageKind::Copy, [true, false, false]),
         (MessageKind::Covered, [true, false, false]),
+        (MessageKind::Changes, [true, false, false]),
         (MessageKind::Collect, [true, false, false]),
         (MessageKind::Residual, [false, false, true]),
         (MessageKind::Scan, [true, false, false]),

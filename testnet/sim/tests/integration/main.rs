@@ -15,4 +15,5 @@ mod kv679;
 mod moving;
 mod same_seed;
 mod simulated_cluster;
+mod staleness;
 mod strong;

@@ -1,0 +1,78 @@
+//! Bounded staleness: collects the votes of a quorum read in advance, so that one replica can
+//! answer a read alone.
+//!
+//! ```text
+//!   poll       ask a peer for the changes after a cursor           poller.rs, responder.rs
+//!   fetch      get a reported change that has not arrived          fetch.rs
+//!   compare    close a gap in the reports, with Merkle trees       gc/catch_up.rs
+//! ```
+//!
+//! A node polls only the peers whose votes a recent read has needed. The peers answer from their
+//! [change logs](crate::replica::change_log), and the results are kept in
+//! [`crate::replica::freshness`]. `docs/internals/staleness.md` explains why the votes are valid.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use atoll_ring::{NodeId, Partition, View};
+use atoll_wire::RecoveryStatus;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::{gc::GarbageCollector, repair::AntiEntropy, replica::LocalReplica};
+
+mod fetch;
+pub(crate) mod poller;
+pub(crate) mod responder;
+
+/// The maximum number of peers with which a node closes gaps concurrently.
+const COMPARISONS_MAX: usize = 8;
+
+/// The maximum number of large states that a node fetches concurrently.
+const LARGE_FETCHES_MAX: usize = 4;
+
+/// The state that the pollers and the responder of a node share.
+pub(crate) struct VoteCollector {
+    replica: Arc<LocalReplica>,
+    repair: Arc<AntiEntropy>,
+    gc: Arc<GarbageCollector>,
+    comparisons: Semaphore,
+    large_fetches: Semaphore,
+    /// For each peer that polls this node, the log position at which the last reply ended.
+    sent: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+impl VoteCollector {
+    pub(crate) fn new(
+        replica: Arc<LocalReplica>,
+        repair: Arc<AntiEntropy>,
+        gc: Arc<GarbageCollector>,
+    ) -> Self {
+        VoteCollector {
+            replica,
+            repair,
+            gc,
+            comparisons: Semaphore::new(COMPARISONS_MAX),
+            large_fetches: Semaphore::new(LARGE_FETCHES_MAX),
+            sent: Mutex::default(),
+        }
+    }
+}
+
+/// Returns true if this node's responses count toward strict quorums for all of its keys.
+fn is_fully_verified(replica: &LocalReplica) -> bool {
+    replica.lifecycle.recovery.is_complete()
+        && !replica.lifecycle.may_be_outdated()
+        && !replica.unverified.covers_any_partition()
+        && replica.quarantine.key_count() == 0
+        && replica.quarantine.range_count() == 0
+}
+
+/// Returns true if this node's responses count toward strict quorums for all keys of a partition.
+fn is_verified(replica: &LocalReplica, view: &View, partition: Partition) -> bool {
+    replica.lifecycle.recovery.status(partition, view.owners(partition)) == RecoveryStatus::Verified
+        && !replica.lifecycle.may_be_outdated()
+        && !replica.unverified.covers_partition(partition)
+        && !replica.quarantine.has_range_in(partition)
+        && replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty()
+}

@@ -1,0 +1,120 @@
+//! Resolves the pending changes of one key, by waiting for them or by fetching the peer's record.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use atoll_ring::NodeId;
+use atoll_wire::{AckLevel, FetchReply, FetchRequest, RecoveryStatus, Reply, Request};
+use bytes::Bytes;
+
+use super::VoteCollector;
+use crate::{
+    mutation::{self, Mutation},
+    replica::{self, buckets::gossip, freshness::PeerFreshness},
+    storage::rows,
+};
+
+/// The time for which a pending change may still arrive by replication before it is fetched. A poll
+/// overtakes a write only by the difference between their queues.
+const REPLICATION_GRACE: Duration = Duration::from_millis(10);
+
+/// The timeout of one fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The size in bytes above which a state is fetched only under a permit.
+const SMALL_BYTES_MAX: u32 = 64 << 10;
+
+/// Returns when the row has no pending changes. If a fetch fails, the row's partition is left to
+/// the next comparison. `continuity` is the value under which `freshness` holds its votes.
+pub(super) async fn resolve_row(
+    collector: Arc<VoteCollector>,
+    peer: NodeId,
+    freshness: Arc<PeerFreshness>,
+    continuity: u64,
+    row: Bytes,
+) {
+    let changes = &collector.replica.changes;
+    tokio::time::sleep(REPLICATION_GRACE).await;
+    let mut fetched_after = 0;
+    loop {
+        let is_covered = |change, poll| poll <= fetched_after || changes.covers(change, continuity);
+        let Some(last_poll) = freshness.votes.lock().resolve(&row, is_covered) else { return };
+        match fetch(&collector, peer, &freshness, &row).await {
+            Some(()) => fetched_after = last_poll,
+            None => return freshness.votes.lock().abandon(&row),
+        }
+    }
+}
+
+/// Makes the local record cover the row's pending changes. Returns `None` if that failed.
+async fn fetch(
+    collector: &VoteCollector,
+    peer: NodeId,
+    freshness: &PeerFreshness,
+    row: &Bytes,
+) -> Option<()> {
+    let (replica, cluster) = (&collector.replica, &collector.replica.cluster);
+    let ((bucket, key), partition) = (rows::bucket_and_key(row)?, rows::partition_of_data(row)?);
+    if replica.buckets.is_unknown(bucket) {
+        gossip::pull(replica, peer, replica.clock.now() + FETCH_TIMEOUT).await;
+    }
+    if replica.buckets.is_dropped(bucket) {
+        return Some(());
+    }
+    let summary = replica.disk.in_partition(row, || replica.trees.summary(row)).await.ok()?;
+    if let Some(summary) = summary {
+        // A peer that catches up reports records that this node has had for a long time.
+        let changed = cluster.view().last_changed(partition);
+        let stored = replica.changes.fingerprint(row, &summary.digest, changed);
+        if freshness.votes.lock().has_only(row, stored) {
+            return Some(());
+        }
+    }
+    let request = |bytes_max| FetchRequest {
+        key: key.clone(),
+        durable: false,
+        hints: false,
+        bytes_max,
+        known_digest: summary.map(|summary| summary.digest.0),
+        ballot: None,
+    };
+    let mut fetched = call(collector, peer, row, request(SMALL_BYTES_MAX)).await?;
+    let mut _permit = None;
+    if fetched.omitted_bytes > 0 {
+        _permit = Some(collector.large_fetches.acquire().await.ok()?);
+        fetched = call(collector, peer, row, request(0)).await?;
+    }
+    // A peer that has lost data since its report no longer has the change.
+    if fetched.recovery_status != RecoveryStatus::Verified
+        && !mutation::is_on(Mutation::CountUnverifiedVote)
+    {
+        return None;
+    }
+    if fetched.digest_matches {
+        return Some(());
+    }
+    let state = replica.decode_fetched(bucket, &fetched)?;
+    if replica.disk.is_full() {
+        return None;
+    }
+    let join = || replica::join(replica, row, state.clone(), AckLevel::Written).map(drop);
+    replica.disk.in_partition(row, join).await.ok()
+}
+
+async fn call(
+    collector: &VoteCollector,
+    peer: NodeId,
+    row: &Bytes,
+    request: FetchRequest,
+) -> Option<FetchReply> {
+    let (replica, bucket) = (&collector.replica, replica::buckets::bucket_of_row(row));
+    replica.freshness.counters.fetches.fetch_add(1, Ordering::Relaxed);
+    let envelope = replica.cluster.envelope_for(replica.clock.now() + FETCH_TIMEOUT, 0, bucket);
+    let call = replica.cluster.call_batched(peer, envelope, Request::Fetch(request));
+    match tokio::time::timeout(FETCH_TIMEOUT, call).await {
+        Ok(Ok((_, Reply::Fetched(fetched)))) => Some(fetched),
+        Ok(_) | Err(_) => None,
+    }
+}

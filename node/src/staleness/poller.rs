@@ -1,0 +1,330 @@
+//! Polls one peer for its changes, for as long as reads need its votes.
+//!
+//! A reply advances the votes to the time at which its poll was **sent**. Polls are pipelined, so a
+//! vote is at most one round trip plus one interval old.
+//!
+//! The first poll, a restart of the peer and an overflow of its log leave a gap. The poller then
+//! takes a new cursor and compares the shared partitions. The comparison finds the changes before
+//! the cursor and the polls report those after it, so concurrent writes cannot make it fail. Its
+//! result counts only once a later poll shows that the peer has lost nothing in the meantime.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners};
+use atoll_transport::BoxFuture;
+use atoll_wire::{
+    Channel, Reply, Request,
+    changes::{ChangesReply, ChangesRequest, PartitionBitmap},
+};
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::Instant;
+
+use super::{VoteCollector, fetch, is_verified};
+use crate::{
+    gc::catch_up::{self, CompareMode},
+    mutation::{self, Mutation},
+    repair::exchange,
+    replica::{
+        self, change_log,
+        freshness::{POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
+    },
+    threads::Scope,
+};
+
+/// The timeout of one poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The maximum number of unanswered polls.
+const POLLS_MAX: usize = 16;
+
+/// The maximum number of keys whose pending changes are resolved concurrently.
+const FETCHES_MAX: usize = 256;
+
+/// The initial and maximum pause between searches for gaps. It doubles after each comparison that
+/// leaves one.
+const GAP_PAUSE_MIN: Duration = Duration::from_millis(200);
+const GAP_PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The interval at which an idle poller checks that its peer is still a member.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Collects a peer's votes on demand, for as long as it is a member.
+pub(crate) async fn poll_peer(collector: Arc<VoteCollector>, peer: NodeId) {
+    let freshness = collector.replica.freshness.peer(peer);
+    while collector.replica.cluster.view().member(peer).is_some() {
+        if freshness.poll_interval(collector.replica.clock.uptime()).is_some() {
+            Box::pin(Poller::new(collector.clone(), peer, freshness.clone()).run()).await;
+        } else {
+            let _ =
+                tokio::time::timeout(IDLE_CHECK_INTERVAL, freshness.demand_raised.notified()).await;
+        }
+    }
+    collector.replica.freshness.forget(peer);
+    collector.sent.lock().remove(&peer);
+}
+
+/// The identity of a poll.
+#[derive(Clone, Copy)]
+struct SentPoll {
+    /// The sequence number, from 1.
+    number: u64,
+    /// The local uptime before the poll was sent.
+    sent_at: Duration,
+    epoch: Epoch,
+}
+
+/// The position in the peer's log, and the conditions of the reply that led to it.
+struct Cursor {
+    log: u64,
+    position: u64,
+    /// The number of the poll.
+    poll: u64,
+    /// The older of the two nodes' epochs.
+    epoch: Epoch,
+    excluded: PartitionBitmap,
+}
+
+/// The state of polling one peer, which lasts until the local replica may have lost a record.
+struct Poller {
+    collector: Arc<VoteCollector>,
+    peer: NodeId,
+    freshness: Arc<PeerFreshness>,
+    continuity: u64,
+    cursor: Option<Cursor>,
+    polls: FuturesUnordered<BoxFuture<(SentPoll, Option<ChangesReply>)>>,
+    polls_sent: u64,
+    last_poll_at: Option<Instant>,
+    /// True if the next poll should not wait for the full interval.
+    is_poll_urgent: bool,
+    /// The number of the latest poll that asks for everything after the cursor. It may be unsent.
+    resend_poll: u64,
+    /// Rows with pending changes that are not being resolved yet.
+    waiting_rows: VecDeque<Bytes>,
+    fetches: FuturesUnordered<BoxFuture<()>>,
+    /// At most one comparison, which yields the partitions for which it succeeded.
+    comparison: FuturesUnordered<BoxFuture<BTreeSet<Partition>>>,
+    /// The result of a comparison, and the number of the first poll that can confirm it.
+    unconfirmed: Option<(BTreeSet<Partition>, u64)>,
+    next_gap_search: Instant,
+    gap_pause: Duration,
+}
+
+impl Poller {
+    /// Creates a poller and discards the peer's votes.
+    fn new(collector: Arc<VoteCollector>, peer: NodeId, freshness: Arc<PeerFreshness>) -> Self {
+        let continuity = collector.replica.watermarks.continuity(&collector.replica);
+        *freshness.votes.lock() = PeerVotes::new(continuity);
+        Poller {
+            next_gap_search: collector.replica.clock.now(),
+            gap_pause: GAP_PAUSE_MIN,
+            collector,
+            peer,
+            freshness,
+            continuity,
+            cursor: None,
+            polls: FuturesUnordered::new(),
+            polls_sent: 0,
+            last_poll_at: None,
+            is_poll_urgent: false,
+            resend_poll: 0,
+            waiting_rows: VecDeque::new(),
+            fetches: FuturesUnordered::new(),
+            comparison: FuturesUnordered::new(),
+            unconfirmed: None,
+        }
+    }
+
+    /// Runs until the peer leaves or the votes become void. The votes of an idle poller remain,
+    /// since they may satisfy a large bound.
+    async fn run(mut self) {
+        let (replica, freshness) = (self.collector.replica.clone(), self.freshness.clone());
+        while replica.cluster.view().member(self.peer).is_some()
+            && replica.watermarks.continuity(&replica) == self.continuity
+        {
+            let wake_at = match freshness.poll_interval(replica.clock.uptime()) {
+                Some(interval) => self.poll_if_due(interval),
+                None => replica.clock.now() + IDLE_CHECK_INTERVAL,
+            };
+            self.start_fetches();
+            tokio::select! { biased;
+                Some((poll, reply)) = self.polls.next() => {
+                    if let Some(reply) = reply {
+                        self.on_reply(poll, reply);
+                    }
+                }
+                Some(compared) = self.comparison.next() => self.on_compared(compared),
+                Some(()) = self.fetches.next() => {}
+                () = freshness.demand_raised.notified() => {}
+                () = tokio::time::sleep_until(wake_at) => {}
+            }
+        }
+    }
+
+    /// Sends a poll if the interval has passed. Returns the time of the next one.
+    fn poll_if_due(&mut self, interval: Duration) -> Instant {
+        let (cluster, peer) = (self.collector.replica.cluster.clone(), self.peer);
+        let now = cluster.clock.now();
+        let pause = if self.is_poll_urgent { POLL_INTERVAL_MIN } else { interval };
+        if let Some(due) = self.last_poll_at.map(|last| last + pause).filter(|due| *due > now) {
+            return due;
+        }
+        (self.last_poll_at, self.is_poll_urgent) = (Some(now), false);
+        if self.polls.len() >= POLLS_MAX || cluster.failure_detector.is_down(peer) {
+            return now + interval;
+        }
+        // The local log identifies the reported changes that have already arrived.
+        change_log::keep_active(&self.collector.replica);
+        self.collector.replica.freshness.counters.polls.fetch_add(1, Ordering::Relaxed);
+        self.polls_sent += 1;
+        let request = Request::Changes(ChangesRequest {
+            log: self.cursor.as_ref().map(|cursor| cursor.log),
+            cursor: self.cursor.as_ref().map_or(0, |cursor| cursor.position),
+            is_pipelined: !self.polls.is_empty() && self.polls_sent != self.resend_poll,
+        });
+        let envelope = cluster.envelope(now + POLL_TIMEOUT, 0);
+        let (number, sent_at) = (self.polls_sent, cluster.clock.uptime());
+        let poll = SentPoll { number, sent_at, epoch: envelope.epoch };
+        let call = cluster.transport.call(peer, Channel::Request, envelope, request);
+        self.polls.push(Box::pin(async move {
+            match tokio::time::timeout(POLL_TIMEOUT, call).await {
+                Ok(Ok((_, Reply::Changes(reply)))) => (poll, Some(reply)),
+                Ok(_) | Err(_) => (poll, None),
+            }
+        }));
+        now + interval
+    }
+
+    fn on_reply(&mut self, poll: SentPoll, reply: ChangesReply) {
+        let replica = self.collector.replica.clone();
+        let peer_epoch = Epoch(reply.epoch);
+        if peer_epoch > poll.epoch {
+            replica.cluster.on_peer_epoch(self.peer, peer_epoch);
+        }
+        let Some(mut changes) = reply.decode_changes() else { return };
+        let (has_gap, position) = match &self.cursor {
+            Some(cursor) if cursor.poll > poll.number => return,
+            Some(cursor) if cursor.log == reply.log && cursor.position >= reply.oldest => {
+                if reply.from > cursor.position {
+                    return self.request_resend(poll);
+                }
+                (false, reply.to.max(cursor.position))
+            }
+            Some(_) => (!mutation::is_on(Mutation::IgnoreLogGap), reply.to),
+            None => (true, reply.to),
+        };
+        changes.retain(|change| !replica.changes.covers(change.fingerprint, self.continuity));
+
+        let mut votes = self.freshness.votes.lock();
+        if has_gap || !reply.excluded.is_empty() {
+            votes.open_gaps(|partition| has_gap || reply.excluded.contains(partition));
+        }
+        for change in changes {
+            let (_, row) = replica::row_of(&replica.cluster, change.bucket, &change.key);
+            if votes.add_pending(&row, change.fingerprint, poll.number) {
+                self.waiting_rows.push_back(row);
+            }
+        }
+        if reply.is_complete {
+            votes.polled_at = match mutation::is_on(Mutation::StampVoteAtReceipt) {
+                true => replica.clock.uptime(),
+                false => poll.sent_at,
+            };
+        }
+        if let Some((compared, _)) = self.unconfirmed.take_if(|(_, first)| poll.number >= *first) {
+            votes.end_comparison(&compared);
+        }
+        drop(votes);
+
+        self.is_poll_urgent |= !reply.is_complete;
+        let (log, epoch, excluded) = (reply.log, peer_epoch.min(poll.epoch), reply.excluded);
+        self.cursor = Some(Cursor { log, position, poll: poll.number, epoch, excluded });
+        self.compare_if_needed();
+    }
+
+    /// Handles a reply that does not continue at the cursor, because an earlier one was lost or
+    /// delayed.
+    fn request_resend(&mut self, poll: SentPoll) {
+        if poll.number >= self.resend_poll {
+            (self.resend_poll, self.is_poll_urgent) = (self.polls_sent + 1, true);
+        }
+    }
+
+    fn start_fetches(&mut self) {
+        while self.fetches.len() < FETCHES_MAX
+            && let Some(row) = self.waiting_rows.pop_front()
+        {
+            let (collector, freshness) = (self.collector.clone(), self.freshness.clone());
+            let fetch = fetch::resolve_row(collector, self.peer, freshness, self.continuity, row);
+            self.fetches.push(Box::pin(fetch));
+        }
+    }
+
+    /// Starts a comparison of the partitions that have a gap and could follow afterwards.
+    fn compare_if_needed(&mut self) {
+        let (replica, peer) = (&self.collector.replica, self.peer);
+        let (now, view) = (replica.clock.now(), replica.cluster.view());
+        let is_busy = !self.comparison.is_empty() || self.unconfirmed.is_some();
+        let Some(cursor) = self.cursor.as_ref().filter(|_| !is_busy && now >= self.next_gap_search)
+        else {
+            return;
+        };
+        self.next_gap_search = now + GAP_PAUSE_MIN;
+        let shared = replica.trees.shared(peer);
+        let mut partitions: Vec<Partition> = shared.iter().map(|tree| tree.partition).collect();
+        partitions.dedup();
+        let votes = self.freshness.votes.lock();
+        partitions.retain(|partition| votes.has_gap(*partition, view.last_changed(*partition)));
+        drop(votes);
+        if partitions.is_empty() {
+            self.gap_pause = GAP_PAUSE_MIN;
+        }
+        partitions.retain(|partition| {
+            // A comparison would repeat the work of a move or of a recovery.
+            let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
+                view.owners(*partition);
+            [replica.cluster.id, peer].iter().all(|owner| old.contains(owner))
+                && is_verified(replica, &view, *partition)
+                && view.last_changed(*partition) <= cursor.epoch
+                && !cursor.excluded.contains(*partition)
+        });
+        if partitions.is_empty() {
+            return;
+        }
+        let mut votes = self.freshness.votes.lock();
+        for partition in &partitions {
+            votes.begin_comparison(*partition, view.last_changed(*partition));
+        }
+        drop(votes);
+        let comparison = compare(self.collector.clone(), peer, partitions.into_iter().collect());
+        self.comparison.push(Box::pin(Scope::Background.wrap(comparison)));
+    }
+
+    fn on_compared(&mut self, compared: BTreeSet<Partition>) {
+        self.next_gap_search = self.collector.replica.clock.now() + self.gap_pause;
+        self.gap_pause = (self.gap_pause * 2).min(GAP_PAUSE_MAX);
+        if mutation::is_on(Mutation::SkipGapConfirmation) {
+            return self.freshness.votes.lock().end_comparison(&compared);
+        }
+        (self.unconfirmed, self.is_poll_urgent) = (Some((compared, self.polls_sent + 1)), true);
+    }
+}
+
+/// Returns the partitions in which this node now has all records and GC watermarks that the peer
+/// had at the start. Without the watermarks, it could accept a deleted value again.
+async fn compare(
+    collector: Arc<VoteCollector>,
+    peer: NodeId,
+    partitions: BTreeSet<Partition>,
+) -> BTreeSet<Partition> {
+    let Ok(_permit) = collector.comparisons.acquire().await else { return BTreeSet::new() };
+    collector.replica.freshness.counters.comparisons.fetch_add(1, Ordering::Relaxed);
+    match collector.gc.period {
+        Some(_) => catch_up::with_peer(&collector.gc, peer, &partitions, CompareMode::Always).await,
+        None => exchange::compare_fully(&collector.repair, peer, &partitions).await,
+    }
+}

@@ -1,0 +1,177 @@
+//! Polls of a node's change log, with which a replica proves that its copy is fresh enough for a
+//! read with a staleness bound.
+//!
+//! The tail of a reply is a sequence of changes. The bucket ID is present only if the highest bit
+//! of the length is set; otherwise it is that of the previous change.
+//!
+//! ```text
+//!   key length (u16, big endian) | bucket ID (0 or 16 bytes) | fingerprint (8 bytes) | key
+//! ```
+
+use atoll_ring::Partition;
+use bytes::{Buf as _, BufMut as _, Bytes};
+use serde::{Deserialize, Serialize};
+
+use crate::{BucketId, limits::KEY_BYTES_MAX};
+
+/// The maximum number of changes in one reply.
+pub const CHANGES_MAX: usize = 8192;
+
+const HAS_BUCKET: u16 = 1 << 15;
+
+/// A request for the changes that the receiver has applied to keys that the sender also owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangesRequest {
+    /// The log to which `cursor` refers, or `None` in the first poll.
+    pub log: Option<u64>,
+    /// The position of the first change that the sender has not received.
+    pub cursor: u64,
+    /// True if earlier polls are in flight. The reply then omits the changes already sent.
+    pub is_pipelined: bool,
+}
+
+/// A range of a node's change log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangesReply {
+    /// The ID of the log, which differs between the processes of a node.
+    pub log: u64,
+    /// The epoch of the view under which the changes were selected.
+    pub epoch: u64,
+    /// The position of the oldest change that the log retains.
+    pub oldest: u64,
+    /// The first position that this reply covers.
+    pub from: u64,
+    /// The position after the last one that this reply covers.
+    pub to: u64,
+    /// True if the log had no changes after `to`.
+    pub is_complete: bool,
+    /// The partitions in which the node's responses do not count toward the sender's quorums.
+    pub excluded: PartitionBitmap,
+    /// Tail: see [`ChangesReply::decode_changes`].
+    #[serde(skip)]
+    pub changes: Bytes,
+}
+
+/// A set of partitions with one bit each, lowest first. The empty set takes no space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionBitmap(Bytes);
+
+impl PartitionBitmap {
+    /// Returns true if the set contains the partition.
+    pub fn contains(&self, partition: Partition) -> bool {
+        let index = partition.index();
+        self.0.get(index / 8).is_some_and(|byte| byte & (1 << (index % 8)) != 0)
+    }
+
+    /// Returns true if no partition was added to the set.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl FromIterator<Partition> for PartitionBitmap {
+    fn from_iter<I: IntoIterator<Item = Partition>>(partitions: I) -> Self {
+        let mut bytes = Vec::new();
+        for index in partitions.into_iter().map(|partition| partition.index()) {
+            bytes.resize(bytes.len().max(index / 8 + 1), 0);
+            bytes[index / 8] |= 1 << (index % 8);
+        }
+        PartitionBitmap(bytes.into())
+    }
+}
+
+/// A change that a node has applied to one of its records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The key.
+    pub key: Bytes,
+    /// Identifies a state whose join with the previous record gave the new one.
+    pub fingerprint: u64,
+}
+
+/// Encodes changes as the tail of a [`ChangesReply`].
+///
+/// # Panics
+/// Panics if a key is longer than [`KEY_BYTES_MAX`].
+pub fn encode_changes(changes: impl IntoIterator<Item = KeyChange>) -> Bytes {
+    let (mut out, mut previous) = (Vec::new(), None);
+    for KeyChange { bucket, key, fingerprint } in changes {
+        assert!(key.len() <= KEY_BYTES_MAX, "a stored key is within the limit");
+        let length = u16::try_from(key.len()).expect("the key limit fits in u16");
+        if previous.replace(bucket) == Some(bucket) {
+            out.put_u16(length);
+        } else {
+            out.put_u16(length | HAS_BUCKET);
+            out.put_slice(&bucket.0);
+        }
+        out.put_u64(fingerprint);
+        out.put_slice(&key);
+    }
+    out.into()
+}
+
+impl ChangesReply {
+    /// Decodes the changes, oldest first. Returns `None` if they are malformed or more than
+    /// [`CHANGES_MAX`].
+    pub fn decode_changes(&self) -> Option<Vec<KeyChange>> {
+        let (mut remaining, mut changes, mut bucket) = (self.changes.clone(), Vec::new(), None);
+        while !remaining.is_empty() {
+            let header = remaining.try_get_u16().ok()?;
+            if header & HAS_BUCKET != 0 {
+                bucket = Some(BucketId(remaining.try_get_u128().ok()?.to_be_bytes()));
+            }
+            let fingerprint = remaining.try_get_u64().ok()?;
+            let length = usize::from(header & !HAS_BUCKET);
+            if !(1..=KEY_BYTES_MAX.min(remaining.len())).contains(&length)
+                || changes.len() == CHANGES_MAX
+            {
+                return None;
+            }
+            let key = remaining.split_to(length);
+            changes.push(KeyChange { bucket: bucket?, key, fingerprint });
+        }
+        Some(changes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decode(changes: Bytes) -> Option<Vec<KeyChange>> {
+        ChangesReply { changes, ..ChangesReply::default() }.decode_changes()
+    }
+
+    fn change(bucket: u8) -> KeyChange {
+        KeyChange { bucket: BucketId([bucket; 16]), key: "key".into(), fingerprint: 7 }
+    }
+
+    #[test]
+    fn changes_round_trip_and_repeat_no_bucket_id() {
+        let changes = vec![change(1), change(1), change(2)];
+        let encoded = encode_changes(changes.clone());
+        assert_eq!(encoded.len(), 3 * 13 + 2 * 16);
+        assert_eq!(decode(encoded), Some(changes));
+    }
+
+    #[test]
+    fn truncated_oversized_and_bucketless_tails_are_rejected() {
+        let one = encode_changes([change(1)]);
+        for length in 1..one.len() {
+            assert_eq!(decode(one.slice(..length)), None, "{length}");
+        }
+        assert_eq!(decode(encode_changes([change(1), change(1)]).slice(one.len()..)), None);
+        assert_eq!(decode(encode_changes(vec![change(1); CHANGES_MAX + 1])), None);
+    }
+
+    #[test]
+    fn bitmap_contains_exactly_the_added_partitions() {
+        let added = [Partition(9), Partition(0), Partition(1023)];
+        let bitmap: PartitionBitmap = added.into_iter().collect();
+        for partition in (0..2048).map(Partition) {
+            assert_eq!(bitmap.contains(partition), added.contains(&partition));
+        }
+    }
+}

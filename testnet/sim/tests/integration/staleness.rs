@@ -1,0 +1,39 @@
+//! Checks that each rule of bounded staleness is tested: a mutation that violates it fails a node
+//! test that otherwise passes.
+
+use std::panic::catch_unwind;
+
+use atoll_node::mutation::{self, Mutation};
+
+#[path = "../../../../node/tests/cluster/staleness.rs"]
+mod scenarios;
+
+#[test]
+fn each_staleness_mutation_is_detected() {
+    use scenarios::*;
+    let table: [(Mutation, fn()); 9] = [
+        (Mutation::StampVoteAtReceipt, delayed_reply_proves_only_the_time_of_its_poll),
+        (Mutation::LogOwnWritesOnly, missed_write_is_fetched_before_the_bound_passes),
+        (Mutation::IgnorePendingChanges, key_with_a_pending_change_keeps_its_older_vote),
+        (Mutation::IgnoreLogGap, peer_restart_requires_a_comparison),
+        (
+            Mutation::SkipGapConfirmation,
+            comparison_with_a_peer_that_lost_its_disk_after_the_poll_does_not_count,
+        ),
+        (Mutation::CountUnverifiedVote, peer_that_lost_its_disk_gives_no_vote),
+        (Mutation::SkipPollFence, former_owner_with_an_outdated_view_gets_no_votes),
+        (
+            Mutation::KeepVotesAcrossEpochs,
+            change_of_owners_voids_the_votes_until_the_next_comparison,
+        ),
+        (Mutation::IgnoreClockDrift, clock_that_is_one_percent_slow_does_not_extend_the_bound),
+    ];
+    let is_missed = |(mutation, scenario): &(Mutation, fn())| {
+        mutation::set(Some(*mutation));
+        let outcome = catch_unwind(scenario);
+        mutation::set(None);
+        outcome.is_ok()
+    };
+    let missed: Vec<Mutation> = table.into_iter().filter(is_missed).map(|row| row.0).collect();
+    assert_eq!(missed, []);
+}
