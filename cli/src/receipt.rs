@@ -11,6 +11,7 @@ use atoll_output::receipt::{ballot, is_response};
 use crate::{output::OutputFormat, steps};
 
 mod datacenters;
+mod staleness;
 
 pub use crate::failure::failure;
 pub use atoll_output::receipt::{for_read, for_write};
@@ -122,6 +123,7 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
         Guarantee::Eventual => {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
+        Guarantee::Bounded => staleness::explain(receipt),
         Guarantee::Linearizable => {
             let consensus = receipt.consensus.as_ref();
             let trips = consensus.map_or(0, |consensus| consensus.round_trips);
@@ -159,6 +161,7 @@ pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> Str
         (Guarantee::Strict { overlaps_with }, _) => {
             format!("strict: reflects every write acknowledged by {}", owners(overlaps_with))
         }
+        (Guarantee::Bounded, _) => staleness::describe(receipt),
         (Guarantee::Linearizable, _) => {
             let revision = receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!(
@@ -319,6 +322,18 @@ mod tests {
             staleness: None,
             datacenters: None,
         }
+    }
+
+    #[test]
+    fn bounded_read_reports_its_proven_age_and_the_writes_that_it_covers() {
+        let staleness =
+            atoll_client::Staleness { bound_ms: 200, age_micros: 87_310, from_one_replica: true };
+        let receipt = Receipt { staleness: Some(staleness), ..receipt(2) };
+        assert_eq!(
+            describe_guarantee(RequestClass::Read, &receipt),
+            "bounded: at most 87.4 ms stale (bound 200 ms), from one replica; as of then strict: \
+             reflects every write acknowledged by 2 owners"
+        );
     }
 
     #[test]

@@ -36,14 +36,16 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
         owners_needed: receipt.owners_needed,
         ?durable_needed: durable_needed,
         guarantee: receipt.guarantee().as_str(),
-        ?meets: match receipt.guarantee() {
-            Guarantee::Strict { overlaps_with: meets } => Some(meets),
-            Guarantee::LocalStrict { .. } | Guarantee::Eventual | Guarantee::Linearizable => None,
-        },
+        ?meets: meets(receipt),
         ..datacenters,
         ?revision: receipt.consensus.as_ref().map(|consensus| consensus.revision),
         ?ballot: receipt.consensus.as_ref().map(|consensus| ballot(consensus.ballot)),
         ?round_trips: receipt.consensus.as_ref().map(|consensus| consensus.round_trips),
+        ?staleness: receipt.staleness.map(|staleness| object! {
+            bound_ms: staleness.bound_ms,
+            age_ms: staleness.age_micros as f64 / 1000.0,
+            from_one_replica: staleness.from_one_replica,
+        }),
         replicas: replicas.collect::<Vec<_>>(),
         hinted: names(&receipt.hinted),
         unhinted: names(&receipt.unhinted),
@@ -76,6 +78,15 @@ fn datacenters(receipt: &Receipt, is_write: bool) -> Option<impl Serialize + use
         ?overlaps: receipt.consensus.is_none().then(overlaps),
         ?may_be_lost_with: is_write.then(|| datacenters.may_be_lost_with()),
     })
+}
+
+/// Returns the number of owners with which a strict quorum overlaps.
+fn meets(receipt: &Receipt) -> Option<u8> {
+    match receipt.guarantee() {
+        Guarantee::Strict { overlaps_with: meets } => Some(meets),
+        Guarantee::Bounded => meets(&Receipt { staleness: None, ..receipt.clone() }),
+        Guarantee::LocalStrict { .. } | Guarantee::Eventual | Guarantee::Linearizable => None,
+    }
 }
 
 /// Formats a ballot as `PARTITION_EPOCH.ROUND.NODE`.

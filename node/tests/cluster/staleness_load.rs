@@ -80,3 +80,9 @@ async fn one_replica_serves_95_percent_in_three_distant_zones() {
     }
     assert_served_across_an_outage(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_replica_serves_95_percent_of_local_writes_from_two_datacenters() {
+    let cluster = TestCluster::start_datacenters("eu=3,us=3", "3", ms(60)).await;
+    assert_served_across_an_outage(cluster).await;
+}

@@ -494,6 +494,7 @@ impl Receipt {
     /// Returns the consistency guarantee that follows from the request's settings.
     pub fn guarantee(&self) -> Guarantee {
         match self.owners_needed {
+            _ if self.staleness.is_some() => Guarantee::Bounded,
             _ if self.consensus.is_some() => Guarantee::Linearizable,
             0 => Guarantee::Eventual,
             // r + w > n, counting only owners; see docs/concepts/guarantees.md.
@@ -526,6 +527,9 @@ pub enum Guarantee {
     Eventual,
     /// Any request that starts after this reply sees the same or a newer value.
     Linearizable,
+    /// The read had a staleness bound. It is as strict as its quorum for the writes that are older
+    /// than the proven age in [`Receipt::staleness`].
+    Bounded,
 }
 
 impl Guarantee {
@@ -536,6 +540,7 @@ impl Guarantee {
             Guarantee::LocalStrict { .. } => "local-strict",
             Guarantee::Eventual => "eventual",
             Guarantee::Linearizable => "linearizable",
+            Guarantee::Bounded => "bounded",
         }
     }
 }
