@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::{MeasuredLatencies, ModelAckLevel, ModelReader, NothingMeasured};
+use crate::{MeasuredLatencies, ModelAckLevel, ModelPlacement, ModelReader, NothingMeasured};
 
 /// The hop latencies collected from the nodes so far.
 #[derive(Clone, Debug, Default)]
@@ -99,7 +99,8 @@ impl HopSamples {
     /// Polls every member once, skipping those that do not respond.
     pub async fn poll(&mut self, client: &Arc<Client>) {
         let mut requests = JoinSet::new();
-        for node in client.view().members().iter().map(|member| member.id) {
+        let view = client.view();
+        for node in view.members().iter().map(|member| member.id) {
             let client = client.clone();
             requests.spawn(async move {
                 let (mut report, mut times) = (None, Vec::new());
@@ -115,7 +116,10 @@ impl HopSamples {
             });
         }
         for (node, report, times) in requests.join_all().await {
-            self.client_ms.extend(times);
+            // The model's clients are in the datacenter of their coordinators.
+            if view.member(node).is_some_and(|member| member.datacenter == client.datacenter()) {
+                self.client_ms.extend(times);
+            }
             for hops in report.into_iter().flat_map(|report| report.nodes) {
                 let histograms = self.reported.entry((node, hops.node)).or_default();
                 let reported = [hops.fetch, hops.written, hops.durable];
@@ -130,21 +134,21 @@ impl HopSamples {
         self.reported.keys().map(|(reporter, _)| *reporter).collect::<BTreeSet<_>>().len()
     }
 
-    /// Builds the latency model of this cluster for keys with `n` replicas.
+    /// Builds the latency model of a bucket in this cluster.
     ///
     /// # Errors
     /// Returns [`NothingMeasured`] if there are no samples. Put some load on the cluster first.
     pub fn latency_model(
         &self,
         view: &View,
-        n: u8,
+        placement: ModelPlacement,
         ack_level: ModelAckLevel,
         reader: ModelReader,
     ) -> Result<MeasuredLatencies, NothingMeasured> {
         let build_model = |select: fn(&HopHistogram) -> &SparseHistogram| {
             MeasuredLatencies::new(
                 view,
-                n,
+                placement,
                 &self.reports(select),
                 self.client_ms.clone(),
                 ack_level,

@@ -16,7 +16,8 @@
 //!
 //! - `load`: generates the load. Start at `load.rs`. `settings` and `workload` define a run, `keys`
 //!   and `operation` choose the requests, `worker` and `open` implement the two loops, `probe`
-//!   measures freshness, `faults` injects faults, and `measure` collects the results.
+//!   measures freshness, `faults` injects faults, `sites` assigns sessions to datacenters, and
+//!   `measure` collects the results.
 //! - `staleness`: checks reads for staleness and for session guarantees. Performs no I/O.
 //! - `model`: predicts latency and freshness for N, R and W from message latencies. Performs no
 //!   I/O.
@@ -70,12 +71,13 @@ pub use load::{
     workload::{Workload, WorkloadParseError},
 };
 pub use model::{
-    LatencyModel, ModelPrediction, ModelTrial, QuorumSetting, ReadStrategy, WarsLatencies,
-    advice::{QuorumCandidate, TuningTarget, TuningTargets, candidates, relaxations},
+    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, QuorumSetting, ReadStrategy,
+    WarsLatencies,
+    advice::{QuorumCandidate, TuningOption, TuningTarget, TuningTargets, candidates, relaxations},
     curve::Curve,
     default_hedge_delay,
-    live::{MeasuredLatencies, ModelAckLevel, ModelReader, NothingMeasured},
-    predict,
+    live::{MeasuredLatencies, ModelAckLevel, ModelPlacement, ModelReader, NothingMeasured},
+    predict, predict_clauses,
     published::{LatencySet, Mixture, PublishedLatencies},
 };
 pub use page::{page, sweep_page};
@@ -84,6 +86,7 @@ pub use report::{
     Siblings, Staleness,
     configuration::Configuration,
     conflicts::Conflicts,
+    datacenters::{BoundedReads, DatacenterPair, DatacenterResults},
     durability_check::DurabilityCheckResult,
     fresh::{
         ConfidenceInterval, FreshFrom, PredictedFreshness, Prediction, ProbeDelayStats,
@@ -104,7 +107,8 @@ pub use staleness::{
 };
 pub use summary::{ReportSummary, SummaryBlock, SummaryTable};
 pub use sweep::table::{
-    MayFail, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep, SweepWork,
+    MayFail, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped, SweepStaleness,
+    SweepStep, SweepWork,
 };
 pub use sweep::{SweepSettings, overload::OverloadStep, sweep};
 pub use torture::{FaultNote, TortureLoad, TortureReport, TortureSettings};

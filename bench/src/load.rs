@@ -17,6 +17,8 @@ pub(crate) mod convergence;
 pub(crate) mod distribution;
 pub(crate) mod durability_check;
 pub(crate) mod faults;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub(crate) mod keys;
 pub(crate) mod measure;
 pub(crate) mod open;
@@ -26,6 +28,8 @@ pub(crate) mod progress;
 pub(crate) mod record;
 pub(crate) mod settings;
 pub(crate) mod shared;
+pub(crate) mod site_stats;
+pub(crate) mod sites;
 pub(crate) mod stall_detector;
 pub(crate) mod time_line;
 pub(crate) mod transfers;
@@ -40,7 +44,7 @@ use atoll_client::{
     Client, ConnectError, Kind, Options, Profile, RequestError,
     bucket::{BucketSpec, Properties},
 };
-use atoll_ring::QuorumError;
+use atoll_ring::{QuorumError, Replication};
 use futures_util::future::LocalBoxFuture;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
@@ -59,14 +63,15 @@ use self::{
     progress::LoadProgress,
     record::HistoryWriter,
     settings::{LoadPace, RunSettings, SettingsError},
-    shared::LoadState,
+    shared::{LoadState, RunTarget},
+    sites::{SiteQuorums, Sites},
     stall_detector::{Outcomes, StallDetector},
     typed::Requests,
     window::MeasurementWindow,
     worker::LoadWorker,
 };
 use crate::{
-    BenchReport, ClusterSummary, FaultBand, HopSamples, MachineInfo, Prediction,
+    BenchReport, ClusterSummary, FaultBand, HopSamples, MachineInfo, ModelPlacement, Prediction,
     report::{RunMeasurements, machine, nodes},
 };
 
@@ -137,16 +142,21 @@ async fn connect_and_run(
     let faults = BenchFaultPlan { plan: faults, injector };
     faults.check(run.length, run.durability_check)?;
     tokio::pin!(stop);
-    let clients = tokio::select! { biased;
+    let sites = tokio::select! { biased;
         () = &mut stop => return Err(BenchError::Interrupted),
-        clients = connect(run.connections, profile) => clients?,
+        sites = Sites::connect(run, profile) => sites?,
     };
-    let view = clients[0].view();
-    let result = run_in_bucket(run, &clients, faults, stop.as_mut()).await;
-    for client in &clients {
-        client.close().await;
-    }
+    let view = sites.first_client().view();
+    let result = run_in_bucket(run, &sites, faults, stop.as_mut()).await;
+    sites.close().await;
     let (run, mut measurements) = result?;
+    let location = |site: usize| view.datacenter_id(sites.all[site].datacenter);
+    let placement = sites.only_pair().map(|(writer, reader)| ModelPlacement {
+        replication: Replication { n: measurements.write.n(), ..measurements.bucket.replication },
+        writer: location(writer),
+        reader: location(reader),
+    });
+    let quorums = (measurements.read, measurements.write);
     let samples = mem::take(&mut measurements.hop_samples);
     let mut report = BenchReport::new(
         &run,
@@ -154,9 +164,11 @@ async fn connect_and_run(
         MachineInfo::detect(),
         measurements,
     );
-    if !report.configuration.strong && run.requests == Requests::GetPut {
-        report.prediction =
-            Prediction::new(&samples, &view, &report.configuration, report.probes.as_ref());
+    if let Some(placement) = placement
+        && !report.configuration.strong
+        && run.requests == Requests::GetPut
+    {
+        report.prediction = Prediction::new(&samples, &view, placement, quorums, &report);
     }
     Ok(report)
 }
@@ -164,12 +176,23 @@ async fn connect_and_run(
 /// Resolves the bucket and runs the load. Also returns the effective settings for that bucket.
 async fn run_in_bucket(
     run: &RunSettings,
-    clients: &[Arc<Client>],
+    sites: &Sites,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(RunSettings, RunMeasurements), BenchError> {
-    let (bucket, run) = BenchBucket::find(run, &clients[0]).await?;
-    let measured = run_with_history(&run, bucket, clients, faults, stop).await?;
+    let client = sites.first_client();
+    let (bucket, mut run) = BenchBucket::find(run, client).await?;
+    let view = client.view();
+    let resolve = |datacenter| SiteQuorums::resolve(&run, &bucket, &view, datacenter);
+    let quorums: Result<_, _> = sites.datacenters().into_iter().map(resolve).collect();
+    let quorums = quorums.map_err(BenchError::Quorum)?;
+    if !view.has_several_datacenters() {
+        (run.from, run.read_from) = Default::default();
+    } else if run.from.is_empty() {
+        run.from.push(client.datacenter());
+    }
+    let target = RunTarget { bucket, sites: sites.clone(), quorums };
+    let measured = run_with_history(&run, target, faults, stop).await?;
     Ok((run, measured))
 }
 
@@ -248,20 +271,19 @@ pub(crate) async fn create_bucket(
 /// Runs the load and records its history if requested. A failure to write the history ends the run.
 async fn run_with_history(
     run: &RunSettings,
-    bucket: BenchBucket,
-    clients: &[Arc<Client>],
+    target: RunTarget,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<RunMeasurements, BenchError> {
     let Some(file) = &run.history else {
-        let phases = run_phases(run, bucket, clients, None, faults, stop);
+        let phases = run_phases(run, target, None, faults, stop);
         return LocalSet::new().run_until(phases).await;
     };
     let failed = |error| BenchError::History { file: file.clone(), error };
     let (history_writer, write_error) = HistoryWriter::create(file).map_err(failed)?;
     let history_writer = Rc::new(history_writer);
     let write_error = record::wait_for_error(write_error);
-    let phases = run_phases(run, bucket, clients, Some(history_writer.clone()), faults, stop);
+    let phases = run_phases(run, target, Some(history_writer.clone()), faults, stop);
     let local = LocalSet::new();
     let measured = tokio::select! { biased;
         error = write_error => return Err(failed(error)),
@@ -274,15 +296,14 @@ async fn run_with_history(
 /// Runs the preload, warm-up, measurement and final checks. Must run in a [`LocalSet`].
 async fn run_phases(
     run: &RunSettings,
-    bucket: BenchBucket,
-    clients: &[Arc<Client>],
+    target: RunTarget,
     history_writer: Option<Rc<HistoryWriter>>,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<RunMeasurements, BenchError> {
     let mut rng = SmallRng::seed_from_u64(run.seed);
-    let load =
-        Rc::new(LoadState::new(run.clone(), bucket, clients, history_writer.clone(), &mut rng));
+    let load = Rc::new(LoadState::new(run.clone(), target, history_writer.clone(), &mut rng));
+    let (bucket, client) = (load.bucket, load.sites.first_client());
 
     let started_at = Instant::now();
     let preloads = run.preload && !run.is_without_load();
@@ -313,14 +334,14 @@ async fn run_phases(
     }
 
     let fetch_statuses =
-        |time_limit| nodes::fetch_statuses(clients[0].clone(), load.members.clone(), time_limit);
+        |time_limit| nodes::fetch_statuses(client.clone(), load.members.clone(), time_limit);
     let mut initial_statuses = JoinSet::from_iter([fetch_statuses(nodes::STATUS_TIMEOUT)]);
     let cpu_before = machine::cpu_time();
     let (finished_tx, finished_rx) = oneshot::channel();
     let expected_length =
         if run.ops.is_some() { run.length.min(ASSUMED_LENGTH) } else { run.length };
     let hop_collector = spawn_local(HopSamples::collect_during(
-        clients[0].clone(),
+        client.clone(),
         begin,
         expected_length,
         finished_rx,
@@ -402,6 +423,9 @@ async fn run_phases(
     let keys_inserted = load.keys.borrow().allocated() - run.keys;
     Ok(RunMeasurements {
         bucket,
+        read: load.quorums[load.sites.reader(0)].read,
+        write: load.quorums[0].write,
+        datacenters: load.sites.datacenters(),
         keys_inserted,
         interrupted,
         ended_early: match end_reason {

@@ -14,6 +14,9 @@
 //! yields one number. P(fresh | t) is the fraction of those up to t, and t-visibility is a quantile
 //! of them. That takes one pass and has no discretization error.
 //!
+//! With several datacenters, a request has clauses, each of which needs some responses from the
+//! replicas of one datacenter or of all. It completes when the last clause is met.
+//!
 //! The model covers one write and one read, without repair or failures. It is therefore
 //! conservative where repair helps, and invalid while nodes are down.
 //!
@@ -26,7 +29,9 @@ pub(crate) mod live;
 mod one_way_latency;
 pub(crate) mod published;
 
-use atoll_ring::REPLICAS_MAX;
+use atoll_ring::{
+    DatacenterId, NodeId, OwnerList, PartitionOwners, Quorum, QuorumRequirements, REPLICAS_MAX,
+};
 use rand::Rng;
 
 use self::curve::Curve;
@@ -35,6 +40,11 @@ use self::curve::Curve;
 pub trait LatencyModel {
     /// Returns the number of replicas of a key, at most [`REPLICAS_MAX`].
     fn replicas(&self) -> usize;
+
+    /// Returns a list of that many owners with their datacenters.
+    fn owners(&self) -> OwnerList {
+        (1..).map(|id| (NodeId(id), DatacenterId::default())).take(self.replicas()).collect()
+    }
 
     /// Samples the latencies of one write and one read.
     fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial);
@@ -46,6 +56,8 @@ pub struct ModelTrial {
     /// One entry per replica, in the order in which the read queries them. Entries beyond the
     /// replica count are ignored.
     pub hops: [WarsLatencies; REPLICAS_MAX as usize],
+    /// The datacenter of each of those replicas.
+    pub datacenters: [DatacenterId; REPLICAS_MAX as usize],
     /// The round trip between client and coordinator. It adds to both latencies, and also elapses
     /// between the commit and the read.
     pub client_ms: f64,
@@ -75,6 +87,41 @@ pub struct QuorumSetting {
     pub strategy: ReadStrategy,
 }
 
+/// The clauses and the staleness bound to simulate.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClauseSetting {
+    read: Vec<ModelClause>,
+    write: Vec<ModelClause>,
+    bound_ms: Option<f64>,
+    strategy: ReadStrategy,
+}
+
+/// The responses needed from the replicas in one datacenter, or from all replicas.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct ModelClause {
+    datacenter: Option<DatacenterId>,
+    acks: u8,
+}
+
+impl ClauseSetting {
+    /// Expands the quorums of a read and a write for the owners of a model.
+    pub fn new(
+        model: &impl LatencyModel,
+        read: &Quorum,
+        write: &Quorum,
+        bound_ms: Option<f64>,
+        strategy: ReadStrategy,
+    ) -> ClauseSetting {
+        let expand = |requirements: QuorumRequirements| -> Vec<ModelClause> {
+            let clauses = requirements.clauses(PartitionOwners::One(model.owners()));
+            let clauses = clauses.iter().filter(|clause| clause.acks > 0);
+            clauses.map(|it| ModelClause { datacenter: it.datacenter, acks: it.acks }).collect()
+        };
+        let (read, write) = (expand(read.read_requirements()), expand(write.write_requirements()));
+        ClauseSetting { read, write, bound_ms, strategy }
+    }
+}
+
 /// The strategy by which a read obtains its r responses.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ReadStrategy {
@@ -97,6 +144,8 @@ pub struct ModelPrediction {
     pub read: Curve,
     /// The write latency.
     pub write: Curve,
+    /// The number of trials in which the read queried no other replica.
+    pub from_one_replica: u64,
 }
 
 /// Simulates each setting `trials` times. All settings use the same samples, so their differences
@@ -116,20 +165,96 @@ pub fn predict(
         let possible = 1..=replicas;
         assert!(possible.contains(&usize::from(*r)) && possible.contains(&usize::from(*w)));
     }
+    let clause = |acks| vec![ModelClause { datacenter: None, acks }];
+    let expand = |&QuorumSetting { r, w, strategy }: &QuorumSetting| ClauseSetting {
+        read: clause(r),
+        write: clause(w),
+        bound_ms: None,
+        strategy,
+    };
+    predict_clauses(model, &settings.iter().map(expand).collect::<Vec<_>>(), trials, rng)
+}
+
+/// Like [`predict`], for settings with datacenter levels or a staleness bound.
+pub fn predict_clauses(
+    model: &impl LatencyModel,
+    settings: &[ClauseSetting],
+    trials: u64,
+    rng: &mut impl Rng,
+) -> Vec<ModelPrediction> {
+    let replicas = model.replicas();
     let mut predictions = vec![ModelPrediction::default(); settings.len()];
-    let mut trial = ModelTrial::default();
+    let (mut trial, mut buffer) = (ModelTrial::default(), Vec::new());
     for _ in 0..trials {
         model.draw(rng, &mut trial);
-        let hops = &trial.hops[..replicas];
         for (setting, prediction) in settings.iter().zip(&mut predictions) {
-            let commit = commit_time(hops, setting.w);
-            let (read_time, visible_after) = read_times(hops, setting.r, setting.strategy);
+            let (mut commit, mut read_time, mut visible_after) = (0.0f64, 0.0f64, f64::INFINITY);
+            for clause in &setting.write {
+                let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
+                commit = commit.max(commit_time(hops, acks));
+            }
+            for clause in &setting.read {
+                let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
+                let (time, visible) = match setting.bound_ms {
+                    None => read_times(hops, acks, setting.strategy),
+                    Some(bound_ms) => bounded_read_times(hops, acks, bound_ms, rng),
+                };
+                (read_time, visible_after) = (read_time.max(time), visible_after.min(visible));
+            }
             prediction.fresh.add(visible_after - commit - trial.client_ms);
             prediction.read.add(read_time + trial.client_ms);
             prediction.write.add(commit + trial.client_ms);
+            prediction.from_one_replica += u64::from(read_time == 0.0);
         }
     }
     predictions
+}
+
+impl ModelClause {
+    /// Returns the latencies of the replicas that count, and the number of them that is needed.
+    fn select<'a>(
+        self,
+        trial: &'a ModelTrial,
+        replicas: usize,
+        buffer: &'a mut Vec<WarsLatencies>,
+    ) -> (&'a [WarsLatencies], u8) {
+        let mut hops = &trial.hops[..replicas];
+        if let Some(datacenter) = self.datacenter {
+            let located = hops.iter().zip(trial.datacenters);
+            buffer.clear();
+            buffer.extend(located.filter(|(_, other)| *other == datacenter).map(|(hop, _)| *hop));
+            hops = &buffer[..];
+        }
+        // While replicas are being added, a count can exceed the current owners.
+        (hops, self.acks.min(hops.len() as u8))
+    }
+}
+
+/// Like [`read_times`], for a read with a staleness bound. The coordinator polls each other replica
+/// four times per bound, so its vote is one round trip and up to a quarter of the bound old. The
+/// read queries only as many replicas as it lacks valid votes.
+fn bounded_read_times(
+    hops: &[WarsLatencies],
+    needed: u8,
+    bound_ms: f64,
+    rng: &mut impl Rng,
+) -> (f64, f64) {
+    let mut without_vote = [WarsLatencies::default(); REPLICAS_MAX as usize];
+    let (mut count, mut missing, mut visible_after) = (0, needed, f64::INFINITY);
+    for hop in hops {
+        let round_trip = hop.read + hop.response;
+        if round_trip == 0.0 {
+            visible_after = hop.write; // the coordinator's own replica
+        }
+        if round_trip + rng.random::<f64>() * bound_ms / 4.0 <= 0.99 * bound_ms {
+            missing = missing.saturating_sub(1);
+        } else {
+            without_vote[count] = *hop;
+            count += 1;
+        }
+    }
+    let (time, visible) = read_times(&without_vote[..count], missing, ReadStrategy::Fewest);
+    (time, visible.min(visible_after))
 }
 
 /// Returns the delay before a read queries one more replica: the p95 of remote response times.

@@ -6,6 +6,7 @@
 //! - `behind`: the number of versions that stale reads missed.
 //! - `time_line`: results over time, with the injected faults.
 //! - `sweep`: latency against freshness for each setting of a sweep.
+//! - `staleness`: latency against measured staleness, for each setting or pair of datacenters.
 //! - `sizing`: the stand-alone chart of the `large-data` workload.
 //! - `figure`: a chart with its title, legend, wide and narrow drawings, and data table.
 //! - `axis`, `drawing` and `html`: rendering helpers.
@@ -22,6 +23,7 @@ mod fresh;
 mod html;
 mod percentiles;
 pub(crate) mod sizing;
+mod staleness;
 mod sweep;
 mod time_line;
 
@@ -37,6 +39,7 @@ const STYLE: &str = concat!(include_str!("page/figure.css"), include_str!("page/
 pub fn page(report: &BenchReport) -> String {
     let behind = behind::figure(report);
     let charts = [
+        staleness::run_figure(report),
         fresh::figure(report),
         percentiles::figure(report, behind.is_some()),
         behind,
@@ -49,7 +52,9 @@ pub fn page(report: &BenchReport) -> String {
 /// Renders a sweep as an HTML page.
 pub fn sweep_page(report: &SweepReport) -> String {
     let footer = format!("atoll {} · {}", report.version, report.schema);
-    render(&ReportSummary::from_sweep(report), &[sweep::figure(report)], None, &footer)
+    let [reads, writes] = staleness::sweep_figures(report);
+    let charts = [sweep::figure(report), reads, writes];
+    render(&ReportSummary::from_sweep(report), &charts, None, &footer)
 }
 
 fn render(

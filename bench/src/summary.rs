@@ -3,6 +3,7 @@
 //! The command line prints a [`ReportSummary`] to the terminal, and [`page`](crate::page()) renders
 //! the same summary as HTML and adds the charts.
 
+mod datacenters;
 mod fresh;
 mod run;
 mod sweep;

@@ -6,7 +6,7 @@
 //! rate adds little latency. Above it, latency grows faster than throughput because of queueing.
 //!
 //! ```text
-//!   each n, r, w ─► valid? ─► closed loop finds the peak ─► 25 % … 120 % of it ─► knee ─► row
+//!   each setting ─► valid? ─► closed loop finds the peak ─► 25 % … 120 % of it ─► knee ─► row
 //!                     └ no: skipped, with the reason          with probes
 //!   all rows ─► Pareto front (front.rs)
 //! ```
@@ -16,23 +16,22 @@
 pub(crate) mod front;
 pub(crate) mod knee;
 pub(crate) mod overload;
+mod settings;
 pub(crate) mod table;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use atoll_client::{
-    Client, Consistency, ConsistencyLevel, Profile, QuorumRequest, Tolerance, View,
-};
-use atoll_ring::Quorum;
+use atoll_client::{Client, ConsistencyLevel, Profile, View};
 use tokio::time::Instant;
 
-use self::table::{
-    MayFail, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep, SweepWork,
+use self::{
+    settings::SweepQuorum,
+    table::{SWEEP_SCHEMA, SweepReport, SweepRow, SweepStaleness, SweepStep, SweepWork},
 };
 use crate::{
     Arrivals, BenchError, BenchReport, ClusterSummary, LoadPace, MachineInfo, OUTSTANDING_MAX,
     OUTSTANDING_MAX_DEFAULT, OpenLoop, Operations, OverloadStep, ProbeDelayStats, Probes, Probing,
-    RATE_MAX, Requests, RunSettings, report::round, run,
+    RATE_MAX, Requests, RunSettings, load::bucket::BenchBucket, report::round, run,
 };
 
 /// The settings of a sweep.
@@ -43,10 +42,13 @@ pub struct SweepSettings {
     pub workload: RunSettings,
     /// The values of n. Empty means the replication factor.
     pub n: Vec<u8>,
-    /// The values of r. Empty means 1 to n.
-    pub r: Vec<u8>,
-    /// The values of w. Empty means 1 to n.
-    pub w: Vec<u8>,
+    /// The levels of reads. Empty means 1 to n, or the datacenter levels if there are several.
+    pub r: Vec<ConsistencyLevel>,
+    /// The levels of writes, likewise.
+    pub w: Vec<ConsistencyLevel>,
+    /// The staleness bounds, each of which adds a setting per level of writes. With several
+    /// datacenters and no levels, empty means 100 ms, 200 ms and 1 s.
+    pub max_staleness: Vec<Duration>,
     /// The rates to try in operations per second, ascending. Empty means fractions of the
     /// closed-loop throughput of each setting.
     pub rates: Vec<u32>,
@@ -54,12 +56,6 @@ pub struct SweepSettings {
     /// then default to 0.5, 1, 2, 4 and 0.5 times the closed-loop throughput, and r and w to a
     /// majority.
     pub overload: bool,
-}
-
-/// A valid combination of n, r and w.
-struct SweepQuorum {
-    request: QuorumRequest,
-    quorum: Quorum,
 }
 
 /// The reason why a setting was not measured completely.
@@ -89,32 +85,42 @@ pub async fn sweep(
         client = Client::connect(profile) => client?,
     };
     let view = client.view();
+    let found = BenchBucket::find(&sweep.workload, &client).await;
+    let mut sweep = sweep.clone();
+    if view.has_several_datacenters() && sweep.workload.from.is_empty() {
+        // Only on a testnet can one process be in every datacenter.
+        let is_everywhere = profile.simulated_wan.is_some() && sweep.workload.read_from.is_empty();
+        let serving = view.serving_datacenters().iter().filter_map(|id| view.datacenter_name(id));
+        sweep.workload.from =
+            if is_everywhere { serving.collect() } else { vec![client.datacenter()] };
+    }
     client.close().await;
-    let (settings, mut skipped) = sweep.settings(view.bucket_n());
-    for SweepSkipped { n, r, w, reason, .. } in &skipped {
-        on_progress(format!("skipped n={n} r={r} w={w}: {reason}"));
+    let (bucket, _) = found?;
+    let (settings, mut skipped) = sweep.settings(&view, &bucket);
+    for setting in &skipped {
+        on_progress(format!("skipped {}: {}", setting.name(), setting.reason));
     }
     let started_at = Instant::now();
     let (mut rows, mut interrupted) = (Vec::new(), false);
     for (index, setting) in settings.iter().enumerate() {
-        let (n, r, w) = (setting.quorum.n(), setting.quorum.r(), setting.quorum.w());
+        let name = setting.skipped(String::new()).name();
         let remaining = sweep.time_left(started_at.elapsed(), index, settings.len());
         on_progress(format!(
-            "{} of {}: n={n} r={r} w={w}, about {} s left",
+            "{} of {}: {name}, about {} s left",
             index + 1,
             settings.len(),
             remaining.as_secs()
         ));
         let mut steps = SweepSteps::default();
         let ended = sweep.measure_setting(setting, profile, stop.as_mut(), &mut steps).await;
-        let row = steps.row(setting, &view);
+        let row = steps.row(setting, &view, &bucket);
         if let Err(SweepAbort::Failed(reason)) = &ended {
             let reason = match &row {
                 None => reason.clone(),
                 Some(_) => format!("only partly measured: {reason}"),
             };
-            on_progress(format!("failed n={n} r={r} w={w}: {reason}"));
-            skipped.push(SweepSkipped { n, r, w, reason, failed: true });
+            on_progress(format!("failed {name}: {reason}"));
+            skipped.push(setting.skipped(reason));
         }
         rows.extend(row.filter(|_| !matches!(ended, Err(SweepAbort::Stopped))));
         if let Err(SweepAbort::Stopped) = ended {
@@ -142,42 +148,6 @@ pub async fn sweep(
 }
 
 impl SweepSettings {
-    /// Returns the valid combinations for a replication factor, and the invalid ones with their
-    /// reasons.
-    fn settings(&self, copies: u8) -> (Vec<SweepQuorum>, Vec<SweepSkipped>) {
-        let (mut settings, mut skipped) = (Vec::new(), Vec::new());
-        let or_default =
-            |chosen: &[u8], all: Vec<u8>| if chosen.is_empty() { all } else { chosen.into() };
-        for n in or_default(&self.n, vec![copies]) {
-            let levels = if self.overload { vec![n / 2 + 1] } else { (1..=n).collect() };
-            for r in or_default(&self.r, levels.clone()) {
-                for w in or_default(&self.w, levels.clone()) {
-                    let (r_level, w_level) =
-                        (Some(ConsistencyLevel::Count(r)), Some(ConsistencyLevel::Count(w)));
-                    let request = QuorumRequest {
-                        n: Some(n),
-                        r: r_level,
-                        w: w_level,
-                        ..self.workload.quorum
-                    };
-                    match Quorum::new(&request, copies) {
-                        Ok(quorum) => settings.push(SweepQuorum { request, quorum }),
-                        Err(reason) => {
-                            skipped.push(SweepSkipped {
-                                n,
-                                r,
-                                w,
-                                reason: reason.to_string(),
-                                failed: false,
-                            });
-                        }
-                    }
-                }
-            }
-        }
-        (settings, skipped)
-    }
-
     /// Estimates the remaining time from the settings so far, or from the planned steps if none is
     /// finished.
     fn time_left(&self, elapsed: Duration, done: usize, all: usize) -> Duration {
@@ -203,7 +173,7 @@ impl SweepSettings {
         mut stop: std::pin::Pin<&mut impl Future<Output = ()>>,
         steps: &mut SweepSteps,
     ) -> Result<(), SweepAbort> {
-        let work = RunSettings { quorum: setting.request, probing: None, ..self.workload.clone() };
+        let work = RunSettings { probing: None, ..setting.run.clone() };
         let rates = match &self.rates[..] {
             [] => {
                 let closed = RunSettings { pace: LoadPace::Closed(None), ..work.clone() };
@@ -269,6 +239,7 @@ async fn run_step(
 struct SweepSteps {
     done: Vec<SweepStep>,
     probes: Vec<Probes>,
+    staleness: Vec<SweepStaleness>,
     overload: Vec<OverloadStep>,
 }
 
@@ -287,24 +258,29 @@ impl SweepSteps {
             write_p99_ms: p99(writes),
             on_time: report.schedule.as_ref().is_some_and(|schedule| !schedule.slipped),
         });
+        self.staleness.push(SweepStaleness::from_report(report));
         self.probes.push(report.probes.clone().unwrap_or_default());
     }
 
     /// Returns the report row of a setting, or `None` if no rate was measured.
-    fn row(self, setting: &SweepQuorum, view: &View) -> Option<SweepRow> {
+    fn row(self, setting: &SweepQuorum, view: &View, bucket: &BenchBucket) -> Option<SweepRow> {
         let knee = knee::find(&self.done)?;
         let probes = merge_probes(&self.probes[..=knee]);
-        let quorum = &setting.quorum;
+        let max_ms = self.staleness[..=knee].iter().map(|step| step.max_ms).fold(0.0, f64::max);
+        let (n, r, w) = setting.counts();
         Some(SweepRow {
-            n: quorum.n(),
-            r: quorum.r(),
-            w: quorum.w(),
-            consistency: Consistency::for_quorums(quorum, quorum).as_str().into(),
+            n,
+            r,
+            w,
+            levels: setting.levels(),
+            staleness: (self.staleness[knee].checked > 0)
+                .then_some(SweepStaleness { max_ms, ..self.staleness[knee] }),
+            consistency: setting.consistency().into(),
             knee: self.done[knee],
             knee_passed: knee + 1 < self.done.len(),
             fresh_at_0: probes.after.first().copied().filter(|probed| probed.t_us == 0),
             fresh_99_9: probes.fresh_from(0.999),
-            may_fail: may_fail(quorum, view),
+            may_fail: setting.may_fail(view, bucket),
             on_front: false,
             steps: self.done,
             overload: self.overload,
@@ -332,21 +308,6 @@ fn merge_probes(runs: &[Probes]) -> Probes {
     }
 }
 
-/// Returns the fault tolerance of the worst partition, assuming that all members are up.
-fn may_fail(quorum: &Quorum, view: &View) -> MayFail {
-    let tolerance_for = |partition| {
-        let owners = view.owners(partition);
-        let fallbacks = view.members().len().saturating_sub(owners.all().len());
-        Tolerance::for_owners(owners, quorum, fallbacks, |_| false)
-    };
-    let all: Vec<Tolerance> = view.partitions().all().map(tolerance_for).collect();
-    MayFail {
-        read: all.iter().map(|tolerance| tolerance.read).min().flatten(),
-        write: all.iter().map(|tolerance| tolerance.write).min().flatten(),
-        without_loss: all.iter().map(|tolerance| tolerance.loss.running).min().unwrap_or(0),
-    }
-}
-
 /// The fractions of the closed-loop throughput to try. A closed loop reaches about the peak, so the
 /// last one exceeds it.
 const SHARES: [f64; 7] = [0.25, 0.4, 0.55, 0.7, 0.85, 1.0, 1.2];
@@ -364,14 +325,17 @@ const PROBES_PER_S: u32 = 50;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::load::fixtures::{default_bucket, view};
 
     fn sweep_over(n: &[u8], r: &[u8], w: &[u8]) -> SweepSettings {
-        let (n, r, w) = (n.into(), r.into(), w.into());
+        let levels = |counts: &[u8]| counts.iter().copied().map(ConsistencyLevel::Count).collect();
+        let (n, r, w) = (n.into(), levels(r), levels(w));
         SweepSettings {
             workload: RunSettings::default(),
             n,
             r,
             w,
+            max_staleness: Vec::new(),
             rates: Vec::new(),
             overload: false,
         }
@@ -380,21 +344,45 @@ mod tests {
     /// The replication factor is 3.
     #[test]
     fn invalid_combinations_are_skipped_with_a_reason() {
-        let check = |sweep: SweepSettings,
-                     possible: &[(u8, u8, u8)],
-                     impossible: &[(u8, u8, u8)]| {
-            let (settings, skipped) = sweep.settings(3);
-            let quorums = settings.iter().map(|it| (it.quorum.n(), it.quorum.r(), it.quorum.w()));
-            assert_eq!(quorums.collect::<Vec<_>>(), possible);
-            assert!(skipped.iter().all(|it| !it.reason.is_empty()), "{skipped:?}");
-            let skipped = skipped.iter().map(|it| (it.n, it.r, it.w));
-            assert_eq!(skipped.collect::<Vec<_>>(), impossible);
-        };
+        let check =
+            |sweep: SweepSettings, possible: &[(u8, u8, u8)], impossible: &[(u8, u8, u8)]| {
+                let (settings, skipped) = sweep.settings(&view(&["dc1"; 3]), &default_bucket());
+                let quorums = settings.iter().map(SweepQuorum::counts);
+                assert_eq!(quorums.collect::<Vec<_>>(), possible);
+                assert!(skipped.iter().all(|it| !it.reason.is_empty()), "{skipped:?}");
+                let skipped = skipped.iter().map(|it| (it.n, it.r, it.w));
+                assert_eq!(skipped.collect::<Vec<_>>(), impossible);
+            };
         check(sweep_over(&[], &[1], &[]), &[(3, 1, 1), (3, 1, 2), (3, 1, 3)], &[]);
         check(sweep_over(&[2, 3], &[3], &[1]), &[(3, 3, 1)], &[(2, 3, 1)]);
         check(sweep_over(&[4], &[1], &[1]), &[], &[(4, 1, 1)]);
         check(sweep_over(&[3], &[0, 1], &[1, 4]), &[(3, 1, 1)], &[(3, 0, 1), (3, 0, 4), (3, 1, 4)]);
-        assert_eq!(sweep_over(&[], &[], &[]).settings(3).0.len(), 9);
+        let all = sweep_over(&[], &[], &[]).settings(&view(&["dc1"; 3]), &default_bucket());
+        assert_eq!(all.0.len(), 9);
+    }
+
+    #[test]
+    fn several_datacenters_default_to_levels_and_bounds() {
+        let mut sweep = sweep_over(&[], &[], &[]);
+        sweep.workload.from = ["eu", "us"].map(|name| name.parse().unwrap()).into();
+        sweep.workload.quorum.sloppy = Some(false);
+        let view = view(&["eu", "eu", "eu", "us", "us", "us"]);
+        let (settings, skipped) = sweep.settings(&view, &default_bucket());
+        assert_eq!(skipped, []);
+        let describe = |it: &SweepQuorum| {
+            format!("{}: {}", it.skipped(String::new()).name(), it.consistency())
+        };
+        let expected = [
+            "r=local-one w=local-one: eventual",
+            "r=local-quorum w=local-quorum: eventual",
+            "r=each-quorum w=local-quorum: strict",
+            "r=local-quorum w=each-quorum: strict",
+            "r=quorum w=quorum: strict",
+            "max-staleness=100ms w=local-quorum: bounded",
+            "max-staleness=200ms w=local-quorum: bounded",
+            "max-staleness=1000ms w=local-quorum: bounded",
+        ];
+        assert_eq!(settings.iter().map(describe).collect::<Vec<_>>(), expected);
     }
 
     /// Probes with the same delay are merged, both across runs and within a run.

@@ -1,5 +1,6 @@
 //! A mixed workload for fault injection tests. It uses all kinds of values, all quorum levels,
-//! stale and foreign contexts and sessions, and records a history for the checkers.
+//! staleness bounds, stale and foreign contexts and sessions, from every datacenter, and records a
+//! history for the checkers.
 //!
 //! It is not a benchmark. Requests are generated from a seed at a modest rate, so that a history of
 //! several minutes can still be checked. Half of the clients use sessions. Each client is replaced
@@ -117,7 +118,14 @@ impl TortureLoad {
         run: &TortureSettings,
         profile: &Profile,
     ) -> Result<TortureLoad, BenchError> {
-        let clients = load::connect(CONNECTIONS, profile).await?;
+        let mut clients = load::connect(CONNECTIONS, profile).await?;
+        let view = clients[0].view();
+        for name in view.serving_datacenters().iter().filter_map(|id| view.datacenter_name(id)) {
+            if name != clients[0].datacenter() {
+                let profile = Profile { datacenter: Some(name), ..profile.clone() };
+                clients.extend(load::connect(CONNECTIONS, &profile).await?);
+            }
+        }
         for bucket in BUCKETS {
             load::create_bucket(&clients[0], bucket).await?;
         }
@@ -125,7 +133,6 @@ impl TortureLoad {
         let (history_writer, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
         history_writer.format(atoll_check::history::FORMAT);
         let mut rng = SmallRng::seed_from_u64(run.seed);
-        let view = clients[0].view();
         let shared = TortureState {
             run: run.clone(),
             members: view.members().iter().map(|member| member.id).collect(),
@@ -244,7 +251,7 @@ impl TortureState {
     }
 }
 
-/// QUIC connections to each node that the clients share.
+/// QUIC connections to each node that the clients of a datacenter share.
 const CONNECTIONS: u32 = 3;
 
 /// The maximum value size.

@@ -6,20 +6,23 @@
 //! first, the condition fails, which counts as a [conflict](crate::Conflicts) and not as a failure.
 
 use atoll_client::{
-    Client, ErrorCode, Kind, QuorumRequest, RequestError,
+    Client, ConsistencyLevel, ErrorCode, Kind, QuorumRequest, RequestError,
     bucket::{BucketId, Definition},
 };
-use atoll_ring::Quorum;
+use atoll_ring::{Quorum, Replication, View};
 
-use crate::{BenchError, RunSettings, SettingsError};
+use crate::{
+    BenchError, RunSettings, SettingsError,
+    load::sites::{overlaps, strict},
+};
 
 /// The properties of a bucket that the load generator needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BenchBucket {
     /// The ID, which determines the placement of keys.
     pub id: BucketId,
-    /// The replication factor.
-    pub copies: u8,
+    /// The owners that store it.
+    pub replication: Replication,
     /// True for a strong bucket.
     pub is_strong: bool,
 }
@@ -38,23 +41,42 @@ impl BenchBucket {
             super::create_bucket(client, (name, kind, None)).await?;
             run.bucket = Some(name.into());
         }
-        let (bucket, run) = match &run.bucket {
+        let view = client.view();
+        let name = match &run.bucket {
+            Some(name) => name.as_str(),
+            // The checks of these runs depend on the bucket's default levels.
+            None if view.has_several_datacenters() || run.max_staleness.is_some() => "default",
             None => {
-                let copies = client.view().bucket_n();
-                (
-                    BenchBucket { id: BucketId::default_bucket(copies), copies, is_strong: false },
-                    run.clone(),
-                )
-            }
-            Some(name) => {
-                let (id, definition) =
-                    client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
-                let is_strong = definition.kind == Kind::Strong;
-                (BenchBucket { id, copies: definition.n, is_strong }, run.for_bucket(&definition)?)
+                let (id, n) = (BucketId::default_bucket(view.bucket_n()), view.bucket_n());
+                let replication = Replication::everywhere(n);
+                return Ok((BenchBucket { id, replication, is_strong: false }, run));
             }
         };
-        Quorum::new(&run.quorum, bucket.copies).map_err(BenchError::Quorum)?;
-        Ok((bucket, run))
+        let (id, definition) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
+        if run.max_staleness.is_some() && run.quorum.r.is_none() {
+            let request = QuorumRequest { datacenter: Some(client.datacenter()), ..run.quorum };
+            run.quorum.r = Some(default_bounded_level(&request, &definition, &view));
+        }
+        let is_strong = definition.kind == Kind::Strong;
+        let bucket = BenchBucket { id, replication: definition.replication(), is_strong };
+        Ok((bucket, run.for_bucket(&definition)?))
+    }
+}
+
+/// Returns the level of a bounded read that names none: `each-quorum`, or `all` if that would not
+/// cover the bucket's default writes.
+fn default_bounded_level(
+    run: &QuorumRequest,
+    bucket: &Definition,
+    view: &View,
+) -> ConsistencyLevel {
+    let r = Some(ConsistencyLevel::EachQuorum);
+    let request = QuorumRequest { n: run.n, r, datacenter: run.datacenter, ..Default::default() };
+    let request =
+        strict(&bucket.properties.fill(&request, view.replica_count(bucket.replication())));
+    match Quorum::resolve(&request, view, bucket.replication()) {
+        Ok(quorum) if !overlaps(&quorum, &quorum) => ConsistencyLevel::All,
+        Ok(_) | Err(_) => ConsistencyLevel::EachQuorum,
     }
 }
 
@@ -70,6 +92,7 @@ impl RunSettings {
         match bucket.kind {
             Kind::Strong => {
                 let unsupported = [
+                    (self.max_staleness.is_some(), STRONG_STALENESS_ERROR),
                     (self.quorum != QuorumRequest::default(), STRONG_QUORUM_ERROR),
                     (self.probing.is_some(), STRONG_PROBES_ERROR),
                     (self.history.is_some(), STRONG_HISTORY_ERROR),
@@ -90,6 +113,7 @@ impl RunSettings {
 
 const STRONG_QUORUM_ERROR: &str = "all reads and writes use a majority, so n, r, w, pr, pw, dw, \
                                    sloppy and strict have no meaning; remove them";
+const STRONG_STALENESS_ERROR: &str = "its reads are never stale; remove --max-staleness";
 const STRONG_PROBES_ERROR: &str = "every read returns all acknowledged writes, so there is nothing \
                                    to probe; remove the probe options";
 const STRONG_HISTORY_ERROR: &str =
@@ -104,10 +128,7 @@ pub(crate) fn is_conflict(error: &RequestError) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use atoll_client::{
-        ConsistencyLevel,
-        bucket::{BucketName, Properties},
-    };
+    use atoll_client::bucket::{BucketName, Properties};
 
     use super::*;
     use crate::{LoadPace, Probing};

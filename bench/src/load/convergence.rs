@@ -129,7 +129,7 @@ impl ConvergenceMonitor {
     async fn put(&self, key: u32) -> Result<(), RequestError> {
         let (load, mut name) = (&self.load, KeyName::for_convergence());
         let (name, client) = (name.get(key), load.client(key));
-        let context = client.get(name, &load.options(&load.context_read_quorum)).await?.context;
+        let context = client.get(name, &load.context_read_options(key)).await?.context;
         let options = load.options(&load.run.quorum);
         client.put(name, Bytes::from_static(b"heal"), context.as_ref(), &options).await.map(drop)
     }

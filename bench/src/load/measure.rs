@@ -7,7 +7,10 @@ use hdrhistogram::Histogram;
 
 use crate::{
     Conflicts, ReadVerdict,
-    load::time_line::TimelineRecorder,
+    load::{
+        site_stats::{BoundedStats, SiteStats},
+        time_line::TimelineRecorder,
+    },
     staleness::{
         missed::{Miss, MissedWrites},
         session::{SessionCheck, Violations},
@@ -60,6 +63,10 @@ pub(crate) struct LoadStats {
     pub missed: MissedWrites,
     /// Reads by the node that coordinated them.
     pub coordinators: BTreeMap<u32, u64>,
+    /// Empty unless the cluster has several datacenters.
+    pub sites: SiteStats,
+    /// Empty unless the reads have a staleness bound.
+    pub bounded: BoundedStats,
 }
 
 /// The result of checking a read's context.
@@ -71,6 +78,9 @@ pub(crate) struct ReadCheck {
     pub since_newest_ack: Option<Duration>,
     /// The acknowledged writes that the read missed.
     pub missed: Vec<Miss>,
+    /// For a bounded read: the age of the oldest missed write that the bound covers, or zero.
+    /// `None` if the bound covers no write of the key.
+    pub bounded: Option<Duration>,
     /// The result against the session's own history.
     pub session_check: SessionCheck,
 }
@@ -113,6 +123,8 @@ impl LoadStats {
             writes_follow_reads: Violations::default(),
             missed: MissedWrites::new(),
             coordinators: BTreeMap::new(),
+            sites: SiteStats::default(),
+            bounded: BoundedStats::new(),
         }
     }
 

@@ -90,7 +90,8 @@ impl OperationGenerator {
         match load.run.read_coordinator {
             ReadCoordinator::Owners => None,
             ReadCoordinator::Any => {
-                Some(load.members[self.rng.random_range(0..load.members.len())])
+                let members = &load.sites.all[load.sites.reader(self.session)].members;
+                members.get(self.rng.random_range(0..members.len().max(1))).copied()
             }
         }
     }

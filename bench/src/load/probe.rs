@@ -282,7 +282,7 @@ impl Prober {
         let (load, client) = (&self.load, self.load.client(key.number));
         let context = match key.context.take() {
             Some(context) => Some(context),
-            None => client.get(name, &load.options(&load.context_read_quorum)).await?.context,
+            None => client.get(name, &load.context_read_options(key.number)).await?.context,
         };
         let value = load.value_pool.value(load.run.value_bytes, &mut self.rng.borrow_mut());
         let options = load.options(&load.run.quorum);
@@ -292,9 +292,9 @@ impl Prober {
     }
 
     async fn read(&self, number: u32, name: &[u8]) -> Result<GetReply, RequestError> {
-        let client = self.load.client(number);
-        let mut options = self.load.options(&self.load.run.quorum);
-        options.via = Some(self.coordinator(name));
+        let site = self.load.sites.any_reader(number);
+        let client = self.load.sites.client(site, number);
+        let options = Options { via: self.coordinator(site, name), ..self.load.read_options() };
         match client.get(name, &options).await {
             Err(RequestError::Unreachable { .. }) => {
                 client.get(name, &Options { via: None, ..options }).await
@@ -303,19 +303,20 @@ impl Prober {
         }
     }
 
-    /// Picks a random coordinator for a read. The client's own choice prefers the least loaded
+    /// Picks a random coordinator in a site. The client's own choice prefers the least loaded
     /// node, which is often the one that has just acknowledged the write.
-    fn coordinator(&self, name: &[u8]) -> NodeId {
+    fn coordinator(&self, site: usize, name: &[u8]) -> Option<NodeId> {
         let view = self.load.client(0).view();
-        let candidates = match self.load.run.read_coordinator {
+        let mut candidates = match self.load.run.read_coordinator {
             ReadCoordinator::Any => self.load.members.clone(),
             ReadCoordinator::Owners => {
                 let bucket = self.load.bucket;
                 let partition = view.partition(Token::for_key(&bucket.id.0, name));
-                view.owners(partition).first(bucket.copies).all()
+                view.owners(partition).of(bucket.replication).all()
             }
         };
-        candidates[self.rng.borrow_mut().random_range(0..candidates.len())]
+        candidates.retain(|node| self.load.is_in_site(site, node.0));
+        candidates.get(self.rng.borrow_mut().random_range(0..candidates.len().max(1))).copied()
     }
 }
 

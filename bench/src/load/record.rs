@@ -15,6 +15,7 @@ use std::{
     path::Path,
     sync::mpsc::{Receiver, SyncSender, sync_channel},
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use atoll_check::{
@@ -94,6 +95,9 @@ impl HistoryWriter {
             Err(error) => register_failure(error),
         };
         self.write(HistoryEvent::End { op, at_us: self.now(), reply });
+        if let Some(proof) = response.as_ref().ok().and_then(|read| read.receipt.staleness) {
+            self.write(HistoryEvent::ProvenAge { op, age_us: proof.age_micros });
+        }
     }
 
     /// Records the result of a register write, checking its receipt against the quorum.
@@ -267,6 +271,12 @@ pub(crate) async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) 
 /// Returns the history's quorum levels for reads and for writes.
 pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
     (Levels::for_read(quorum), Levels::for_write(quorum))
+}
+
+/// Returns the history's quorum levels for a read that may have a staleness bound.
+pub(crate) fn read_levels(quorum: &Quorum, max_staleness: Option<Duration>) -> Levels {
+    let max_staleness_ms = max_staleness.and_then(|bound| bound.as_millis().try_into().ok());
+    Levels { max_staleness_ms, ..Levels::for_read(quorum) }
 }
 
 fn write_all(

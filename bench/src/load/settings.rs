@@ -3,8 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use atoll_check::ValueCodec;
-use atoll_client::{ConsistencyLevel, Kind, QuorumRequest};
-use atoll_ring::{Quorum, QuorumError};
+use atoll_client::{Kind, QuorumRequest};
+use atoll_ring::{Datacenter, Quorum, QuorumError};
 use atoll_wire::limits::{TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,12 @@ pub struct RunSettings {
     pub distribution: Distribution,
     /// The quorum settings of all requests. Unset values use the cluster's defaults.
     pub quorum: QuorumRequest,
+    /// The staleness bound of all measured reads. Default none.
+    pub max_staleness: Option<Duration>,
+    /// The datacenters over which the sessions are spread. Default the client's own.
+    pub from: Vec<Datacenter>,
+    /// The datacenters from which the sessions read. By default each reads where it writes.
+    pub read_from: Vec<Datacenter>,
     /// The request timeout. Default 1 s.
     pub timeout: Duration,
     /// Whether all keys are written once before the load begins. Default yes. Without it, reads of
@@ -154,6 +160,9 @@ impl Default for RunSettings {
             rmw_ratio: 0.0,
             distribution: Distribution::default(),
             quorum: QuorumRequest::default(),
+            max_staleness: None,
+            from: Vec::new(),
+            read_from: Vec::new(),
             timeout: Duration::from_secs(1),
             preload: true,
             shared_keys: false,
@@ -258,6 +267,10 @@ impl RunSettings {
         Err(SettingsError::Workload(match self.requests {
             Requests::GetPut => return Ok(()),
             _ if checks_versions => "does not support --history, --verify or probes",
+            _ if self.max_staleness.is_some() => "does not support --max-staleness",
+            Requests::Transfers { .. } if !self.read_from.is_empty() => {
+                "does not support --read-from"
+            }
             Requests::Transfers { accounts } if !(2..=GROUP).contains(&accounts.into()) => {
                 "needs 2 to 10 accounts per transfer"
             }
@@ -283,21 +296,6 @@ impl RunSettings {
     /// Returns the size of the largest value.
     pub(crate) fn largest_value_bytes(&self) -> usize {
         self.value_bytes_max.unwrap_or(self.value_bytes)
-    }
-
-    /// Returns the quorum for a read that obtains a context before a write: the run's read quorum,
-    /// but at least a majority. It keeps the run's strictness and `pr`, so that fallbacks are used
-    /// no more than in other reads.
-    pub(crate) fn context_read_quorum(&self, replicas: u8) -> Result<QuorumRequest, QuorumError> {
-        let quorum = Quorum::new(&self.quorum, replicas)?;
-        let majority = quorum.n() / 2 + 1;
-        Ok(QuorumRequest {
-            n: Some(quorum.n()),
-            r: Some(ConsistencyLevel::Count(quorum.r().max(majority))),
-            pr: Some(ConsistencyLevel::Count(quorum.pr())),
-            sloppy: Some(quorum.sloppy()),
-            ..QuorumRequest::default()
-        })
     }
 }
 
@@ -454,6 +452,8 @@ pub const KEYS_MAX: u32 = 10_000_000;
 
 #[cfg(test)]
 mod tests {
+    use atoll_client::ConsistencyLevel;
+
     use super::*;
 
     /// Each case changes the default settings and checks the start of the error message.
@@ -522,27 +522,5 @@ mod tests {
 
     fn open(rate: u32, outstanding_max: u32) -> LoadPace {
         LoadPace::Open(OpenLoop { rate, arrivals: Arrivals::Poisson, outstanding_max })
-    }
-
-    /// Checks r, pr and sloppiness for three owners.
-    #[test]
-    fn context_read_keeps_the_run_strictness_and_uses_a_majority() {
-        let check = |label: &str, quorum: QuorumRequest, expected: (u8, u8, bool)| {
-            let run = RunSettings { quorum, ..RunSettings::default() };
-            let first = Quorum::new(&run.context_read_quorum(3).unwrap(), 3).unwrap();
-            assert_eq!((first.r(), first.pr(), first.sloppy()), expected, "{label}");
-        };
-        let default = QuorumRequest::default();
-        let (one, all) = (Some(ConsistencyLevel::Count(1)), Some(ConsistencyLevel::All));
-        check("default", default, (2, 0, true));
-        check("r=1", QuorumRequest { r: one, ..default }, (2, 0, true));
-        check(
-            "r=1 strict",
-            QuorumRequest { r: one, sloppy: Some(false), ..default },
-            (2, 2, false),
-        );
-        check("r=1 pr=1", QuorumRequest { r: one, pr: one, ..default }, (2, 1, true));
-        check("r=all pr=all", QuorumRequest { r: all, pr: all, ..default }, (3, 3, true));
-        check("n=1", QuorumRequest { n: Some(1), ..default }, (1, 0, true));
     }
 }

@@ -1,12 +1,11 @@
 //! The state shared by all workers of a run: keys, contexts, clients and statistics.
 
-use std::{cell::RefCell, rc::Rc, sync::Arc};
+use std::{cell::RefCell, rc::Rc};
 
 use atoll_check::{Levels, Op, RegisterOperation};
 use atoll_client::{
     Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError,
 };
-use atoll_ring::Quorum;
 use bytes::Bytes;
 use rand::{Rng as _, RngCore as _, rngs::SmallRng};
 use tokio::time::Instant;
@@ -18,10 +17,19 @@ use crate::{
         contexts::WriterContext,
         keys::KeyNames,
         measure::LoadStats,
-        record::{self, HistoryWriter},
+        record::HistoryWriter,
+        sites::{SiteQuorums, Sites},
     },
     staleness::session::{self, SessionHistory},
 };
+
+/// The bucket of a run and the places from which it is accessed.
+pub(crate) struct RunTarget {
+    pub bucket: BenchBucket,
+    pub sites: Sites,
+    /// The quorums of each site.
+    pub quorums: Vec<SiteQuorums>,
+}
 
 /// The state shared by all workers. They run on one thread, and no borrow is held across an await.
 pub(crate) struct LoadState {
@@ -30,72 +38,57 @@ pub(crate) struct LoadState {
     pub keys: RefCell<KeyChooser>,
     pub history: RefCell<AckHistory>,
     pub stats: RefCell<LoadStats>,
-    /// The nodes that can coordinate requests.
+    /// All nodes at the start of the run.
     pub members: Vec<NodeId>,
     /// The clients, shared evenly among the sessions.
-    clients: Vec<Arc<Client>>,
+    pub sites: Sites,
+    /// The quorums of each site.
+    pub quorums: Vec<SiteQuorums>,
+    /// By reading and writing site: whether the staleness bound covers the writes.
+    pub covered: Vec<Vec<bool>>,
     /// The sessions, by number.
     pub sessions: RefCell<Vec<SessionHistory>>,
     /// The origin of acknowledgment and read times.
     pub started_at: Instant,
     /// The writer's context for each key. Unused when keys are shared.
     pub contexts: RefCell<Vec<WriterContext>>,
-    pub context_read_quorum: QuorumRequest,
     /// The running counts of the transfers workload.
     pub transfers: RefCell<Transfers>,
     pub value_pool: ValuePool,
     /// A random ID that appears in run-specific key names.
     run_id: u32,
-    pub recording: Option<Recording>,
-}
-
-/// The history writer of a run and the quorum levels of its operations.
-pub(crate) struct Recording {
-    writer: Rc<HistoryWriter>,
-    pub read: Levels,
-    pub context_read: Levels,
-    pub write: Levels,
-    /// The quorum that write receipts must satisfy.
-    quorum: Quorum,
+    pub history_writer: Option<Rc<HistoryWriter>>,
 }
 
 impl LoadState {
     /// Creates the initial state of a run.
     pub fn new(
         run: RunSettings,
-        bucket: BenchBucket,
-        clients: &[Arc<Client>],
+        RunTarget { bucket, sites, quorums }: RunTarget,
         history_writer: Option<Rc<HistoryWriter>>,
         rng: &mut SmallRng,
     ) -> LoadState {
         let value_pool = ValuePool::new(run.largest_value_bytes(), rng);
         let keys_remembered = session::keys_max(run.sessions());
-        let quorum = |request: &QuorumRequest| {
-            let quorum = Quorum::new(request, bucket.copies);
-            quorum.expect("the run was checked")
+        let covered = |reader: &SiteQuorums| -> Vec<bool> {
+            quorums.iter().map(|writer| reader.covers(writer)).collect()
         };
-        let first_read = run.context_read_quorum(bucket.copies).expect("the run was checked");
-        let recording = history_writer.map(|writer| {
-            let (first_read, quorum) = (quorum(&first_read), quorum(&run.quorum));
-            let ((read, write), (first_read, _)) =
-                (record::levels(&quorum), record::levels(&first_read));
-            Recording { writer, read, context_read: first_read, write, quorum }
-        });
         let sessions = (0..run.sessions()).map(|_| SessionHistory::new(keys_remembered));
         LoadState {
             keys: RefCell::new(KeyChooser::new(run.keys, run.sessions(), run.distribution)),
             history: RefCell::new(AckHistory::new(run.keys)),
             stats: RefCell::new(LoadStats::new()),
-            members: clients[0].view().members().iter().map(|member| member.id).collect(),
-            clients: clients.to_vec(),
+            members: sites.first_client().view().members().iter().map(|member| member.id).collect(),
+            covered: quorums.iter().map(covered).collect(),
+            sites,
+            quorums,
             sessions: RefCell::new(sessions.collect()),
             started_at: Instant::now(),
             contexts: RefCell::new(vec![WriterContext::default(); run.keys as usize]),
-            context_read_quorum: first_read,
             value_pool,
             run_id: rand::random(),
             transfers: RefCell::default(),
-            recording,
+            history_writer,
             run,
             bucket,
         }
@@ -103,12 +96,40 @@ impl LoadState {
 
     /// Returns a formatter for key names.
     pub fn names(&self) -> KeyNames {
-        KeyNames::new(self.run_id, if self.recording.is_some() { 0 } else { self.run.keys })
+        KeyNames::new(self.run_id, if self.history_writer.is_some() { 0 } else { self.run.keys })
     }
 
-    /// Returns the client that a session uses.
+    /// Returns the client with which a session writes.
     pub fn client(&self, session: u32) -> &Client {
-        &self.clients[session as usize % self.clients.len()]
+        self.sites.client(self.sites.writer(session), session)
+    }
+
+    /// Returns the client with which a session reads.
+    pub fn read_client(&self, session: u32) -> &Client {
+        self.sites.client(self.sites.reader(session), session)
+    }
+
+    /// Returns the quorums of the site from which a session writes.
+    pub fn writer_quorums(&self, session: u32) -> &SiteQuorums {
+        &self.quorums[self.sites.writer(session)]
+    }
+
+    /// Returns true if a node is in the datacenter of a site.
+    pub fn is_in_site(&self, site: usize, node: u32) -> bool {
+        let site = &self.sites.all[site];
+        let view = site.clients[0].view();
+        view.member(NodeId(node)).is_some_and(|member| member.datacenter == site.datacenter)
+    }
+
+    /// Returns the options of the measured reads.
+    pub fn read_options(&self) -> Options {
+        let max_staleness = self.run.max_staleness;
+        Options { max_staleness, ..self.options(&self.quorums[0].read_request) }
+    }
+
+    /// Returns the options of the read that obtains the context for a session's write.
+    pub fn context_read_options(&self, session: u32) -> Options {
+        self.options(&self.writer_quorums(session).context_request)
     }
 
     /// Returns the request options for a quorum.
@@ -121,8 +142,8 @@ impl LoadState {
         }
     }
 
-    /// Reads a key from all its owners, failing if one does not respond. A strong key needs only a
-    /// majority.
+    /// Reads a key from all its owners in all datacenters, failing if one does not respond. A strong
+    /// key needs only a majority.
     pub async fn get_from_all_owners(
         &self,
         key: u32,
@@ -160,18 +181,17 @@ impl LoadState {
         name: &[u8],
         op_kind: RegisterOperation,
         context_from: Option<Op>,
-        levels: impl FnOnce(&Recording) -> Levels,
+        levels: impl FnOnce() -> Levels,
     ) -> Op {
-        let begin = |recording: &Recording| {
-            recording.writer.begin(session, name, op_kind, context_from, levels(recording))
-        };
-        self.recording.as_ref().map_or(0, begin)
+        let begin =
+            |writer: &HistoryWriter| writer.begin(session, name, op_kind, context_from, levels());
+        self.history_writer.as_deref().map_or(0, begin)
     }
 
     /// Calls `write` to record a response, if a history is recorded.
-    pub fn record_response(&self, write: impl FnOnce(&HistoryWriter, &Quorum)) {
-        if let Some(recording) = &self.recording {
-            write(&recording.writer, &recording.quorum);
+    pub fn record_response(&self, write: impl FnOnce(&HistoryWriter)) {
+        if let Some(writer) = &self.history_writer {
+            write(writer);
         }
     }
 }

@@ -167,7 +167,7 @@ impl LoadWorker {
             }
             WorkloadRequest::MultiGet(keys) => {
                 let keys: Vec<Bytes> = keys.into_iter().map(|key| self.key_name(key)).collect();
-                let replies = client.read_many(&keys, &self.options).await;
+                let replies = load.read_client(session).read_many(&keys, &self.read_options).await;
                 return replies.into_iter().try_for_each(|reply| reply.map(drop));
             }
             WorkloadRequest::Reset(key) => {

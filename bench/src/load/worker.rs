@@ -32,10 +32,14 @@ use crate::{
         keys::KeyNames,
         measure::ReadCheck,
         operation::{LoadAction, LoadOperation, OperationGenerator},
+        record,
         shared::LoadState,
         window::{MeasurementWindow, ScheduledStart},
     },
-    staleness::session::{RequiredDots, SessionCheck},
+    staleness::{
+        history::WriteOrigin,
+        session::{RequiredDots, SessionCheck},
+    },
 };
 
 /// A worker and its reusable buffers.
@@ -45,6 +49,7 @@ pub(crate) struct LoadWorker {
     required_writes: AckSnapshot,
     expected: RequiredDots,
     pub options: Options,
+    pub read_options: Options,
     context_read_options: Options,
 }
 
@@ -57,10 +62,8 @@ impl LoadWorker {
             required_writes: AckSnapshot::default(),
             expected: RequiredDots::default(),
             options: Options { bypass_throttle, ..load.options(&load.run.quorum) },
-            context_read_options: Options {
-                bypass_throttle,
-                ..load.options(&load.context_read_quorum)
-            },
+            read_options: Options { bypass_throttle, ..load.read_options() },
+            context_read_options: Options { bypass_throttle, ..load.context_read_options(0) },
             load,
         }
     }
@@ -184,6 +187,16 @@ impl LoadWorker {
                     let row = stats.time_line.at(started_at);
                     row.reads.succeeded(latency);
                     row.record_verdict(check.as_ref().map(|check| check.verdict));
+                    let site = self.load.sites.reader(session);
+                    if let Some(bound) = self.load.run.max_staleness {
+                        let missed = check.as_ref().and_then(|check| check.bounded);
+                        stats.bounded.record(bound, reply.receipt.staleness, missed);
+                    }
+                    if !self.load.run.from.is_empty() {
+                        let is_local = self.load.is_in_site(site, reply.receipt.coordinator);
+                        let pair = self.required_writes.newest_site().map(|from| (from, site));
+                        stats.sites.record_read(is_local, pair.zip(check.as_ref()), latency);
+                    }
                     stats.record_read(reply, check);
                 }
                 Err(error) => {
@@ -212,8 +225,12 @@ impl LoadWorker {
         self.load.sessions.borrow_mut()[session as usize].read(key, &context, values.into_iter());
         let (verdict, sent) =
             (self.required_writes.check(&context), started_at - self.load.started_at);
+        let covered = &self.load.covered[self.load.sites.reader(session)];
         Some(ReadCheck {
             key,
+            bounded: self.load.run.max_staleness.and_then(|_| {
+                self.required_writes.oldest_missed(&context, sent, |site| covered[site])
+            }),
             verdict,
             since_newest_ack: self.required_writes.since_newest_ack(sent),
             missed: match verdict {
@@ -252,6 +269,11 @@ impl LoadWorker {
                     let latency = scheduled.latency(put.elapsed);
                     stats.writes.succeeded(latency, put.elapsed);
                     stats.time_line.at(started_at).writes.succeeded(latency);
+                    if !self.load.run.from.is_empty() {
+                        let site = self.load.sites.writer(session);
+                        let coordinator = put.reply.receipt.coordinator;
+                        stats.sites.record_write(self.load.is_in_site(site, coordinator));
+                    }
                     stats.context_reads += u64::from(put.read_first);
                     stats.conflicts.record_write(&put.reply.receipt);
                 }
@@ -275,18 +297,21 @@ impl LoadWorker {
         key: u32,
         via: Option<NodeId>,
     ) -> (Op, Result<GetReply, RequestError>) {
-        let (client, name) = (self.load.client(session), self.name.get(key));
-        let op = self.load.begin(session, name, RegisterOperation::Get, None, |levels| levels.read);
-        self.options.via = via;
-        let response = client.get(name, &self.options).await;
-        self.options.via = None;
+        let (load, name) = (&self.load, self.name.get(key));
+        let client = load.read_client(session);
+        let quorum = &load.quorums[load.sites.reader(session)].read;
+        let levels = || record::read_levels(quorum, load.run.max_staleness);
+        let op = load.begin(session, name, RegisterOperation::Get, None, levels);
+        self.read_options.via = via;
+        let response = client.get(name, &self.read_options).await;
+        self.read_options.via = None;
         let response = match (response, via) {
             (Err(RequestError::Unreachable { .. }), Some(_)) => {
-                client.get(name, &self.options).await
+                client.get(name, &self.read_options).await
             }
             (response, _) => response,
         };
-        self.load.record_response(|writer, _| writer.end_read(op, &response));
+        self.load.record_response(|writer| writer.end_read(op, &response));
         (op, response)
     }
 
@@ -306,10 +331,10 @@ impl LoadWorker {
         };
         let (client, name) = (self.load.client(session), self.name.get(key));
         let context_from = context.as_ref().map(|context| context.from);
-        let op = self
-            .load
-            .begin(session, name, RegisterOperation::Put, context_from, |levels| levels.write);
-        if self.load.recording.is_some() {
+        let quorum = &self.load.writer_quorums(session).write;
+        let levels = || record::levels(quorum).1;
+        let op = self.load.begin(session, name, RegisterOperation::Put, context_from, levels);
+        if self.load.history_writer.is_some() {
             value = ValueCodec::encode(op, &value).into();
         }
         let revision = context.as_ref().and_then(|context| context.revision);
@@ -317,7 +342,7 @@ impl LoadWorker {
         let context = context.map(|context| context.token);
         let started_at = Instant::now();
         let response = client.put(name, value, context.as_ref(), &self.options).await;
-        self.load.record_response(|writer, quorum| writer.end_write(op, &response, quorum));
+        self.load.record_response(|writer| writer.end_write(op, &response, quorum));
         match response {
             Ok(reply) => {
                 Ok(AcknowledgedPut { op, reply, elapsed: started_at.elapsed(), read_first })
@@ -339,7 +364,11 @@ impl LoadWorker {
         let (dot, covered) = write_dot_and_context(reply); // an undecodable token covers nothing
         self.load.sessions.borrow_mut()[session as usize].acked(key, dot.clone());
         let now = self.load.started_at.elapsed();
-        self.load.history.borrow_mut().ack(key, dot, &covered, now);
+        let origin = WriteOrigin {
+            site: u8::try_from(self.load.sites.writer(session)).expect("there are few sites"),
+            by_owners: reply.receipt.replicas.iter().all(|replica| replica.fallback_for.is_none()),
+        };
+        self.load.history.borrow_mut().ack_from(origin, key, dot, &covered, now);
         let mut contexts = self.load.contexts.borrow_mut();
         let token = SourcedContext { token: reply.context.clone(), from: put.op, revision: None };
         contexts[key as usize].acknowledged(ticket, token);
@@ -362,11 +391,12 @@ impl LoadWorker {
             (writer, false) => writer.token.clone(),
         };
         let (client, name) = (self.load.client(session), self.name.get(key));
-        let from = self
-            .load
-            .begin(session, name, RegisterOperation::Get, None, |levels| levels.context_read);
+        let quorums = self.load.writer_quorums(session);
+        let levels = || record::levels(&quorums.context_read).0;
+        let from = self.load.begin(session, name, RegisterOperation::Get, None, levels);
+        self.context_read_options.quorum = quorums.context_request;
         let response = client.get(name, &self.context_read_options).await;
-        self.load.record_response(|writer, _| writer.end_read(from, &response));
+        self.load.record_response(|writer| writer.end_read(from, &response));
         let read = |reply: GetReply| {
             reply.context.map(|token| SourcedContext { token, from, revision: None })
         };

@@ -1,15 +1,47 @@
-//! Recommends R and W: the cheapest setting that meets all targets, found by exhaustive search.
+//! Recommends levels and a staleness bound: the cheapest setting that meets all targets, found by
+//! exhaustive search.
 //!
-//! There are n² settings, usually nine, and simulating one takes milliseconds. The model's authors
-//! recommend this approach ("Using probabilistically bounded staleness", SIGMOD 2013).
+//! There are a few dozen settings at most, and simulating one takes milliseconds. The model's
+//! authors recommend this approach ("Using probabilistically bounded staleness", SIGMOD 2013).
 //!
-//! **Cost** is the work for the nodes. A write goes to all owners regardless of w, while a read
-//! queries r of them. So a lower r is cheaper, and for equal r a lower w, which affects only
-//! latency.
+//! A simulation cannot establish that *every* read is fresh. A target of 100 % is therefore met
+//! only by a guarantee: overlapping quorums, with or without a staleness bound.
 
+use std::time::Duration;
+
+use atoll_ring::{ConsistencyLevel, Quorum};
 use rand::Rng;
 
-use super::{LatencyModel, QuorumSetting, ReadStrategy, default_hedge_delay, predict};
+use super::{
+    ClauseSetting, LatencyModel, ModelPrediction, ReadStrategy, default_hedge_delay,
+    predict_clauses,
+};
+use crate::load::sites::overlaps;
+
+/// A setting to evaluate.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct TuningOption {
+    /// The level of reads.
+    pub r: ConsistencyLevel,
+    /// The level of writes.
+    pub w: ConsistencyLevel,
+    /// The staleness bound of reads, at most [`TuningTargets::within_ms`].
+    pub max_staleness: Option<Duration>,
+    /// The strict quorum for `r` in the reader's datacenter.
+    pub read: Quorum,
+    /// The strict quorum for `w` in the writer's datacenter.
+    pub write: Quorum,
+    /// The number of arbitrary node failures that the setting tolerates.
+    pub may_fail: u8,
+}
+
+impl TuningOption {
+    /// Returns true if every read is fresh, within the bound if there is one, unless a fallback
+    /// takes part.
+    pub fn is_guaranteed(&self) -> bool {
+        overlaps(&self.read, &self.write)
+    }
+}
 
 /// The targets that a setting must meet.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,10 +75,8 @@ pub enum TuningTarget {
 /// A setting and its predicted behavior.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QuorumCandidate {
-    /// The number of responses that a read waits for.
-    pub r: u8,
-    /// Acknowledgements that a write waits for.
-    pub w: u8,
+    /// The setting.
+    pub option: TuningOption,
     /// The fraction of fresh reads after [`TuningTargets::within_ms`].
     pub fresh: f64,
     /// The delay in milliseconds at which the target fraction of reads is fresh.
@@ -55,8 +85,6 @@ pub struct QuorumCandidate {
     pub read_p99_ms: f64,
     /// The p99 write latency in milliseconds.
     pub write_p99_ms: f64,
-    /// The number of arbitrary node failures that it tolerates.
-    pub may_fail: u8,
     /// The targets that it misses.
     pub unmet: Vec<TuningTarget>,
 }
@@ -65,47 +93,60 @@ pub struct QuorumCandidate {
 /// seventh.
 const TRIALS: u64 = 200_000;
 
-/// Returns all valid settings, cheapest first. `may_fail` returns the number of node failures that
-/// r and w tolerate, or `None` if the setting is invalid.
+/// The share of bounded reads that one replica must serve for the bound to be cheaper than a
+/// quorum.
+const ONE_REPLICA_SHARE_MIN: f64 = 0.9;
+
+/// Evaluates the settings, in their order. Omits those whose bound is too short to save a round
+/// trip.
 pub fn candidates(
     model: &impl LatencyModel,
     targets: &TuningTargets,
-    may_fail: impl Fn(u8, u8) -> Option<u8>,
+    options: &[TuningOption],
     rng: &mut impl Rng,
 ) -> Vec<QuorumCandidate> {
-    let n = u8::try_from(model.replicas()).expect("at most sixteen");
     let strategy = ReadStrategy::Hedged(default_hedge_delay(model, rng));
-    let all = (1..=n).flat_map(|r| (1..=n).map(move |w| (r, w)));
-    let possible: Vec<(QuorumSetting, u8)> = all
-        .filter_map(|(r, w)| Some((QuorumSetting { r, w, strategy }, may_fail(r, w)?)))
-        .collect();
-    let settings: Vec<QuorumSetting> = possible.iter().map(|(setting, _)| *setting).collect();
-    let predictions = predict(model, &settings, TRIALS, rng);
-    let candidate =
-        |((setting, may_fail), prediction): (&(QuorumSetting, u8), &super::ModelPrediction)| {
-            let mut candidate = QuorumCandidate {
-                r: setting.r,
-                w: setting.w,
-                fresh: prediction.fresh.share_up_to(targets.within_ms),
-                fresh_after_ms: prediction.fresh.quantile(targets.fresh),
-                read_p99_ms: prediction.read.quantile(0.99),
-                write_p99_ms: prediction.write.quantile(0.99),
-                may_fail: *may_fail,
-                unmet: Vec::new(),
-            };
-            candidate.unmet = targets.unmet_by(&candidate);
-            candidate
+    let setting = |option: &TuningOption| {
+        let bound_ms = option.max_staleness.map(|bound| bound.as_secs_f64() * 1e3);
+        ClauseSetting::new(model, &option.read, &option.write, bound_ms, strategy)
+    };
+    let settings: Vec<ClauseSetting> = options.iter().map(setting).collect();
+    let predictions = predict_clauses(model, &settings, TRIALS, rng);
+    let candidate = |(option, prediction): (&TuningOption, &ModelPrediction)| {
+        let mut candidate = QuorumCandidate {
+            option: *option,
+            fresh: prediction.fresh.share_up_to(targets.within_ms),
+            fresh_after_ms: prediction.fresh.quantile(targets.fresh),
+            read_p99_ms: prediction.read.quantile(0.99),
+            write_p99_ms: prediction.write.quantile(0.99),
+            unmet: Vec::new(),
         };
-    possible.iter().zip(&predictions).map(candidate).collect()
+        if let Some(bound) = option.max_staleness {
+            if (prediction.from_one_replica as f64) < ONE_REPLICA_SHARE_MIN * TRIALS as f64 {
+                return None;
+            }
+            if option.is_guaranteed() {
+                candidate.fresh = 1.0;
+                candidate.fresh_after_ms = candidate.fresh_after_ms.min(bound.as_secs_f64() * 1e3);
+            }
+        }
+        candidate.unmet = targets.unmet_by(&candidate);
+        Some(candidate)
+    };
+    options.iter().zip(&predictions).filter_map(candidate).collect()
 }
 
 impl TuningTargets {
     fn unmet_by(&self, candidate: &QuorumCandidate) -> Vec<TuningTarget> {
+        let is_fresh = match self.fresh >= 1.0 {
+            true => candidate.option.is_guaranteed(),
+            false => candidate.fresh >= self.fresh,
+        };
         let met = [
-            (TuningTarget::Fresh, candidate.fresh >= self.fresh),
+            (TuningTarget::Fresh, is_fresh),
             (TuningTarget::ReadP99, candidate.read_p99_ms <= self.read_p99_ms),
             (TuningTarget::WriteP99, candidate.write_p99_ms <= self.write_p99_ms),
-            (TuningTarget::Survive, candidate.may_fail >= self.survive),
+            (TuningTarget::Survive, candidate.option.may_fail >= self.survive),
         ];
         met.into_iter().filter(|(_, met)| !met).map(|(target, _)| target).collect()
     }
@@ -121,7 +162,7 @@ pub fn relaxations(candidates: &[QuorumCandidate]) -> Vec<(TuningTarget, &Quorum
                 TuningTarget::Fresh => candidate.fresh_after_ms,
                 TuningTarget::ReadP99 => candidate.read_p99_ms,
                 TuningTarget::WriteP99 => candidate.write_p99_ms,
-                TuningTarget::Survive => -f64::from(candidate.may_fail),
+                TuningTarget::Survive => -f64::from(candidate.option.may_fail),
             };
             distance(one).total_cmp(&distance(other))
         });

@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{HopLatencyReport, NodeId, SparseHistogram, View};
+use atoll_ring::{DatacenterId, Member, OwnerList, Replication};
 use rand::Rng;
 
 use super::{LatencyModel, ModelTrial, WarsLatencies, one_way_latency::OneWaySplitter};
@@ -26,13 +27,35 @@ use super::{LatencyModel, ModelTrial, WarsLatencies, one_way_latency::OneWaySpli
 pub struct MeasuredLatencies {
     /// The owners of each partition, as node indexes.
     owners: Vec<Vec<usize>>,
-    nodes: usize,
+    /// The owners of the first partition. All others have the same number in each datacenter.
+    layout: OwnerList,
+    /// The datacenter of each node.
+    datacenters: Vec<DatacenterId>,
+    placement: ModelPlacement,
     /// Indexes into `paths`, by source and target node.
     writes: Vec<usize>,
     reads: Vec<usize>,
     paths: Vec<RoundTrips>,
     client_ms: Vec<f64>,
     reader: ModelReader,
+}
+
+/// The owners of a bucket, and the datacenters in which requests are coordinated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ModelPlacement {
+    /// The owners that take part.
+    pub replication: Replication,
+    /// The writer's datacenter. `None`, or one without owners, means any.
+    pub writer: Option<DatacenterId>,
+    /// The reader's datacenter, likewise.
+    pub reader: Option<DatacenterId>,
+}
+
+impl ModelPlacement {
+    /// Returns the placement of `n` replicas per datacenter, with coordinators anywhere.
+    pub fn everywhere(n: u8) -> ModelPlacement {
+        ModelPlacement { replication: Replication::everywhere(n), writer: None, reader: None }
+    }
 }
 
 /// The choice of coordinator for reads.
@@ -71,15 +94,15 @@ const STEPS: usize = 1024;
 pub struct NothingMeasured;
 
 impl MeasuredLatencies {
-    /// Builds the model for keys with `n` replicas. A node pair without samples uses the combined
-    /// samples of all pairs.
+    /// Builds the model of a bucket. A node pair without samples uses the combined samples of all
+    /// pairs between the same datacenters.
     ///
     /// # Errors
-    /// Returns [`NothingMeasured`] if `n` is above 1 and no node has reported a write to another
-    /// node.
+    /// Returns [`NothingMeasured`] if two owners are in datacenters between which, or within
+    /// which, no node has reported a write.
     pub fn new(
         view: &View,
-        n: u8,
+        placement: ModelPlacement,
         reports: &BTreeMap<NodeId, HopLatencyReport>,
         client_ms: Vec<f64>,
         ack_level: ModelAckLevel,
@@ -87,16 +110,30 @@ impl MeasuredLatencies {
     ) -> Result<MeasuredLatencies, NothingMeasured> {
         let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
         let index_of = |node| members.iter().position(|member| *member == node);
-        let owners = view.partitions().all().map(|partition| {
-            view.owners(partition).first(n).all().into_iter().filter_map(index_of).take(n.into())
-        });
-        let histograms = PairHistograms::from_reports(reports, ack_level);
-        if n > 1 && histograms.any_write.total() == 0 {
+        let current_owners = |partition| {
+            let owners = view.owners(partition).of(placement.replication);
+            owners.lists().next().copied().expect("a partition has owners")
+        };
+        let lists: Vec<OwnerList> = view.partitions().all().map(current_owners).collect();
+        let layout = lists[0];
+        let shape = |list: &OwnerList| list.entries().map(|(_, id)| id).collect::<Vec<_>>();
+        let owners = lists.iter().filter(|list| shape(list) == shape(&layout));
+        let owners =
+            owners.map(|list| list.iter().copied().filter_map(index_of).collect::<Vec<_>>());
+        let datacenter_of = |node: &NodeId| view.datacenter_of(*node).unwrap_or_default();
+        let histograms = PairHistograms::from_reports(view, reports, ack_level);
+        let is_measured = |source: &NodeId, target: &NodeId| {
+            source == target
+                || histograms.any_write.contains_key(&histograms.link(*source, *target))
+        };
+        if !layout.iter().all(|source| layout.iter().all(|target| is_measured(source, target))) {
             return Err(NothingMeasured);
         }
         let mut model = MeasuredLatencies {
-            owners: owners.map(Iterator::collect).collect(),
-            nodes: members.len(),
+            owners: owners.collect(),
+            layout,
+            datacenters: members.iter().map(datacenter_of).collect(),
+            placement,
             writes: Vec::new(),
             reads: Vec::new(),
             paths: Vec::new(),
@@ -115,7 +152,21 @@ impl MeasuredLatencies {
     }
 
     fn path(&self, table: &[usize], source: usize, target: usize) -> &RoundTrips {
-        &self.paths[table[source * self.nodes + target]]
+        &self.paths[table[source * self.datacenters.len() + target]]
+    }
+
+    /// Picks one of the nodes at random, from those in `datacenter` if there are any.
+    fn pick(
+        &self,
+        nodes: impl Iterator<Item = usize> + Clone,
+        datacenter: Option<DatacenterId>,
+        rng: &mut impl Rng,
+    ) -> usize {
+        let is_near = |node: &usize| Some(self.datacenters[*node]) == datacenter;
+        let has_near = nodes.clone().any(|node| is_near(&node));
+        let mut candidates = nodes.filter(|node| !has_near || is_near(node));
+        let index = rng.random_range(0..candidates.clone().count());
+        candidates.nth(index).expect("the index is below the count")
     }
 }
 
@@ -149,14 +200,20 @@ impl LatencyModel for MeasuredLatencies {
         self.owners[0].len()
     }
 
+    fn owners(&self) -> OwnerList {
+        self.layout
+    }
+
     /// Picks a partition, an owner to coordinate the write, and a coordinator for the read. The
     /// read uses its local replica first, then the nearest ones.
     fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
         let owners = &self.owners[rng.random_range(0..self.owners.len())];
-        let writer = owners[rng.random_range(0..owners.len())];
+        let writer = self.pick(owners.iter().copied(), self.placement.writer, rng);
         let reader = match self.reader {
-            ModelReader::Owner => owners[rng.random_range(0..owners.len())],
-            ModelReader::AnyNode => rng.random_range(0..self.nodes),
+            ModelReader::Owner => self.pick(owners.iter().copied(), self.placement.reader, rng),
+            ModelReader::AnyNode => {
+                self.pick(0..self.datacenters.len(), self.placement.reader, rng)
+            }
         };
         let mut order = [(0.0, 0); atoll_ring::REPLICAS_MAX as usize];
         for (slot, owner) in order.iter_mut().zip(owners) {
@@ -165,10 +222,11 @@ impl LatencyModel for MeasuredLatencies {
         }
         let order = &mut order[..owners.len()];
         order.sort_unstable_by(|one, two| one.0.total_cmp(&two.0));
-        for (hops, (_, owner)) in trial.hops.iter_mut().zip(order) {
+        for (index, (_, owner)) in order.iter().enumerate() {
             let [write, ack] = self.path(&self.writes, writer, *owner).draw(rng);
             let [read, response] = self.path(&self.reads, reader, *owner).draw(rng);
-            *hops = WarsLatencies { write, ack, read, response };
+            trial.hops[index] = WarsLatencies { write, ack, read, response };
+            trial.datacenters[index] = self.datacenters[*owner];
         }
         trial.client_ms = self.client_ms[rng.random_range(0..self.client_ms.len())];
     }
@@ -178,13 +236,19 @@ impl LatencyModel for MeasuredLatencies {
 struct PairHistograms {
     writes: BTreeMap<(NodeId, NodeId), SparseHistogram>,
     reads: BTreeMap<(NodeId, NodeId), SparseHistogram>,
-    any_write: SparseHistogram,
-    any_read: SparseHistogram,
+    /// The totals by link. A link without samples has no entry.
+    any_write: BTreeMap<DatacenterLink, SparseHistogram>,
+    any_read: BTreeMap<DatacenterLink, SparseHistogram>,
     any_commit: SparseHistogram,
+    datacenters: BTreeMap<NodeId, DatacenterId>,
 }
+
+/// Two datacenters in ascending order, or `None` for the networks within the datacenters.
+type DatacenterLink = Option<(DatacenterId, DatacenterId)>;
 
 impl PairHistograms {
     fn from_reports(
+        view: &View,
         reports: &BTreeMap<NodeId, HopLatencyReport>,
         ack_level: ModelAckLevel,
     ) -> PairHistograms {
@@ -200,12 +264,42 @@ impl PairHistograms {
                 reads.insert(pair, hops.fetch.clone());
             }
         }
-        let all = |table: &BTreeMap<(NodeId, NodeId), SparseHistogram>, own: bool| {
-            let chosen = table.iter().filter(|((source, target), _)| (source == target) == own);
-            chosen.fold(SparseHistogram::default(), |sum, (_, times)| sum.merged(times))
+        let located =
+            |member: &Member| (member.id, view.datacenter_of(member.id).unwrap_or_default());
+        let mut histograms = PairHistograms {
+            writes,
+            reads,
+            any_write: BTreeMap::new(),
+            any_read: BTreeMap::new(),
+            any_commit: SparseHistogram::default(),
+            datacenters: view.members().iter().map(located).collect(),
         };
-        let (any_write, any_read) = (all(&writes, false), all(&reads, false));
-        PairHistograms { any_commit: all(&writes, true), any_write, any_read, writes, reads }
+        histograms.any_write = histograms.totals(&histograms.writes);
+        histograms.any_read = histograms.totals(&histograms.reads);
+        let commits = histograms.writes.iter().filter(|((source, target), _)| source == target);
+        histograms.any_commit =
+            commits.fold(SparseHistogram::default(), |sum, (_, times)| sum.merged(times));
+        histograms
+    }
+
+    fn link(&self, source: NodeId, target: NodeId) -> DatacenterLink {
+        let (first, second) = (*self.datacenters.get(&source)?, *self.datacenters.get(&target)?);
+        (first != second).then_some((first.min(second), first.max(second)))
+    }
+
+    /// Sums the samples between distinct nodes by link.
+    fn totals(
+        &self,
+        table: &BTreeMap<(NodeId, NodeId), SparseHistogram>,
+    ) -> BTreeMap<DatacenterLink, SparseHistogram> {
+        let mut totals: BTreeMap<DatacenterLink, SparseHistogram> = BTreeMap::new();
+        for (&(source, target), times) in table {
+            if source != target && times.total() > 0 {
+                let total = totals.entry(self.link(source, target)).or_default();
+                *total = total.merged(times);
+            }
+        }
+        totals
     }
 
     /// Returns the write and read round trips between two nodes. A local replica has no network
@@ -218,14 +312,16 @@ impl PairHistograms {
         if source == target {
             return (RoundTrips::local(commits), RoundTrips::local(vec![0.0; STEPS]));
         }
-        let writes = lookup(&self.writes, (source, target), &self.any_write);
+        let (link, empty) = (self.link(source, target), SparseHistogram::default());
+        let any_write = self.any_write.get(&link).unwrap_or(&empty);
+        let writes = lookup(&self.writes, (source, target), any_write);
         let trips = writes.into_iter().zip(commits);
         let write = RoundTrips::new(trips.map(|(all, commit)| split(all, commit)).collect());
-        let read = match self.any_read.total() {
-            // Reads with r = 1 are always local, so use the network time of writes.
-            0 => RoundTrips::new(write.trips.iter().map(|[travel, _]| [*travel, 0.0]).collect()),
-            _ => {
-                let reads = lookup(&self.reads, (source, target), &self.any_read);
+        let read = match self.any_read.get(&link) {
+            // No read has used this link, so use the network time of writes.
+            None => RoundTrips::new(write.trips.iter().map(|[travel, _]| [*travel, 0.0]).collect()),
+            Some(any_read) => {
+                let reads = lookup(&self.reads, (source, target), any_read);
                 RoundTrips::new(reads.into_iter().map(|travel| [travel, 0.0]).collect())
             }
         };
@@ -267,26 +363,17 @@ mod tests {
     use std::time::Duration;
 
     use atoll_client::NodeHopLatencies;
-    use atoll_ring::{ClusterId, Member, MemberState, Partitions};
+    use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
     use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket};
     use rand::{SeedableRng as _, rngs::SmallRng};
 
     use super::*;
-    use crate::{QuorumSetting, ReadStrategy, predict};
+    use crate::{
+        ClauseSetting, QuorumSetting, ReadStrategy, load::fixtures, predict, predict_clauses,
+    };
 
     fn view(nodes: u32) -> View {
-        let members = (1..=nodes).map(|id| Member {
-            id: NodeId(id),
-            incarnation: 0,
-            address: ([127, 0, 0, 1], 1).into(),
-            client_address: None,
-            datacenter: atoll_ring::Datacenter::default(),
-            zone: "z1".into(),
-            weight: 1,
-            state: MemberState::Active,
-        });
-        let partitions = Partitions::new(64).expect("a power of two");
-        View::create(ClusterId([7; 16]), partitions, 3, members.collect()).expect("a view").0
+        fixtures::view(&vec!["dc1"; nodes as usize])
     }
 
     fn times(ms: u64) -> SparseHistogram {
@@ -319,9 +406,15 @@ mod tests {
     fn freshness_and_latency_depend_on_the_coordinator() {
         let check = |nodes, reader, r, w, [immediate, later]: [f64; 2], [read, write]: [f64; 2]| {
             let (view, reports) = (view(nodes), reports(nodes));
-            let measured =
-                MeasuredLatencies::new(&view, 3, &reports, vec![], ModelAckLevel::Durable, reader)
-                    .expect("samples exist");
+            let measured = MeasuredLatencies::new(
+                &view,
+                ModelPlacement::everywhere(3),
+                &reports,
+                vec![],
+                ModelAckLevel::Durable,
+                reader,
+            )
+            .expect("samples exist");
             let setting = QuorumSetting { r, w, strategy: ReadStrategy::Fewest };
             let mut rng = SmallRng::seed_from_u64(1);
             let prediction = &predict(&measured, &[setting], 20_000, &mut rng)[0];
@@ -346,13 +439,50 @@ mod tests {
         check(5, ModelReader::AnyNode, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
     }
 
+    /// The writer is in eu and the reader in us. Only n1 has samples, and it has never read from us.
+    #[test]
+    fn levels_and_bounds_cross_the_wan_only_when_they_must() {
+        use ConsistencyLevel::{EachQuorum, LocalQuorum, Quorum as Majority};
+        let view = fixtures::view(&["eu", "eu", "eu", "us", "us", "us"]);
+        let hops = |node| {
+            let fetch = if (2..=3).contains(&node) { times(1) } else { SparseHistogram::default() };
+            let durable = times([1, 2, 2, 61, 61, 61][node as usize - 1]);
+            NodeHopLatencies { node, fetch, durable, ..NodeHopLatencies::default() }
+        };
+        let report = HopLatencyReport { nodes: (1..=6).map(hops).collect() };
+        let [writer, reader] = ["eu", "us"].map(|name| view.datacenter_id(name.parse().unwrap()));
+        let placement = ModelPlacement { writer, reader, ..ModelPlacement::everywhere(3) };
+        let reports = BTreeMap::from([(NodeId(1), report)]);
+        let (acks, through) = (ModelAckLevel::Durable, ModelReader::Owner);
+        let model = MeasuredLatencies::new(&view, placement, &reports, vec![], acks, through);
+        let model = model.expect("samples exist");
+        // Returns whether reads are fresh at once, whether they are local, and whether writes are.
+        let predict = |r, w, bound_ms| {
+            let quorum = |name: &str| {
+                let (r, w, datacenter) = (Some(r), Some(w), name.parse().ok());
+                let request = QuorumRequest { r, w, datacenter, ..QuorumRequest::default() };
+                Quorum::resolve(&request, &view, placement.replication).unwrap()
+            };
+            let (read, write, strategy) = (quorum("us"), quorum("eu"), ReadStrategy::Fewest);
+            let setting = ClauseSetting::new(&model, &read, &write, bound_ms, strategy);
+            let it = &predict_clauses(&model, &[setting], 500, &mut SmallRng::seed_from_u64(1))[0];
+            [it.fresh.share_up_to(0.0), it.read.share_up_to(9.0), it.write.share_up_to(9.0)]
+        };
+        assert_eq!(predict(LocalQuorum, LocalQuorum, None), [0.0, 1.0, 1.0]);
+        assert_eq!(predict(EachQuorum, LocalQuorum, None), [1.0, 0.0, 1.0]);
+        assert_eq!(predict(LocalQuorum, EachQuorum, None), [1.0, 1.0, 0.0]);
+        assert_eq!(predict(Majority, Majority, None), [1.0, 0.0, 0.0]);
+        assert_eq!(predict(EachQuorum, LocalQuorum, Some(200.0)), [0.0, 1.0, 1.0]);
+        assert_eq!(predict(EachQuorum, LocalQuorum, Some(40.0)), [1.0, 0.0, 1.0]);
+    }
+
     /// Without samples there is no model, unless there is only one replica.
     #[test]
     fn node_without_samples_uses_those_of_the_others() {
         let model = |reports: &BTreeMap<NodeId, HopLatencyReport>, n| {
             MeasuredLatencies::new(
                 &view(3),
-                n,
+                ModelPlacement::everywhere(n),
                 reports,
                 vec![],
                 ModelAckLevel::Durable,

@@ -20,7 +20,8 @@ pub fn figure(report: &SweepReport) -> Option<PageFigure> {
         .filter_map(|row| Some((row, row.knee.read_p99_ms?, row.fresh_at_0.as_ref()?)))
         .filter(|(_, ms, probed)| *ms > 0.0 && probed.reads > 0)
         .collect();
-    if points.is_empty() {
+    // Settings with named levels are compared by their staleness instead.
+    if points.is_empty() || report.rows.iter().any(|row| row.levels.is_some()) {
         return None;
     }
     let row = |(row, ms, probed): &(&SweepRow, f64, &ProbeDelayStats)| {

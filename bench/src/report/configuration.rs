@@ -1,6 +1,6 @@
 //! The settings of a run with defaults filled in, so that a report can be read without the command.
 
-use atoll_ring::{Quorum, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, Datacenter, Quorum, QuorumScope, QuorumSize, Threshold};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::{
@@ -55,7 +55,22 @@ pub struct Configuration {
     pub rmw_ratio: f64,
     /// The key distribution.
     pub distribution: Distribution,
-    /// The number of replicas used.
+    /// The datacenters that wrote. Omitted if the cluster has only one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub from: Vec<Datacenter>,
+    /// The datacenters that read. Omitted if each session read where it wrote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub read_from: Vec<Datacenter>,
+    /// The level of reads, such as "local-quorum". Omitted if the cluster has one datacenter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_level: Option<String>,
+    /// The level of writes. Omitted if the cluster has one datacenter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_level: Option<String>,
+    /// The staleness bound of reads, which are then strict. Omitted without a bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_staleness_ms: Option<f64>,
+    /// The number of replicas used, in all datacenters together.
     pub n: u8,
     /// The read quorum.
     pub r: u8,
@@ -101,11 +116,26 @@ fn number_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     }
 }
 
+/// Returns the level from which a threshold was resolved.
+fn level(acks: Threshold) -> ConsistencyLevel {
+    match (acks.scope, acks.size) {
+        (QuorumScope::Local(_), QuorumSize::Majority) => ConsistencyLevel::LocalQuorum,
+        (QuorumScope::Local(_), _) => ConsistencyLevel::LocalOne,
+        (QuorumScope::Each, _) => ConsistencyLevel::EachQuorum,
+        (QuorumScope::Global, QuorumSize::Majority) => ConsistencyLevel::Quorum,
+        (QuorumScope::Global, QuorumSize::All) => ConsistencyLevel::All,
+        (QuorumScope::Global, _) => ConsistencyLevel::Count(acks.total),
+    }
+}
+
 impl Configuration {
-    pub(crate) fn new(run: &RunSettings, bucket: BenchBucket) -> Configuration {
-        let majority = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
-        let levels = if bucket.is_strong { &majority } else { &run.quorum };
-        let quorum = Quorum::new(levels, bucket.copies).expect("checked before the run");
+    pub(crate) fn new(
+        run: &RunSettings,
+        bucket: BenchBucket,
+        read: &Quorum,
+        write: &Quorum,
+    ) -> Configuration {
+        let name = |acks| (!run.from.is_empty()).then(|| level(acks).to_string());
         let (load, concurrency, open) = match run.pace {
             _ if run.is_without_load() => ("probes", None, None),
             LoadPace::Closed(_) => ("closed", Some(run.sessions()), None),
@@ -132,13 +162,18 @@ impl Configuration {
             insert_ratio: run.insert_ratio,
             rmw_ratio: run.rmw_ratio,
             distribution: run.distribution,
-            n: quorum.n(),
-            r: quorum.r(),
-            w: quorum.w(),
-            pr: quorum.pr(),
-            pw: quorum.pw(),
-            dw: quorum.dw(),
-            sloppy: quorum.sloppy(),
+            from: run.from.clone(),
+            read_from: run.read_from.clone(),
+            read_level: name(read.read_requirements().acks),
+            write_level: name(write.write_requirements().acks),
+            max_staleness_ms: run.max_staleness.map(|bound| bound.as_millis() as f64),
+            n: write.replicas(),
+            r: read.r(),
+            w: write.w(),
+            pr: read.pr(),
+            pw: write.pw(),
+            dw: write.dw(),
+            sloppy: write.sloppy(),
             timeout_ms: run.timeout.as_secs_f64() * 1000.0,
             preload: run.preload,
             shared_keys: run.shared_keys,

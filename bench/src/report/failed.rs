@@ -48,6 +48,9 @@ impl BenchReport {
 
     /// Describes the most severe complete failure in the run, if there was one.
     pub fn failed_part(&self) -> Option<String> {
+        if let Some(violation) = self.bounded.and_then(|bounded| bounded.violation()) {
+            return Some(violation);
+        }
         if let Some(since) = self.stalled_since_s {
             return Some(stall_message("no operation", self.seconds - since, self.seconds));
         }

@@ -1,16 +1,17 @@
 //! Predicts the results of a run from the latencies that the nodes measured during it.
 
 use atoll_client::View;
+use atoll_ring::Quorum;
 use rand::{SeedableRng as _, rngs::SmallRng};
 
 use super::{
-    configuration::Configuration,
+    BenchReport,
     fresh::{PredictedFreshness, Prediction, ProbeDelayStats, Probes},
     round,
 };
 use crate::{
-    ModelAckLevel, ModelPrediction, ModelReader, QuorumSetting, ReadCoordinator, ReadStrategy,
-    default_hedge_delay, hops::HopSamples, predict,
+    ClauseSetting, ModelAckLevel, ModelPlacement, ModelPrediction, ModelReader, ReadCoordinator,
+    ReadStrategy, default_hedge_delay, hops::HopSamples, predict_clauses,
 };
 
 /// The number of simulated write-read pairs. The error of a predicted fraction is then about 0.1
@@ -23,19 +24,21 @@ impl Prediction {
     pub(crate) fn new(
         hop_samples: &HopSamples,
         view: &View,
-        run: &Configuration,
-        probes: Option<&Probes>,
+        placement: ModelPlacement,
+        (read, write): (Quorum, Quorum),
+        report: &BenchReport,
     ) -> Option<Prediction> {
+        let (run, probes) = (&report.configuration, report.probes.as_ref());
         let ack_level = if run.dw == 0 { ModelAckLevel::Written } else { ModelAckLevel::Durable };
         let reader = match run.through {
             ReadCoordinator::Owners => ModelReader::Owner,
             ReadCoordinator::Any => ModelReader::AnyNode,
         };
-        let model = hop_samples.latency_model(view, run.n, ack_level, reader).ok()?;
+        let model = hop_samples.latency_model(view, placement, ack_level, reader).ok()?;
         let mut rng = SmallRng::seed_from_u64(run.seed);
         let strategy = ReadStrategy::Hedged(default_hedge_delay(&model, &mut rng));
-        let setting = QuorumSetting { r: run.r, w: run.w, strategy };
-        let predicted = predict(&model, &[setting], TRIALS, &mut rng).pop()?;
+        let setting = ClauseSetting::new(&model, &read, &write, run.max_staleness_ms, strategy);
+        let predicted = predict_clauses(&model, &[setting], TRIALS, &mut rng).pop()?;
         let source = format!("measured by {} nodes", hop_samples.nodes());
         Some(Prediction::from_model(&predicted, source, probes))
     }

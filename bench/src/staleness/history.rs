@@ -49,6 +49,16 @@ struct AckedWrite {
     dot: Dot,
     /// The time at which the acknowledgment was received.
     at: Duration,
+    origin: WriteOrigin,
+}
+
+/// The site that sent a write, and the kind of nodes that acknowledged it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteOrigin {
+    /// The index of the site.
+    pub site: u8,
+    /// True if no fallback took part. A staleness bound covers no other write.
+    pub by_owners: bool,
 }
 
 impl AckHistory {
@@ -67,9 +77,21 @@ impl AckHistory {
     /// Records an acknowledged write. `context` is the returned context, which covers the write and
     /// everything it supersedes. `now` is a monotonic time with the same origin in all calls.
     pub fn ack(&mut self, key: u32, dot: Dot, context: &CausalContext, now: Duration) {
+        self.ack_from(WriteOrigin::default(), key, dot, context, now);
+    }
+
+    /// Like [`AckHistory::ack`], but also records the origin of the write.
+    pub(crate) fn ack_from(
+        &mut self,
+        origin: WriteOrigin,
+        key: u32,
+        dot: Dot,
+        context: &CausalContext,
+        now: Duration,
+    ) {
         let KeyAcks { current, replaced } = &mut self.keys[key as usize];
         replaced.extend(current.extract_if(.., |older| context.contains(&older.dot)));
-        current.push(AckedWrite { dot, at: now });
+        current.push(AckedWrite { dot, at: now, origin });
         if current.len() > SIBLINGS_MAX {
             replaced.push_back(current.remove(0));
             self.overflowed += 1;
@@ -167,6 +189,29 @@ impl AckSnapshot {
     pub fn since_newest_ack(&self, now: Duration) -> Option<Duration> {
         let newest = self.acked.iter().map(|ack| ack.at).max();
         newest.map(|newest| now.saturating_sub(newest))
+    }
+
+    /// Returns the site of the latest acknowledged write, if there was one.
+    pub(crate) fn newest_site(&self) -> Option<usize> {
+        self.acked.iter().max_by_key(|ack| ack.at).map(|ack| ack.origin.site.into())
+    }
+
+    /// Returns the age of the oldest write that a read sent at `now` missed, or zero if it missed
+    /// none. Considers only writes that owners acknowledged and that came from a site for which
+    /// `is_covered` is true. Returns `None` if there is no such write.
+    pub(crate) fn oldest_missed(
+        &self,
+        context: &CausalContext,
+        now: Duration,
+        is_covered: impl Fn(usize) -> bool,
+    ) -> Option<Duration> {
+        let applies =
+            |ack: &&AckedWrite| ack.origin.by_owners && is_covered(ack.origin.site.into());
+        let age = |ack: &AckedWrite| match context.contains(&ack.dot) {
+            true => Duration::ZERO,
+            false => now.saturating_sub(ack.at),
+        };
+        self.acked.iter().filter(applies).map(age).max()
     }
 
     /// Returns the writes that a read sent at `now` missed.
@@ -313,6 +358,26 @@ mod tests {
         history.snapshot(0, &mut snapshot);
         history.ack(0, event("a3").dot(), &context(&["a3"]), ms(50)); // too late to count
         assert_eq!(snapshot.since_newest_ack(ms(45)), Some(ms(15)));
+    }
+
+    #[test]
+    fn oldest_missed_write_excludes_fallbacks_and_uncovered_sites() {
+        let ms = Duration::from_millis;
+        let (mut history, mut snapshot) = (AckHistory::new(1), AckSnapshot::default());
+        for (name, site, by_owners, at) in
+            [("a1", 0, false, 10), ("b1", 1, true, 20), ("c1", 0, true, 30), ("d1", 0, true, 40)]
+        {
+            let origin = WriteOrigin { site, by_owners };
+            history.ack_from(origin, 0, event(name).dot(), &context(&[name]), ms(at));
+        }
+        history.snapshot(0, &mut snapshot);
+        let oldest = |read: &[&str], covered: &[usize]| {
+            snapshot.oldest_missed(&context(read), ms(100), |site| covered.contains(&site))
+        };
+        assert_eq!(oldest(&[], &[0, 1]), Some(ms(80)));
+        assert_eq!(oldest(&[], &[0]), Some(ms(70)));
+        assert_eq!(oldest(&["c1", "d1"], &[0]), Some(Duration::ZERO));
+        assert_eq!(oldest(&[], &[]), None);
     }
 
     /// Older versions than the window are no longer counted, but the read stays stale.

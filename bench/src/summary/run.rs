@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{ReportSummary, SummaryBlock, SummaryTable, fresh, non_empty, time_line::time_line};
+use super::{
+    ReportSummary, SummaryBlock, SummaryTable, datacenters, fresh, non_empty, time_line::time_line,
+};
 use crate::{
     Arrivals, BenchReport, Configuration, Distribution, FreshAfter, Latency, MachineInfo, NodeUse,
     NodesUsage, Operations, ProbeDelayStats, Sessions, Staleness, Transfers, Violations, Workload,
@@ -27,6 +29,7 @@ impl ReportSummary {
                 ("Operations", throughput(report)),
                 ("Timeline", timeline),
                 ("Consistency", consistency(report)),
+                ("Datacenters", datacenters::blocks(report)),
                 ("Probes and prediction", fresh::blocks(report)),
                 ("Conflicts", conflicts(report).into_iter().map(SummaryBlock::Text).collect()),
                 ("Resource usage", resources(report)),
@@ -105,7 +108,7 @@ fn warnings(report: &BenchReport) -> Vec<String> {
 
 fn settings(report: &BenchReport) -> Vec<String> {
     let run = &report.configuration;
-    vec![
+    let mut lines = vec![
         format!("{} nodes   {}   {}", report.cluster.nodes, quorum(run), workload(run)),
         load_type(report),
         format!(
@@ -117,7 +120,11 @@ fn settings(report: &BenchReport) -> Vec<String> {
             run.seed,
         ),
         machine(&report.machine),
-    ]
+    ];
+    if let Some(locations) = datacenters::locations(run) {
+        lines.insert(1, locations);
+    }
+    lines
 }
 
 /// Describes the operations, keys and values. Probes use their own keys.
@@ -220,12 +227,15 @@ fn quorum(run: &Configuration) -> String {
     if run.strong {
         return format!("strong: majority of {} out of {} owners", run.w, run.n);
     }
-    let owners = match run.sloppy && run.pr + run.pw > 0 {
+    let owners = match run.sloppy && run.pw + run.max_staleness_ms.map_or(run.pr, |_| 0) > 0 {
         true => format!(" pr={} pw={}", run.pr, run.pw),
         false => String::new(), // a strict quorum consists of owners
     };
     let sloppy = if run.sloppy { "sloppy" } else { "strict" };
-    format!("n={} r={} w={}{owners} dw={} {sloppy}", run.n, run.r, run.w, run.dw)
+    let bound = run.max_staleness_ms.map_or(String::new(), |ms| format!(" max-staleness={ms}ms"));
+    let r = run.read_level.clone().unwrap_or_else(|| run.r.to_string());
+    let w = run.write_level.clone().unwrap_or_else(|| run.w.to_string());
+    format!("n={} r={r} w={w}{owners} dw={} {sloppy}{bound}", run.n, run.dw)
 }
 
 /// Describes the cores, CPU, memory and operating system, where known.
@@ -326,6 +336,7 @@ fn consistency(report: &BenchReport) -> Vec<SummaryBlock> {
         !matches!(report.configuration.workload, Some(Workload::Mget | Workload::Transfers));
     if report.reads.count > 0 && is_measured {
         lines.push(stale_reads(&report.staleness));
+        lines.extend(report.bounded.iter().flat_map(datacenters::bounded));
         lines.extend(sessions(&report.sessions));
     }
     if report.reads_missing > 0 {

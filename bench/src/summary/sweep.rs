@@ -3,7 +3,7 @@
 use super::{ReportSummary, SummaryBlock, SummaryTable, non_empty};
 use crate::{
     Latency, OverloadStep, SweepReport, SweepRow, SweepSkipped,
-    format::{fresh_percent, grouped, grouped_rate, milliseconds, time},
+    format::{fresh_percent, grouped, grouped_rate, milliseconds, percent, time},
 };
 
 impl ReportSummary {
@@ -17,9 +17,9 @@ impl ReportSummary {
             rows.iter().map(sweep_row).collect(),
         ))];
         knees.extend(sweep_marks(report).into_iter().map(|mark| SummaryBlock::Text(mark.into())));
-        let skipped = |SweepSkipped { n, r, w, reason, failed }: &SweepSkipped| {
-            let outcome = if *failed { "failed" } else { "skipped" };
-            SummaryBlock::Text(format!("{outcome} n={n} r={r} w={w}: {reason}"))
+        let skipped = |setting: &SweepSkipped| {
+            let outcome = if setting.failed { "failed" } else { "skipped" };
+            SummaryBlock::Text(format!("{outcome} {}: {}", setting.name(), setting.reason))
         };
         let interrupted =
             report.interrupted.then(|| "interrupted: some settings are missing".into());
@@ -41,6 +41,7 @@ impl ReportSummary {
             warnings: interrupted.into_iter().collect(),
             sections: non_empty([
                 ("All settings, each at its knee", knees),
+                ("Latency and measured staleness", vec![staleness(rows)]),
                 (
                     "Overload",
                     rows.iter().filter(|row| !row.overload.is_empty()).flat_map(overload).collect(),
@@ -49,6 +50,34 @@ impl ReportSummary {
             ]),
         }
     }
+}
+
+/// Returns the table of measured staleness, which is empty if all settings are plain counts.
+fn staleness(rows: &[SweepRow]) -> SummaryBlock {
+    let has_levels = rows.iter().any(|row| row.levels.is_some());
+    let cells = |row: &SweepRow| {
+        let staleness = row.staleness.filter(|_| has_levels)?;
+        let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".into());
+        Some([
+            row.name(),
+            row.consistency.clone(),
+            or_dash(staleness.read_p50_ms.map(milliseconds)),
+            or_dash(staleness.write_p50_ms.map(milliseconds)),
+            percent(staleness.stale as f64 / staleness.checked.max(1) as f64),
+            milliseconds(staleness.max_ms),
+            or_dash(staleness.one_replica_share.map(percent)),
+        ])
+    };
+    let headings = [
+        "",
+        "guarantee",
+        "read p50 ms",
+        "write p50 ms",
+        "stale %",
+        "stale by: max ms",
+        "one replica %",
+    ];
+    SummaryBlock::Table(SummaryTable::new(headings, rows.iter().filter_map(cells).collect()))
 }
 
 /// The column headings for [`sweep_row`].
@@ -77,8 +106,11 @@ fn sweep_row(row: &SweepRow) -> [String; 12] {
     [
         if row.on_front { "*" } else { "" }.to_owned(),
         row.n.to_string(),
-        row.r.to_string(),
-        row.w.to_string(),
+        row.levels.as_ref().map_or(row.r.to_string(), |levels| match levels.max_staleness_ms {
+            Some(bound) => format!("within {bound}ms"),
+            None => levels.read.clone(),
+        }),
+        row.levels.as_ref().map_or(row.w.to_string(), |levels| levels.write.clone()),
         grouped_rate(row.knee.ops_per_s) + &marks,
         p99(row.knee.read_p99_ms),
         p99(row.knee.write_p99_ms),

@@ -2,8 +2,8 @@
 //!
 //! A row is *dominated* if another is at least as good on every metric and better on at least one.
 //! Rows on the front represent different trade-offs. The metrics are throughput at the knee, read
-//! and write p99, immediate freshness, and the node failures tolerated for reads, for writes and
-//! without data loss.
+//! and write p99, immediate freshness, the guaranteed staleness, and the node failures tolerated
+//! for reads, for writes and without data loss.
 //!
 //! Measurements are noisy, so rates and latencies within [`NOISE`] of each other count as equal, as
 //! do fractions with overlapping confidence intervals. Otherwise noise would put almost every
@@ -34,13 +34,14 @@ enum MetricOrder {
     Worse,
 }
 
-fn compare(first: &SweepRow, second: &SweepRow) -> [MetricOrder; 7] {
+fn compare(first: &SweepRow, second: &SweepRow) -> [MetricOrder; 8] {
     let (left, right) = (&first.may_fail, &second.may_fail);
     [
         compare_higher(first.knee.ops_per_s, second.knee.ops_per_s),
         compare_lower(first.knee.read_p99_ms, second.knee.read_p99_ms),
         compare_lower(first.knee.write_p99_ms, second.knee.write_p99_ms),
         compare_freshness(first, second),
+        compare_count(second.guaranteed_ms(), first.guaranteed_ms()),
         compare_count(left.read, right.read),
         compare_count(left.write, right.write),
         compare_count(left.without_loss, right.without_loss),
@@ -111,6 +112,8 @@ mod tests {
             n: 3,
             r,
             w,
+            levels: None,
+            staleness: None,
             consistency: if r + w > 3 { "strict" } else { "eventual" }.into(),
             knee,
             knee_passed: true,

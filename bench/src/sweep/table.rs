@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterSummary, Distribution, FreshFrom, MachineInfo, OverloadStep, ProbeDelayStats};
+use crate::{
+    BenchReport, ClusterSummary, Distribution, FreshFrom, MachineInfo, OverloadStep,
+    ProbeDelayStats,
+};
 
 /// The schema name and version. Within one version, fields may be added but are never removed or
 /// redefined.
@@ -53,8 +56,15 @@ pub struct SweepRow {
     pub r: u8,
     /// The write quorum.
     pub w: u8,
-    /// "strict" if every read is guaranteed to see all earlier acknowledged writes, otherwise
-    /// "eventual". Derived from the quorums, not measured.
+    /// The named levels and the bound. Omitted if `r` and `w` describe the setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub levels: Option<SweepLevels>,
+    /// The measured staleness. Omitted if no read was checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staleness: Option<SweepStaleness>,
+    /// "strict" if every read is guaranteed to see all earlier acknowledged writes, "bounded" if it
+    /// sees those older than its bound, otherwise "eventual". Derived from the quorums, not
+    /// measured.
     pub consistency: String,
     /// The step with the highest throughput per latency, from which the row's results are taken.
     pub knee: SweepStep,
@@ -78,7 +88,79 @@ pub struct SweepRow {
 impl SweepRow {
     /// Returns the setting as text: `n=3 r=2 w=2`.
     pub(crate) fn name(&self) -> String {
-        format!("n={} r={} w={}", self.n, self.r, self.w)
+        name([self.n, self.r, self.w], self.levels.as_ref())
+    }
+
+    /// Returns the staleness that is guaranteed not to be exceeded, or `u32::MAX` if there is none.
+    pub(crate) fn guaranteed_ms(&self) -> u32 {
+        let bound = self.levels.as_ref().and_then(|levels| levels.max_staleness_ms);
+        match (self.consistency.as_str(), bound) {
+            ("strict", _) => 0,
+            ("bounded", Some(bound)) => bound,
+            _ => u32::MAX,
+        }
+    }
+}
+
+impl SweepSkipped {
+    /// Returns the setting as text: `n=3 r=2 w=2`.
+    pub fn name(&self) -> String {
+        name([self.n, self.r, self.w], self.levels.as_ref())
+    }
+}
+
+fn name([n, r, w]: [u8; 3], levels: Option<&SweepLevels>) -> String {
+    match levels {
+        None => format!("n={n} r={r} w={w}"),
+        Some(SweepLevels { read, write, max_staleness_ms: None }) => format!("r={read} w={write}"),
+        Some(SweepLevels { write, max_staleness_ms: Some(bound), .. }) => {
+            format!("max-staleness={bound}ms w={write}")
+        }
+    }
+}
+
+/// The levels of a setting by name, and its staleness bound.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SweepLevels {
+    /// The level of reads, such as "local-quorum".
+    pub read: String,
+    /// The level of writes.
+    pub write: String,
+    /// The staleness bound of reads.
+    pub max_staleness_ms: Option<u32>,
+}
+
+/// The staleness that a setting showed at its knee, and the median latencies there.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SweepStaleness {
+    /// The number of checked reads.
+    pub checked: u64,
+    /// Checked reads that missed an acknowledged write.
+    pub stale: u64,
+    /// The age of the oldest write that a read or a probe missed, at any rate up to the knee. 0 if
+    /// none was missed.
+    pub max_ms: f64,
+    /// The share of bounded reads that one replica served. `None` without a bound.
+    pub one_replica_share: Option<f64>,
+    /// The median latency of reads.
+    pub read_p50_ms: Option<f64>,
+    /// The median latency of writes.
+    pub write_p50_ms: Option<f64>,
+}
+
+impl SweepStaleness {
+    pub(crate) fn from_report(report: &BenchReport) -> SweepStaleness {
+        let probes = report.probes.iter().flat_map(|probes| &probes.after);
+        let missed = probes.filter(|probed| probed.fresh < probed.reads);
+        let by_load = report.staleness.out_of_date_ms.map_or(0.0, |age| age.max);
+        SweepStaleness {
+            checked: report.staleness.checked,
+            stale: report.staleness.stale,
+            max_ms: missed.map(|probed| probed.t_us as f64 / 1e3).fold(by_load, f64::max),
+            one_replica_share: report.bounded.and_then(|bounded| bounded.one_replica_share),
+            read_p50_ms: report.reads.latency_ms.map(|latency| latency.p50),
+            write_p50_ms: report.writes.latency_ms.map(|latency| latency.p50),
+        }
     }
 }
 
@@ -119,6 +201,10 @@ pub struct SweepSkipped {
     pub r: u8,
     /// The write quorum.
     pub w: u8,
+    /// The named levels and the bound. If the combination is invalid, `r` and `w` are then 0 for a
+    /// named level. Omitted if they describe the setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub levels: Option<SweepLevels>,
     /// The reason.
     pub reason: String,
     /// True if the combination is valid but its load failed.

@@ -15,7 +15,7 @@ use atoll_client::{
     Client, ContextToken, Increment, Kind, Operation, Options, QuorumRequest, ReadRepairMode,
     ReadReply, RequestError, Session, WriteEffect, WriteReply,
 };
-use atoll_ring::Quorum;
+use atoll_ring::{ConsistencyLevel, Quorum, Replication};
 use bytes::Bytes;
 use rand::{Rng as _, rngs::SmallRng};
 use tokio::time::sleep;
@@ -120,10 +120,14 @@ impl<'a> TortureClient<'a> {
                 ReadRepairMode::None,
             ],
         );
-        let quorum = draw::read_quorum(rng, self.copies(key), self.session.is_some());
-        let options = Options { repair: Some(repair), ..self.options(key, quorum, rng) };
-        let (mut levels, _) = record::levels(&self.quorum(key, &options));
-        levels.blocking = repair == ReadRepairMode::Blocking;
+        let mut quorum = self.read_quorum(key, rng);
+        let is_blocking = repair == ReadRepairMode::Blocking;
+        let max_staleness =
+            if is_blocking { None } else { draw::staleness_bound(rng, &mut quorum) };
+        let options =
+            Options { repair: Some(repair), max_staleness, ..self.options(key, quorum, rng) };
+        let mut levels = record::read_levels(&self.quorum(key, &options), max_staleness);
+        levels.blocking = is_blocking;
         let mut required_writes = AckSnapshot::default();
         self.shared.acked(key, |acked, index| acked.snapshot(index, &mut required_writes));
         let (record, name) = (&self.shared.history_writer, key.name.as_bytes());
@@ -183,7 +187,7 @@ impl<'a> TortureClient<'a> {
     }
 
     async fn read(&mut self, key: &TortureKey, rng: &mut SmallRng) -> Result<(), RequestError> {
-        let quorum = draw::read_quorum(rng, self.copies(key), self.session.is_some());
+        let quorum = self.read_quorum(key, rng);
         let options = self.options(key, quorum, rng);
         let op = self.shared.history_writer.next_op();
         self.record_begin(op, key, None, None, &options);
@@ -333,11 +337,34 @@ impl<'a> TortureClient<'a> {
 
     fn write_quorum(&self, key: &TortureKey, rng: &mut SmallRng) -> QuorumRequest {
         let durable_min = self.shared.run.durable_min;
-        draw::write_quorum(rng, self.copies(key), self.session.is_some(), durable_min)
+        if !self.client.view().has_several_datacenters() {
+            return draw::write_quorum(rng, self.copies(key), self.session.is_some(), durable_min);
+        }
+        let request = draw::datacenter_quorum(rng, self.session.is_some());
+        let is_durable = |request: &QuorumRequest| self.resolve(key, request).dw() >= durable_min;
+        let raised = |level| QuorumRequest { w: Some(level), ..request };
+        let candidates = [request, raised(ConsistencyLevel::LocalQuorum)];
+        candidates.into_iter().find(is_durable).unwrap_or(raised(ConsistencyLevel::Quorum))
+    }
+
+    fn read_quorum(&self, key: &TortureKey, rng: &mut SmallRng) -> QuorumRequest {
+        match self.client.view().has_several_datacenters() {
+            true => draw::datacenter_quorum(rng, self.session.is_some()),
+            false => draw::read_quorum(rng, self.copies(key), self.session.is_some()),
+        }
     }
 
     fn quorum(&self, key: &TortureKey, options: &Options) -> Quorum {
-        Quorum::new(&options.quorum, self.copies(key)).expect("generated quorum is valid")
+        self.resolve(key, &options.quorum)
+    }
+
+    fn resolve(&self, key: &TortureKey, request: &QuorumRequest) -> Quorum {
+        let request = QuorumRequest { datacenter: Some(self.client.datacenter()), ..*request };
+        let replication = Replication::everywhere(self.copies(key));
+        // A datacenter can be removed during the run. Its requests are then refused.
+        Quorum::resolve(&request, &self.client.view(), replication)
+            .or_else(|_| Quorum::new(&request, replication.n))
+            .expect("generated quorum is valid")
     }
 
     fn copies(&self, key: &TortureKey) -> u8 {

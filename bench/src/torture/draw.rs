@@ -1,5 +1,7 @@
 //! Generates random quorum levels from the seed.
 
+use std::time::Duration;
+
 use atoll_client::{ConsistencyLevel, QuorumRequest};
 use rand::{Rng as _, rngs::SmallRng};
 
@@ -24,6 +26,28 @@ pub(super) fn write_quorum(
     let (request, required, owners) = base_quorum(rng, copies, in_session, durable_min);
     let durable = choose(rng, &[required, required, 1]).max(durable_min).min(required);
     QuorumRequest { w: level(required), pw: owners, dw: level(durable), ..request }
+}
+
+/// Returns a request for a bucket in several datacenters, with one random level for r and w.
+pub(super) fn datacenter_quorum(rng: &mut SmallRng, in_session: bool) -> QuorumRequest {
+    use ConsistencyLevel::{All, Count, EachQuorum, LocalOne, LocalQuorum, Quorum};
+    let level = match in_session {
+        true => choose(rng, &[LocalOne, LocalOne, Count(1), LocalQuorum]),
+        false => choose(
+            rng,
+            &[LocalOne, LocalQuorum, LocalQuorum, LocalQuorum, EachQuorum, EachQuorum, Quorum, All],
+        ),
+    };
+    let sloppy = Some(rng.random_bool(0.5));
+    QuorumRequest { r: Some(level), w: Some(level), sloppy, ..QuorumRequest::default() }
+}
+
+/// Gives some reads a staleness bound, and makes their request strict.
+pub(super) fn staleness_bound(rng: &mut SmallRng, request: &mut QuorumRequest) -> Option<Duration> {
+    rng.random_bool(0.25).then(|| {
+        *request = crate::load::sites::strict(request);
+        Duration::from_millis(choose(rng, &[20, 200, 200, 1000]))
+    })
 }
 
 /// Returns a request with random n and sloppiness, the required responses (at least `need_min`),

@@ -2,8 +2,8 @@
 
 use atoll_bench::{
     BenchReport, ClusterSummary, Conflicts, Distribution, FreshFrom, MachineInfo, MayFail,
-    ProbeDelayStats, ReportSummary, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep,
-    SweepWork, page, sweep_page,
+    ProbeDelayStats, ReportSummary, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped,
+    SweepStaleness, SweepStep, SweepWork, page, sweep_page,
 };
 
 use crate::example::SyntheticRun;
@@ -131,6 +131,8 @@ fn sweep() -> SweepReport {
             n: 3,
             r,
             w,
+            levels: None,
+            staleness: None,
             consistency: if r + w > 3 { "strict" } else { "eventual" }.into(),
             knee,
             knee_passed: w != 3,
@@ -156,7 +158,14 @@ fn sweep() -> SweepReport {
             step_s: 3.0,
         },
         rows: (1..=3).flat_map(|r| (1..=3).map(move |w| row(r, w))).collect(),
-        skipped: vec![SweepSkipped { n: 3, r: 4, w: 1, reason: "r > n <3>".into(), failed: false }],
+        skipped: vec![SweepSkipped {
+            n: 3,
+            r: 4,
+            w: 1,
+            levels: None,
+            reason: "r > n <3>".into(),
+            failed: false,
+        }],
     }
 }
 
@@ -189,4 +198,47 @@ fn each_setting_has_a_marker_and_a_row() {
 fn empty_sweep_has_no_chart() {
     let page = sweep_page(&SweepReport { rows: Vec::new(), ..sweep() });
     assert!(page.contains("No setting was measured") && !page.contains("<svg"));
+}
+
+#[test]
+fn levels_and_bounds_are_plotted_against_their_staleness() {
+    let mut report = sweep();
+    let settings = [
+        ("local-one", "local-one", None, "eventual", 31.0, [0.2, 1.1]),
+        ("local-quorum", "local-quorum", None, "eventual", 30.0, [0.5, 2.0]),
+        ("each-quorum", "local-quorum", None, "strict", 0.0, [61.0, 2.0]),
+        ("local-quorum", "each-quorum", None, "strict", 0.0, [0.5, 63.0]),
+        ("quorum", "quorum", None, "strict", 0.0, [61.0, 63.0]),
+        ("each-quorum", "local-quorum", Some(200), "bounded", 31.5, [0.2, 2.0]),
+    ];
+    report.rows.truncate(settings.len());
+    for (row, setting) in report.rows.iter_mut().zip(settings) {
+        let (read, write, max_staleness_ms, consistency, max_ms, [read_ms, write_ms]) = setting;
+        row.levels = Some(SweepLevels { read: read.into(), write: write.into(), max_staleness_ms });
+        row.consistency = consistency.into();
+        row.knee.read_p99_ms = Some(read_ms + 1.0);
+        row.knee.write_p99_ms = Some(write_ms + 3.0);
+        row.staleness = Some(SweepStaleness {
+            checked: 1000,
+            stale: max_ms as u64,
+            max_ms,
+            one_replica_share: max_staleness_ms.map(|_| 0.99),
+            read_p50_ms: Some(read_ms),
+            write_p50_ms: Some(write_ms),
+        });
+    }
+    let page = sweep_page(&report);
+    if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
+        std::fs::write(std::path::Path::new(&dir).join("levels.html"), &page).unwrap();
+    }
+    for expected in [
+        "Read latency against measured staleness",
+        "Write latency against measured staleness",
+        "max-staleness=200ms w=local-quorum: p50 0.20 ms, p99 1.20 ms, stale by up to 31.5 ms",
+        "r=local-quorum w=each-quorum: p50 63.0 ms, p99 66.0 ms, stale by up to 0.00 ms",
+    ] {
+        assert!(page.contains(expected), "{expected}");
+    }
+    // Two charts, each in two layouts.
+    assert_eq!(page.matches("stale by up to").count(), 4 * settings.len());
 }

@@ -3,6 +3,7 @@
 use std::{cell::Cell, future::pending, time::Duration};
 
 use atoll_bench::{BenchError, RunSettings, SweepReport, SweepSettings, sweep};
+use atoll_client::ConsistencyLevel;
 
 use crate::fake_cluster::{FakeCluster, FakeFault};
 
@@ -17,8 +18,9 @@ fn tiny(r: &[u8]) -> SweepSettings {
     SweepSettings {
         workload: work,
         n: vec![3],
-        r: r.into(),
-        w: vec![2],
+        r: r.iter().copied().map(ConsistencyLevel::Count).collect(),
+        w: vec![ConsistencyLevel::Count(2)],
+        max_staleness: Vec::new(),
         rates: vec![200, 400],
         overload: false,
     }

@@ -37,7 +37,7 @@ async fn assert_distant(client: &Client, node: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delay_and_cuts_apply_to_nodes_and_clients() {
-    let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "80ms", 23_700);
+    let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "80ms", 23_870);
     let nodes = &json(&testnet, "testnet status")["nodes"];
     assert_eq!((&nodes[0]["datacenter"], &nodes[1]["datacenter"]), (&"eu".into(), &"us".into()));
     let client = std::sync::Arc::new(testnet.client().await);
@@ -59,8 +59,32 @@ async fn delay_and_cuts_apply_to_nodes_and_clients() {
     assert_distant(&client, 2).await;
 
     testnet.until_healthy();
+    measure_and_tune(&testnet);
     assert_eq!(json(&testnet, "testnet add --datacenter us")["datacenter"], "us");
     client.refresh(Duration::from_secs(20)).await;
     assert_distant(&client, 3).await;
     client.close().await;
+}
+
+/// Writes in eu and reads in us, where a write arrives half a round trip after its acknowledgment.
+fn measure_and_tune(testnet: &ProcessTestnet) {
+    let load =
+        "bench run --for 1500ms --warmup 0s --keys 4 -c 4 --timeout 20s --from eu --read-from us";
+    let local = json(testnet, &format!("{load} --verify"));
+    assert_eq!(local["configuration"]["write_level"], "local-quorum");
+    let results = &local["datacenters"];
+    assert_eq!(results["local_reads"], results["reads"], "{results}");
+    let pair = &results["pairs"][0];
+    assert_eq!((&pair["from"], &pair["read_from"]), (&"eu".into(), &"us".into()), "{results}");
+    assert_eq!(local["durability_check"]["lost"], 0);
+
+    // This bound is shorter than the delay, so no local read could meet it.
+    let bounded = &json(testnet, &format!("{load} --max-staleness 10ms"))["bounded"];
+    assert!(bounded["checked"].as_u64() > Some(0), "{bounded}");
+    assert_eq!((&bounded["too_stale"], &bounded["from_one_replica"]), (&0.into(), &0.into()));
+
+    let tune = "tune --from eu --read-from us --fresh 100% --survive 0 --within";
+    let best = &json(testnet, &format!("{tune} 1m"))["best"];
+    assert_eq!((&best["max_staleness_ms"], &best["w"]), (&60_000.into(), &"local-one".into()));
+    assert!(json(testnet, &format!("{tune} 10ms"))["best"]["max_staleness_ms"].is_null());
 }

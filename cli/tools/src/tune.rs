@@ -5,20 +5,21 @@
 //! prints the recommendation, its predicted behavior and why cheaper settings fail. If no setting
 //! qualifies, it prints which target to relax.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use atoll_bench::{
-    HopSamples, ModelAckLevel, ModelReader, QuorumCandidate, TuningTarget, TuningTargets,
-    candidates, relaxations,
+    HopSamples, ModelAckLevel, ModelPlacement, ModelReader, QuorumCandidate, TuningTarget,
+    TuningTargets, candidates, relaxations,
 };
 use atoll_client::{
-    Client, ConsistencyLevel, Options, QuorumRequest, Tolerance, View,
+    Client, ConsistencyLevel, Options, View,
     bucket::{Definition, Properties, PropertyUpdate},
 };
-use atoll_ring::Quorum;
+use atoll_ring::Datacenter;
 use clap::Args as ClapArgs;
+use humantime::parse_duration as parse_max_staleness;
 use rand::{SeedableRng as _, rngs::SmallRng};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -30,22 +31,32 @@ use crate::{
     stdio,
 };
 
+mod options;
+
+use options::TunedBucket;
+
 /// Recommend R and W for a latency and staleness target
 ///
 /// Evaluates every R and W for the bucket against the latencies that the nodes currently measure,
 /// and recommends the setting with the lowest load. A read contacts R owners; a write goes to all
-/// owners regardless of W.
+/// owners regardless of W. With several datacenters, it evaluates the datacenter levels and prefers
+/// those that do not wait for the WAN.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll tune                                        99.9 % fresh within 10 ms, one node may fail
   atoll tune --fresh 99% --within 0ms --read-p99 2ms
   atoll tune --fresh 100% --within 0ms              the cost of never reading stale data
+  atoll tune --fresh 100% --within 200ms            a guarantee, usually with --max-staleness
+  atoll tune --from eu --read-from us --within 50ms
   atoll tune --apply carts                          save the result as this bucket's default
   atoll tune --watch                                repeat every 10 s
 
 The measurements cover roughly the last thousand requests, so run this under a representative load.
 The model ignores failures. Verify its prediction with `atoll bench run -r R -w W --probe`.
+
+--fresh 100% is met only by a guarantee: overlapping quorums, or reads with a staleness bound of
+--within. A bound is an option of each read, so --apply then saves only W.
 
 Exits with 1 if no setting meets all targets.")]
 pub struct TuneArgs {
@@ -69,6 +80,14 @@ pub struct TuneArgs {
     #[arg(long, value_name = "NODES", default_value_t = 1)]
     survive: u8,
 
+    /// Datacenter of the writers [default: the client's]
+    #[arg(long, value_name = "DATACENTER")]
+    from: Option<Datacenter>,
+
+    /// Datacenter of the readers [default: --from]
+    #[arg(long, value_name = "DATACENTER")]
+    read_from: Option<Datacenter>,
+
     /// The bucket to tune; its replication factor and other properties are taken as given
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: String,
@@ -89,6 +108,11 @@ struct TuneReport {
     schema: &'static str,
     bucket: String,
     n: u8,
+    /// The datacenters of the writers and the readers, if the bucket is stored in several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<Datacenter>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_from: Option<Datacenter>,
     /// The number of nodes that reported latencies.
     reporting_nodes: usize,
     /// `None` if no setting meets all targets.
@@ -103,8 +127,10 @@ struct TuneReport {
 
 #[derive(Clone, Serialize)]
 struct QuorumCandidateRow {
-    r: u8,
-    w: u8,
+    #[serde(flatten)]
+    setting: TunedSetting,
+    /// Whether every read is fresh in time, unless a fallback takes part.
+    guaranteed: bool,
     /// The fraction of reads that are fresh at the target time.
     fresh: f64,
     /// The time until the target fraction of reads is fresh.
@@ -120,8 +146,47 @@ struct QuorumCandidateRow {
 struct RelaxedTarget {
     /// The option with its relaxed value.
     relax: String,
-    r: u8,
-    w: u8,
+    #[serde(flatten)]
+    setting: TunedSetting,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize)]
+struct TunedSetting {
+    #[serde(serialize_with = "number_or_name")]
+    r: ConsistencyLevel,
+    #[serde(serialize_with = "number_or_name")]
+    w: ConsistencyLevel,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_staleness_ms: Option<u64>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
+fn number_or_name<S: Serializer>(level: &ConsistencyLevel, to: S) -> Result<S::Ok, S::Error> {
+    match level {
+        ConsistencyLevel::Count(count) => to.serialize_u8(*count),
+        level => to.collect_str(level),
+    }
+}
+
+impl TunedSetting {
+    fn new(candidate: &QuorumCandidate) -> TunedSetting {
+        let bound = candidate.option.max_staleness;
+        let max_staleness_ms = bound.and_then(|bound| bound.as_millis().try_into().ok());
+        TunedSetting { r: candidate.option.r, w: candidate.option.w, max_staleness_ms }
+    }
+
+    /// Returns the options of a read.
+    fn read_options(self) -> String {
+        let bound = self.max_staleness_ms.map(|ms| format!(" --max-staleness {ms}ms"));
+        format!("-r {}{}", self.r, bound.unwrap_or_default())
+    }
+}
+
+impl fmt::Display for TunedSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "r={} w={}", self.r, self.w)?;
+        self.max_staleness_ms.map_or(Ok(()), |ms| write!(f, " --max-staleness {ms}ms"))
+    }
 }
 
 /// Runs the command.
@@ -138,7 +203,7 @@ pub async fn run(args: TuneArgs, cluster: Option<&str>, format: OutputFormat) ->
 async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
     let mut report = advise(args, client).await?;
     if let (Some(name), Some(best)) = (&args.apply, &report.best) {
-        apply(client, name, best).await?;
+        apply(client, name, best.setting).await?;
         report.applied = true;
     }
     match format {
@@ -162,7 +227,7 @@ async fn watch(
     let mut previous = None;
     loop {
         let report = advise(args, client).await?;
-        let recommended = report.best.as_ref().map(|best| (best.r, best.w));
+        let recommended = report.best.as_ref().map(|best| best.setting);
         if !stdio::is_open() {
             return Ok(());
         }
@@ -172,7 +237,7 @@ async fn watch(
         match (format, &report.best) {
             (OutputFormat::Json, _) => output::json_line(&report),
             (OutputFormat::Table | OutputFormat::Plain, Some(best)) => {
-                println!("r={} w={}   {}{change_marker}", best.r, best.w, best.expectation(args));
+                println!("{}   {}{change_marker}", best.setting, best.expectation(args));
             }
             (OutputFormat::Table | OutputFormat::Plain, None) => {
                 println!("no setting meets all targets{change_marker}");
@@ -191,19 +256,25 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
     let mut measurements = HopSamples::default();
     measurements.poll(client).await;
     let view = client.view();
-    let Definition { n, properties, .. } = definition;
-    let ack_level = match properties.dw {
+    let (from, read_from) = args.locations(&view, &definition, client.datacenter())?;
+    let (writer, reader) = (view.datacenter_id(from), view.datacenter_id(read_from));
+    let placement = ModelPlacement { replication: definition.replication(), writer, reader };
+    let tuned = TunedBucket { view: &view, definition: &definition, from, read_from };
+    let spans = tuned.spans_datacenters();
+    // Within one datacenter, only a demand for a guarantee can make a bound the cheapest setting.
+    let bound = parse_max_staleness(&format!("{}ms", args.within.as_millis())).ok();
+    let options = tuned.options(bound.filter(|_| spans || args.fresh >= 1.0));
+    let ack_level = match definition.properties.dw {
         Some(ConsistencyLevel::Count(0)) => ModelAckLevel::Written,
         Some(_) | None => ModelAckLevel::Durable,
     };
     let latencies = measurements
-        .latency_model(&view, n, ack_level, ModelReader::Owner)
+        .latency_model(&view, placement, ack_level, ModelReader::Owner)
         .map_err(no_measurements_error)?;
     let targets = args.targets();
     // Search on a blocking thread so that the connections stay alive for `--apply`.
     let search = spawn_blocking(move || {
-        let may_fail = |r, w| tolerated_failures(&view, &properties, n, r, w);
-        candidates(&latencies, &targets, may_fail, &mut SmallRng::seed_from_u64(1))
+        candidates(&latencies, &targets, &options, &mut SmallRng::seed_from_u64(1))
     });
     let all = search.await.expect("the search does not panic");
     let settings: Vec<QuorumCandidateRow> =
@@ -213,13 +284,15 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
         Some(_) => Vec::new(),
         None => relaxations(&all)
             .into_iter()
-            .map(|(target, candidate)| RelaxedTarget::new(target, candidate))
+            .map(|(target, candidate)| RelaxedTarget::new(target, candidate, args))
             .collect(),
     };
     Ok(TuneReport {
         schema: "atoll.tune/v1",
         bucket: bucket.clone(),
-        n,
+        n: definition.n,
+        from: spans.then_some(from),
+        read_from: spans.then_some(read_from),
         reporting_nodes: measurements.nodes(),
         best,
         settings,
@@ -228,30 +301,12 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
     })
 }
 
-/// Returns the number of arbitrary node failures that the setting tolerates, or `None` if it
-/// conflicts with the bucket's other properties.
-fn tolerated_failures(view: &View, properties: &Properties, n: u8, r: u8, w: u8) -> Option<u8> {
-    let request = QuorumRequest {
-        r: Some(ConsistencyLevel::Count(r)),
-        w: Some(ConsistencyLevel::Count(w)),
-        ..QuorumRequest::default()
-    };
-    let quorum = Quorum::new(&properties.fill(&request, n), n).ok()?;
-    let partition_tolerance = |partition| {
-        let owners = view.owners(partition);
-        let fallbacks = view.members().len().saturating_sub(owners.first(n).all().len());
-        let Tolerance { read, write, loss } =
-            Tolerance::for_owners(owners, &quorum, fallbacks, |_| false);
-        Some(read?.min(write?).min(loss.running))
-    };
-    view.partitions().all().map(partition_tolerance).min().flatten()
-}
-
-async fn apply(client: &Client, name: &str, best: &QuorumCandidateRow) -> CliResult<()> {
+async fn apply(client: &Client, name: &str, best: TunedSetting) -> CliResult<()> {
     let (id, _) = client.bucket_named(name).await.map_err(read_error)?;
     let set = Properties {
-        r: Some(ConsistencyLevel::Count(best.r)),
-        w: Some(ConsistencyLevel::Count(best.w)),
+        // Without the bound, this level of reads would be expensive.
+        r: best.max_staleness_ms.is_none().then_some(best.r),
+        w: Some(best.w),
         ..Properties::default()
     };
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
@@ -263,9 +318,12 @@ async fn apply(client: &Client, name: &str, best: &QuorumCandidateRow) -> CliRes
 fn print_report(args: &TuneArgs, report: &TuneReport) {
     let TuneReport { bucket, n, reporting_nodes, best, settings, alternatives, applied, .. } =
         report;
+    let locations = report.from.zip(report.read_from);
+    let place = locations.map(|(from, to)| format!(", written from {from} and read from {to}"));
+    let subject = format!("for `{bucket}`, n={n}{}", place.unwrap_or_default());
     match best {
         Some(best) => {
-            println!("\x1b[1mr={} w={}\x1b[0m   for `{bucket}`, n={n}", best.r, best.w);
+            println!("\x1b[1m{}\x1b[0m   {subject}", best.setting);
             println!("expected: {}", best.expectation(args));
             let cheaper = settings.iter().take_while(|row| !row.fails.is_empty()).last();
             println!(
@@ -273,18 +331,21 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
                 match cheaper {
                     None => "this is the cheapest setting".to_owned(),
                     Some(row) => format!(
-                        "the next cheaper setting, r={} w={}, misses a target: {}",
-                        row.r,
-                        row.w,
+                        "the next cheaper setting, {}, misses a target: {}",
+                        row.setting,
                         row.fails.join("; ")
                     ),
                 }
             );
+            let safest = settings.iter().find(|row| row.guaranteed && row.fails.is_empty());
+            if let Some(row) = safest.filter(|_| !best.guaranteed && locations.is_some()) {
+                println!("the cheapest setting that guarantees the target is {}", row.setting);
+            }
         }
         None => {
-            println!("\x1b[1mno setting meets all targets\x1b[0m   for `{bucket}`, n={n}");
-            for RelaxedTarget { relax, r, w } in alternatives {
-                println!("with {relax}, r={r} w={w} would qualify");
+            println!("\x1b[1mno setting meets all targets\x1b[0m   {subject}");
+            for RelaxedTarget { relax, setting } in alternatives {
+                println!("with {relax}, {setting} would qualify");
             }
             if alternatives.is_empty() {
                 println!("more than one target would have to be relaxed");
@@ -294,13 +355,24 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
     println!("based on recent measurements from {reporting_nodes} nodes\n");
     print_settings(args, report, OutputFormat::Table);
     if let Some(best) = best {
-        let QuorumCandidateRow { r, w, .. } = best;
-        match applied {
-            true => println!("\nrequests to `{bucket}` now default to r={r} w={w}"),
-            false => println!(
-                "\nmake it the default: atoll bucket alter {bucket} -r {r} -w {w}; check it: atoll \
-                 bench run -r {r} -w {w} --probe"
+        let (TunedSetting { w, max_staleness_ms, .. }, read) =
+            (best.setting, best.setting.read_options());
+        let defaults = match max_staleness_ms {
+            None => format!("{read} -w {w}"),
+            Some(_) => format!("-w {w}"),
+        };
+        let sites = locations.map(|(from, to)| format!(" --from {from} --read-from {to}"));
+        match (applied, max_staleness_ms) {
+            (true, None) => println!("\nrequests to `{bucket}` now default to {}", best.setting),
+            (true, Some(_)) => println!("\nwrites to `{bucket}` now default to w={w}"),
+            (false, _) => println!(
+                "\nmake it the default: atoll bucket alter {bucket} {defaults}; check it: atoll \
+                 bench run {read} -w {w}{} --probe",
+                sites.unwrap_or_default()
             ),
+        }
+        if max_staleness_ms.is_some() {
+            println!("pass the bound with each read: atoll get KEY {read}");
         }
     }
 }
@@ -312,8 +384,11 @@ fn print_settings(args: &TuneArgs, report: &TuneReport, format: OutputFormat) {
         ["r", "w", &fresh_within, &fresh_after, "read p99", "write p99", "failures tolerated", ""];
     let cells = |row: &QuorumCandidateRow| {
         vec![
-            row.r.to_string(),
-            row.w.to_string(),
+            match row.setting.max_staleness_ms {
+                Some(bound) => format!("{} within {bound}ms", row.setting.r),
+                None => row.setting.r.to_string(),
+            },
+            row.setting.w.to_string(),
             percent(row.fresh),
             ms(row.fresh_after_ms),
             ms(row.read_p99_ms),
@@ -326,6 +401,27 @@ fn print_settings(args: &TuneArgs, report: &TuneReport, format: OutputFormat) {
 }
 
 impl TuneArgs {
+    /// Returns the datacenters of the writers and the readers, which must store the bucket.
+    fn locations(
+        &self,
+        view: &View,
+        bucket: &Definition,
+        own: Datacenter,
+    ) -> CliResult<(Datacenter, Datacenter)> {
+        let storing = view.serving_datacenters().intersection(bucket.replication().datacenters);
+        let stores = |name: &_| view.datacenter_id(*name).is_some_and(|id| storing.contains(id));
+        if let Some(name) = self.from.iter().chain(&self.read_from).find(|name| !stores(*name)) {
+            return Err(CliError::refused(format!(
+                "datacenter {name} has no replicas of `{}`; use one of these: {}",
+                bucket.name,
+                view.datacenter_names(storing)
+            )));
+        }
+        let first = storing.iter().find_map(|id| view.datacenter_name(id));
+        let from = self.from.or(Some(own).filter(stores)).or(first).unwrap_or(own);
+        Ok((from, self.read_from.unwrap_or(from)))
+    }
+
     fn targets(&self) -> TuningTargets {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         TuningTargets {
@@ -340,17 +436,11 @@ impl TuneArgs {
 
 impl QuorumCandidateRow {
     fn new(candidate: &QuorumCandidate, args: &TuneArgs) -> QuorumCandidateRow {
-        let &QuorumCandidate {
-            r,
-            w,
-            fresh,
-            fresh_after_ms,
-            read_p99_ms,
-            write_p99_ms,
-            may_fail,
-            ..
-        } = candidate;
+        let &QuorumCandidate { option, fresh, fresh_after_ms, read_p99_ms, write_p99_ms, .. } =
+            candidate;
+        let may_fail = option.may_fail;
         let describe = |target: &TuningTarget| match target {
+            TuningTarget::Fresh if args.fresh >= 1.0 => "does not guarantee fresh reads".into(),
             TuningTarget::Fresh => {
                 format!("{} % are fresh only after {} ms", percent(args.fresh), ms(fresh_after_ms))
             }
@@ -363,8 +453,8 @@ impl QuorumCandidateRow {
         };
         let fails = candidate.unmet.iter().map(describe).collect();
         QuorumCandidateRow {
-            r,
-            w,
+            setting: TunedSetting::new(candidate),
+            guaranteed: option.is_guaranteed(),
             fresh,
             fresh_after_ms,
             read_p99_ms,
@@ -390,16 +480,19 @@ impl QuorumCandidateRow {
 }
 
 impl RelaxedTarget {
-    fn new(target: TuningTarget, candidate: &QuorumCandidate) -> RelaxedTarget {
+    fn new(target: TuningTarget, candidate: &QuorumCandidate, args: &TuneArgs) -> RelaxedTarget {
         // Add a margin so that the same search succeeds with the suggested value.
         let above = |time: f64| format!("{}ms", (time * 1.05).ceil());
         let relax = match target {
+            TuningTarget::Fresh if args.fresh >= 1.0 => {
+                format!("--fresh 99.99% --within {}", above(candidate.fresh_after_ms))
+            }
             TuningTarget::Fresh => format!("--within {}", above(candidate.fresh_after_ms)),
             TuningTarget::ReadP99 => format!("--read-p99 {}", above(candidate.read_p99_ms)),
             TuningTarget::WriteP99 => format!("--write-p99 {}", above(candidate.write_p99_ms)),
-            TuningTarget::Survive => format!("--survive {}", candidate.may_fail),
+            TuningTarget::Survive => format!("--survive {}", candidate.option.may_fail),
         };
-        RelaxedTarget { relax, r: candidate.r, w: candidate.w }
+        RelaxedTarget { relax, setting: TunedSetting::new(candidate) }
     }
 }
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use atoll_bench::{
-    HopSamples, LatencyModel, LatencySet, ModelAckLevel, ModelPrediction, ModelReader,
-    NothingMeasured, PublishedLatencies, QuorumSetting, ReadStrategy, default_hedge_delay,
-    parse::count, predict,
+    HopSamples, LatencyModel, LatencySet, ModelAckLevel, ModelPlacement, ModelPrediction,
+    ModelReader, NothingMeasured, PublishedLatencies, QuorumSetting, ReadStrategy,
+    default_hedge_delay, parse::count, predict,
 };
+use atoll_ring::{DatacenterSet, Replication};
 use clap::{Args, ValueEnum};
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::Serialize;
@@ -147,16 +148,22 @@ async fn live(
     let mut measurements = HopSamples::default();
     measurements.poll(&client).await;
     let view = client.view();
+    // The counts refer to the owners in one datacenter, the client's if it has any.
+    let serving = view.serving_datacenters();
+    let local = view.datacenter_id(client.datacenter()).filter(|id| serving.contains(*id));
+    let datacenters = local.or(serving.iter().next()).map_or(serving, DatacenterSet::only);
     client.close().await;
-    let n = args.n.unwrap_or(view.bucket_n());
-    if n > view.bucket_n() {
-        let message =
-            format!("n={n} exceeds the cluster's replication factor of {}", view.bucket_n());
+    let copies = view.replica_count(Replication { n: view.bucket_n(), datacenters });
+    let n = args.n.unwrap_or(copies);
+    let replication = Replication { n, datacenters };
+    let placement = ModelPlacement { replication, ..ModelPlacement::everywhere(n) };
+    if n > copies {
+        let message = format!("n={n} exceeds the cluster's replication factor of {copies}");
         return Err(CliError::new(Exit::Refused, message));
     }
     let settings = args.settings(n)?;
     let latencies = measurements
-        .latency_model(&view, n, ModelAckLevel::Durable, ModelReader::Owner)
+        .latency_model(&view, placement, ModelAckLevel::Durable, ModelReader::Owner)
         .map_err(no_measurements_error)?;
     let rows = args.simulate(&latencies, settings, ReadFanoutArg::Hedged);
     print(args, &format!("measured by {} nodes", measurements.nodes()), n, &rows, format);
@@ -206,7 +213,7 @@ impl ModelArgs {
 
 impl ModelRow {
     fn new(setting: &QuorumSetting, prediction: &ModelPrediction) -> ModelRow {
-        let ModelPrediction { fresh, read, write } = prediction;
+        let ModelPrediction { fresh, read, write, .. } = prediction;
         ModelRow {
             r: setting.r,
             w: setting.w,

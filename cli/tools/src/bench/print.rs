@@ -118,6 +118,22 @@ fn plain(report: &BenchReport) {
         row("transfers.sum", &transfers.sum);
         row("transfers.expected", &transfers.expected);
     }
+    if let Some(results) = &report.datacenters {
+        row("datacenters.local_read_share", &number(results.local_read_share));
+        row("datacenters.local_write_share", &number(results.local_write_share));
+        for pair in &results.pairs {
+            let name = format!("pairs.{}.{}", pair.from, pair.read_from);
+            row(&format!("{name}.stale_share"), &pair.stale_share);
+            let oldest = pair.out_of_date_ms.map(|age| age.max);
+            row(&format!("{name}.out_of_date_max_ms"), &number(oldest));
+        }
+    }
+    if let Some(bounded) = &report.bounded {
+        row("bounded.one_replica_share", &number(bounded.one_replica_share));
+        row("bounded.proven_age_p99_ms", &number(bounded.proven_age_ms.map(|age| age.p99)));
+        row("bounded.checked", &bounded.checked);
+        row("bounded.too_stale", &bounded.too_stale);
+    }
     let stale = &report.staleness;
     row("reads.missing", &report.reads_missing);
     row("reads.siblings", &report.siblings.reads);

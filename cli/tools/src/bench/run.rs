@@ -10,6 +10,7 @@ use atoll_bench::{
     Transfers, parse::count, run_with_faults,
 };
 use clap::{Args, ValueEnum};
+use humantime::parse_duration as parse_max_staleness;
 
 use super::{
     interrupt,
@@ -54,6 +55,9 @@ pub struct BenchRunArgs {
     workload: WorkloadArgs,
     #[command(flatten)]
     quorum: QuorumFlags,
+    /// Let reads be this stale, e.g. 200ms, and check that none is staler
+    #[arg(long, value_name = "TIME", value_parser = parse_max_staleness)]
+    max_staleness: Option<Duration>,
     /// Skip preloading; reads may find no value, and the first put of a key reads it first
     #[arg(long)]
     no_preload: bool,
@@ -147,6 +151,8 @@ Examples:
   atoll bench run --rate 5k --arrivals uniform           open loop, evenly spaced arrivals
   atoll bench run -r 1 -w 1 --probe                      time until a write is visible
   atoll bench run -r 1 -w 1 --probe-only --probe-at 0,1ms,5ms --for 60s
+  atoll bench run --from eu --read-from us --probe       staleness between two datacenters
+  atoll bench run --from eu,us --max-staleness 200ms     bounded reads in both datacenters
   atoll bench run --for 60s --fault 'at 20s partition n1,n2 n3,n4,n5 for 10s' --fault 'at 40s kill n3 for 5s'
   atoll bench run --bucket bank --keys 1 --mix rmw=100   64 clients contend for one strong key
   atoll bench run --for 60s -o json > run.json           machine-readable output
@@ -179,6 +185,10 @@ acknowledged before the read began. The keys (`bench:0000000000` and so on) are 
 default bucket or to --bucket, and are not deleted afterwards. With --history the run uses new keys
 (`bench-3f9a01cc:0000000000`), because a history must include every write to its keys.
 
+With several datacenters, the report adds the staleness for each pair of them and the traffic on the
+WAN. On a testnet, the clients are located in --from and --read-from. On a real cluster, requests
+are coordinated there, and their latency includes the way from this machine.
+
 Strong buckets use consensus and have no consistency levels. There, a read-modify-write is
 conditional on the revision it read. If another client wrote first, it counts as a conflict and not
 as a failure.
@@ -189,8 +199,9 @@ interrupted.
 
 Exit codes: 0 success, 1 no operation succeeded, 2 invalid arguments, 4 cannot connect, 5 partial
 failure (all reads or all writes failed, throughout or at the end; acknowledged writes were missing;
-or a fault could not be injected), 11 money or a transfer was lost or duplicated, 130 interrupted.
-With the last three, the results collected so far are printed.";
+or a fault could not be injected), 11 money or a transfer was lost or duplicated, or a read was
+staler than its bound, 130 interrupted. With the last three, the results collected so far are
+printed.";
 
 /// Runs the workload and prints the report.
 pub async fn run(
@@ -243,6 +254,9 @@ pub async fn run(
         eprintln!("history written to {file}; to check it: atoll testnet check {file}");
     }
     healed?;
+    if let Some(violation) = report.bounded.and_then(|bounded| bounded.violation()) {
+        return Err(CliError::new(Exit::Violated, violation));
+    }
     if report.interrupted {
         return Err(CliError::silent(Exit::Interrupted));
     }
@@ -294,6 +308,7 @@ impl BenchRunArgs {
             warmup: self.warmup,
             pace: self.pace()?,
             quorum: self.quorum.request(),
+            max_staleness: self.max_staleness,
             preload: !self.no_preload,
             shared_keys: self.shared_keys,
             read_coordinator: match self.through {

@@ -2,9 +2,10 @@
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
-use atoll_bench::{RunSettings, SweepSettings, SweepSkipped, parse::count};
-use atoll_client::QuorumRequest;
+use atoll_bench::{RunSettings, SweepSettings, parse::count};
+use atoll_client::{ConsistencyLevel, QuorumRequest};
 use clap::Args;
+use humantime::parse_duration as parse_max_staleness;
 
 use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
@@ -18,12 +19,17 @@ pub struct SweepArgs {
     /// Replica counts to test, e.g. 3 or 2,3 or 1..3 [default: the replication factor]
     #[arg(short, value_name = "N")]
     n: Option<CountList>,
-    /// Read quorums to test [default: 1 to N]
+    /// Read levels to test, e.g. 1..2 or local-one,each-quorum [default: 1 to N, or the datacenter
+    /// levels]
     #[arg(short, value_name = "R")]
-    r: Option<CountList>,
-    /// Write quorums to test [default: 1 to N]
+    r: Option<LevelList>,
+    /// Write levels to test [default: 1 to N, or the datacenter levels]
     #[arg(short, value_name = "W")]
-    w: Option<CountList>,
+    w: Option<LevelList>,
+    /// Staleness bounds to test in addition, e.g. 100ms,1s [default: none, or 100ms,200ms,1s with
+    /// several datacenters and no levels]
+    #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = parse_max_staleness)]
+    max_staleness: Vec<Duration>,
     /// Use strict quorums (owners only) in all settings [default: sloppy quorums, with fallbacks]
     #[arg(long)]
     strict: bool,
@@ -49,6 +55,7 @@ Examples:
   atoll bench sweep                          all R and W at the cluster's replication factor
   atoll bench sweep --strict -r 1,2 -w 2..3  four settings with strict quorums
   atoll bench sweep --workload b --for 10s   a read-heavy workload
+  atoll bench sweep --from eu --read-from us --max-staleness 50ms,200ms --html sweep.html
   atoll bench sweep --overload --for 10s     up to four times the load that the cluster can serve
   atoll bench sweep --html sweep.html        also write an HTML page
   atoll bench sweep -o json > sweep.json     for scripts and for `atoll bench show`
@@ -57,6 +64,10 @@ Each setting runs the same workload at increasing rates. Its row shows the resul
 rate with the best ratio of throughput to latency. A star marks Pareto-optimal settings. A read is
 fresh if it returns the writes acknowledged before it; ~ marks an estimate from too few reads.
 Invalid combinations, such as R > N, are skipped and listed.
+
+With several datacenters, the default settings are local-one, local-quorum, each-quorum and quorum,
+and three staleness bounds. On a testnet the workers are spread over all datacenters unless --from
+or --read-from is given. The page plots the latency of each setting against its measured staleness.
 
 --overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given
 order; R and W default to a majority. Client-side throttling is off at the highest rate. After each
@@ -93,6 +104,28 @@ impl FromStr for CountList {
     }
 }
 
+/// A list of levels, in which numbers may be ranges: `1..2,local-quorum`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LevelList(Vec<ConsistencyLevel>);
+
+impl FromStr for LevelList {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<LevelList, String> {
+        let mut all = Vec::new();
+        for part in text.split(',') {
+            match part.contains("..") {
+                true => all
+                    .extend(part.parse::<CountList>()?.0.into_iter().map(ConsistencyLevel::Count)),
+                false => {
+                    all.push(part.parse::<ConsistencyLevel>().map_err(|error| error.to_string())?)
+                }
+            }
+        }
+        Ok(LevelList(all))
+    }
+}
+
 /// Measures all settings and prints them.
 pub async fn sweep(
     args: SweepArgs,
@@ -115,11 +148,9 @@ pub async fn sweep(
     match (report.interrupted, report.rows.is_empty(), failed.first()) {
         (true, _, _) => Err(CliError::silent(Exit::Interrupted)),
         (false, true, _) => Err(CliError::new(Exit::Other, "no setting could be measured")),
-        (false, false, Some(SweepSkipped { n, r, w, reason, .. })) => {
-            let message = format!(
-                "{} settings failed; the first was n={n} r={r} w={w}: {reason}",
-                failed.len()
-            );
+        (false, false, Some(first)) => {
+            let (count, name, reason) = (failed.len(), first.name(), &first.reason);
+            let message = format!("{count} settings failed; the first was {name}: {reason}");
             Err(CliError::new(Exit::Degraded, message).hint("atoll status"))
         }
         (false, false, None) => Ok(()),
@@ -145,13 +176,14 @@ impl SweepArgs {
                 CliError::refused(message).hint("atoll bench run --workload transfers --rate N")
             );
         }
-        let counts = |counts: Option<CountList>| counts.map_or_else(Vec::new, |CountList(all)| all);
-        let (n, r, w) = (counts(self.n), counts(self.r), counts(self.w));
+        let n = self.n.map_or_else(Vec::new, |CountList(all)| all);
+        let [r, w] = [self.r, self.w].map(|list| list.map_or_else(Vec::new, |LevelList(all)| all));
+        let max_staleness = self.max_staleness;
         let mut rates = self.rates;
         if !self.overload {
             rates.sort_unstable();
         }
-        Ok(SweepSettings { workload: work, n, r, w, rates, overload: self.overload })
+        Ok(SweepSettings { workload: work, n, r, w, max_staleness, rates, overload: self.overload })
     }
 }
 

@@ -6,6 +6,7 @@ use atoll_bench::{
     Distribution, Requests, RunSettings, Workload,
     parse::{Mix, Sizes, count, distribution, sizes},
 };
+use atoll_ring::Datacenter;
 use clap::Args;
 
 use crate::exit::CliError;
@@ -41,6 +42,12 @@ pub struct WorkloadArgs {
     /// uniform]
     #[arg(long, value_name = "DISTRIBUTION", value_parser = distribution)]
     dist: Option<Distribution>,
+    /// Datacenters from which to write; the workers are spread over them [default: the client's]
+    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',')]
+    from: Vec<Datacenter>,
+    /// Datacenters from which to read [default: each worker reads where it writes]
+    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',')]
+    read_from: Vec<Datacenter>,
     /// Timeout of each request
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
     timeout: Duration,
@@ -74,8 +81,15 @@ impl WorkloadArgs {
 
     /// Applies the named workload to `base`, and then the other options.
     pub fn apply(self, base: RunSettings) -> Result<RunSettings, CliError> {
-        let WorkloadArgs { bucket, timeout, seed, connections, .. } = self;
-        let mut run = RunSettings { bucket, timeout, seed, connections, ..base };
+        let WorkloadArgs { bucket, mut from, read_from, timeout, seed, connections, .. } = self;
+        let mut run = RunSettings { bucket, read_from, timeout, seed, connections, ..base };
+        match run.quorum.datacenter.take() {
+            Some(_) if !from.is_empty() => {
+                return Err(CliError::refused("--datacenter and --from cannot be used together"));
+            }
+            datacenter => from.extend(datacenter),
+        }
+        run.from = from;
         match self.workload {
             Some(WorkloadName::Load(workload)) => workload.apply(&mut run),
             Some(WorkloadName::LargeData) => {

@@ -1,0 +1,28 @@
+//! Views and buckets for unit tests.
+
+use atoll_client::bucket::BucketId;
+use atoll_ring::{ClusterId, Member, MemberState, NodeId, Partitions, Replication, View};
+
+use crate::load::bucket::BenchBucket;
+
+/// Returns a view with one node per entry, and three replicas in each datacenter.
+pub(crate) fn view(datacenters: &[&str]) -> View {
+    let members = (1..).zip(datacenters).map(|(id, datacenter)| Member {
+        id: NodeId(id),
+        incarnation: 0,
+        address: ([127, 0, 0, 1], 1).into(),
+        client_address: None,
+        datacenter: datacenter.parse().expect("a valid name"),
+        zone: "z1".into(),
+        weight: 1,
+        state: MemberState::Active,
+    });
+    let partitions = Partitions::new(64).expect("a power of two");
+    View::create(ClusterId([7; 16]), partitions, 3, members.collect()).expect("a view").0
+}
+
+/// Returns the default bucket of such a view.
+pub(crate) fn default_bucket() -> BenchBucket {
+    let (id, replication) = (BucketId::default_bucket(3), Replication::everywhere(3));
+    BenchBucket { id, replication, is_strong: false }
+}

@@ -1,0 +1,130 @@
+//! The parts of a report that describe datacenters and staleness bounds.
+
+use std::time::Duration;
+
+use atoll_ring::Datacenter;
+use serde::{Deserialize, Serialize};
+
+use super::{Latency, round};
+use crate::load::site_stats::{BoundedStats, PairStats, SiteStats};
+
+/// The results of a run in a cluster with several datacenters. The counts cover successful gets and
+/// puts.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DatacenterResults {
+    /// The number of reads.
+    pub reads: u64,
+    /// Reads that were coordinated in the client's datacenter.
+    pub local_reads: u64,
+    /// `local_reads / reads`, or `None` without reads.
+    pub local_read_share: Option<f64>,
+    /// The number of writes.
+    pub writes: u64,
+    /// Writes that were coordinated in the client's datacenter.
+    pub local_writes: u64,
+    /// `local_writes / writes`, or `None` without writes.
+    pub local_write_share: Option<f64>,
+    /// The checked reads, by the datacenters of the key's latest write and of the read.
+    pub pairs: Vec<DatacenterPair>,
+}
+
+/// The reads in one datacenter of keys that were last written from one datacenter.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DatacenterPair {
+    /// The writer's datacenter.
+    pub from: Datacenter,
+    /// The reader's datacenter.
+    pub read_from: Datacenter,
+    /// The number of checked reads.
+    pub reads: u64,
+    /// Reads that missed an acknowledged write.
+    pub stale: u64,
+    /// `stale / reads`.
+    pub stale_share: f64,
+    /// The time from the acknowledgment of the oldest missed write to the sending of a stale read.
+    /// `None` if no read was stale.
+    pub out_of_date_ms: Option<Latency>,
+    /// The latency of the reads.
+    pub latency_ms: Option<Latency>,
+}
+
+/// The results of reads with a staleness bound.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BoundedReads {
+    /// The bound.
+    pub bound_ms: f64,
+    /// The number of successful reads.
+    pub reads: u64,
+    /// Reads that one replica served without asking another.
+    pub from_one_replica: u64,
+    /// `from_one_replica / reads`, or `None` without reads.
+    pub one_replica_share: Option<f64>,
+    /// The ages that the receipts stated.
+    pub proven_age_ms: Option<Latency>,
+    /// Reads of keys with a write that the bound covers: owners acknowledged it, at a level that
+    /// overlaps the read's.
+    pub checked: u64,
+    /// Checked reads that missed a write acknowledged longer ago than the bound, by the load
+    /// generator's clock. Must be 0.
+    pub too_stale: u64,
+    /// Checked reads that missed a write acknowledged longer ago than their receipt stated. Must be
+    /// 0.
+    pub older_than_proven: u64,
+}
+
+impl DatacenterResults {
+    pub(crate) fn new(stats: &SiteStats, sites: &[Datacenter]) -> DatacenterResults {
+        let pair = |(&(from, read_from), stats): (&(usize, usize), &PairStats)| {
+            let (reads, stale) = (stats.latency.len(), stats.out_of_date.len());
+            DatacenterPair {
+                from: sites[from],
+                read_from: sites[read_from],
+                reads,
+                stale,
+                stale_share: share(stale, reads).unwrap_or(0.0),
+                out_of_date_ms: Latency::from_histogram(&stats.out_of_date),
+                latency_ms: Latency::from_histogram(&stats.latency),
+            }
+        };
+        let &SiteStats { reads, local_reads, writes, local_writes, .. } = stats;
+        DatacenterResults {
+            reads,
+            local_reads,
+            local_read_share: share(local_reads, reads),
+            writes,
+            local_writes,
+            local_write_share: share(local_writes, writes),
+            pairs: stats.pairs.iter().map(pair).collect(),
+        }
+    }
+}
+
+impl BoundedReads {
+    pub(crate) fn new(bound: Duration, stats: &BoundedStats) -> BoundedReads {
+        BoundedReads {
+            bound_ms: bound.as_millis() as f64,
+            reads: stats.reads,
+            from_one_replica: stats.from_one_replica,
+            one_replica_share: share(stats.from_one_replica, stats.reads),
+            proven_age_ms: Latency::from_histogram(&stats.proven_age),
+            checked: stats.checked,
+            too_stale: stats.too_stale,
+            older_than_proven: stats.older_than_proven,
+        }
+    }
+
+    /// Describes the reads that broke the bound or their receipt, if there were any.
+    pub fn violation(&self) -> Option<String> {
+        let BoundedReads { bound_ms, checked, too_stale, older_than_proven, .. } = self;
+        (too_stale + older_than_proven > 0).then(|| {
+            format!(
+                "{too_stale} of {checked} reads were staler than their bound of {bound_ms} ms, and \
+                 {older_than_proven} were staler than their receipt stated"
+            )
+        })
+    }
+}
+
+fn share(part: u64, whole: u64) -> Option<f64> {
+    (whole > 0).then(|| round(part as f64 / whole as f64, 6))
+}
