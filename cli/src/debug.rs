@@ -145,7 +145,7 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
     object! {
         key: ByteName::from(&row.key),
         key_base64: BASE64.encode(&row.key),
-        ?hint_for: row.hint_for.map(|node| NodeId(node).to_string()),
+        ?hint_for: row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target),
         damaged: decoded.is_none(),
         unverified: row.unverified,
         deleted: state.is_some_and(CrdtState::is_tombstone),
@@ -168,7 +168,7 @@ fn table_row(row: &DumpedRow) -> Vec<String> {
         values.map(|(dot, value)| format!("{dot}={}", preview(value))).collect();
     cells![
         ByteName::from(&row.key),
-        row.hint_for.map(|node| NodeId(node).to_string()).unwrap_or_default(),
+        row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target).unwrap_or_default(),
         labels.join(", "),
         values.join("  "),
         state.map(|state| state.context().to_string()).unwrap_or_default(),

@@ -120,7 +120,9 @@ fn row_label(kind: RowKind) -> String {
         RowKind::Expired => "expired value".into(),
         RowKind::Tombstone => "tombstone".into(),
         RowKind::PermanentTombstone => "permanent tombstone".into(),
-        RowKind::Hint(owner) => format!("hint for {}", NodeId(owner)),
+        RowKind::Hint(owner) => {
+            format!("hint for {}", atoll_wire::relay::describe_hint_target(NodeId(owner)))
+        }
         RowKind::Damaged => "corrupt copy".into(),
     }
 }

@@ -24,6 +24,7 @@ pub(crate) mod access_barrier;
 pub(crate) mod authorization;
 pub(crate) mod batch;
 pub(crate) mod catch_up;
+pub(crate) mod distance;
 pub(crate) mod failure_detector;
 pub(crate) mod hybrid_clock;
 pub(crate) mod probe_schedule;
@@ -34,6 +35,7 @@ pub(crate) mod view_confirmation;
 use authorization::IsolationTracker;
 use batch::BatchQueues;
 use catch_up::CatchUp;
+use distance::DatacenterLinks;
 use failure_detector::FailureDetector;
 use hybrid_clock::HybridClock;
 use probe_schedule::ProbeSchedule;
@@ -62,6 +64,7 @@ pub(crate) struct Cluster {
     pub(crate) hybrid_clock: HybridClock,
     isolated: IsolationTracker,
     batches: BatchQueues,
+    datacenter_links: DatacenterLinks,
 }
 
 impl Cluster {
@@ -95,6 +98,7 @@ impl Cluster {
             hybrid_clock: HybridClock::new(clock_bound),
             isolated: IsolationTracker::default(),
             batches: BatchQueues::default(),
+            datacenter_links: DatacenterLinks::default(),
             disk,
             view: RwLock::new(view),
         })
@@ -182,6 +186,7 @@ impl Cluster {
             Request::StrongWrite(body) => self.scope_of(bucket, &body.write.key),
             Request::Fetch(body) => self.scope_of(bucket, &body.key),
             Request::Replicate(body) => self.scope_of(bucket, &body.key),
+            Request::Relay(body) => self.scope_of(bucket, &body.write.key),
             // Each of their keys enters its own scope.
             Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
             // These are read-only and can be sent by any peer at any rate.

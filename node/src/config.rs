@@ -13,7 +13,7 @@ use std::{
 use atoll_antientropy::ClusterSecret;
 use atoll_ring::{Address, Datacenter, NodeId, ReplicaCounts};
 use atoll_transport::{
-    IdentityError,
+    CongestionControl, IdentityError,
     identity::check_private,
     small_file::{self, SETTINGS_BYTES_MAX},
 };
@@ -184,6 +184,8 @@ pub struct NodeConfig {
     /// A single thread uses the least CPU time per request. Use fewer threads than cores if other
     /// programs share the machine.
     pub threads: Option<NonZeroUsize>,
+    /// The congestion controller of all connections.
+    pub congestion_control: CongestionControl,
     /// The behavior after a start if a replica is unreachable.
     pub unverified_start: UnverifiedStart,
     /// The log filter. `None` means the default.
@@ -293,6 +295,9 @@ struct NodeConfigFile {
     drain_timeout: Option<Duration>,
     /// The number of request threads, 1 to 1024. Default: one per core.
     threads: Option<usize>,
+    /// The algorithm that limits the rate at which the node sends. `bbr` is much faster on long
+    /// links that lose packets, but overloads narrow ones. Default: `cubic`.
+    congestion_control: Option<CongestionControl>,
     /// The behavior after a start if another replica is unreachable. `serve` trusts the local disk.
     /// `wait` keeps the node out of strong and strict quorums until the replica returns.
     /// Default: `serve`.
@@ -485,6 +490,7 @@ impl NodeConfig {
             clock_bound,
             drain_timeout,
             threads: file.threads.map(threads).transpose()?,
+            congestion_control: file.congestion_control.unwrap_or_default(),
             unverified_start: file.unverified_start.unwrap_or_default(),
             log: file.log,
             log_format: file.log_format.unwrap_or_default(),

@@ -31,7 +31,9 @@ pub(crate) async fn bind(
     identity: &Identity,
     faults: Option<Arc<LinkFaults>>,
 ) -> Result<Quic, BindError> {
-    retry(|| Quic::bind_all(&config.listen, identity, faults.clone())).await
+    let quic = retry(|| Quic::bind_all(&config.listen, identity, faults.clone())).await?;
+    quic.set_congestion_control(config.congestion_control);
+    Ok(quic)
 }
 
 async fn retry<T>(mut bind: impl FnMut() -> Result<T, BindError>) -> Result<T, BindError> {

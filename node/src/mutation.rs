@@ -51,6 +51,12 @@ pub enum Mutation {
     DeleteWithoutEvent,
     /// Counter reservations are discarded when a partition moves away.
     ForgetReservation,
+    /// A relay reports acknowledgements for owners that have not responded.
+    RelayVotesForOthers,
+    /// A fallback takes the replica slot of an owner in another datacenter.
+    ForeignFallback,
+    /// The hint for a datacenter is deleted before a majority there has fsynced it.
+    DropDatacenterHintEarly,
     /// A fallback's acknowledgement counts as an owner's.
     FallbackIsOwner,
     /// A node that has lost its data returns "not found" as an authoritative result.
@@ -249,7 +255,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 116] = [
+    pub const ALL: [Mutation; 119] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -270,6 +276,9 @@ impl Mutation {
         Mutation::BackupIgnoresCoverage,
         Mutation::DeleteWithoutEvent,
         Mutation::ForgetReservation,
+        Mutation::RelayVotesForOthers,
+        Mutation::ForeignFallback,
+        Mutation::DropDatacenterHintEarly,
         Mutation::FallbackIsOwner,
         Mutation::TrustEmptyReplica,
         Mutation::AckEarly,

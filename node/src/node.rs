@@ -344,12 +344,7 @@ impl Node {
             self.start_repair_tasks(other);
             self.repair.advance_recovery(other);
         }
-        for former_member in
-            self.replica.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
-        {
-            self.tasks
-                .spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), former_member));
-        }
+        handoff::start(&self.repair);
         self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
         self.tasks.spawn(min_revision::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::recovery_loop(self.replica.clone()));

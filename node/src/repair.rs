@@ -359,7 +359,7 @@ impl AntiEntropy {
                 (false, true) => false,
                 (true, true) | (false, false) => self.cluster.id < peer,
             };
-            let hints = self.replica.hints.count(peer) > 0;
+            let hints = handoff::has_hints_for(&self.replica, peer);
             let in_sync_at = peer_state.all_in_sync_at.unwrap_or(self.started);
             let oldest = self.oldest(peer_state, peer).unwrap_or(in_sync_at);
             match (is_initiator, hints) {

@@ -27,6 +27,7 @@ pub(crate) mod quarantine;
 pub(crate) mod record_writes;
 pub(crate) mod recovery;
 pub(crate) mod recovery_status;
+pub(crate) mod relay;
 pub(crate) mod reservations;
 pub(crate) mod route;
 pub(crate) mod strong;

@@ -348,6 +348,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Faults(_)
         | Request::Backup(_)
         | Request::Replicate(_)
+        | Request::Relay(_)
         | Request::Fetch(_)
         | Request::Recall(_)
         | Request::CompareRoots(_)

@@ -19,14 +19,14 @@ use std::{
 };
 
 use atoll_ring::{Address, Epoch, NodeId};
-use atoll_transport::{BoxFuture, CallError, Transport};
+use atoll_transport::{BoxFuture, ByteCounts, CallError, Transport};
 use atoll_wire::{
     AccessControl, BucketChange, Channel, Envelope, ErrorCode, Failure, RegistryChange, Reply,
     Request, Role, WriteEffect, bucket::Registry,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 
 use crate::mutation::{self, Mutation};
 
@@ -221,6 +221,14 @@ impl Transport for AccessBarrier {
 
     fn add_provisional_peer(&self, node: NodeId, address: SocketAddr) {
         self.0.transport.add_provisional_peer(node, address);
+    }
+
+    fn last_progress(&self, node: NodeId, operation: u128) -> Option<Instant> {
+        self.0.transport.last_progress(node, operation)
+    }
+
+    fn bytes_exchanged(&self, node: NodeId) -> ByteCounts {
+        self.0.transport.bytes_exchanged(node)
     }
 
     fn set_members(&self, members: &[(NodeId, Address)]) {

@@ -30,7 +30,9 @@ type BatchCallResult = Result<(Epoch, Reply), CallError>;
 /// The requests waiting for the next flush; `None` once the node has stopped.
 pub(crate) struct BatchQueues(Mutex<Option<QueuedByPeer>>);
 
-type QueuedByPeer = BTreeMap<(NodeId, BatchClass), Vec<QueuedRequest>>;
+type QueuedByPeer = BTreeMap<(Destination, BatchClass), Vec<QueuedRequest>>;
+
+type Destination = (NodeId, Channel);
 
 impl Default for BatchQueues {
     fn default() -> Self {
@@ -81,9 +83,24 @@ impl Cluster {
         envelope: Envelope,
         request: Request,
     ) -> BoxFuture<BatchCallResult> {
+        self.call_batched_on(Channel::Request, to, envelope, request)
+    }
+
+    /// Like [`Cluster::call_batched`], on any channel.
+    pub(crate) fn call_batched_on(
+        self: &Arc<Self>,
+        channel: Channel,
+        node: NodeId,
+        envelope: Envelope,
+        request: Request,
+    ) -> BoxFuture<BatchCallResult> {
+        if matches!(request, Request::Replicate(_) | Request::Relay(_)) {
+            self.count_copy(node);
+        }
         let Some(class) = BatchClass::for_request(&envelope, &request) else {
-            return self.transport.call(to, Channel::Request, envelope, request);
+            return self.transport.call(node, channel, envelope, request);
         };
+        let to = (node, channel);
         let (reply_sender, reply_receiver) = oneshot::channel();
         let is_first = match &mut *self.batches.0.lock() {
             Some(queue) => {
@@ -104,7 +121,7 @@ impl Cluster {
         })
     }
 
-    async fn flush_batch(self: Arc<Self>, to: NodeId, class: BatchClass) {
+    async fn flush_batch(self: Arc<Self>, to: Destination, class: BatchClass) {
         tokio::task::yield_now().await; // Let all ready tasks queue their requests.
         let mut queue = {
             let mut all = self.batches.0.lock();
@@ -119,7 +136,7 @@ impl Cluster {
     }
 
     /// Sends a group and delivers the replies.
-    async fn send_group(&self, to: NodeId, BatchGroup { requests, frames }: BatchGroup) {
+    async fn send_group(&self, to: Destination, BatchGroup { requests, frames }: BatchGroup) {
         if requests.len() < 2 {
             return self.call_individually(to, requests).await;
         }
@@ -127,7 +144,7 @@ impl Cluster {
         envelope.remaining_ms =
             requests.iter().map(|queued| queued.envelope.remaining_ms).max().unwrap_or(0);
         let batch = Request::Batch(InternodeBatch::new(&frames));
-        let result = self.transport.call(to, Channel::Request, envelope, batch).await;
+        let result = self.transport.call(to.0, to.1, envelope, batch).await;
         let mut requests: Vec<Option<QueuedRequest>> = requests.into_iter().map(Some).collect();
         match result {
             Ok((_, Reply::Batched(batched))) => {
@@ -153,12 +170,12 @@ impl Cluster {
 
     async fn call_individually(
         &self,
-        to: NodeId,
+        (to, channel): Destination,
         requests: impl IntoIterator<Item = QueuedRequest>,
     ) {
         let calls = requests.into_iter().map(
             |QueuedRequest { envelope, request, reply_sender }| async move {
-                let call = self.transport.call(to, Channel::Request, envelope, request);
+                let call = self.transport.call(to, channel, envelope, request);
                 let _ = reply_sender.send(call.await);
             },
         );

@@ -49,6 +49,11 @@ impl RestartFence {
         self.token.load(Ordering::SeqCst)
     }
 
+    /// Returns the latest known token of a peer, or 0.
+    pub(crate) fn token_of(&self, peer: NodeId) -> u64 {
+        self.peers.read().get(&peer).copied().unwrap_or(0)
+    }
+
     /// Changes the token, because a peer has announced a start.
     pub(crate) fn advance(&self) {
         self.token.fetch_add(1, Ordering::SeqCst);

@@ -113,6 +113,7 @@ from_str_values! {
     Address => "HOST:PORT",
     Datacenter => "NAME",
     ReplicaCounts => "N|NAME=N,...",
+    atoll_transport::CongestionControl => "cubic|bbr",
     LogFormat => "text|json",
     MonitoringListen => "IP:PORT|off",
     NodeId => "NODE",

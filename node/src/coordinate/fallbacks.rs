@@ -4,21 +4,29 @@
 //! nodes that received the writes. Nodes known to be down are skipped. An owner is never a
 //! fallback, even if a smaller n excludes it: a node has one role per partition, and the role
 //! determines the context that it may claim with an event.
+//!
+//! A fallback takes only the slot of an owner in its own datacenter. Otherwise a quorum that names
+//! a datacenter could be met without a copy there.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use atoll_ring::{NodeId, Partition, Quorum, View};
+use atoll_ring::{DATACENTERS_MAX, NodeId, Partition, Quorum, Replication, View};
 
-use crate::{cluster::Cluster, replica::route::KeyRoute};
+use crate::{
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::route::KeyRoute,
+};
 
-/// Maximum number of fallbacks per request. It covers the number of owners that can be down at once
-/// and keeps a request from trying the entire cluster.
+/// Maximum number of fallbacks per request and datacenter. It covers the number of owners that can
+/// be down at once and keeps a request from trying the entire cluster.
 const FALLBACKS_MAX: usize = 8;
 
 /// The unused fallbacks of a request, in preference order. Computed lazily, as they are rarely
 /// needed.
+#[derive(Clone)]
 pub(crate) struct Fallbacks {
-    route: Option<(Arc<View>, Partition, u8)>,
+    route: Option<(Arc<View>, Partition, Replication)>,
     excluded: Option<NodeId>,
     remaining: Option<VecDeque<NodeId>>,
 }
@@ -31,7 +39,7 @@ impl Fallbacks {
 
     /// Returns all candidate fallbacks, including this node if it is not an owner.
     pub(crate) fn for_route(route: &KeyRoute) -> Self {
-        let placement = (route.view.clone(), route.partition, route.bucket_n());
+        let placement = (route.view.clone(), route.partition, route.definition().replication());
         Fallbacks { route: Some(placement), excluded: None, remaining: None }
     }
 
@@ -43,30 +51,20 @@ impl Fallbacks {
         }
     }
 
-    /// Returns the next fallback that is not known to be down.
-    pub(crate) fn next(&mut self, cluster: &Cluster) -> Option<NodeId> {
+    /// Returns the next fallback for an owner that is not known to be down.
+    pub(crate) fn next_for(&mut self, cluster: &Cluster, owner: NodeId) -> Option<NodeId> {
+        let view = self.route.as_ref()?.0.clone();
+        let datacenter = view.datacenter_of(owner);
+        let may_substitute = |next: &NodeId| {
+            view.datacenter_of(*next) == datacenter || mutation::is_on(Mutation::ForeignFallback)
+        };
         loop {
-            let next = self.remaining().pop_front()?;
+            let index = self.remaining().iter().position(may_substitute)?;
+            let next = self.remaining().remove(index)?;
             if next == cluster.id || !cluster.failure_detector.is_down(next) {
                 return Some(next);
             }
         }
-    }
-
-    /// Returns the next fallback in this owner's datacenter that is not known to be down.
-    pub(crate) fn next_for(&mut self, cluster: &Cluster, owner: NodeId) -> Option<NodeId> {
-        let view = self.route.as_ref()?.0.clone();
-        let remaining = self.remaining();
-        let index = remaining.iter().position(|next| {
-            view.datacenter_of(*next) == view.datacenter_of(owner)
-                && (*next == cluster.id || !cluster.failure_detector.is_down(*next))
-        })?;
-        remaining.remove(index)
-    }
-
-    /// Returns the number of remaining fallbacks that are not known to be down.
-    pub(crate) fn reachable(&mut self, cluster: &Cluster) -> usize {
-        self.remaining().iter().filter(|next| !cluster.failure_detector.is_down(**next)).count()
     }
 
     /// Returns all remaining fallbacks, including those that are down.
@@ -76,10 +74,18 @@ impl Fallbacks {
 
     fn remaining(&mut self) -> &mut VecDeque<NodeId> {
         self.remaining.get_or_insert_with(|| {
-            let Some((view, partition, bucket_n)) = &self.route else { return VecDeque::new() };
-            let owners = view.owners(*partition).first(*bucket_n);
+            let Some((view, partition, replication)) = &self.route else { return VecDeque::new() };
+            let owners = view.owners(*partition).of(*replication);
+            let (datacenters, mut taken) = (owners.datacenters(), [0; DATACENTERS_MAX]);
+            let has_room = |node: &NodeId| {
+                view.datacenter_of(*node).filter(|id| datacenters.contains(*id)).is_some_and(|id| {
+                    taken[usize::from(id.0)] += 1;
+                    taken[usize::from(id.0)] <= FALLBACKS_MAX
+                })
+            };
             let others = view.preference(*partition).filter(|node| !owners.contains(*node));
-            others.filter(|node| Some(*node) != self.excluded).take(FALLBACKS_MAX).collect()
+            let others = others.filter(|node| Some(*node) != self.excluded).filter(has_room);
+            others.take(FALLBACKS_MAX * datacenters.len()).collect()
         })
     }
 }

@@ -4,8 +4,11 @@
 //! The write goes to a reachable owner. If there is none and the quorum is sloppy, it goes to the
 //! first reachable fallback, which may be this node. Writes to a key then arrive at the same node,
 //! which reads also query first.
+//!
+//! Nodes in the request's datacenter are preferred, and then the nearest. A write whose quorum lies
+//! in that datacenter is never forwarded to another.
 
-use atoll_ring::NodeId;
+use atoll_ring::{NodeId, QuorumRequest};
 use atoll_wire::{
     Channel, ErrorCode, Failure, Reply, Request, TraceEvent, WriteEffect, WriteRequest,
 };
@@ -25,8 +28,8 @@ const HOPS_MAX: u8 = 2;
 pub(crate) enum ForwardOutcome {
     /// Another node coordinated the write.
     Answered(Reply),
-    /// No owner is reachable and this node is the first available fallback.
-    CoordinateLocally,
+    /// No owner is reachable and this node is the first available fallback, for this owner.
+    CoordinateLocally(NodeId),
 }
 
 impl PlannedWrite<'_> {
@@ -41,25 +44,40 @@ impl PlannedWrite<'_> {
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
         let is_owner = route.owners(route.bucket_n()).contains(coordinator.cluster.id);
+        let local_slot = route.first_owner_near(coordinator.cluster.id);
         if change.request.hops >= HOPS_MAX {
-            if quorum.sloppy() && !is_owner {
-                return Ok(ForwardOutcome::CoordinateLocally);
+            if let Some(owner) = local_slot.filter(|_| quorum.sloppy() && !is_owner) {
+                return Ok(ForwardOutcome::CoordinateLocally(owner));
             }
             let detail = "cannot find an owner with an intact record of the key";
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
-        let hops = change.request.hops + 1;
-        let request = Request::Write(WriteRequest { hops, ..change.request.clone() });
+        let view = &route.view;
+        let named = change.request.quorum.datacenter.and_then(|name| view.datacenter_id(name));
+        let home = named.or(view.datacenter_of(coordinator.cluster.id));
+        // The next coordinator would otherwise substitute its own datacenter.
+        let datacenter = home.and_then(|id| view.datacenter_name(id));
+        let datacenter = datacenter.filter(|_| view.datacenters().len() > 1);
+        let request = Request::Write(WriteRequest {
+            hops: change.request.hops + 1,
+            quorum: QuorumRequest { datacenter, ..change.request.quorum },
+            ..change.request.clone()
+        });
         let mut attempts = ForwardAttempts::default();
 
         let mut owners = route.owners(quorum.n()).all();
         let owner_sets = route.owners(quorum.n()).sets();
-        owners.retain(|owner| *owner != coordinator.cluster.id);
+        let clauses = quorum.write_requirements().clauses(route.owners(quorum.n()));
+        let is_local = clauses.iter().all(|clause| clause.datacenter == home);
+        let is_distant = |node: &NodeId| view.datacenter_of(*node) != home;
+        owners.retain(|owner| *owner != coordinator.cluster.id && !(is_local && is_distant(owner)));
         // During a move, prefer an owner in both sets: it has the key, and its local write counts
         // toward both quorums.
         let is_in_all_sets = |owner: &NodeId| owner_sets.iter().all(|set| set.contains(owner));
         let rank = |owner: &NodeId| coordinator.cluster.failure_detector.rank(*owner);
-        owners.sort_by_key(|owner| (rank(owner).0, !is_in_all_sets(owner), rank(owner).1));
+        owners.sort_by_key(|owner| {
+            (rank(owner).0, is_distant(owner), !is_in_all_sets(owner), rank(owner).1)
+        });
         for owner in owners {
             if coordinator.cluster.failure_detector.is_down(owner) {
                 attempts.unreachable(owner, "down");
@@ -72,23 +90,22 @@ impl PlannedWrite<'_> {
         }
         if quorum.sloppy() {
             let mut fallbacks = Fallbacks::for_route(route);
-            while let Some(fallback) = fallbacks.next(&coordinator.cluster) {
+            let mut slots = route.owners(1).all();
+            slots.retain(|owner| !(is_local && is_distant(owner)));
+            slots.sort_by_key(is_distant);
+            while let Some(fallback) =
+                slots.iter().find_map(|owner| fallbacks.next_for(&coordinator.cluster, *owner))
+            {
                 if fallback == coordinator.cluster.id {
+                    let Some(owner) = local_slot else { continue };
                     if let Err(failure) =
                         coordinator.replica.check_change_allowed(change.operation.only_removes())
                     {
                         attempts.refused(failure);
-                    } else if !coordinator
-                        .replica
-                        .hints
-                        .has_capacity(route.first_owner(), change.bytes())
-                    {
-                        attempts.refused(replica::hints_full(
-                            &coordinator.cluster,
-                            route.first_owner(),
-                        ));
+                    } else if !coordinator.replica.hints.has_capacity(owner, change.bytes()) {
+                        attempts.refused(replica::hints_full(&coordinator.cluster, owner));
                     } else {
-                        return Ok(ForwardOutcome::CoordinateLocally);
+                        return Ok(ForwardOutcome::CoordinateLocally(owner));
                     }
                     continue;
                 }
@@ -144,6 +161,7 @@ async fn try_forward(
 ) -> Result<Option<Reply>, Failure> {
     let envelope = route.envelope(&replica.cluster, ctx);
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
+    replica.cluster.count_copy(to);
     let call = replica.cluster.transport.call(to, Channel::Request, envelope, request.clone());
     let limit = ctx.deadline.min(replica.clock.now() + HOP_TIMEOUT);
     match tokio::time::timeout_at(limit, call).await {

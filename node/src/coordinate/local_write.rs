@@ -35,8 +35,8 @@ use crate::{
 pub(super) enum ReplicaSlot {
     /// As an owner, in its own record of the key.
     Owner,
-    /// As a fallback, in its hint for this owner. This is always the first owner, so that the dot
-    /// note of the coordinator's last event is stored in a single row.
+    /// As a fallback, in its hint for this owner. This is always the first owner in its datacenter,
+    /// so that the dot note of the coordinator's last event is stored in a single row.
     FallbackFor(NodeId),
 }
 

@@ -4,6 +4,8 @@
 //! not responded within a quarter of the timeout. The coordinator stores a hint for each owner that
 //! missed the write and has no fallback.
 //!
+//! The owners in another datacenter receive the delta through a relay ([`remote`]).
+//!
 //! If the partition changes during the write, the same delta is sent to the owners in the new view
 //! and counting restarts ([`Replication::replan`]). Acknowledgements for an earlier plan do not
 //! count, but replicas that already have the delta acknowledge it again immediately.
@@ -11,28 +13,29 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, DotEvent, WatermarkedState};
-use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, ReplicaVote};
+use atoll_ring::{
+    NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, ReplicaVote,
+};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, DotParts, ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicateRequest,
-    ReturnedValue, TraceEvent, WriteEffect, WriteResponse,
+    AckLevel, DotParts, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, ReturnedValue,
+    TraceEvent, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::{
     FutureExt as _,
+    future::OptionFuture,
     stream::{FuturesUnordered, StreamExt as _},
 };
 use tokio::time::Instant;
 
 use super::{
-    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX,
     fallbacks::Fallbacks,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
-    replanning_exhausted,
     response_tracker::ResponseTracker,
     step::{
-        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit,
-        send_to_replica, store_uncached_hint,
+        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit, send_to_replica,
     },
     write::PlannedWrite,
 };
@@ -43,6 +46,12 @@ use crate::{
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
+
+mod failures;
+mod missed;
+mod remote;
+
+use remote::{RemoteEvent, RemoteReplication};
 
 /// The state of a write that is being replicated.
 pub(super) struct Replication {
@@ -59,7 +68,11 @@ pub(super) struct Replication {
     returned: ReturnedValue,
     /// A quarter of the remaining time. A replica that has not responded within it is replaced.
     response_timeout: Duration,
+    /// The beginning of the current plan.
+    sent_at: Instant,
     give_up_at: Instant,
+    /// True once the client's reply has been determined.
+    is_decided: bool,
     /// True if `response_timeout` has already elapsed once.
     has_timed_out_before: bool,
     /// The time at which the local copy was queued; cleared once it is written.
@@ -70,8 +83,10 @@ pub(super) struct Replication {
     delta: WatermarkedState,
     state: Bytes,
     steps: FuturesUnordered<BoxFuture<ReplicaResponse>>,
-    /// The number of replicas from which an fsync was requested and that have not refused.
-    fsyncs: u8,
+    /// `None` if all owners are in this node's datacenter.
+    remote: Option<Box<RemoteReplication>>,
+    /// The replica slots for which an fsync was requested and is still expected.
+    fsyncs: OwnerSet,
     /// Owners that have written the delta but have not been requested to confirm an fsync.
     only_written: Vec<NodeId>,
     /// Owners for which a fallback was already sought.
@@ -93,9 +108,15 @@ fn first_ack(quorum: &Quorum) -> AckLevel {
     if quorum.dw() < quorum.w() { AckLevel::Written } else { AckLevel::Durable }
 }
 
+/// Returns the number of a clause's owners that are among `nodes`.
+fn overlap(clause: &QuorumClause, nodes: &[NodeId]) -> usize {
+    clause.owners.iter().filter(|owner| nodes.contains(owner)).count()
+}
+
 /// The next event that the coordinator must handle.
 enum ReplicationEvent {
     Response(ReplicaResponse),
+    Remote(RemoteEvent),
     /// Replicas that have not responded by now are treated as unreachable.
     ResponseTimeout,
     Deadline,
@@ -132,7 +153,9 @@ impl Replication {
             event,
             returned,
             response_timeout,
+            sent_at: now,
             give_up_at: now + response_timeout,
+            is_decided: false,
             has_timed_out_before: false,
             queued: Some(now),
             tracker,
@@ -140,7 +163,8 @@ impl Replication {
             state: Bytes::from(delta.state.encode()),
             delta,
             steps: FuturesUnordered::new(),
-            fsyncs: 0,
+            remote: None,
+            fsyncs: OwnerSet::new(),
             only_written: Vec::new(),
             missed: BTreeSet::new(),
             outdated: BTreeSet::new(),
@@ -175,11 +199,12 @@ impl Replication {
                     ReplicaResponse { target, requested_ack, outcome: Err(ReplicaRefusal::Refused) }
                 }),
             });
-            self.fsyncs += u8::from(requested_ack == AckLevel::Durable);
+            self.fsyncs.extend(local_slot.filter(|_| requested_ack == AckLevel::Durable));
         }
         let now = self.coordinator.clock.now();
+        (self.sent_at, self.remote) = (now, self.plan_remote());
         for owner in self.tracker.owners() {
-            if owner == local_id {
+            if owner == local_id || self.is_remote(owner) {
                 continue;
             }
             if self.coordinator.cluster.failure_detector.is_down(owner) {
@@ -192,6 +217,7 @@ impl Replication {
                 self.send_to_owner(owner, first_ack(&self.quorum));
             }
         }
+        self.begin_remote();
     }
 
     /// Returns true if the partition has changed since this write was planned.
@@ -218,7 +244,8 @@ impl Replication {
         tracing::debug!(%from, to = %self.route.epoch(), "replanning a write");
         self.tracker = self.tracker.replan(&coordinator.cluster, &self.route, &self.quorum);
         self.steps.clear();
-        self.fsyncs = 0;
+        self.remote = None;
+        self.fsyncs.clear();
         self.only_written.clear();
         self.missed.clear();
         self.outdated.clear();
@@ -252,7 +279,7 @@ impl Replication {
             (ReplicaSlot::Owner, joined.ok())
         } else {
             let ReplicaSlot::FallbackFor(_) = self.slot else { return None };
-            let owner = self.route.first_owner();
+            let owner = self.route.first_owner_near(coordinator.cluster.id)?;
             let commit = coordinator.replica.hints.merge(owner, row, &self.delta.state);
             (ReplicaSlot::FallbackFor(owner), commit.ok().flatten())
         };
@@ -260,18 +287,25 @@ impl Replication {
         Some((slot, AckLevel::Durable, commit))
     }
 
-    /// Requests fsync confirmations until dw are outstanding. The other replicas also fsync, but
-    /// confirming that would cost another message each.
+    /// Requests fsync confirmations until dw are outstanding in each clause. The other replicas
+    /// also fsync, but confirming that would cost another message each.
     fn request_fsyncs(&mut self) {
-        while self.fsyncs < self.quorum.dw()
-            && let Some(owner) = self.only_written.pop()
-        {
+        while let Some(index) = self.only_written.iter().rposition(|it| self.lacks_fsyncs(*it)) {
+            let owner = self.only_written.remove(index);
             self.send_to_owner(owner, AckLevel::Durable);
         }
     }
 
+    /// Returns true if a clause that includes this owner needs more fsyncs than were requested.
+    fn lacks_fsyncs(&self, owner: NodeId) -> bool {
+        self.tracker.tally.clauses().iter().any(|clause| {
+            clause.owners.contains(&owner) && overlap(clause, &self.fsyncs) < clause.durable.into()
+        })
+    }
+
     fn send_to_owner(&mut self, owner: NodeId, ack: AckLevel) {
-        self.fsyncs += u8::from(ack == AckLevel::Durable);
+        self.fsyncs.extend((ack == AckLevel::Durable).then_some(owner));
+        self.record_contact(owner);
         let step = if owner == self.coordinator.cluster.id {
             await_local_commit(
                 &self.coordinator,
@@ -314,8 +348,13 @@ impl Replication {
         let mut plan = 1;
         loop {
             while self.tracker.tally.is_pending() && !acked_early && !self.is_stale() {
+                self.complete_remote_quorum(false);
+                if self.remote.is_some() && !self.tracker.tally.is_pending() {
+                    break; // The remaining fallbacks were too few.
+                }
                 match self.next_event().await {
                     ReplicationEvent::Response(step) => self.record_response(step),
+                    ReplicationEvent::Remote(event) => self.handle_remote_event(event),
                     ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
                     ReplicationEvent::Deadline | ReplicationEvent::Drained => break,
                 }
@@ -335,6 +374,7 @@ impl Replication {
             Box::pin(self.coordinator.replica.disk.prefetch([self.route.row.clone()])).await;
             self.replan();
         }
+        self.is_decided = true;
         self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
         if self.is_stale() || self.is_fenced() {
             return Err(self.replanning_failure());
@@ -381,7 +421,7 @@ impl Replication {
             TallyOutcome::Failed => Err(self.quorum_failure(ErrorCode::WriteQuorumNotMet, receipt)),
             TallyOutcome::Pending => Err(self.quorum_failure(ErrorCode::DeadlinePassed, receipt)),
         };
-        if !self.steps.is_empty() {
+        if !self.steps.is_empty() || self.remote.is_some() {
             let coordinator = self.coordinator.clone();
             coordinator.tasks.spawn_for_request(
                 self.route.scope(),
@@ -393,11 +433,14 @@ impl Replication {
     }
 
     async fn next_event(&mut self) -> ReplicationEvent {
-        if self.steps.is_empty() {
+        let expects_votes = self.remote.as_ref().is_some_and(|remote| remote.expects_votes());
+        if self.steps.is_empty() && (self.is_decided || !expects_votes) {
             return ReplicationEvent::Drained;
         }
+        let remote_event = OptionFuture::from(self.remote.as_mut().map(|it| it.next_event()));
         tokio::select! { biased;
             Some(step) = self.steps.next() => ReplicationEvent::Response(step),
+            Some(event) = remote_event => ReplicationEvent::Remote(event),
             () = tokio::time::sleep_until(self.ctx.deadline) => ReplicationEvent::Deadline,
             () = tokio::time::sleep_until(self.give_up_at) => ReplicationEvent::ResponseTimeout,
         }
@@ -409,7 +452,7 @@ impl Replication {
     /// Once the quorum is met, nothing is replaced: a local hint at the deadline is enough.
     /// Otherwise an overloaded cluster would write everything twice and slow down further. For the
     /// same reason, a replica that recently acknowledged another write is considered busy and gets
-    /// one more timeout period.
+    /// one more timeout period. A distant replica also has the time that the transfer takes.
     fn replace_unresponsive(&mut self) {
         let (local_id, recently) =
             (self.coordinator.cluster.id, self.give_up_at - self.response_timeout / 2);
@@ -420,11 +463,22 @@ impl Replication {
         }
         for owner in std::mem::take(&mut self.only_written) {
             // The replica chosen to fsync may be the unresponsive one.
-            self.send_to_owner(owner, AckLevel::Durable);
+            if self.tracker.counts(owner) {
+                self.send_to_owner(owner, AckLevel::Durable);
+            }
         }
-        let liveness = &self.coordinator.cluster.failure_detector;
-        let has_more_time =
-            |node| node == local_id || (is_first && liveness.has_acked_since(node, recently));
+        let (cluster, now) = (&self.coordinator.cluster, self.coordinator.clock.now());
+        let has_more_time = |node| {
+            let remote = self.remote.as_deref();
+            let sent_at = remote.and_then(|it| it.contacted_at(node)).unwrap_or(self.sent_at);
+            let progress = cluster.transport.last_progress(node, self.ctx.operation);
+            let expected =
+                cluster.transfer_time(node, self.state.len()) + self.response_timeout / 2;
+            node == local_id
+                || (is_first && cluster.failure_detector.has_acked_since(node, recently))
+                || remote.is_some_and(|remote| remote.is_relayed(node))
+                || now < progress.unwrap_or(sent_at) + expected
+        };
         for (node, owner) in self.tracker.time_out_pending(has_more_time) {
             self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::StoppedWaiting, node);
             self.coordinator.cluster.failure_detector.mark_unresponsive(node);
@@ -434,6 +488,7 @@ impl Replication {
                 self.handle_missed_owner(owner);
             }
         }
+        self.complete_remote_quorum(true);
     }
 
     /// Waits briefly for in-flight responses after a failed quorum, so that the error can report
@@ -449,24 +504,23 @@ impl Replication {
     /// acknowledged nor been hinted by the deadline. This includes owners that rejected a stale
     /// plan, since they got no fallback and no further plan follows.
     async fn finish(mut self: Box<Self>) {
-        loop {
+        let may_have_missed = loop {
             match self.next_event().await {
                 ReplicationEvent::Response(step) => self.record_response(step),
+                ReplicationEvent::Remote(event) => self.handle_remote_event(event),
                 ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
-                ReplicationEvent::Deadline => break,
-                ReplicationEvent::Drained if self.is_stale() => break,
-                ReplicationEvent::Drained => return,
+                ReplicationEvent::Deadline => break true,
+                ReplicationEvent::Drained => break self.is_stale(),
+            }
+        };
+        if may_have_missed {
+            for owner in self.tracker.owners() {
+                if !self.is_remote(owner) && self.needs_hint(owner) {
+                    self.hint(owner);
+                }
             }
         }
-        for owner in self.tracker.owners() {
-            // A former owner does not need the write, and a new owner receives it through the move.
-            let (partition, n) = (self.route.partition, self.route.bucket_n());
-            let is_still_owner =
-                self.coordinator.cluster.view().owners(partition).first(n).contains(owner);
-            if is_still_owner && !self.tracker.tally.has_acked(owner) {
-                self.hint(owner);
-            }
-        }
+        self.finish_remote().await;
     }
 
     /// Records a response in the trace and measures the latency of the local disk.
@@ -500,7 +554,7 @@ impl Replication {
             {
                 self.outdated.insert(owner);
                 self.tracker.count(owner, ReplicaVote::Refused);
-                if !self.quorum.sloppy() {
+                if !self.quorum.sloppy() || !self.tracker.counts(owner) {
                     self.uncounted_durable += u8::from(requested_ack == AckLevel::Durable);
                     return self.tracker.update_report(owner, ReplicaOutcome::Unverified, now);
                 }
@@ -527,9 +581,11 @@ impl Replication {
             (WriteTarget::Owner(owner), Err(refusal), requested_ack) => {
                 self.tracker.update_report(owner, refusal.outcome(), now);
                 self.tracker.count(owner, ReplicaVote::Refused);
-                self.fsyncs -= u8::from(requested_ack == AckLevel::Durable);
+                if requested_ack == AckLevel::Durable {
+                    self.fsyncs.retain(|slot| *slot != owner);
+                }
                 self.request_fsyncs();
-                if self.should_try_fallback(&refusal) {
+                if self.tracker.counts(owner) && self.should_try_fallback(&refusal) {
                     self.handle_missed_owner(owner);
                 }
             }
@@ -547,9 +603,9 @@ impl Replication {
                     self.send_to_next_fallback(owner);
                 }
             }
-            (WriteTarget::Hint(owner), Ok(_), _) => self.tracker.record_hinted(owner),
+            (WriteTarget::Hint(owner), Ok(_), _) => self.record_hint(owner, true),
             (WriteTarget::Hint(owner), Err(ReplicaRefusal::HintsFull), _) => {
-                self.tracker.record_unhinted(owner)
+                self.record_hint(owner, false)
             }
             (WriteTarget::Hint(_), Err(_), _) => {} // The local disk failed; the node is stopping.
         }
@@ -567,146 +623,6 @@ impl Replication {
             ReplicaRefusal::Unreachable | ReplicaRefusal::HintsFull | ReplicaRefusal::Refused => {
                 true
             }
-        }
-    }
-
-    /// Assigns a fallback to an owner that missed the write, at most once per owner.
-    fn handle_missed_owner(&mut self, owner: NodeId) {
-        if self.missed.insert(owner) {
-            self.send_to_next_fallback(owner);
-        }
-    }
-
-    /// Sends the delta to the next fallback on behalf of `owner`, or stores a local hint if none
-    /// remains.
-    fn send_to_next_fallback(&mut self, owner: NodeId) {
-        match self.fallbacks.next(&self.coordinator.cluster) {
-            Some(fallback) => {
-                self.tracker.add_fallback(fallback, owner);
-                let target = WriteTarget::Fallback(fallback, owner);
-                let replicate = self.replicate(AckLevel::Durable, Some(owner));
-                self.coordinator.traces.record_with_peer(
-                    self.ctx,
-                    TraceEvent::SentToFallback,
-                    fallback,
-                );
-                self.steps.push(send_to_replica(
-                    &self.coordinator,
-                    target,
-                    &self.route,
-                    replicate,
-                    self.ctx,
-                ));
-            }
-            None => {
-                if !self.tracker.has_pending_fallback(owner) {
-                    self.tracker.tally.add_fallback(owner, ReplicaVote::Refused);
-                }
-                self.hint(owner);
-            }
-        }
-    }
-
-    /// Stores a local hint for an owner that missed the write.
-    fn hint(&mut self, owner: NodeId) {
-        if owner == self.coordinator.cluster.id || !self.hinted.insert(owner) {
-            // Either the local disk failed and the node is stopping, or the hint already exists.
-            return;
-        }
-        if let Err(failure) =
-            self.coordinator.replica.check_change_allowed(self.delta.state.is_tombstone())
-        {
-            if failure.code == ErrorCode::ReadOnly {
-                self.tracker.record_unhinted(owner); // A hint needs disk space like any other write.
-            }
-            return;
-        }
-        let replica = &self.coordinator.replica;
-        let merge = || replica.hints.merge(owner, &self.route.row, &self.delta.state);
-        match replica.disk.try_step(merge) {
-            Ok(Ok(Some(commit))) => {
-                self.steps.push(await_local_commit(
-                    &self.coordinator,
-                    WriteTarget::Hint(owner),
-                    AckLevel::Durable,
-                    commit,
-                ));
-            }
-            Ok(Ok(None)) => self.tracker.record_unhinted(owner),
-            Ok(Err(_)) => {} // The local disk failed; the node is stopping.
-            Err(_) => self.steps.push(store_uncached_hint(
-                &self.coordinator,
-                owner,
-                &self.route,
-                self.delta.state.clone(),
-            )),
-        }
-    }
-
-    /// Returns the effect of a write that has an event but did not reach its quorum.
-    fn effect(&self) -> WriteEffect {
-        match self.tracker.tally.durable_acks() + self.uncounted_durable {
-            0 => WriteEffect::Unknown,
-            durable => WriteEffect::Applied(durable),
-        }
-    }
-
-    /// Returns the error for a write whose partition changed again with no time or attempts left.
-    fn replanning_failure(mut self: Box<Self>) -> Failure {
-        self.tracker.mark_timed_out();
-        let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
-        let (received, needed) = (self.tracker.acks(), self.quorum.w());
-        let failure = Failure { received, needed, receipt, ..replanning_exhausted(self.effect()) };
-        let tasks = self.coordinator.tasks.clone();
-        tasks.spawn_for_request(self.route.scope(), self.ctx.operation, self.finish());
-        failure
-    }
-
-    fn quorum_failure(&self, code: ErrorCode, receipt: Receipt) -> Failure {
-        let (received, durable) = (self.tracker.acks(), self.tracker.tally.durable_acks());
-        let cause = match code {
-            ErrorCode::DeadlinePassed => "before the deadline",
-            ErrorCode::StaleView => STALE_VIEW_REASON,
-            _ => "and no other replica is available",
-        };
-        Failure {
-            code,
-            effect: self.effect(),
-            received,
-            needed: self.quorum.w(),
-            retry_after_ms: 0,
-            detail: format!(
-                "received only {received} of {} required acknowledgements {cause}, {durable} of {} \
-                 fsynced{}{}{}",
-                self.quorum.w(),
-                self.quorum.dw(),
-                match (self.quorum.sloppy(), self.quorum.pw()) {
-                    (true, 1..) => format!(
-                        ", {} of {} from owners (--pw)",
-                        self.tracker.owner_acks(),
-                        self.quorum.pw()
-                    ),
-                    (true, 0) | (false, _) => String::new(),
-                },
-                self.tracker.joint_quorum_suffix(),
-                self.describe_outdated()
-            ),
-            receipt: Some(Box::new(receipt)),
-        }
-    }
-
-    /// Returns an error suffix that lists the nodes that stored the write but did not count as
-    /// owners.
-    fn describe_outdated(&self) -> String {
-        let names: Vec<String> = self.outdated.iter().map(NodeId::to_string).collect();
-        match names.is_empty() {
-            true => String::new(),
-            false => format!(
-                "; {} stored the write but did not count: too few other nodes have responded since \
-                 startup to confirm ownership of the key. Start the other nodes, or remove those \
-                 that will not return (`atoll cluster leave --dead`)",
-                names.join(" and ")
-            ),
         }
     }
 }

@@ -2,7 +2,8 @@
 //! per fallback.
 
 use atoll_ring::{
-    Epoch, NodeId, OwnerSet, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote,
+    Epoch, NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumTally,
+    ReplicaVote,
 };
 use atoll_wire::{ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicaReport, WriteEffect};
 use smallvec::SmallVec;
@@ -32,10 +33,7 @@ pub(crate) struct ResponseTracker {
 impl ResponseTracker {
     /// Creates a tracker. Fails, before anything is applied, if too few replicas are reachable for
     /// a quorum.
-    pub(super) fn open(
-        write: &PlannedWrite<'_>,
-        fallbacks: &mut Fallbacks,
-    ) -> Result<Self, Failure> {
+    pub(super) fn open(write: &PlannedWrite<'_>, fallbacks: &Fallbacks) -> Result<Self, Failure> {
         let PlannedWrite { coordinator, route, quorum, slot, .. } = write;
         let local_slot = slot.owner(coordinator.cluster.id);
         let mut tracker =
@@ -44,14 +42,15 @@ impl ResponseTracker {
             *owner != coordinator.cluster.id && coordinator.cluster.failure_detector.is_down(*owner)
         };
         let mut best_case = tracker.tally.clone();
-        let down_owners: Vec<NodeId> = tracker.owners().into_iter().filter(down).collect();
-        let spare =
-            if down_owners.is_empty() { 0 } else { fallbacks.reachable(&coordinator.cluster) };
-        for owner in &down_owners {
-            best_case.add(*owner, ReplicaVote::Refused);
-        }
-        for owner in down_owners.into_iter().filter(|owner| *owner != local_slot).skip(spare) {
-            best_case.add_fallback(owner, ReplicaVote::Refused);
+        let mut spare = fallbacks.clone();
+        for owner in tracker.owners().into_iter().filter(down) {
+            best_case.add(owner, ReplicaVote::Refused);
+            if owner != local_slot
+                && tracker.counts(owner)
+                && spare.next_for(&coordinator.cluster, owner).is_none()
+            {
+                best_case.add_fallback(owner, ReplicaVote::Refused);
+            }
         }
         if best_case.outcome() == TallyOutcome::Failed {
             return Err(tracker.unavailable_failure(&coordinator.cluster, quorum));
@@ -98,18 +97,22 @@ impl ResponseTracker {
     }
 
     fn unavailable_failure(&self, cluster: &Cluster, quorum: &Quorum) -> Failure {
-        let owners = self.reports.len();
-        let reachable =
-            self.reports.iter().filter(|report| report.outcome != ReplicaOutcome::Down).count();
-        let needed = match (quorum.sloppy(), quorum.pw()) {
-            (true, 0) => format!("the write requires {} acknowledgements", quorum.w()),
+        let clause = self.weakest_clause();
+        let is_relevant = |report: &&ReplicaReport| {
+            clause.datacenter.is_none() || clause.owners.contains(&NodeId(report.node))
+        };
+        let reports = self.reports.iter().filter(is_relevant);
+        let owners = reports.clone().count();
+        let reachable = reports.filter(|report| report.outcome != ReplicaOutcome::Down).count();
+        let (acks, place) = (required_acks(clause), place_of(cluster, clause));
+        let needed = match (quorum.sloppy(), clause.owner_acks) {
+            (true, 0) => format!("the write requires {acks} acknowledgements{place}"),
             (true, pw) => {
                 format!(
-                    "the write requires {} acknowledgements, {pw} of them from owners",
-                    quorum.w()
+                    "the write requires {acks} acknowledgements{place}, {pw} of them from owners"
                 )
             }
-            (false, _) => format!("the write requires {} acknowledgements from owners", quorum.w()),
+            (false, _) => format!("the write requires {acks} acknowledgements from owners{place}"),
         };
         let verb = if reachable == 1 { "is" } else { "are" };
         let fallback_suffix =
@@ -119,7 +122,7 @@ impl ResponseTracker {
             code: ErrorCode::WriteQuorumNotMet,
             effect: WriteEffect::NotApplied,
             received: 0,
-            needed: quorum.w(),
+            needed: acks,
             retry_after_ms: 0,
             detail: format!(
                 "{needed}, but only {reachable} of {owners} owners {verb} \
@@ -127,6 +130,11 @@ impl ResponseTracker {
             ),
             receipt: Some(Box::new(self.receipt(cluster, quorum))),
         }
+    }
+
+    /// Returns true if a clause of the quorum includes this owner.
+    pub(crate) fn counts(&self, owner: NodeId) -> bool {
+        self.tally.clauses().iter().any(|clause| clause.owners.contains(&owner))
     }
 
     /// Counts an owner's vote.
@@ -141,28 +149,46 @@ impl ResponseTracker {
         }
     }
 
-    /// Returns the number of acknowledged slots. During a move, returns the lower count of the two
-    /// sets.
-    pub(crate) fn acks(&self) -> u8 {
-        let acked = |set: &OwnerSet| {
-            let acks = set.iter().filter(|owner| self.tally.has_acked(**owner)).count();
-            u8::try_from(acks).expect("a partition has at most 16 owners")
+    /// Returns the clause that is furthest from being met: the one that lacks the most replicas
+    /// that may still respond, and then the most acknowledgements.
+    pub(super) fn weakest_clause(&self) -> &QuorumClause {
+        let may_ack = |outcome| {
+            is_ack(outcome) || may_still_respond(outcome) || outcome == ReplicaOutcome::NotContacted
         };
-        self.sets.iter().map(acked).min().unwrap_or(0)
+        let deficit = |clause: &&QuorumClause| {
+            let (required, acks) = (required_acks(clause), self.acks(clause));
+            let possible = self.slots(clause, |report| may_ack(report.outcome));
+            let owner_acks = clause.owner_acks.saturating_sub(self.owner_acks(clause));
+            (required.saturating_sub(possible), required.saturating_sub(acks), owner_acks)
+        };
+        self.tally.clauses().iter().max_by_key(deficit).expect("a write has a clause")
     }
 
-    /// Returns the number of acknowledgements from owners, excluding fallbacks. During a move,
-    /// returns the lower count of the two sets.
-    pub(crate) fn owner_acks(&self) -> usize {
-        let acked = |owner: &&NodeId| {
-            let mut reports = self.reports.iter();
-            reports.any(|report| {
-                let is_from_owner = report.node == owner.0 && report.fallback_for.is_none();
-                is_from_owner
-                    && matches!(report.outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
-            })
+    /// Returns the number of acknowledged slots in a clause.
+    pub(super) fn acks(&self, clause: &QuorumClause) -> u8 {
+        clause.owners.iter().map(|owner| u8::from(self.tally.has_acked(*owner))).sum()
+    }
+
+    /// Returns the number of acknowledgements from a clause's owners, excluding fallbacks.
+    pub(super) fn owner_acks(&self, clause: &QuorumClause) -> u8 {
+        self.slots(clause, |report| report.fallback_for.is_none() && is_ack(report.outcome))
+    }
+
+    /// Returns the number of fsynced copies that are relevant to a clause.
+    pub(super) fn durable_acks(&self, clause: &QuorumClause) -> u8 {
+        match clause.datacenter {
+            Some(_) => self.slots(clause, |report| report.outcome == ReplicaOutcome::Durable),
+            None => self.tally.durable_acks(),
+        }
+    }
+
+    /// Returns the number of a clause's slots for which a report matches.
+    fn slots(&self, clause: &QuorumClause, matches: impl Fn(&ReplicaReport) -> bool) -> u8 {
+        let is_filled = |owner: &NodeId| {
+            let mut reports = self.reports.iter().filter(|report| matches(report));
+            reports.any(|report| report.fallback_for.unwrap_or(report.node) == owner.0)
         };
-        self.sets.iter().map(|set| set.iter().filter(acked).count()).min().unwrap_or(0)
+        clause.owners.iter().map(|owner| u8::from(is_filled(owner))).sum()
     }
 
     /// Returns the error suffix that explains the joint quorum during a move, or an empty string.
@@ -226,7 +252,6 @@ impl ResponseTracker {
 
     pub(crate) fn update_report(&mut self, node: NodeId, outcome: ReplicaOutcome, now: Instant) {
         let now = micros(self.started, now);
-        let is_ack = |outcome| matches!(outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written);
         if let Some(report) = self.reports.iter_mut().find(|report| report.node == node.0)
             && (is_ack(outcome) || !is_ack(report.outcome))
         // Never overwrite an acknowledgement that was counted.
@@ -283,4 +308,19 @@ pub(crate) const JOINT_QUORUM_SUFFIX: &str =
 /// Returns true if a replica with this outcome may still respond.
 pub(crate) fn may_still_respond(outcome: ReplicaOutcome) -> bool {
     matches!(outcome, ReplicaOutcome::Pending | ReplicaOutcome::Silent)
+}
+
+fn is_ack(outcome: ReplicaOutcome) -> bool {
+    matches!(outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
+}
+
+/// Returns the number of slots that a clause requires.
+pub(super) fn required_acks(clause: &QuorumClause) -> u8 {
+    clause.acks.max(clause.owner_acks).max(clause.durable)
+}
+
+/// Returns the error text that names a clause's datacenter, or an empty string.
+pub(super) fn place_of(cluster: &Cluster, clause: &QuorumClause) -> String {
+    let name = clause.datacenter.and_then(|id| cluster.view().datacenter_name(id));
+    name.map(|name| format!(" in datacenter {name}")).unwrap_or_default()
 }

@@ -2,17 +2,20 @@
 //!
 //! `replicate.rs` counts the responses toward the quorum.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::CrdtState;
 use atoll_ring::NodeId;
 use atoll_transport::{BoxFuture, CallError};
-use atoll_wire::{AckLevel, ErrorCode, ReplicaOutcome, ReplicateRequest, Reply, Request};
+use atoll_wire::{
+    AckLevel, Envelope, ErrorCode, RelayReply, RelayRequest, RelayedVote, ReplicaOutcome,
+    ReplicateRequest, Reply, Request,
+};
 use tokio::sync::oneshot;
 
 use super::Coordinator;
 use crate::{
-    replica::{fence, route::KeyRoute},
+    replica::{fence, relay::vote_of, route::KeyRoute},
     request::{RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
@@ -136,6 +139,52 @@ pub(super) fn send_to_replica(
             ) => Err(ReplicaRefusal::Unreachable),
         };
         ReplicaResponse { target, requested_ack, outcome }
+    })
+}
+
+/// A relay's response to a write.
+pub(super) struct RelayResponse {
+    pub(super) relay: NodeId,
+    pub(super) latency: Duration,
+    pub(super) outcome: Result<RelayReply, ReplicaRefusal>,
+}
+
+/// Sends the write to a relay, and fetches any newer view that the reply reports.
+pub(super) fn send_to_relay(
+    coordinator: &Arc<Coordinator>,
+    relay: NodeId,
+    route: &KeyRoute,
+    request: RelayRequest,
+    ctx: RequestContext,
+) -> BoxFuture<RelayResponse> {
+    let (cluster, planned, ack) = (coordinator.cluster.clone(), route.epoch(), request.write.ack);
+    let envelope = Envelope { trace: false, ..route.envelope(&cluster, ctx) };
+    let sent = cluster.clock.now();
+    let call = cluster.call_batched(relay, envelope, Request::Relay(request));
+    Box::pin(async move {
+        let response = call.await;
+        let now = cluster.clock.now();
+        cluster.failure_detector.record_result(relay, &response);
+        let outcome = match response {
+            Ok((_, Reply::Relayed(reply))) => {
+                cluster.failure_detector.record_write_ack(relay, now);
+                for &(owner, vote) in &reply.votes {
+                    if let RelayedVote::Stale(epoch) = vote {
+                        fence::catch_up(&cluster, owner, epoch, ctx.deadline).await;
+                    }
+                }
+                Ok(reply)
+            }
+            other => Err(match vote_of(&other, planned, ack) {
+                RelayedVote::Stale(epoch) => {
+                    fence::catch_up(&cluster, relay, epoch, ctx.deadline).await;
+                    ReplicaRefusal::Stale
+                }
+                RelayedVote::Unreachable => ReplicaRefusal::Unreachable,
+                RelayedVote::Stored { .. } | RelayedVote::Refused => ReplicaRefusal::Refused,
+            }),
+        };
+        RelayResponse { relay, latency: now - sent, outcome }
     })
 }
 

@@ -15,7 +15,7 @@
 //! request never creates more than one event.
 //!
 //! A node that does not own the key forwards the request to an owner. If none is reachable, a
-//! fallback coordinates and stores its local copy as a hint for the partition's first owner.
+//! fallback coordinates and stores its local copy as a hint for the first owner in its datacenter.
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -146,7 +146,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
         .hybrid_clock
         .majority_past_ms(&*coordinator.clock, coordinator.cluster.others().len());
     let (w, sloppy) = (Some(ConsistencyLevel::Count(1)), Some(false));
-    let quorum = QuorumRequest { w, dw: w, sloppy, ..QuorumRequest::default() };
+    let quorum = QuorumRequest { r: w, w, dw: w, sloppy, ..QuorumRequest::default() };
     let request = WriteRequest::new(key, quorum, &Operation::Clear);
     let change = PendingWrite {
         request,
@@ -210,17 +210,16 @@ async fn try_planned(
     if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
         match Box::pin(write.forward()).await? {
             ForwardOutcome::Answered(reply) => return Ok(WriteOutcome::Forwarded(reply)),
-            ForwardOutcome::CoordinateLocally => {
-                write.slot = ReplicaSlot::FallbackFor(write.route.first_owner())
+            ForwardOutcome::CoordinateLocally(owner) => {
+                write.slot = ReplicaSlot::FallbackFor(owner)
             }
         }
     }
     if let Err(failure) = write.check_local_acceptance() {
         return Box::pin(write.forward_after_refusal(failure)).await;
     }
-    let mut fallbacks =
-        Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
-    let tracker = ResponseTracker::open(&write, &mut fallbacks)?;
+    let fallbacks = Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
+    let tracker = ResponseTracker::open(&write, &fallbacks)?;
     let prior = write.read_before().await?;
     if coordinator.replica.disk.is_full() {
         return Err(replica::overloaded());
@@ -311,7 +310,7 @@ impl<'a> PlannedWrite<'a> {
             Err(forward_failure) if forward_failure.effect != WriteEffect::NotApplied => {
                 Err(forward_failure)
             }
-            Ok(ForwardOutcome::CoordinateLocally) | Err(_) => Err(failure),
+            Ok(ForwardOutcome::CoordinateLocally(_)) | Err(_) => Err(failure),
         }
     }
 }

@@ -129,6 +129,52 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "Hints rejected because a limit was reached.",
         |source, out| out.set(source.status.hints_refused),
     ),
+    counter(
+        "atoll_datacenter_sent_bytes_total",
+        "Bytes sent to the nodes of another `datacenter`.",
+        |source, out| {
+            for other in &source.status.datacenters {
+                out.add(&[("datacenter", other.datacenter.as_str())], other.bytes_sent);
+            }
+        },
+    ),
+    counter(
+        "atoll_datacenter_received_bytes_total",
+        "Bytes received from the nodes of another `datacenter`.",
+        |source, out| {
+            for other in &source.status.datacenters {
+                out.add(&[("datacenter", other.datacenter.as_str())], other.bytes_received);
+            }
+        },
+    ),
+    counter(
+        "atoll_datacenter_copies_sent_total",
+        "Values sent to another `datacenter` by writes, read repair and hinted handoff.",
+        |source, out| {
+            for other in &source.status.datacenters {
+                out.add(&[("datacenter", other.datacenter.as_str())], other.copies_sent);
+            }
+        },
+    ),
+    gauge(
+        "atoll_datacenter_hints",
+        "Hints stored for another `datacenter` or one of its nodes.",
+        |source, out| {
+            for other in &source.status.datacenters {
+                out.add(&[("datacenter", other.datacenter.as_str())], other.hints);
+            }
+        },
+    ),
+    gauge(
+        "atoll_datacenter_replication_lag_seconds",
+        "Time since hints for another `datacenter` began to accumulate or, without such hints, the \
+         time that it took to acknowledge the latest write.",
+        |source, out| {
+            for other in &source.status.datacenters {
+                out.add(&[("datacenter", other.datacenter.as_str())], seconds(other.lag_ms));
+            }
+        },
+    ),
     gauge(
         "atoll_keys",
         "Estimated number of keys on the node, including tombstones.",

@@ -249,6 +249,13 @@ impl Node {
                     }))
                 })
             }
+            Request::Relay(args) => {
+                let key = args.write.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
+                    let reply = replica::relay::relay(node.replica.clone(), envelope, args, ctx);
+                    HandlerReply::Deferred(Box::pin(reply))
+                })
+            }
             Request::Fetch(args) => {
                 let key = args.key.clone();
                 self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {

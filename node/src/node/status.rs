@@ -58,6 +58,7 @@ impl Node {
             unmet: self.request_stats.unmet(),
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
+            datacenters: self.cluster.datacenter_traffic(|target| self.replica.hints.count(target)),
             unconfirmed: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
             waits_for: self
                 .replica

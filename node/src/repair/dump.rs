@@ -129,6 +129,8 @@ async fn hints(
     let mut after = after.clone();
     let mut members: Vec<NodeId> =
         replica.cluster.view().members().iter().map(|member| member.id).collect();
+    let targets = replica.hints.targets().into_iter();
+    members.extend(targets.filter(|to| atoll_wire::relay::hinted_datacenter(*to).is_some()));
     members.sort();
     for member in members {
         let prefix = rows::hint(member, &partition.0.to_be_bytes());

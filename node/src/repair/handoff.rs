@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{NodeId, Token};
+use atoll_ring::{Epoch, NodeId, Token};
 use atoll_transport::CallError;
-use atoll_wire::{AckLevel, Channel, ErrorCode, ReplicateRequest, Reply, Request};
+use atoll_wire::{
+    AckLevel, BucketId, Channel, ErrorCode, ReplicateRequest, Reply, Request,
+    relay::{describe_hint_target, hint_target, hinted_datacenter},
+};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
@@ -23,16 +26,13 @@ use crate::{
     threads::Scope,
 };
 
-/// Maximum number of hints in flight to one owner. Each acknowledgement releases the next hint, so
-/// the owner sets the pace. The value lets hints share fsyncs with little effect on the owner's
-/// clients.
-const IN_FLIGHT_MAX: usize = 16;
+mod datacenter;
+mod pace;
 
-/// Maximum bytes of hints in flight to one owner, unless a single hint is larger.
-const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+use pace::Pace;
 
-/// Timeout for delivering one hint.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(4);
+/// Delay after a pass that postponed hints, unless a peer comes up first.
+const POSTPONED_DELAY: Duration = Duration::from_secs(10);
 
 /// Initial retry delay for rejected hints, and the retry delay for an unresponsive owner.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -47,10 +47,26 @@ const REJECTED_MAX: usize = 1024;
 /// Maximum retry delay for rejected hints. The delay doubles with each rejection.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Delivers one owner's hints whenever it is up, or redirects them to the other owners if it is
-/// down for too long. Returns only if storage fails.
+/// Starts the delivery of the hints for datacenters and for former members.
+pub(crate) fn start(repair: &Arc<AntiEntropy>) {
+    let (tasks, view) = (&repair.cluster.tasks, repair.cluster.view());
+    let is_former = |to: &NodeId| view.member(*to).is_none() && hinted_datacenter(*to).is_none();
+    for former_member in repair.replica.hints.targets().into_iter().filter(is_former) {
+        tasks.spawn_in(Scope::Shared, deliver(repair.clone(), former_member));
+    }
+    tasks.spawn_in(Scope::Shared, datacenter::deliver_to_datacenters(repair.clone()));
+}
+
+/// Returns true if there are hints for a peer or for its datacenter.
+pub(super) fn has_hints_for(replica: &LocalReplica, peer: NodeId) -> bool {
+    let datacenter = replica.cluster.remote_datacenter(peer).map(hint_target);
+    datacenter.into_iter().chain([peer]).any(|target| replica.hints.count(target) > 0)
+}
+
+/// Delivers the hints for an owner or a datacenter whenever it is up, or redirects them to the
+/// other owners if it is down for too long. Returns only if storage fails.
 pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
-    let mut down_since: Option<Instant> = None;
+    let (mut down_since, mut postponed_since): (Option<Instant>, Option<Instant>) = (None, None);
     let mut rejected = RejectedHints::default();
     loop {
         let added = repair.replica.hints.added.notified();
@@ -60,7 +76,12 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         peer_up.as_mut().enable(); // Register before checking so that no change is missed.
         let now = repair.clock.now();
         rejected.clear_if_expired(now);
-        let up = repair.cluster.failure_detector.is_up(target);
+        if let Some(datacenter) = hinted_datacenter(target) {
+            repair.cluster.record_backlog(datacenter, repair.replica.hints.count(target) > 0);
+        }
+        let members = datacenter::members_of(&repair.cluster, target);
+        let up = members.iter().any(|member| repair.cluster.failure_detector.is_up(*member));
+        let is_overdue = |since| now >= since + repair.replica.hints.limits.downtime_max;
         let redirect_at = match up {
             true => {
                 down_since = None;
@@ -71,7 +92,9 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
             }
         };
         let to = match redirect_at {
-            _ if repair.cluster.view().member(target).is_none() => HintDestination::AnyOtherOwner,
+            _ if members.is_empty() || postponed_since.is_some_and(is_overdue) => {
+                HintDestination::AnyOtherOwner
+            }
             None => HintDestination::Target,
             Some(until) if now >= until => HintDestination::AnyOtherOwner,
             Some(_) => HintDestination::Undecided,
@@ -88,17 +111,20 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
             continue;
         }
         let rejected_before = rejected.rows.len();
-        let pass = deliver_all(&repair, target, to, &mut rejected.rows);
+        let round_trip = members.iter().map(|member| repair.cluster.ping_time(*member)).max();
+        let pace = Pace::new(&repair, round_trip.unwrap_or_default());
+        let pass = deliver_all(&repair, target, to, pace, &mut rejected.rows);
         let Ok(pass) = Scope::Background.wrap(pass).await else {
             return; // Storage failed; the node is stopping.
         };
-        let count = pass.delivered;
+        postponed_since = pass.has_postponed.then(|| postponed_since.unwrap_or(now));
+        let (count, name) = (pass.delivered, describe_hint_target(target));
         match to {
             HintDestination::AnyOtherOwner if count > 0 => {
-                tracing::info!(%target, count, "owner has been down too long; hints delivered to other owners");
+                tracing::info!(target = %name, count, "owner has been down too long; hints delivered to other owners");
             }
             HintDestination::Target if count > 0 => {
-                tracing::info!(%target, count, "hints delivered")
+                tracing::info!(target = %name, count, "hints delivered")
             }
             HintDestination::Target
             | HintDestination::AnyOtherOwner
@@ -108,6 +134,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         let made_no_progress = pass.delivered == 0 && rejected.rows.len() == rejected_before;
         let delay = match pass.complete {
             false => RETRY_DELAY,
+            true if pass.has_postponed => POSTPONED_DELAY,
             true if made_no_progress => CHANGED_HINT_DELAY,
             true => continue,
         };
@@ -164,6 +191,7 @@ struct HandoffPass {
     delivered: u64,
     /// True if all hints were tried; false if a recipient did not respond.
     complete: bool,
+    has_postponed: bool,
 }
 
 /// Makes one pass over an owner's hints, skipping rejected ones. Stops when a recipient is
@@ -172,16 +200,17 @@ async fn deliver_all(
     repair: &AntiEntropy,
     target: NodeId,
     to: HintDestination,
+    mut pace: Pace,
     rejected: &mut BTreeSet<Bytes>,
 ) -> Result<HandoffPass, StoreError> {
     let (disk, hints) = (&repair.replica.disk, &repair.replica.hints);
     let mut scan = Some(RowScan::new(Keyspace::Hints, &rows::hints_for(target), None));
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
     let mut in_flight = FuturesUnordered::new();
-    let mut in_flight_bytes = 0;
-    let mut pass = HandoffPass { delivered: 0, complete: true };
+    let mut pass = HandoffPass { delivered: 0, complete: true, has_postponed: false };
     loop {
-        while pass.complete && in_flight.len() < IN_FLIGHT_MAX {
+        let mut resume_at = None;
+        while pass.complete {
             if waiting.is_empty() {
                 let Some(current) = scan.take() else { break };
                 let page = disk.read_page(current.clone()).await?;
@@ -191,39 +220,28 @@ async fn deliver_all(
                 continue;
             }
             let bytes = waiting.front().map_or(0, |(_, value)| value.len());
-            if !in_flight.is_empty() && in_flight_bytes + bytes > IN_FLIGHT_BYTES_MAX {
+            if !pace.has_room(bytes) {
                 break;
             }
+            let Ok(timeout) = pace.start(repair, bytes).map_err(|at| resume_at = Some(at)) else {
+                break;
+            };
             let Some((row, value)) = waiting.pop_front() else { break };
-            in_flight_bytes += bytes;
             if mutation::is_on(Mutation::DropHintEarly) {
                 let remove = || hints.remove_delivered(target, &row, &value);
                 disk.in_partition(&rows::data_of_hint(&row), remove).await?;
             }
             in_flight.push(async move {
-                let outcome = match to {
-                    // A dropped bucket never returns, so its hints are discarded.
-                    _ if repair
-                        .replica
-                        .buckets
-                        .is_dropped(bucket_of_row(&rows::data_of_hint(&row))) =>
-                    {
-                        Delivery::Done
-                    }
-                    HintDestination::Target if is_former_owner(&repair.replica, target, &row) => {
-                        send_to_others(&repair.replica, target, &row, &value).await
-                    }
-                    HintDestination::Target => send(&repair.cluster, target, &row, &value).await,
-                    HintDestination::AnyOtherOwner => {
-                        send_to_others(&repair.replica, target, &row, &value).await
-                    }
-                    HintDestination::Undecided => Delivery::Unreachable,
-                };
+                let outcome = deliver_one(&repair.replica, target, to, &row, &value, timeout).await;
                 (row, value, outcome)
             });
         }
-        let Some((row, value, outcome)) = in_flight.next().await else { return Ok(pass) };
-        in_flight_bytes -= value.len();
+        let (row, value, outcome) = tokio::select! { biased;
+            Some(delivery) = in_flight.next() => delivery,
+            () = sleep_until(resume_at), if resume_at.is_some() => continue,
+            else => return Ok(pass),
+        };
+        pace.finish(value.len());
         match outcome {
             Delivery::Done => {
                 let remove = || hints.remove_delivered(target, &row, &value);
@@ -236,6 +254,7 @@ async fn deliver_all(
                 disk.in_partition(&rows::data_of_hint(&row), || hints.discard(&row, &value))
                     .await?;
             }
+            Delivery::Postponed => pass.has_postponed = true,
             Delivery::Rejected if rejected.len() < REJECTED_MAX => {
                 rejected.insert(row);
             }
@@ -244,56 +263,87 @@ async fn deliver_all(
     }
 }
 
-/// Returns true if the target no longer owns the hint's key and would reject it.
-fn is_former_owner(replica: &LocalReplica, target: NodeId, row: &Bytes) -> bool {
-    let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_hint(row)) else { return false };
-    !fence::node_stores_bucket(
-        replica,
-        target,
-        replica.cluster.view().partition(Token::for_key(&bucket.0, &key)),
-        bucket,
-    )
+/// A decoded hint.
+struct Hint {
+    bucket: BucketId,
+    key: Bytes,
+    data_row: Bytes,
+    /// The encoded state.
+    state: Bytes,
 }
 
 /// The outcome of delivering one hint.
 enum Delivery {
-    /// An owner has fsynced the hint.
+    /// An owner, or a majority in the datacenter, has fsynced the hint.
     Done,
     /// The owner rejected this hint, e.g. because it has a different view. Other hints may proceed.
     Rejected,
+    /// Too few of the key's owners in the datacenter are up. Nothing was sent.
+    Postponed,
     /// The stored hint is corrupt.
     Corrupt,
     /// The owner did not respond or cannot accept any writes.
     Unreachable,
 }
 
-/// Delivers a hint to the first other owner of its key that accepts it.
+async fn deliver_one(
+    replica: &LocalReplica,
+    target: NodeId,
+    to: HintDestination,
+    row: &Bytes,
+    value: &Bytes,
+    timeout: Duration,
+) -> Delivery {
+    let data_row = rows::data_of_hint(row);
+    if replica.buckets.is_dropped(bucket_of_row(&data_row)) {
+        return Delivery::Done; // A dropped bucket never returns, so its hints are discarded.
+    }
+    let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::Rejected };
+    let Some(state) = LocalCopy::decode(row, Some(value.clone())).record().map(|it| it.bytes)
+    else {
+        return Delivery::Corrupt;
+    };
+    let partition = replica.cluster.view().partition(Token::for_key(&bucket.0, &key));
+    let hint = Hint { bucket, key, data_row, state };
+    match (to, hinted_datacenter(target)) {
+        (HintDestination::Undecided, _) => Delivery::Unreachable,
+        (HintDestination::Target, Some(id)) => datacenter::send(replica, id, &hint, timeout).await,
+        (HintDestination::Target, None)
+            if fence::node_stores_bucket(replica, target, partition, bucket) =>
+        {
+            send(&replica.cluster, target, &hint, timeout).await
+        }
+        // A former owner would reject the hint.
+        (HintDestination::Target | HintDestination::AnyOtherOwner, _) => {
+            Box::pin(send_to_others(replica, target, &hint, timeout)).await
+        }
+    }
+}
+
+/// Delivers a hint to the first other owner of its key that accepts it. The owners in this node's
+/// datacenter come first.
 async fn send_to_others(
     replica: &LocalReplica,
     target: NodeId,
-    row: &Bytes,
-    value: &Bytes,
+    hint: &Hint,
+    timeout: Duration,
 ) -> Delivery {
-    let data_row = rows::data_of_hint(row);
-    let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::Rejected };
-    let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
-        return Delivery::Corrupt;
-    };
     let view = replica.cluster.view();
-    let owners = view.owners(view.partition(Token::for_key(&bucket.0, &key)));
-    let owners = owners.first(replica.buckets.copies(bucket)).all();
+    let owners = view.owners(view.partition(Token::for_key(&hint.bucket.0, &hint.key)));
+    let mut owners = owners.of(replica.buckets.replication(hint.bucket)).all();
+    owners.sort_by_key(|owner| replica.cluster.remote_datacenter(*owner).is_some());
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         if owner == replica.cluster.id {
-            let join = || {
-                replica::join(replica, &data_row, record.state.clone().into(), AckLevel::Durable)
-            };
-            if let Ok(joined) = replica.disk.in_partition(&data_row, join).await
+            let Some(state) = replica.decode_state(hint.bucket, &hint.state) else { continue };
+            let join =
+                || replica::join(replica, &hint.data_row, state.clone().into(), AckLevel::Durable);
+            if let Ok(joined) = replica.disk.in_partition(&hint.data_row, join).await
                 && joined.done().await.is_ok()
             {
                 return Delivery::Done;
             }
         } else if replica.cluster.failure_detector.is_up(owner)
-            && let Delivery::Done = send(&replica.cluster, owner, row, value).await
+            && let Delivery::Done = send(&replica.cluster, owner, hint, timeout).await
         {
             return Delivery::Done;
         }
@@ -302,36 +352,35 @@ async fn send_to_others(
 }
 
 /// Sends one hint to an owner and waits until it is fsynced there.
-async fn send(cluster: &Cluster, to: NodeId, row: &Bytes, value: &Bytes) -> Delivery {
-    let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
-        return Delivery::Corrupt;
+async fn send(cluster: &Arc<Cluster>, to: NodeId, hint: &Hint, timeout: Duration) -> Delivery {
+    let replicate = ReplicateRequest::durable(hint.key.clone(), hint.state.clone());
+    let envelope = cluster.envelope_for(cluster.clock.now() + timeout, 0, hint.bucket);
+    let call = cluster.call_batched_on(Channel::Bulk, to, envelope, Request::Replicate(replicate));
+    let Ok(result) = tokio::time::timeout(timeout, call).await else {
+        return Delivery::Unreachable;
     };
-    let data_row = rows::data_of_hint(row);
-    let (bucket, key) =
-        rows::bucket_and_key(&data_row).expect("hint row keys are built locally and are valid");
-    let replicate = ReplicateRequest::durable(key, record.bytes);
-    let envelope = cluster.envelope_for(cluster.clock.now() + DELIVERY_TIMEOUT, 0, bucket);
-    let call = cluster.transport.call(to, Channel::Bulk, envelope, Request::Replicate(replicate));
-    match tokio::time::timeout(DELIVERY_TIMEOUT, call).await {
-        Ok(result) => {
-            cluster.failure_detector.record_result(to, &result);
-            match result {
-                Ok((_, Reply::Replicated(ack))) if ack.durable => Delivery::Done,
-                Ok((_, Reply::Failed(failure))) => match failure.code {
-                    ErrorCode::BucketDropped => Delivery::Done,
-                    ErrorCode::Overloaded
-                    | ErrorCode::Stopping
-                    | ErrorCode::Starting
-                    | ErrorCode::ReadOnly
-                    | ErrorCode::DeadlinePassed => Delivery::Unreachable,
-                    _ => Delivery::Rejected,
-                },
-                Err(CallError::Unsendable(_)) => Delivery::Rejected,
-                Ok(_) | Err(CallError::Down(_) | CallError::Overloaded | CallError::Lost(_)) => {
-                    Delivery::Unreachable
-                }
-            }
+    cluster.failure_detector.record_result(to, &result);
+    match result {
+        Ok((_, Reply::Replicated(ack))) if ack.durable => Delivery::Done,
+        _ => classify_failure(&result),
+    }
+}
+
+/// Classifies a result that is not an acknowledgement.
+fn classify_failure(result: &Result<(Epoch, Reply), CallError>) -> Delivery {
+    match result {
+        Ok((_, Reply::Failed(failure))) => match failure.code {
+            ErrorCode::BucketDropped => Delivery::Done,
+            ErrorCode::Overloaded
+            | ErrorCode::Stopping
+            | ErrorCode::Starting
+            | ErrorCode::ReadOnly
+            | ErrorCode::DeadlinePassed => Delivery::Unreachable,
+            _ => Delivery::Rejected,
+        },
+        Err(CallError::Unsendable(_)) => Delivery::Rejected,
+        Ok(_) | Err(CallError::Down(_) | CallError::Overloaded | CallError::Lost(_)) => {
+            Delivery::Unreachable
         }
-        Err(_) => Delivery::Unreachable,
     }
 }

@@ -7,7 +7,8 @@
 //!
 //! A request for a cached key never waits for another key's disk read. If a batch has both kinds,
 //! the requests for uncached keys are skipped, and the sender repeats them individually. If no key
-//! is cached, all of them are read concurrently.
+//! is cached, all of them are read concurrently. So are the uncached keys of a batch for which no
+//! client waits, because repeating them might send their states over a long link again.
 
 use std::sync::Arc;
 
@@ -35,9 +36,10 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
         bytes: 0,
         accepted: Vec::new(),
     };
-    let mut uncached = Vec::new();
+    let (mut uncached, mut has_client) = (Vec::new(), false);
     for frame in frames {
         let Ok((envelope, request)) = frame.request() else { continue };
+        has_client |= envelope.operation != 0;
         let ctx = RequestContext::new(&envelope, replica.clock.now());
         let scope = replica.cluster.scope_of_request(envelope.bucket, &request);
         match scope.run(|| replica.disk.try_step(|| execute(replica, &envelope, &request, ctx))) {
@@ -58,7 +60,8 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
             }
         }
     }
-    if uncached.is_empty() || !replies.frames.is_empty() || !replies.accepted.is_empty() {
+    let has_cached = !replies.frames.is_empty() || !replies.accepted.is_empty();
+    if uncached.is_empty() || (has_cached && has_client) {
         return replies.finish();
     }
     HandlerReply::Deferred(Box::pin(async move {

@@ -11,6 +11,9 @@
 //! down for too long go to the key's other owners, and are removed once one of them has fsynced
 //! them.
 //!
+//! A write that another datacenter has missed needs only one hint, whose
+//! [target](atoll_wire::relay::hint_target) is the datacenter. It never counts as a copy.
+//!
 //! [`Hints`] stores hints, and [`crate::repair::handoff`] delivers them.
 
 use std::{
@@ -248,6 +251,11 @@ impl Hints {
     /// Returns the total size of all hints in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.usage.lock().values().map(|usage| usage.bytes).sum()
+    }
+
+    /// Counts a hint that was rejected without an attempt to store it.
+    pub(crate) fn count_refused(&self) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of hints rejected because of a size limit.

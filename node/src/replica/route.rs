@@ -148,6 +148,12 @@ impl KeyRoute {
         self.owners(1).all()[0]
     }
 
+    /// Returns the first owner in a node's datacenter, or `None` if the bucket is not stored there.
+    pub(crate) fn first_owner_near(&self, node: NodeId) -> Option<NodeId> {
+        let owners = self.owners(1).in_datacenter(self.view.datacenter_of(node)?);
+        owners.lists().find_map(|list| list.first().copied())
+    }
+
     /// Decodes a context token, and checks that it was issued for this key.
     pub(crate) fn open_context(
         &self,

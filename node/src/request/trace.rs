@@ -184,6 +184,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Copied(_)
         | Reply::Covering(_)
         | Reply::Changes(_)
+        | Reply::Relayed(_)
         | Reply::Collected(_)
         | Reply::Residual(_)
         | Reply::Scanned(_)

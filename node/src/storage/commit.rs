@@ -428,6 +428,11 @@ impl CommitQueue {
         self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 
+    /// Returns true if the queue has no room for optional writes.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX / 2
+    }
+
     /// Returns the number of the last commit on stable storage.
     pub fn commit(&self) -> u64 {
         *self.shared.fsynced.lock()

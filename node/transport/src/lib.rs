@@ -30,12 +30,13 @@ use std::{
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{AccessControl, Channel, Envelope, FrameError, Reply, Request};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 mod address_book;
 pub mod admission;
 pub mod authority;
 mod channel;
+mod congestion;
 pub mod drain;
 mod endpoints;
 mod faulty_socket;
@@ -59,11 +60,14 @@ pub mod serve;
 mod signing_key;
 mod simulated_wan;
 pub mod small_file;
+mod streams;
 pub mod tls;
+mod traffic;
 mod trust;
 mod validity;
 
 pub use authority::{Authority, AuthorityError};
+pub use congestion::CongestionControl;
 pub use drain::Drain;
 pub use endpoints::{BindError, source_address};
 pub use holder::CertificateHolder;
@@ -79,6 +83,7 @@ pub use renewal::{CertificateState, Renewal};
 pub use resolver::{ResolveError, resolve};
 pub use simulated_wan::read_simulated_wan;
 pub use tls::{DialError, ExpectedPeer, Quic};
+pub use traffic::ByteCounts;
 
 /// A boxed future, needed because `async fn` in a trait is not object safe.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -116,6 +121,17 @@ pub trait Transport: Send + Sync {
     /// still be called until the next member update, because all known members may have been
     /// replaced.
     fn add_provisional_peer(&self, node: NodeId, address: SocketAddr);
+
+    /// Returns the last time at which the transfer of an unanswered request to a node made
+    /// progress. Only requests that are too large for a channel are tracked.
+    fn last_progress(&self, _node: NodeId, _operation: u128) -> Option<Instant> {
+        None
+    }
+
+    /// Returns the bytes exchanged with a node, in connections opened by either side.
+    fn bytes_exchanged(&self, _node: NodeId) -> ByteCounts {
+        ByteCounts::default()
+    }
 
     /// Sets the cluster members, including this node, and their addresses.
     fn set_members(&self, members: &[(NodeId, Address)]);

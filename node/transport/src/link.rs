@@ -23,6 +23,7 @@ use atoll_wire::{
 use tokio::{
     sync::{mpsc, watch},
     task::JoinHandle,
+    time::Instant,
 };
 
 use crate::{
@@ -31,6 +32,7 @@ use crate::{
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     drain::{DRAINING, highest_dispatched},
     relay::Relay,
+    streams::{LargeFrames, prioritize_channel},
     tls::hello_error,
     trust::{PeerChain, Side, Trust},
     validity::Validity,
@@ -39,13 +41,14 @@ use crate::{
 mod pending;
 pub(crate) mod silence;
 
-use pending::{CallResult, PendingRequests};
+use pending::{CallResult, PendingReply, PendingRequests};
 
 /// A connection with all channels open.
 pub struct Link {
     guard: ConnectionGuard,
     channels: [mpsc::Sender<(EncodedFrame, ())>; 3],
     pending: Arc<PendingRequests>,
+    large_frames: LargeFrames,
     next_id: AtomicU64,
     /// The hello of the first channel.
     hello: EncodedFrame,
@@ -161,6 +164,7 @@ impl Link {
         let readers = Arc::new(AtomicUsize::new(0));
         for channel in Channel::ALL {
             let (send, receive) = guard.connection.open_bi().await.map_err(hello_error)?;
+            prioritize_channel(&send);
             let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
             guard.tasks.push(tokio::spawn(async move {
                 // A write error ends the stream, and the reader below reports the reason.
@@ -234,6 +238,7 @@ impl Link {
             guard,
             channels: channels.try_into().expect("one queue per channel"),
             pending,
+            large_frames: LargeFrames::default(),
             next_id,
             hello: first_hello.expect("there is at least one channel"),
             node: NodeId(hello_reply.node),
@@ -329,18 +334,40 @@ impl Link {
         let frame = encode_request(id, envelope, request)?;
         let reply = self.pending.register(id)?;
         if channel::is_large(&frame) {
-            match send_on_new_stream(&self.guard.connection, frame).await {
-                // A draining node states whether it has dispatched the request.
-                Ok(()) | Err(CloseReason::Draining) => {}
-                Err(reason) => return Err(CallError::Lost(reason.to_string())),
-            }
-        } else {
-            self.channels[channel as usize].try_send((frame, ())).map_err(|e| match e {
-                mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => CallError::Down("channel closed".into()),
-            })?;
+            return Box::pin(self.send_large(channel, envelope.operation, frame, reply)).await;
         }
+        self.channels[channel as usize].try_send((frame, ())).map_err(|e| match e {
+            mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => CallError::Down("channel closed".into()),
+        })?;
         reply.receive().await
+    }
+
+    async fn send_large(
+        &self,
+        channel: Channel,
+        operation: u128,
+        frame: EncodedFrame,
+        reply: PendingReply,
+    ) -> CallResult {
+        let (connection, tracked) = (self.connection(), self.large_frames.track(operation));
+        let transfer = self.large_frames.send(connection, channel, frame, ());
+        let reply = reply.receive();
+        tokio::pin!(reply);
+        let sent = tokio::select! { biased;
+            result = &mut reply => return result,
+            sent = tracked.observe(connection, transfer) => sent,
+        };
+        match sent {
+            // A draining node states whether it has dispatched the request.
+            Ok(()) | Err(CloseReason::Draining) => reply.await,
+            Err(reason) => Err(CallError::Lost(reason.to_string())),
+        }
+    }
+
+    /// Returns the last time at which the transfer of a large, unanswered request made progress.
+    pub fn last_progress(&self, operation: u128) -> Option<Instant> {
+        self.large_frames.last_progress(operation)
     }
 
     /// Waits until the link accepts no further requests, and returns the reason. After
@@ -415,24 +442,6 @@ fn close(connection: &quinn::Connection, code: u32, reason: &[u8]) {
     if connection.close_reason().is_none() {
         connection.close(code.into(), reason);
     }
-}
-
-/// Sends one frame on a dedicated stream.
-pub(crate) async fn send_on_new_stream(
-    connection: &quinn::Connection,
-    frame: EncodedFrame,
-) -> Result<(), CloseReason> {
-    let mut stream = connection.open_uni().await.map_err(CloseReason::from)?;
-    let [head, tail] = frame;
-    let mut chunks: Vec<_> = [head, tail].into_iter().filter(|c| !c.is_empty()).collect();
-    stream.write_all_chunks(&mut chunks).await.map_err(|error| {
-        match connection.close_reason() {
-            Some(reason) => reason.into(), // The stream's own error is only "connection lost".
-            None => CloseReason::Other(error.to_string()),
-        }
-    })?;
-    let _ = stream.finish();
-    Ok(())
 }
 
 /// Delivers the replies of one channel to their callers. When the channel ends, fails all pending

@@ -27,7 +27,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use crate::{
-    BoxFuture, CallError, Caller, CertificateHolder, Handler, HandlerReply, Transport,
+    BoxFuture, ByteCounts, CallError, Caller, CertificateHolder, Handler, HandlerReply, Transport,
     rng::SeededRng,
 };
 
@@ -344,6 +344,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
         && match request {
             Request::Ping(_)
             | Request::Replicate(_)
+            | Request::Relay(_)
             | Request::Fetch(_)
             | Request::Batch(_)
             | Request::Recall(_)
@@ -436,6 +437,12 @@ impl Transport for MemoryTransport {
         };
         let is_plugged = state.nodes.contains_key(&node);
         is_plugged.then(|| mean_delay((self.me, node)) + mean_delay((node, self.me)))
+    }
+
+    fn bytes_exchanged(&self, node: NodeId) -> ByteCounts {
+        let state = self.network.state.lock();
+        let on = |link| state.bytes_sent.get(&link).copied().unwrap_or(0);
+        ByteCounts { sent: on((self.me, node)), received: on((node, self.me)) }
     }
 
     fn on_peer_activity(&self, _: NodeId) {} // This network has no connections.

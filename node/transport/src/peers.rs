@@ -34,7 +34,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{BoxFuture, CallError, Link, Quic, Transport};
+use crate::{BoxFuture, ByteCounts, CallError, Link, Quic, Transport};
 
 mod limits;
 mod task;
@@ -399,6 +399,14 @@ impl Transport for Peers {
         if provisional < PROVISIONAL_PEERS_MAX && Some(node) != self.me {
             slots.entry(node).or_insert_with(|| peers.slot(node, address.into(), true)).connect();
         }
+    }
+
+    fn last_progress(&self, node: NodeId, operation: u128) -> Option<Instant> {
+        self.link(node).ok()?.last_progress(operation)
+    }
+
+    fn bytes_exchanged(&self, node: NodeId) -> ByteCounts {
+        self.quic.traffic.counts(node)
     }
 
     fn set_members(&self, members: &[(NodeId, Address)]) {

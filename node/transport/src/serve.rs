@@ -40,9 +40,11 @@ use crate::{
     endpoints::Endpoints,
     identity,
     inbound_trust::{InboundTrust, InboundTrustEntry},
-    link::{EXPIRED, REVOKED, UNTRUSTED, send_on_new_stream, silence::NodeConnections},
+    link::{EXPIRED, REVOKED, UNTRUSTED, silence::NodeConnections},
     relay,
+    streams::{LargeFrames, prioritize_channel, send_on_new_stream},
     tls::{DIAL_TIMEOUT, gateway},
+    traffic::PeerTraffic,
     trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
@@ -69,6 +71,7 @@ pub(crate) async fn accept(
     trust: watch::Receiver<Arc<Trust>>,
     book: Arc<AddressBook>,
     inbound_trust: Arc<InboundTrust>,
+    traffic: Arc<PeerTraffic>,
 ) {
     let listener = Arc::new(Listener {
         book,
@@ -78,6 +81,7 @@ pub(crate) async fn accept(
         limiter: ConnectionLimiter::new(),
         handshakes: Mutex::default(),
         node_connections: Arc::default(),
+        traffic,
     });
     while let Some(incoming) = endpoint.accept().await {
         if endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
@@ -106,6 +110,7 @@ struct Listener {
     limiter: Arc<ConnectionLimiter>,
     handshakes: Mutex<Handshakes>,
     node_connections: Arc<NodeConnections>,
+    traffic: Arc<PeerTraffic>,
 }
 
 impl Listener {
@@ -174,6 +179,8 @@ impl Listener {
             relays: Semaphore::new(1),
             node: OnceLock::new(),
             node_connections: self.node_connections.clone(),
+            traffic: self.traffic.clone(),
+            large_frames: LargeFrames::default(),
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
         });
@@ -198,9 +205,11 @@ struct InboundConnection {
     relays: Semaphore,
     node: OnceLock<NodeId>,
     node_connections: Arc<NodeConnections>,
+    traffic: Arc<PeerTraffic>,
     /// Closed when the first valid hello arrives.
     hello_received: Semaphore,
     in_flight: [Arc<Semaphore>; 3],
+    large_frames: LargeFrames,
 }
 
 /// The permits that a reply holds until QUIC has accepted it.
@@ -259,6 +268,7 @@ impl InboundConnection {
         if reader.starts_with(&relay::PREFACE).await {
             return self.serve_relay(send, reader.into_stream()).await;
         }
+        prioritize_channel(&send);
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
         tokio::spawn(async move {
             let _ = channel::write(send, frames).await;
@@ -293,7 +303,7 @@ impl InboundConnection {
                     if channel::is_large(&reply) {
                         // Use a separate task, so that later requests on this channel do not wait
                         // for the transfer.
-                        tokio::spawn(self.clone().reply_on_new_stream(reply, guard));
+                        tokio::spawn(self.clone().reply_on_new_stream(channel_class, reply, guard));
                     } else {
                         // If the channel has closed, no caller is waiting.
                         let _ = queue.send((reply, guard)).await;
@@ -308,7 +318,7 @@ impl InboundConnection {
                         let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
                         drop((frame, memory));
                         if channel::is_large(&reply) {
-                            inbound.reply_on_new_stream(reply, guard).await;
+                            inbound.reply_on_new_stream(channel_class, reply, guard).await;
                         } else {
                             let _ = queue.send((reply, guard)).await;
                         }
@@ -330,9 +340,14 @@ impl InboundConnection {
         }
     }
 
-    async fn reply_on_new_stream(self: Arc<Self>, reply: EncodedFrame, guard: ReplyGuard) {
-        let _ = send_on_new_stream(&self.connection, reply).await;
-        drop(guard);
+    async fn reply_on_new_stream(
+        self: Arc<Self>,
+        channel: Option<Channel>,
+        reply: EncodedFrame,
+        guard: ReplyGuard,
+    ) {
+        let channel = channel.unwrap_or(Channel::Bulk);
+        let _ = self.large_frames.send(&self.connection, channel, reply, guard).await;
     }
 
     /// Serves requests that are too large for a channel. Their replies are small but also use
@@ -377,7 +392,7 @@ impl InboundConnection {
         };
         drop(running);
         let (reply, memory) = self.encode(prefix.kind, prefix.id, reply);
-        let _ = send_on_new_stream(&self.connection, reply).await;
+        let _ = send_on_new_stream(&self.connection, Channel::Request, reply).await;
         drop((received, memory));
     }
 
@@ -476,6 +491,7 @@ impl InboundConnection {
             // The other channels report the same node.
             if self.node.set(node).is_ok() {
                 self.node_connections.add(node, &self.connection);
+                self.traffic.track(node, &self.connection);
             }
         }
         let addresses = match hello.node.map(NodeId).zip(hello.address.as_ref()) {
@@ -540,6 +556,7 @@ impl InboundConnection {
             | MessageKind::Transact
             | MessageKind::Many
             | MessageKind::Replicate
+            | MessageKind::Relay
             | MessageKind::Batch
             | MessageKind::Collect
             | MessageKind::BucketChange

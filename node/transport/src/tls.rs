@@ -8,6 +8,7 @@
 //! | the same for quiet links (`link/silence.rs`) | off, 10 min | idle links close after 30 s |
 //! | resumption, tickets, 0-RTT | off on both sides | expired certificates are accepted |
 //! | socket buffers | 4 MiB | packets are lost at 256 requests in flight |
+//! | stream window | 6 MiB | one stream carries 12 MB/s at a round-trip time of 100 ms |
 //! | initial round trip | 20 ms | a lost first packet costs a second |
 //! | datagrams | off | enabled but unused |
 //!
@@ -34,12 +35,15 @@ use crate::{
     Handler, Identity, IdentityError, Link, LinkFaults, ResolveError,
     address_book::AddressBook,
     admission::PeerClass,
+    congestion::{CongestionControl, Controllers},
     drain::{DRAINING, highest_dispatched},
     endpoints::{BindError, Endpoints},
     identity::{node_name, role_name},
     inbound_trust::InboundTrust,
     link::REVOKED,
     race, serve,
+    streams::STREAM_WINDOW_BYTES,
+    traffic::PeerTraffic,
     trust::Trust,
 };
 
@@ -64,6 +68,8 @@ pub struct Quic {
     renewals: watch::Sender<()>,
     /// Set by [`Quic::for_embedded_gateway`].
     is_gateway: bool,
+    pub(crate) traffic: Arc<PeerTraffic>,
+    controllers: Arc<Controllers>,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
@@ -183,7 +189,8 @@ impl Quic {
         listens: bool,
         faults: Option<Arc<LinkFaults>>,
     ) -> Result<Self, BindError> {
-        let (server, config) = configs(identity).map_err(|error| BindError {
+        let controllers = Arc::default();
+        let (server, config) = configs(identity, &controllers).map_err(|error| BindError {
             address: addresses[0],
             source: std::io::Error::other(error),
         })?;
@@ -203,7 +210,14 @@ impl Quic {
             cluster: Arc::default(),
             renewals: watch::Sender::new(()),
             is_gateway: false,
+            traffic: Arc::default(),
+            controllers,
         })
+    }
+
+    /// Selects the algorithm for all later connections, in all clones.
+    pub fn set_congestion_control(&self, algorithm: CongestionControl) {
+        self.controllers.select(algorithm);
     }
 
     /// Uses a new identity for all later inbound and outbound handshakes, in all clones. Existing
@@ -218,11 +232,12 @@ impl Quic {
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let files = identity.files();
         identity.check(SystemTime::now())?;
-        let (server, config) = configs(identity).map_err(|error| IdentityError::Unusable {
-            path: files.certificate.clone(),
-            expected: "certificate",
-            reason: error.to_string(),
-        })?;
+        let (server, config) =
+            configs(identity, &self.controllers).map_err(|error| IdentityError::Unusable {
+                path: files.certificate.clone(),
+                expected: "certificate",
+                reason: error.to_string(),
+            })?;
         self.trust.send_replace(identity.contents.trust.clone());
         if self.listens {
             self.endpoint.set_server_config(Some(server));
@@ -300,6 +315,7 @@ impl Quic {
             self.trust.subscribe(),
             self.book.clone(),
             self.inbound_trust.clone(),
+            self.traffic.clone(),
         )
         .await;
     }
@@ -356,7 +372,7 @@ impl Quic {
             (client_identity.config[usize::from(self.is_gateway)].clone(), client_identity.expires)
         };
         if self.is_quiet {
-            config.transport_config(Arc::new(quiet_transport_config()));
+            config.transport_config(Arc::new(quiet_transport_config(&self.controllers)));
         }
         let mut timeout_error = DialError::NoResponse;
         let dial = async {
@@ -373,6 +389,9 @@ impl Quic {
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
         let link = result.unwrap_or(Err(timeout_error))?;
+        if let (ExpectedPeer::Node(node), Some(_)) = (expected, me) {
+            self.traffic.track(node, link.connection());
+        }
         match (expected, self.cluster.get()) {
             (ExpectedPeer::Node(_), Some(cluster)) if *cluster != link.cluster() => {
                 Err(DialError::Refused(format!("it is not a member of cluster {cluster}")))
@@ -503,6 +522,7 @@ fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
 
 fn configs(
     identity: &Identity,
+    controllers: &Arc<Controllers>,
 ) -> Result<(quinn::ServerConfig, [quinn::ClientConfig; 2]), Box<dyn std::error::Error + Send + Sync>>
 {
     let key = || -> PrivateKeyDer<'static> { identity.contents.key.clone_key() };
@@ -527,7 +547,7 @@ fn configs(
     let mut server =
         quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
     // Start with the client limits. They are raised once a node certificate has been verified.
-    let mut transport = quiet_transport_config();
+    let mut transport = quiet_transport_config(controllers);
     transport
         .receive_window(PeerClass::Client.receive_window_bytes().into())
         .send_window(PeerClass::Client.send_window_bytes());
@@ -545,7 +565,7 @@ fn configs(
         client.alpn_protocols = vec![alpn];
         QuicClientConfig::try_from(client).map(|client| {
             let mut client = quinn::ClientConfig::new(Arc::new(client));
-            client.transport_config(Arc::new(transport_config()));
+            client.transport_config(Arc::new(transport_config(controllers)));
             client
         })
     };
@@ -557,7 +577,7 @@ fn configs(
 /// acknowledgement.
 const ACK_THRESHOLD: u32 = 10;
 
-fn transport_config() -> quinn::TransportConfig {
+fn transport_config(controllers: &Arc<Controllers>) -> quinn::TransportConfig {
     let mut acks = quinn::AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(ACK_THRESHOLD.into());
     let mut path = quinn::MtuDiscoveryConfig::default();
@@ -569,7 +589,8 @@ fn transport_config() -> quinn::TransportConfig {
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("5 s fits")))
         .initial_rtt(Duration::from_millis(20))
-        .stream_receive_window((2u32 << 20).into())
+        .congestion_controller_factory(controllers.clone())
+        .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(PeerClass::Node.receive_window_bytes().into())
         .send_window(PeerClass::Node.send_window_bytes())
         .max_concurrent_bidi_streams(8u32.into()) // Channels.
@@ -579,8 +600,8 @@ fn transport_config() -> quinn::TransportConfig {
 }
 
 /// Returns the settings of listeners and of quiet links.
-fn quiet_transport_config() -> quinn::TransportConfig {
-    let mut config = transport_config();
+fn quiet_transport_config(controllers: &Arc<Controllers>) -> quinn::TransportConfig {
+    let mut config = transport_config(controllers);
     let idle_timeout = QUIET_IDLE_TIMEOUT.try_into().expect("10 min fits");
     config.keep_alive_interval(None).max_idle_timeout(Some(idle_timeout));
     config

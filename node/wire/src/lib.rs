@@ -42,6 +42,7 @@ pub mod membership;
 pub mod messages;
 mod parts;
 mod receipt;
+pub mod relay;
 pub mod reply;
 pub mod request;
 pub mod role;
@@ -82,6 +83,7 @@ pub use membership::{
 };
 pub use messages::{MessageKind, Request};
 pub use receipt::Shortfall;
+pub use relay::{DatacenterTraffic, RelayReply, RelayRequest, RelayedVote};
 pub use reply::{
     BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
     FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,

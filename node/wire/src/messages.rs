@@ -22,6 +22,7 @@ use crate::{
         STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
         WATERMARKS_TAIL_BYTES_MAX,
     },
+    relay::RelayRequest,
 };
 
 const ALL_ROLES: &[Role] = &Role::ALL;
@@ -234,6 +235,8 @@ messages! {
     Transact = 24, USERS: TransactRequest { parts <= TRANSACTION_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
     /// Merges a state into the receiver's replica.
     Replicate = 32, NODES: ReplicateRequest { state <= STATE_TAIL_BYTES_MAX } => Replicated;
+    /// Merges a state into several replicas in the receiver's datacenter.
+    Relay = 50, NODES: RelayRequest { write.state <= STATE_TAIL_BYTES_MAX } => Relayed;
     /// Requests the receiver's state of a key.
     Fetch = 33, NODES: FetchRequest => Fetched { state <= STATE_TAIL_BYTES_MAX };
     /// Announces a start of the sender and requests its last known start.

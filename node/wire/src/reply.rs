@@ -47,6 +47,8 @@ pub enum Reply {
     History(crate::history::HistoryReport),
     /// Reply to a replicate request.
     Replicated(ReplicateReply),
+    /// Reply to a relayed write.
+    Relayed(crate::RelayReply),
     /// Reply to a fetch.
     Fetched(FetchReply),
     /// Reply to a batch.
@@ -276,6 +278,11 @@ pub struct NodeStatus {
     pub quarantined_ranges: u64,
     /// True if the node has been told to stop.
     pub is_draining: bool,
+    /// Its traffic with each other datacenter.
+    #[serde(
+        deserialize_with = "atoll_ring::bounded_list::<_, _, { atoll_ring::DATACENTERS_MAX }>"
+    )]
+    pub datacenters: Vec<crate::DatacenterTraffic>,
 }
 
 /// The status of a peer, as seen by one node.

@@ -55,6 +55,9 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::BackupIgnoresCoverage => "backup-ignores-coverage",
         Mutation::DeleteWithoutEvent => "delete-without-event",
         Mutation::ForgetReservation => "forget-reservation",
+        Mutation::RelayVotesForOthers => "relay-votes-for-others",
+        Mutation::ForeignFallback => "foreign-fallback",
+        Mutation::DropDatacenterHintEarly => "drop-datacenter-hint-early",
         Mutation::FallbackIsOwner => "fallback-is-owner",
         Mutation::TrustEmptyReplica => "trust-empty-replica",
         Mutation::AckEarly => "ack-early",
@@ -289,6 +292,9 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         Mutation::GracePeriod | Mutation::SkipComparison => SearchScope::Gc,
         Mutation::CollectPartlyCovered
         | Mutation::IgnoreHints
+        | Mutation::RelayVotesForOthers
+        | Mutation::ForeignFallback
+        | Mutation::DropDatacenterHintEarly
         | Mutation::CoverAbsentDots
         | Mutation::TrustAbsentMember
         | Mutation::CollectStampsWhileAbsent

@@ -78,6 +78,7 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::Copy => matches!(reply, Reply::Copied(_)),
                 MessageKind::Collect => matches!(reply, Reply::Collected(_)),
                 MessageKind::Residual => matches!(reply, Reply::Residual(_)),
+                MessageKind::Relay => matches!(reply, Reply::Relayed(_)),
                 MessageKind::Covered => matches!(reply, Reply::Covering(_)),
             };
             assert!(is_expected, "{kind:?} on {channel:?} was answered with {reply:?}");

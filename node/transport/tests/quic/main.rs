@@ -15,6 +15,7 @@ mod garbage;
 mod hostile;
 mod lazy;
 mod link_faults;
+mod long_links;
 mod memory;
 mod peers;
 mod raw;

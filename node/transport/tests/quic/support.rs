@@ -262,6 +262,9 @@ impl StubNode {
             Request::Changes(_) => Reply::Changes(Default::default()),
             Request::Collect(_) => Reply::Collected(Default::default()),
             Request::Residual(_) => Reply::Residual(Default::default()),
+            Request::Relay(_) => {
+                Reply::Relayed(atoll_wire::RelayReply { votes: Vec::new(), stores_hints: false })
+            }
             Request::Covered(body) => Reply::Covering(CoverageReply { flags: body.rows }),
         }
     }
@@ -547,6 +550,12 @@ pub fn sample_request(kind: MessageKind) -> Request {
         }),
         MessageKind::Changes => Request::Changes(Default::default()),
         MessageKind::Residual => Request::Residual(ResidualQuery { key: Bytes::new() }),
+        MessageKind::Relay => Request::Relay(atoll_wire::RelayRequest {
+            forward_to: Vec::new(),
+            wait_for: 1,
+            wait_ms: 0,
+            write: ReplicateRequest::durable("key".into(), "state".into()),
+        }),
         MessageKind::Covered => Request::Covered(CoverageRequest::new(0, [(&b"row"[..], [7; 16])])),
     }
 }

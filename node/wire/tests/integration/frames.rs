@@ -391,7 +391,7 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (MessageKind::Many | MessageKind::Batch, 0 | FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (MessageKind::List | MessageKind::Scan, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
-        (MessageKind::Replicate, 0)
+        (MessageKind::Replicate | MessageKind::Relay, 0)
         | (MessageKind::Write | MessageKind::Get | MessageKind::Fetch, FLAG_REPLY) => {
             STATE_TAIL_BYTES_MAX
         }
@@ -464,6 +464,12 @@ fn write_with_tail(
         (MessageKind::Transact, FLAG_REPLY) => reply(Reply::Many(ManyReply { replies: tail })),
         (MessageKind::Many, 0) => request(Request::Many(ManyRequest { requests: tail })),
         (MessageKind::Many, FLAG_REPLY) => reply(Reply::Many(ManyReply { replies: tail })),
+        (MessageKind::Relay, 0) => request(Request::Relay(atoll_wire::RelayRequest {
+            forward_to: Vec::new(),
+            wait_for: 1,
+            wait_ms: 0,
+            write: ReplicateRequest::durable(key, tail),
+        })),
         (MessageKind::Replicate, 0) => {
             let (ack, hint_for, state) = (AckLevel::Written, None, tail);
             request(Request::Replicate(ReplicateRequest {
@@ -1117,6 +1123,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             gc_blockers: Vec::new(),
             quarantined_ranges: counts[5],
             is_draining: counts[5] % 2 == 1,
+            datacenters: Vec::new(),
             unconfirmed: vec![ids.1; (counts[0] % 3) as usize],
             waits_for: vec![ids.0; (counts[1] % 3) as usize],
         })

@@ -31,12 +31,12 @@ use atoll_wire::{
     ManyReply, ManyRequest, MessageKind, MoveReport, MovesQuery, MovesReport, NodeHopLatencies,
     NodeStatus, PartitionRepair, PeerStatus, Ping, Pong, ProposeReply, ProposeRequest, RaftReply,
     RaftRequest, ReadRepairMode, ReadResponse, RecallReply, RecallRequest, Receipt, RecoveryStatus,
-    RegistryChange, RepairQuery, RepairReport, RepairRun, RepairStarted, ReplicaHealth,
-    ReplicaInfo, ReplicaOutcome, ReplicaReport, ReplicateReply, ReplicateRequest, Reply, Request,
-    ResidualQuery, ResidualReport, ReturnedValue, Role, RootsDigest, RowKind, ScanReply,
-    ScanRequest, ScannedRow, Shard, SparseHistogram, StatusQuery, StrongWrite, Trace, TraceEvent,
-    TraceStep, TransactRequest, TransactionPart, ViewQuery, ViewReply, WriteEffect, WriteRequest,
-    WriteResponse,
+    RegistryChange, RelayedVote, RepairQuery, RepairReport, RepairRun, RepairStarted,
+    ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport, ReplicateReply, ReplicateRequest,
+    Reply, Request, ResidualQuery, ResidualReport, ReturnedValue, Role, RootsDigest, RowKind,
+    ScanReply, ScanRequest, ScannedRow, Shard, SparseHistogram, StatusQuery, StrongWrite, Trace,
+    TraceEvent, TraceStep, TransactRequest, TransactionPart, ViewQuery, ViewReply, WriteEffect,
+    WriteRequest, WriteResponse,
     bucket::{BucketSpec, Properties},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
     frame::{encode_reply, encode_request},
@@ -295,6 +295,12 @@ fn requests() -> Vec<Request> {
             watermark: watermark(),
             state: Bytes::from_static(b"a state, as it is"),
         }),
+        Request::Relay(atoll_wire::RelayRequest {
+            forward_to: vec![NodeId(5), NodeId(600)],
+            wait_for: 2,
+            wait_ms: 250,
+            write: ReplicateRequest::durable(key.clone(), Bytes::from_static(b"a relayed state")),
+        }),
         Request::Fetch(FetchRequest {
             key: key.clone(),
             durable: true,
@@ -499,6 +505,18 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 trace: Some(Box::new(trace())),
                 may_be_outdated: true,
                 promised: Some(ballot()),
+            }),
+        ),
+        (
+            MessageKind::Relay,
+            Reply::Relayed(atoll_wire::RelayReply {
+                votes: vec![
+                    (NodeId(4), RelayedVote::Stored { may_be_outdated: true, fence: 309 }),
+                    (NodeId(5), RelayedVote::Stale(Epoch(300))),
+                    (NodeId(6), RelayedVote::Unreachable),
+                    (NodeId(700), RelayedVote::Refused),
+                ],
+                stores_hints: true,
             }),
         ),
         (
@@ -977,5 +995,13 @@ fn status() -> NodeStatus {
         gc_blockers: gc_blockers(),
         quarantined_ranges: 77,
         is_draining: true,
+        datacenters: vec![atoll_wire::DatacenterTraffic {
+            datacenter: "us".parse().unwrap(),
+            bytes_sent: 70_000,
+            bytes_received: 80_000,
+            copies_sent: 900,
+            hints: 10,
+            lag_ms: 61,
+        }],
     }
 }

@@ -21,6 +21,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::HopLatencies, [false, true, true]),
         (MessageKind::History, [false, true, true]),
         (MessageKind::Replicate, [true, false, false]),
+        (MessageKind::Relay, [true, false, false]),
         (MessageKind::Fetch, [true, false, false]),
         (MessageKind::RepairStatus, [false, false, true]),
         (MessageKind::RepairRun, [false, false, true]),
