@@ -86,6 +86,8 @@ mod trace;
 mod transactions;
 mod versions;
 mod voters;
+mod wan_hints;
+mod wan_writes;
 
 /// The server's allocator, so that the cost tests match production.
 #[global_allocator]
