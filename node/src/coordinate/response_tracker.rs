@@ -1,12 +1,13 @@
 //! Tracks the responses to a write and builds its receipt, with one entry per owner followed by one
 //! per fallback.
 
+use std::sync::Arc;
+
 use atoll_ring::{
-    Epoch, NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumTally,
-    ReplicaVote,
+    NodeId, PartitionOwners, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumTally,
+    ReplicaVote, View,
 };
 use atoll_wire::{ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicaReport, WriteEffect};
-use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::{fallbacks::Fallbacks, write::PlannedWrite};
@@ -24,10 +25,9 @@ pub(crate) struct ResponseTracker {
     hinted: Vec<u32>,
     unhinted: Vec<u32>,
     started: Instant,
-    /// The owner sets that each need a quorum: one, or two while the partition is moving.
-    sets: SmallVec<[OwnerSet; 1]>,
-    /// The epoch of the view that defines `sets`.
-    epoch: Epoch,
+    owners: PartitionOwners,
+    /// The view that defines `owners`.
+    view: Arc<View>,
 }
 
 impl ResponseTracker {
@@ -91,8 +91,8 @@ impl ResponseTracker {
             hinted: Vec::new(),
             unhinted: Vec::new(),
             started,
-            sets: route.owners(quorum.n()).sets(),
-            epoch: route.epoch(),
+            owners,
+            view: route.view.clone(),
         }
     }
 
@@ -141,7 +141,7 @@ impl ResponseTracker {
     pub(crate) fn count(&mut self, owner: NodeId, vote: ReplicaVote) {
         self.tally.add(owner, vote);
         if mutation::is_on(Mutation::CountJoining)
-            && let [old, new] = &self.sets[..]
+            && let PartitionOwners::Joint { old, new } = &self.owners
             && !old.contains(&owner)
             && let Some(leaving) = old.iter().find(|old| !new.contains(old))
         {
@@ -193,7 +193,7 @@ impl ResponseTracker {
 
     /// Returns the error suffix that explains the joint quorum during a move, or an empty string.
     pub(crate) fn joint_quorum_suffix(&self) -> &'static str {
-        if self.sets.len() > 1 { JOINT_QUORUM_SUFFIX } else { "" }
+        if self.owners.lists().count() > 1 { JOINT_QUORUM_SUFFIX } else { "" }
     }
 
     /// Returns each owner once, in view order.
@@ -283,20 +283,9 @@ impl ResponseTracker {
 
     pub(crate) fn receipt(&self, cluster: &Cluster, quorum: &Quorum) -> Receipt {
         Receipt {
-            epoch: self.epoch,
-            coordinator: cluster.id.0,
-            n: quorum.n(),
-            needed: quorum.w(),
-            owners_needed: quorum.pw(),
-            durable_needed: quorum.dw(),
-            replicas: self.reports.clone(),
             hinted: self.hinted.clone(),
             unhinted: self.unhinted.clone(),
-            repaired: Vec::new(),
-            trace: None,
-            consensus: None,
-            staleness: None,
-            datacenters: None,
+            ..Receipt::for_write(&self.view, self.owners, quorum, cluster.id, self.reports.clone())
         }
     }
 }
