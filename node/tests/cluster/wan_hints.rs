@@ -116,7 +116,8 @@ async fn local_writes_continue_during_a_cut_and_anti_entropy_replaces_the_missin
         cluster.put(eu[0], key, &value, &blind(), &options).await.expect("eu is up");
         assert!(started.elapsed() < LOCAL, "{key}: {:?}", started.elapsed());
         if index == 35 {
-            assert_eq!(wan_copies(&cluster).await, 32, "32 MiB wait for a relay");
+            let status = cluster.status(eu[0]).await;
+            assert_eq!((status.hints, status.hints_refused), (2, 2), "32 MiB wait for a relay");
             cluster.settle().await;
         }
     }

@@ -108,9 +108,10 @@ async fn one_silent_remote_owner_delays_only_the_first_write_that_it_should_rela
             slow.extend(Some(started.elapsed()).filter(|elapsed| *elapsed > RTT + LOCAL));
         }
         assert!(slow.len() == 1 && slow[0] < 5 * RTT, "{level:?}: {slow:?}");
-        assert_eq!(wan_copies(&cluster).await, 12 + 2, "one write went to two owners directly");
         cluster.network.resume(paused);
         cluster.settle().await;
+        // One write also went to two owners directly, and to its silent relay as a hint.
+        assert_eq!(wan_copies(&cluster).await, 12 + 2 + 1);
         for key in &keys {
             cluster.assert_converged(key, &["v"]).await;
         }
