@@ -86,7 +86,7 @@ pub use report::{
     Siblings, Staleness,
     configuration::Configuration,
     conflicts::Conflicts,
-    datacenters::{BoundedReads, DatacenterPair, DatacenterResults},
+    datacenters::{BoundedReads, DatacenterPair, DatacenterResults, WanTraffic},
     durability_check::DurabilityCheckResult,
     fresh::{
         ConfidenceInterval, FreshFrom, PredictedFreshness, Prediction, ProbeDelayStats,

@@ -362,7 +362,7 @@ impl BenchReport {
             failed_write_effects: to_owned_keys(&stats.effects),
             staleness: Staleness::new(stats, measurements.window, measurements.overflowed),
             datacenters: (!run.from.is_empty())
-                .then(|| DatacenterResults::new(&stats.sites, sites)),
+                .then(|| DatacenterResults::new(&stats.sites, sites, &measurements.nodes)),
             bounded: run.max_staleness.map(|bound| BoundedReads::new(bound, &stats.bounded)),
             sessions: Sessions {
                 count: run.sessions(),

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use atoll_client::NodeStatus;
 use atoll_ring::Datacenter;
 use serde::{Deserialize, Serialize};
 
-use super::{Latency, round};
+use super::{Latency, mean, nodes::StatusSamples, round};
 use crate::load::site_stats::{BoundedStats, PairStats, SiteStats};
 
 /// The results of a run in a cluster with several datacenters. The counts cover successful gets and
@@ -26,6 +27,8 @@ pub struct DatacenterResults {
     pub local_write_share: Option<f64>,
     /// The checked reads, by the datacenters of the key's latest write and of the read.
     pub pairs: Vec<DatacenterPair>,
+    /// The traffic between the datacenters.
+    pub wan: WanTraffic,
 }
 
 /// The reads in one datacenter of keys that were last written from one datacenter.
@@ -46,6 +49,22 @@ pub struct DatacenterPair {
     pub out_of_date_ms: Option<Latency>,
     /// The latency of the reads.
     pub latency_ms: Option<Latency>,
+}
+
+/// The traffic that nodes sent to other datacenters during the measurement, for all clients and
+/// including repair and heartbeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct WanTraffic {
+    /// The number of nodes that reported their counters before and after. The rest is their sum.
+    pub nodes: usize,
+    /// UDP payload in bytes.
+    pub bytes: u64,
+    /// Copies of values.
+    pub copies: u64,
+    /// `bytes` per write that those nodes coordinated, or `None` without writes.
+    pub bytes_per_write: Option<f64>,
+    /// `copies` per write that those nodes coordinated, or `None` without writes.
+    pub copies_per_write: Option<f64>,
 }
 
 /// The results of reads with a staleness bound.
@@ -73,7 +92,11 @@ pub struct BoundedReads {
 }
 
 impl DatacenterResults {
-    pub(crate) fn new(stats: &SiteStats, sites: &[Datacenter]) -> DatacenterResults {
+    pub(crate) fn new(
+        stats: &SiteStats,
+        sites: &[Datacenter],
+        [before, after]: &[StatusSamples; 2],
+    ) -> DatacenterResults {
         let pair = |(&(from, read_from), stats): (&(usize, usize), &PairStats)| {
             let (reads, stale) = (stats.latency.len(), stats.out_of_date.len());
             DatacenterPair {
@@ -95,7 +118,32 @@ impl DatacenterResults {
             local_writes,
             local_write_share: share(local_writes, writes),
             pairs: stats.pairs.iter().map(pair).collect(),
+            wan: WanTraffic::between(before, after),
         }
+    }
+}
+
+impl WanTraffic {
+    fn between(before: &StatusSamples, after: &StatusSamples) -> WanTraffic {
+        let counters = |status: &NodeStatus| {
+            let links = || status.datacenters.iter();
+            let bytes: u64 = links().map(|link| link.bytes_sent).sum();
+            (bytes, links().map(|link| link.copies_sent).sum::<u64>(), status.writes)
+        };
+        let (mut traffic, mut writes) = (WanTraffic::default(), 0);
+        for (node, first) in before {
+            let (Ok((_, first)), Some(Ok((_, last)))) = (first, after.get(node)) else { continue };
+            if last.uptime_ms >= first.uptime_ms {
+                let (first, last) = (counters(first), counters(last));
+                traffic.nodes += 1;
+                traffic.bytes += last.0.saturating_sub(first.0);
+                traffic.copies += last.1.saturating_sub(first.1);
+                writes += last.2.saturating_sub(first.2);
+            }
+        }
+        traffic.bytes_per_write = mean(traffic.bytes, writes);
+        traffic.copies_per_write = mean(traffic.copies, writes);
+        traffic
     }
 }
 
@@ -127,4 +175,44 @@ impl BoundedReads {
 
 fn share(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| round(part as f64 / whole as f64, 6))
+}
+
+#[cfg(test)]
+mod tests {
+    use atoll_client::NodeId;
+    use atoll_wire::DatacenterTraffic;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// n2 has restarted and n3 is cut off, so only n1 counts.
+    #[test]
+    fn wan_traffic_covers_the_nodes_that_reported_twice() {
+        let sample = |uptime_ms, writes, bytes_sent, copies_sent| {
+            let link = DatacenterTraffic {
+                datacenter: Datacenter::default(),
+                bytes_sent,
+                bytes_received: 0,
+                copies_sent,
+                hints: 0,
+                lag_ms: 0,
+            };
+            let datacenters = vec![link, link];
+            Ok((
+                Instant::now(),
+                NodeStatus { uptime_ms, writes, datacenters, ..Default::default() },
+            ))
+        };
+        let samples = |all: [_; 3]| (1..).map(NodeId).zip(all).collect::<StatusSamples>();
+        let before = samples([sample(5, 10, 100, 10), sample(5, 0, 0, 0), sample(5, 0, 0, 0)]);
+        let after = samples([sample(9, 20, 600, 21), sample(2, 7, 7, 7), Err("cut".into())]);
+        let expected = WanTraffic {
+            nodes: 1,
+            bytes: 1000,
+            copies: 22,
+            bytes_per_write: Some(100.0),
+            copies_per_write: Some(2.2),
+        };
+        assert_eq!(WanTraffic::between(&before, &after), expected);
+    }
 }

@@ -31,6 +31,16 @@ pub(super) fn blocks(report: &BenchReport) -> Vec<SummaryBlock> {
     if !local.is_empty() {
         lines.push(format!("coordinated in the client's datacenter: {}", local.join(", ")));
     }
+    let wan = results.wan;
+    let per_write = wan.copies_per_write.zip(wan.bytes_per_write).map(|(copies, bytes)| {
+        format!("; per write: {copies:.2} copies, {} bytes", grouped(bytes as u64))
+    });
+    lines.push(format!(
+        "WAN: {} nodes sent {} bytes{}",
+        wan.nodes,
+        grouped(wan.bytes),
+        per_write.unwrap_or_default()
+    ));
     let row = |pair: &DatacenterPair| {
         let cell = |times: Option<Latency>, select: fn(Latency) -> f64| {
             times.map_or("-".to_owned(), |times| milliseconds(select(times)))

@@ -76,6 +76,7 @@ fn measure_and_tune(testnet: &ProcessTestnet) {
     assert_eq!(results["local_reads"], results["reads"], "{results}");
     let pair = &results["pairs"][0];
     assert_eq!((&pair["from"], &pair["read_from"]), (&"eu".into(), &"us".into()), "{results}");
+    assert!(results["wan"]["bytes"].as_u64() > Some(0), "{results}");
     assert_eq!(local["durability_check"]["lost"], 0);
 
     // This bound is shorter than the delay, so no local read could meet it.

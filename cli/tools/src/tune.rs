@@ -15,9 +15,9 @@ use atoll_client::{
     Client, ConsistencyLevel, Options, View,
     bucket::{Definition, Properties, PropertyUpdate},
 };
+use atoll_output::options::parse_max_staleness;
 use atoll_ring::Datacenter;
 use clap::Args as ClapArgs;
-use humantime::parse_duration as parse_max_staleness;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::{Serialize, Serializer};
 use tokio::task::spawn_blocking;

@@ -121,6 +121,8 @@ fn plain(report: &BenchReport) {
     if let Some(results) = &report.datacenters {
         row("datacenters.local_read_share", &number(results.local_read_share));
         row("datacenters.local_write_share", &number(results.local_write_share));
+        row("wan.bytes_per_write", &number(results.wan.bytes_per_write));
+        row("wan.copies_per_write", &number(results.wan.copies_per_write));
         for pair in &results.pairs {
             let name = format!("pairs.{}.{}", pair.from, pair.read_from);
             row(&format!("{name}.stale_share"), &pair.stale_share);

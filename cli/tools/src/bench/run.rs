@@ -9,8 +9,8 @@ use atoll_bench::{
     Arrivals, LoadPace, OUTSTANDING_MAX_DEFAULT, OpenLoop, Probing, ReadCoordinator, RunSettings,
     Transfers, parse::count, run_with_faults,
 };
+use atoll_output::options::parse_max_staleness;
 use clap::{Args, ValueEnum};
-use humantime::parse_duration as parse_max_staleness;
 
 use super::{
     interrupt,

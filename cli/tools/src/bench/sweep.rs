@@ -4,8 +4,8 @@ use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use atoll_bench::{RunSettings, SweepSettings, parse::count};
 use atoll_client::{ConsistencyLevel, QuorumRequest};
+use atoll_output::options::parse_max_staleness;
 use clap::Args;
-use humantime::parse_duration as parse_max_staleness;
 
 use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
