@@ -521,6 +521,8 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         unmet: status.unmet,
         // reads in which an owner returned stale data
         reads_behind: status.reads_behind,
+        // traffic, pending hints and replication lag for each other datacenter
+        ?datacenters: Some(status.datacenters.clone()).filter(|others| !others.is_empty()),
         peers: status.peers.iter().map(|peer| object! {
             node: NodeId(peer.node).to_string(),
             up: peer.up,
