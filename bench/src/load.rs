@@ -263,7 +263,13 @@ pub(crate) async fn create_bucket(
     client: &Client,
     (name, kind, n): (&'static str, Kind, Option<u8>),
 ) -> Result<(), BenchError> {
-    let creation = BucketSpec { name: name.into(), kind, n, properties: Properties::default() };
+    let creation = BucketSpec {
+        name: name.into(),
+        kind,
+        n,
+        datacenters: Vec::new(),
+        properties: Properties::default(),
+    };
     let created = client.create_bucket(creation, &Options::default()).await;
     created.map(drop).map_err(|error| BenchError::Bucket { name, error })
 }

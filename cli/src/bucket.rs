@@ -14,6 +14,7 @@ use atoll_client::{
     },
 };
 use atoll_output::buckets::{self, BucketDocument, document, short_id};
+use atoll_ring::Datacenter;
 use atoll_wire::{Grant, Privilege};
 use clap::{Args, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser};
 
@@ -40,10 +41,11 @@ Examples:
   atoll bucket create clicks --kind counter --n 2
   atoll bucket create sessions --kind lww --ttl 1h -w one      values expire after an hour
   atoll bucket create orders --kind map -w all --strict        every write waits for all owners
+  atoll bucket create patients --kind map --datacenters eu     stored only in the datacenter eu
   atoll put cart:7 'two apples' --bucket carts
 
-The kind and N cannot be changed later; the other properties can. The command succeeds if an
-identical bucket already exists, and exits with 8 if a different bucket has the name.")]
+The kind, N and datacenters cannot be changed later; the other properties can. The command succeeds
+if an identical bucket already exists, and exits with 8 if a different bucket has the name.")]
     Create(BucketCreateArgs),
     /// List the buckets, or show one in detail
     #[command(after_help = "\
@@ -71,7 +73,7 @@ Examples:
   atoll bucket alter carts --unset w --unset timeout      revert to the defaults
   atoll bucket alter default --repair blocking
 
-The kind and N cannot be changed. Create a new bucket and copy the data instead.")]
+The kind, N and datacenters cannot be changed. Create a new bucket and copy the data instead.")]
     Alter(BucketAlterArgs),
     /// Permanently delete a bucket and all its data
     #[command(after_help = "\
@@ -101,9 +103,13 @@ pub struct BucketCreateArgs {
     #[arg(long)]
     kind: Kind,
 
-    /// Replication factor [default: the cluster's number of replicas]
+    /// Replication factor per datacenter [default: the cluster's number of replicas]
     #[arg(short, long)]
     n: Option<u8>,
+
+    /// Store the bucket only in these datacenters, e.g. eu,us [default: all, including future ones]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    datacenters: Vec<Datacenter>,
 
     #[command(flatten)]
     properties: PropertyFlags,
@@ -122,6 +128,10 @@ pub struct BucketAlterArgs {
     /// Accepted only to report that it cannot be altered
     #[arg(short, long, hide = true)]
     n: Option<u8>,
+
+    /// Accepted only to report that it cannot be altered
+    #[arg(long, hide = true)]
+    datacenters: Option<String>,
 
     /// Reset a property to its default; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = property_names())]
@@ -245,8 +255,8 @@ fn options() -> Options {
 
 async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
     let properties = args.properties.properties();
-    let BucketCreateArgs { name, kind, n, .. } = args;
-    let spec = BucketSpec { name: name.clone(), kind, n, properties };
+    let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
+    let spec = BucketSpec { name: name.clone(), kind, n, datacenters, properties };
     let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;
     let action = if reply.changed { "created" } else { "already exists" };
     report(client, action, &name, &reply, format);
@@ -268,6 +278,9 @@ impl BucketAlterArgs {
         }
         if self.n.is_some() {
             return Err(immutable("N"));
+        }
+        if self.datacenters.is_some() {
+            return Err(immutable("datacenters"));
         }
         if self.unset.is_empty() && self.properties.properties() == Properties::default() {
             let message = "no properties to alter were specified";
@@ -406,9 +419,18 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
         (false, true) => "conflict",
         (false, false) => "",
     };
+    // Plain output has the column at the end, so that the others keep their positions.
+    let has_pinned = buckets.iter().any(|bucket| !bucket.datacenters.is_empty());
+    let column = has_pinned.then_some(if format == OutputFormat::Plain { 6 } else { 4 });
     let rows = buckets.iter().map(|bucket| {
-        let BucketDocument { qualified_name, id, kind, n, properties, .. } = bucket;
-        cells![qualified_name, id, kind, n, format_properties(properties), state(bucket)]
+        let BucketDocument { qualified_name, id, kind, n, datacenters, properties, .. } = bucket;
+        let mut row =
+            cells![qualified_name, id, kind, n, format_properties(properties), state(bucket)];
+        if let Some(column) = column {
+            let names = if datacenters.is_empty() { "(all)".into() } else { datacenters.join(",") };
+            row.insert(column, names);
+        }
+        row
     });
     let footer = match buckets.iter().any(|bucket| bucket.conflict) {
         true => {
@@ -418,7 +440,10 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
         }
         false => "",
     };
-    let headings = ["NAME", "ID", "KIND", "N", "PROPERTIES", ""];
+    let mut headings = vec!["NAME", "ID", "KIND", "N", "PROPERTIES", ""];
+    if let Some(column) = column {
+        headings.insert(column, "DATACENTERS");
+    }
     output::table(format, &buckets::list(&buckets), &headings, rows, footer);
     Ok(())
 }
@@ -459,13 +484,16 @@ async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()
     let property_text = format_properties(&bucket.properties);
     let plain = format!("{}\t{}\t{}\t{property_text}", bucket.id, bucket.kind, bucket.n);
     let deleted = deleted.iter().map(|deleted| format!("\ndeleted     {}", deleted.summary()));
-    let summary = describe_bucket(bucket, &others, &nodes) + &deleted.collect::<String>();
+    let has_several = client.view().has_several_datacenters();
+    let summary =
+        describe_bucket(bucket, has_several, &others, &nodes) + &deleted.collect::<String>();
     output::print_result(format, &document, plain, summary);
     Ok(())
 }
 
 fn describe_bucket(
     bucket: &BucketDocument,
+    has_several_datacenters: bool,
     others: &[String],
     nodes: &BTreeMap<String, String>,
 ) -> String {
@@ -479,6 +507,11 @@ fn describe_bucket(
     };
     let (current, outdated): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|(_, description)| *description == "current");
+    let (owners, datacenters) = match (&bucket.datacenters[..], has_several_datacenters) {
+        ([], false) => ("", String::new()),
+        ([], true) => (" in each datacenter", "datacenters all\n".into()),
+        (pinned, _) => (" in each datacenter", format!("datacenters {}\n", pinned.join(", "))),
+    };
     let recreated = match generation {
         0 => String::new(),
         1 => "re-created  once\n".into(),
@@ -489,8 +522,8 @@ fn describe_bucket(
 name        {qualified_name}
 id          {id}
 kind        {kind}
-N           {n} (the first owners of each partition)
-{recreated}properties  {description}
+N           {n} (the first owners of each partition{owners})
+{datacenters}{recreated}properties  {description}
 applied on  {} of {} nodes",
         current.len(),
         nodes.len()

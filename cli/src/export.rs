@@ -115,6 +115,7 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         bucket: definition.name.to_string(),
         bucket_id: id.to_string(),
         kind: definition.kind,
+        datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: now_ms(),
     };
     let (bucket, kind) = (header.bucket.clone(), header.kind);

@@ -206,6 +206,7 @@ impl ImportJob {
         header: &ExportHeader,
     ) -> CliResult<Arc<BulkClient>> {
         let (name, kind) = (self.bucket.as_deref().unwrap_or(&header.bucket), header.kind);
+        let pinned = header.datacenters.join(",");
         match client.bucket_named(name).await {
             Ok((_, definition)) if definition.kind != kind => {
                 let message = format!(
@@ -216,11 +217,25 @@ impl ImportJob {
                 Err(untouched(CliError::refused(message))
                     .hint("select another bucket with --bucket"))
             }
-            Err(RequestError::Bucket(error)) => Err(untouched(CliError::refused(error))
-                .hint(format!("create it with `atoll bucket create {name} --kind {kind}`"))),
+            Err(RequestError::Bucket(error)) => {
+                let pin = if pinned.is_empty() { "" } else { " --datacenters " };
+                let command = format!("atoll bucket create {name} --kind {kind}{pin}{pinned}");
+                Err(untouched(CliError::refused(error)).hint(format!("create it with `{command}`")))
+            }
             Err(error) => Err(read_error(error)),
-            // An unchanged key counts as imported, so the read must make its value durable.
-            Ok(_) => self.flags.open(client, name, ReadRepairMode::Blocking).await,
+            Ok((_, definition)) => {
+                let targets = definition.datacenters.names();
+                let is_within_pin = !targets.is_empty()
+                    && targets.iter().all(|name| header.datacenters.contains(&name.to_string()));
+                if !pinned.is_empty() && !is_within_pin {
+                    crate::output::warn(format!(
+                        "the exported bucket was pinned to {pinned}, but `{name}` may be stored \
+                         in other datacenters"
+                    ));
+                }
+                // An unchanged key counts as imported, so the read must make its value durable.
+                self.flags.open(client, name, ReadRepairMode::Blocking).await
+            }
         }
     }
 }

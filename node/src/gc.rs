@@ -24,11 +24,11 @@ use std::{
 };
 
 use atoll_antientropy::GcWatermark;
-use atoll_ring::{NodeId, Partition, View};
+use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
     Channel, GcBlocker, GcReply, GcRequest, GcStep, Reply, Request, Shard, ShardWatermarks,
     gc::{decode_watermarks, encode_watermarks},
-    limits::{BUCKET_N_MAX, ROUND_PARTITIONS_MAX},
+    limits::{BUCKET_N_MAX, ROUND_PARTITIONS_MAX, SHARDS_MAX},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -157,7 +157,7 @@ impl GarbageCollector {
             }
             blocked.entry(shard.partition).or_insert_with(|| {
                 let reported = || state.blocked.get(&shard.partition).cloned();
-                absent::find_needed(&view, &down, *shard).or_else(reported).unwrap_or_else(|| {
+                absent::find_needed(&view, self.cluster.id, &down, *shard).or_else(reported).unwrap_or_else(|| {
                     format!(
                         "no progress from the GC leader {}; check that it can reach all members",
                         leader(&self.cluster)
@@ -206,10 +206,18 @@ fn leader(cluster: &Cluster) -> NodeId {
     up.fold(cluster.id, NodeId::min)
 }
 
+/// Returns the number of partitions whose shards fit in one message. It is a power of two.
+fn partitions_per_request(replica: &LocalReplica) -> u16 {
+    let fitting = (SHARDS_MAX / (2 * replica.buckets.replication_count())).max(1);
+    ROUND_PARTITIONS_MAX.min(1 << fitting.ilog2())
+}
+
 /// Returns the first and last partition of each range that one request can cover.
-fn partition_ranges(view: &View) -> Vec<(u16, u16)> {
-    let firsts = view.partitions().all().step_by(ROUND_PARTITIONS_MAX.into());
-    firsts.map(|first| (first.0, first.0 + (ROUND_PARTITIONS_MAX - 1))).collect()
+fn partition_ranges(replica: &LocalReplica) -> Vec<(u16, u16)> {
+    let (partitions, count) =
+        (replica.cluster.view().partitions(), partitions_per_request(replica));
+    let firsts = partitions.all().step_by(count.into());
+    firsts.map(|first| (first.0, first.0 + (count - 1))).collect()
 }
 
 /// Lists each partition of a message's blockers with its reason.

@@ -201,6 +201,10 @@ pub enum Mutation {
     TrustAbsentMember,
     /// Tombstones that act by timestamp are collected while a member is absent.
     CollectStampsWhileAbsent,
+    /// A GC round ignores the members of other datacenters.
+    CollectWithinDatacenter,
+    /// Replicas and anti-entropy treat a pinned bucket as stored in every datacenter.
+    IgnorePin,
     /// A GC round raises watermarks without comparing the owners.
     SkipComparison,
     /// The GC watermark is not applied to a key that has been written again.
@@ -255,7 +259,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 119] = [
+    pub const ALL: [Mutation; 121] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -350,6 +354,8 @@ impl Mutation {
         Mutation::CoverAbsentDots,
         Mutation::TrustAbsentMember,
         Mutation::CollectStampsWhileAbsent,
+        Mutation::CollectWithinDatacenter,
+        Mutation::IgnorePin,
         Mutation::SkipComparison,
         Mutation::WatermarkForAbsentOnly,
         Mutation::WatermarkBeforeComparison,

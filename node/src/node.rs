@@ -453,7 +453,7 @@ impl Node {
     /// Returns the Merkle root for a partition's buckets with replication factor `n`, or `None` if
     /// this node has no such tree. Tests compare it with the digests on disk.
     pub fn root(&self, partition: Partition, n: u8) -> Option<u64> {
-        self.replica.trees.root(TreeName { partition, n })
+        self.replica.trees.root(TreeName { partition, n, remote: None })
     }
 
     /// Returns a partition whose Merkle trees or counts differ from those of the stored digests, if

@@ -4,7 +4,8 @@
 //! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
 //! differ, one of the two starts an [`exchange`]. It descends to the differing keys, waits for
 //! in-flight writes to arrive, and repairs the remaining keys in both directions ([`reconcile`]).
-//! The other node responds ([`responder`]).
+//! The other node responds ([`responder`]). [`window`] limits the resources of an exchange, and
+//! [`wan`] orders the exchanges between datacenters.
 //!
 //! Corrupt records are handled separately: [`quarantine`] fetches each such key from all owners.
 //!
@@ -36,6 +37,7 @@ use crate::{
     strong::StrongCoordinator,
 };
 
+mod descent;
 pub(crate) mod dump;
 pub(crate) mod exchange;
 pub(crate) mod handoff;
@@ -44,6 +46,8 @@ pub(crate) mod ranges;
 mod reconcile;
 pub(crate) mod responder;
 pub(crate) mod scrub;
+mod wan;
+mod window;
 
 /// Maximum number of exchanges that a node leads concurrently. Each waits about a second, and every
 /// partition should be compared with every other owner within 12 s, so a node with more than eight
@@ -91,6 +95,7 @@ pub(crate) struct AntiEntropy {
 struct RepairState {
     peers: BTreeMap<NodeId, PeerRepairState>,
     stats: BTreeMap<Partition, PartitionRepairStats>,
+    backlog: wan::BacklogReports,
 }
 
 /// The anti-entropy state for one peer.
@@ -110,6 +115,15 @@ struct PeerRepairState {
     in_sync_at: BTreeMap<TreeName, Instant>,
     /// True if an operator requested an immediate exchange.
     is_requested: bool,
+    /// True from such a request until an exchange leaves nothing to repair.
+    is_forced: bool,
+    /// True once an exchange has left nothing to repair, or has failed.
+    has_exchanged: bool,
+    /// For a peer in another datacenter, the start of its current outage and the end of its last.
+    down_since: Option<Instant>,
+    reconnected_at: Option<Instant>,
+    /// The number of times that the window is halved.
+    window_halvings: u8,
     not_before: Option<Instant>,
     pause: Duration,
 }
@@ -211,7 +225,9 @@ impl AntiEntropy {
             && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
         let recovering_mask =
             unrecovered_partitions(&self.replica).fold(0, |all, partition| all | bit(partition));
-        RootsDigest { sum: self.replica.trees.sum(peer), is_verified, recovering_mask }
+        let (sum, (has_remote_hints, is_repairing)) =
+            (self.replica.trees.sum(peer), self.backlog_report());
+        RootsDigest { sum, is_verified, recovering_mask, has_remote_hints, is_repairing }
     }
 
     /// Returns true if the peer has reported no data loss that affects the partition's strong keys.
@@ -239,9 +255,12 @@ impl AntiEntropy {
 
     /// Records the root summary from a peer's ping or pong.
     pub(crate) fn on_peer_roots(&self, peer: NodeId, remote: RootsDigest, epoch: Epoch) {
+        self.record_liveness(peer, true);
         let local = self.roots(peer);
         let now = self.clock.now();
         let mut state = self.state.lock();
+        state.backlog.record(&local, now);
+        state.backlog.record(&remote, now);
         let Some(peer_state) = state.peers.get_mut(&peer) else { return };
         peer_state.has_reported = true;
         peer_state.recovering_mask = remote.recovering_mask;
@@ -296,8 +315,17 @@ impl AntiEntropy {
         }
     }
 
+    /// Returns true if this node must compare with the peer to recover from a start or a data loss.
+    fn is_exchange_required(&self, peer: NodeId) -> bool {
+        !self.replica.unverified.to_compare_with(peer).is_empty()
+            || !self.pending_recovery_with(peer).is_empty()
+    }
+
     /// Continues recovery after a peer has been reached, or has been found unreachable.
     pub(crate) fn advance_recovery(&self, peer: NodeId) {
+        if self.cluster.failure_detector.is_down(peer) {
+            self.record_liveness(peer, false);
+        }
         let recovery = &self.replica.lifecycle.recovery;
         if recovery.is_complete() || self.replica.lifecycle.actor().is_none() {
             return;
@@ -339,12 +367,11 @@ impl AntiEntropy {
         if self.paused.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
             return NextExchange::OnChange; // Its next ping triggers another check.
         }
-        let (is_locally_unverified, is_required) =
-            match self.replica.unverified.covers_any_partition() {
-                true => (true, !self.replica.unverified.to_compare_with(peer).is_empty()),
-                false => (false, false),
-            };
-        let is_required = is_required || !self.pending_recovery_with(peer).is_empty();
+        let is_locally_unverified = self.replica.unverified.covers_any_partition();
+        let is_required = self.is_exchange_required(peer);
+        if is_required && self.awaits_local_recovery(peer) {
+            return NextExchange::OnChange;
+        }
         let now = self.clock.now();
         let state = self.state.lock();
         let Some(peer_state) = state.peers.get(&peer) else { return NextExchange::OnChange };
@@ -387,7 +414,7 @@ impl AntiEntropy {
     /// Records that an exchange has started.
     fn on_exchange_start(&self, peer: NodeId) {
         if let Some(peer_state) = self.state.lock().peers.get_mut(&peer) {
-            peer_state.is_requested = false;
+            peer_state.is_forced |= std::mem::take(&mut peer_state.is_requested);
         }
     }
 
@@ -404,6 +431,12 @@ impl AntiEntropy {
             }
         };
         peer_state.not_before = Some(now + peer_state.pause);
+        peer_state.is_forced &= outcome != ExchangeOutcome::Done;
+        if outcome != ExchangeOutcome::More
+            && !std::mem::replace(&mut peer_state.has_exchanged, true)
+        {
+            self.changed.notify_waiters(); // Exchanges with other datacenters may wait for this.
+        }
     }
 
     /// Requests immediate exchanges for one partition or for all.

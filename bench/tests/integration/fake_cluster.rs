@@ -97,9 +97,10 @@ impl FakeCluster {
             name: STRONG_BUCKET.into(),
             kind: Kind::Strong,
             n: None,
+            datacenters: Vec::new(),
             properties: Properties::default(),
         };
-        let (strong, _) = buckets.create(&creation, 3, 1).unwrap();
+        let (strong, _) = buckets.create(&creation, view.datacenters(), 1).unwrap();
         let records = Arc::<Mutex<BTreeMap<Bytes, FakeRecord>>>::default();
         for (id, quic) in (1..).zip(nodes.iter().cloned()) {
             let node = Arc::new(FakeClusterNode {

@@ -157,8 +157,11 @@ async fn prepare_target(
         )),
         Err(RequestError::Bucket(_)) => {
             let (name, properties) = (target.to_owned(), source.properties);
-            let n = Some(source.n.min(client.view().bucket_n()));
-            let spec = BucketSpec { name, kind, n, properties };
+            let datacenters = source.datacenters.names();
+            let mut spec = BucketSpec { name, kind, n: None, datacenters, properties };
+            // If a datacenter is missing, the node reports it with the valid choices.
+            let largest = spec.placement(client.view().datacenters()).ok();
+            spec.n = largest.map(|(n, _)| n.min(source.n));
             client.create_bucket(spec, &Options::default()).await.map_err(|error| {
                 read_error(error).hint("create the bucket yourself, then pass --overwrite")
             })?;
@@ -180,6 +183,7 @@ fn export(
         bucket: definition.name.as_str().into(),
         bucket_id: definition.id().to_string(),
         kind: definition.kind,
+        datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: set.manifest().taken_ms,
     };
     write_line(output, ExportLine::Header(header))?;

@@ -83,7 +83,8 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         Request::BucketChange(BucketChange { change, requested_ms: 0, registry })
     };
     let (kind, properties) = (Kind::Register, Properties::default());
-    let creation = BucketSpec { name: "eve".into(), kind, n: None, properties };
+    let creation =
+        BucketSpec { name: "eve".into(), kind, n: None, datacenters: Vec::new(), properties };
     let command =
         postcard::to_stdvec(&MembershipCommand::Retire { node: NodeId(1) }).expect("plain data");
     vec![

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from http.client import HTTPMessage
 from typing import Any
@@ -25,6 +25,8 @@ class BucketInfo:
     kind: str
     n: int
     properties: dict[str, str]
+    datacenters: tuple[str, ...] = ()
+    """The datacenters to which the bucket is pinned; empty if it is stored in all of them."""
 
 
 @dataclass(frozen=True)
@@ -104,20 +106,33 @@ class Atoll:
         return _bucket_info(response.document)
 
     def create_bucket(
-        self, name: str, kind: str, *, n: int | None = None, **properties: object
+        self,
+        name: str,
+        kind: str,
+        *,
+        n: int | None = None,
+        datacenters: str | Iterable[str] | None = None,
+        **properties: object,
     ) -> Bucket:
         """Creates a bucket, unless an identical one exists, and returns it.
+
+        `n` is the number of replicas per datacenter. `datacenters`, e.g. `["eu"]`, pins the bucket
+        to those datacenters; by default it is stored in all of them.
 
         The properties are those of `atoll bucket create`, e.g. `w="all"`, `strict=True`, `ttl=3600`
         or `value_bytes_max=1024`. Raises `BucketExistsError` if a different bucket has the name.
         """
-        self._change("PUT", name, {"kind": kind, "n": n, "properties": _properties(properties)})
+        if isinstance(datacenters, str):
+            datacenters = datacenters.split(",")
+        pinned = None if datacenters is None else list(datacenters)
+        body = {"kind": kind, "n": n, "datacenters": pinned}
+        self._change("PUT", name, {**body, "properties": _properties(properties)})
         return self.bucket(name)
 
     def alter_bucket(self, name: str, **properties: object) -> BucketChange:
         """Changes the properties of a bucket. None resets a property to its default."""
-        # The gateway explains that the kind and N cannot be changed.
-        body = {"kind": properties.pop("kind", None), "n": properties.pop("n", None)}
+        # The gateway explains that the kind, N and datacenters cannot be changed.
+        body = {field: properties.pop(field, None) for field in ("kind", "n", "datacenters")}
         return self._change("POST", name, {**body, "properties": _properties(properties)})
 
     def drop_bucket(self, name: str) -> BucketChange:
@@ -158,4 +173,5 @@ def _properties(properties: Document) -> Document:
 
 def _bucket_info(document: Document) -> BucketInfo:
     properties = {name.replace("-", "_"): text for name, text in document["properties"].items()}
-    return BucketInfo(document["name"], document["id"], document["kind"], document["n"], properties)
+    name, kind, pinned = document["name"], document["kind"], document.get("datacenters", ())
+    return BucketInfo(name, document["id"], kind, document["n"], properties, tuple(pinned))

@@ -190,7 +190,7 @@ impl Client {
         self.change_buckets(RegistryChange::Create(creation), options).await
     }
 
-    /// Changes the properties of a bucket. Its kind and N cannot be changed.
+    /// Changes the properties of a bucket. Its kind, N and datacenters cannot be changed.
     ///
     /// # Errors
     /// See [`RequestError`].

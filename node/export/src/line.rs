@@ -40,6 +40,9 @@ pub struct ExportHeader {
     pub bucket_id: String,
     /// The kind of all entries.
     pub kind: Kind,
+    /// The datacenters to which the bucket is pinned; empty if it is stored in all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<String>,
     /// The time at which the export began, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub taken_ms: u64,

@@ -22,8 +22,11 @@ pub struct BucketDocument {
     pub qualified_name: String,
     /// The data type of the bucket's values.
     pub kind: String,
-    /// The replication factor.
+    /// The replication factor per datacenter.
     pub n: u8,
+    /// The datacenters to which the bucket is pinned. Omitted if it is stored in all of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<String>,
     /// The number of earlier buckets with the same name.
     pub generation: u32,
     /// True if the bucket has been dropped.
@@ -38,7 +41,7 @@ pub struct BucketDocument {
 
 /// Builds the document for one entry of the bucket registry.
 pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> BucketDocument {
-    let Definition { name, kind, n, datacenters: _, generation, properties } = &entry.definition;
+    let Definition { name, kind, n, datacenters, generation, properties } = &entry.definition;
     let active = registry.live_entries(name.as_str());
     let owns_name = active.first().is_some_and(|(first, _)| *first == id);
     let qualified_name =
@@ -49,6 +52,7 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         qualified_name,
         kind: kind.to_string(),
         n: *n,
+        datacenters: datacenters.names().iter().map(ToString::to_string).collect(),
         generation: *generation,
         dropped: entry.dropped,
         conflict: !entry.dropped && active.len() > 1,

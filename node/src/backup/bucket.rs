@@ -268,9 +268,9 @@ impl BackupBucket {
         &self,
         partition: Partition,
     ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
-        let Definition { n, kind, .. } = self.definition;
-        let row = rows::watermark(Shard::new(partition, n, kind));
-        let owners = self.set.view().owners(partition).of(self.definition.replication());
+        let replication = self.definition.replication();
+        let row = rows::watermark(Shard::new(partition, replication, self.definition.kind));
+        let owners = self.set.view().owners(partition).of(replication);
         let read = |(id, node): (&NodeId, &BackupNode)| {
             let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
             let stored = sealed.and_then(|sealed| rows::read_watermark(&row, &sealed));

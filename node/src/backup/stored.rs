@@ -70,8 +70,8 @@ impl StoredMetadata {
                 let entry = RegistryEntry::decode(&value).map_err(|_| invalid())?;
                 registry.restore(entry).map_err(|_| invalid())?;
             } else if row.starts_with(rows::RETIRED) {
-                let (Some(id), [n]) = (row.last_chunk(), &value[..]) else { return Err(invalid()) };
-                registry.retire(BucketId(*id), *n);
+                let id = BucketId(*row.last_chunk().ok_or_else(invalid)?);
+                registry.retire(id, Registry::decode_retired(&value).ok_or_else(invalid)?);
             } else if row.starts_with(rows::RANGE) {
                 ranges.push(guard::decode_range(&row, &sealed)?);
             } else if row.starts_with(rows::QUARANTINED) {

@@ -51,6 +51,7 @@ impl BatchQueues {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum BatchClass {
     Fetch,
+    DurableFetch,
     Replicate(AckLevel),
 }
 
@@ -64,6 +65,12 @@ impl BatchClass {
                 is_small.then_some(BatchClass::Replicate(body.ack))
             }
             Request::Fetch(body) if !body.durable => Some(BatchClass::Fetch),
+            // Anti-entropy, which limits the size of the replies.
+            Request::Fetch(body)
+                if envelope.operation == 0 && body.bytes_max > 0 && body.ballot.is_none() =>
+            {
+                Some(BatchClass::DurableFetch)
+            }
             _ => None,
         }
     }

@@ -18,6 +18,9 @@
 //!
 //! None of this applies to a shard that [needs all members](Shard::needs_all_members). An absent
 //! member may have coordinated a write there that only the tombstone itself can suppress.
+//!
+//! A member never coordinates or stores a write of a bucket that is pinned to other datacenters, so
+//! its absence does not affect the shards of such buckets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +30,9 @@ use std::{
 };
 
 use atoll_antientropy::{CausalContext, GcWatermark};
-use atoll_ring::{Epoch, MemberState, NodeId, Partition, View};
+use atoll_ring::{
+    DatacenterId, DatacenterSet, Epoch, Member, MemberState, NodeId, Partition, View,
+};
 use atoll_wire::{GcStep, Shard, ShardWatermarks};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
@@ -188,7 +193,7 @@ async fn request_report(collector: &Arc<GarbageCollector>, member: NodeId) -> Op
         reports.losses.filter(|_| is_settled)?
     };
     let mut clean = BTreeMap::new();
-    for range in partition_ranges(&view) {
+    for range in partition_ranges(&collector.replica) {
         let request = step_request(GcStep::Report, 0, range, &ShardWatermarks::new());
         let (_, shards) = call_member(collector, member, request).await.ok()?;
         clean.extend(shards.into_iter().map(|(shard, dots)| (shard.partition, dots)));
@@ -228,25 +233,29 @@ pub(super) async fn build_report(
     // The dots come first: the hint of each is stored in the step that assigns it.
     for partition in view.partitions().all().filter(|partition| range.contains(partition)) {
         let dots = match view.owners(partition).min_n(replica.cluster.id) {
-            Some(1) => GcWatermark::NONE, // No round runs without the first owner.
+            Some(1) => GcWatermark::NONE, // It owns every shard that it can have hints of.
             _ => Scope::Partition(partition).run(|| incarnation.reservations.issued(partition)),
         };
-        report.insert(Shard { partition, copies: 1, needs_all_members: false }, dots);
+        let datacenters = DatacenterSet::ALL;
+        report.insert(Shard { partition, copies: 1, datacenters, needs_all_members: false }, dots);
     }
     let hinted = partitions_with_hints(replica, range).await?;
     report.retain(|Shard { partition, .. }, _| {
-        !hinted.contains(partition) && !replica.orphans().may_exist(*partition, epoch)
+        !hinted.contains_key(partition) && !replica.orphans().may_exist(*partition, epoch)
     });
     Ok(report)
 }
 
-/// Returns the partitions in a range for which this node has hints, including queued ones.
+/// Returns the partitions in a range for which this node has hints, including queued ones, each
+/// with the datacenters to which they may be addressed.
 pub(super) async fn partitions_with_hints(
     replica: &LocalReplica,
     range: RangeInclusive<Partition>,
-) -> Result<BTreeSet<Partition>, StoreError> {
-    let mut found = BTreeSet::new();
+) -> Result<BTreeMap<Partition, DatacenterSet>, StoreError> {
+    let mut found = BTreeMap::new();
     for target in replica.hints.targets() {
+        let datacenter = replica.cluster.view().datacenter_of(target);
+        let addressed = datacenter.map_or(DatacenterSet::ALL, DatacenterSet::only);
         let before = |partition: u16| rows::hint(target, &partition.to_be_bytes());
         let mut after = Some(before(range.start().0));
         while after.as_ref().is_some_and(|row| rows::partition_of_hint(row) <= Some(*range.end())) {
@@ -255,7 +264,8 @@ pub(super) async fn partitions_with_hints(
             let page = replica.disk.read_page(scan).await?;
             after = match page.rows.first().and_then(|(row, _)| rows::partition_of_hint(row)) {
                 Some(partition) => {
-                    found.insert(partition);
+                    let datacenters = found.entry(partition).or_insert(addressed);
+                    *datacenters = datacenters.union(addressed);
                     partition.0.checked_add(1).map(before)
                 }
                 None => page.next,
@@ -270,8 +280,37 @@ pub(super) fn down_members(cluster: &Cluster) -> Vec<NodeId> {
     cluster.others().into_iter().filter(|other| !cluster.failure_detector.is_up(*other)).collect()
 }
 
+/// Returns the absent members that may hold data of a shard: those in its datacenters.
+fn in_datacenters_of(view: &View, me: NodeId, absent: &[NodeId], shard: Shard) -> Vec<NodeId> {
+    let datacenters = match view.datacenter_of(me) {
+        Some(own) if mutation::is_on(Mutation::CollectWithinDatacenter) => DatacenterSet::only(own),
+        _ => shard.datacenters,
+    };
+    let may_hold =
+        |member: &NodeId| view.datacenter_of(*member).is_none_or(|id| datacenters.contains(id));
+    absent.iter().copied().filter(may_hold).collect()
+}
+
 /// Names the absent members without which no round can include the shard, if there are any.
-pub(super) fn find_needed(view: &View, absent: &[NodeId], shard: Shard) -> Option<String> {
+pub(super) fn find_needed(
+    view: &View,
+    me: NodeId,
+    absent: &[NodeId],
+    shard: Shard,
+) -> Option<String> {
+    let absent = &in_datacenters_of(view, me, absent, shard);
+    let is_cut_off = |id: &DatacenterId| {
+        let is_there = |member: &&Member| view.datacenter_of(member.id) == Some(*id);
+        let mut members = view.members().iter().filter(is_there);
+        members.all(|member| absent.contains(&member.id) && member.state != MemberState::Dead)
+    };
+    let storing = view.owners(shard.partition).of(shard.replication()).datacenters();
+    if let Some(id) = storing.iter().find(is_cut_off) {
+        let name = view.datacenter_names(DatacenterSet::only(id));
+        return Some(format!(
+            "datacenter {name} is unreachable; collection resumes when it returns"
+        ));
+    }
     let owners: Vec<NodeId> =
         absent.iter().copied().filter(|member| owns(view, *member, shard)).collect();
     if !owners.is_empty() {
@@ -294,6 +333,7 @@ pub(super) fn find_risk(
     proposed: &GcWatermark,
 ) -> Option<String> {
     let (me, view) = (collector.cluster.id, collector.cluster.view());
+    let absent = in_datacenters_of(&view, me, absent, shard);
     let is_owner = owns(&view, me, shard);
     if !is_owner && proposed.context().iter().all(|interval| interval.actor.node != me.0) {
         return None; // Any other event that this node has held is also on its coordinator.

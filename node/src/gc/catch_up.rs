@@ -9,9 +9,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_ring::{NodeId, Partition};
-use atoll_wire::{GcStep, ShardWatermarks, limits::ROUND_PARTITIONS_MAX};
+use atoll_wire::{GcStep, ShardWatermarks};
 
-use super::{GarbageCollector, GcStepError, call_member, raise_watermarks, step_request};
+use super::{
+    GarbageCollector, GcStepError, call_member, partitions_per_request, raise_watermarks,
+    step_request,
+};
 use crate::{
     mutation::{self, Mutation},
     repair::exchange,
@@ -40,7 +43,8 @@ pub(crate) async fn with_peer(
     }
     let all: Vec<Partition> = partitions.iter().copied().collect();
     let mut done = BTreeSet::new();
-    for batch in all.chunk_by(|a, b| a.0 / ROUND_PARTITIONS_MAX == b.0 / ROUND_PARTITIONS_MAX) {
+    let count = partitions_per_request(&collector.replica);
+    for batch in all.chunk_by(|a, b| a.0 / count == b.0 / count) {
         match catch_up(collector, peer, batch, mode).await {
             Ok(partitions) => done.extend(partitions),
             Err(reason) => tracing::debug!(%reason, "cannot adopt the peer's GC watermarks"),

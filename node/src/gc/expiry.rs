@@ -15,10 +15,9 @@ use tokio::time::Instant;
 
 use super::{GarbageCollector, PASSES_PER_PERIOD, majority_time_ms, yield_to_clients};
 use crate::{
-    cluster::Cluster,
     coordinate::write,
     mutation::{self, Mutation},
-    replica::{self, lifetimes},
+    replica::{self, LocalReplica, lifetimes},
     storage::{Keyspace, RowScan, StoreError, lifetime_rows, rows},
     threads::Scope,
 };
@@ -81,7 +80,7 @@ impl Expirer<'_> {
         let Some(past_ms) = majority_time_ms(cluster) else { return Ok(()) };
         for partition in cluster.view().partitions().all() {
             if index.is_expiry_due(partition, past_ms)
-                && let Some(cutoff_ms) = cutoff_ms(cluster, partition, past_ms)
+                && let Some(cutoff_ms) = cutoff_ms(&self.collector.replica, partition, past_ms)
                 && index.is_expiry_due(partition, cutoff_ms)
             {
                 let from_ms = index.begin_expiry_scan(partition);
@@ -175,8 +174,14 @@ async fn delete(collector: &GarbageCollector, due: DueKey) -> Result<bool, Store
 
 /// Returns the time by which a value in the partition must have expired for this node to delete it,
 /// or `None` if it is not an owner. It is harmless if two owners delete the same value.
-fn cutoff_ms(cluster: &Cluster, partition: Partition, past_ms: u64) -> Option<u64> {
-    let owners = cluster.view().owners(partition).all();
+fn cutoff_ms(replica: &LocalReplica, partition: Partition, past_ms: u64) -> Option<u64> {
+    let cluster = &replica.cluster;
+    let mut owners = cluster.view().owners(partition);
+    if replica.buckets.any_pinned() {
+        // The owners in other datacenters may not store the value.
+        owners = owners.in_datacenter(owners.datacenter_of(cluster.id)?);
+    }
+    let owners = owners.all();
     let before = &owners[..owners.iter().position(|owner| *owner == cluster.id)?];
     let up = before.iter().filter(|owner| !cluster.failure_detector.is_down(**owner)).count();
     past_ms.checked_sub(up as u64 * EXPIRY_STAGGER_MS)

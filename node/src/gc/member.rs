@@ -3,7 +3,10 @@
 //! From the fence step onward, a member keeps the round's state in memory only. A restart, a
 //! corrupt record or a new view ends its participation and thereby aborts the round.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use atoll_antientropy::GcWatermark;
 use atoll_ring::{Epoch, MemberState, NodeId, Partition};
@@ -154,11 +157,14 @@ async fn fence(
             absent::partitions_with_hints(&collector.replica, first.partition..=last.partition)
                 .await?
         }
-        _ => BTreeSet::new(),
+        _ => BTreeMap::new(),
     };
     let mut blocked = BlockedPartitions::new();
     watermarks.retain(|shard, watermark| {
-        let has_hints = hinted.contains(&shard.partition);
+        // A hint is addressed to a datacenter that stores its bucket.
+        let has_hints = hinted
+            .get(&shard.partition)
+            .is_some_and(|addressed| !addressed.intersection(shard.datacenters).is_empty());
         let reason = find_blocker(collector, *shard, watermark, has_hints, absent);
         reason.map(|reason| blocked.insert(shard.partition, reason)).is_none()
     });
@@ -258,12 +264,15 @@ async fn compare_with_all(
     mut shards: BTreeSet<Shard>,
 ) {
     let view = collector.cluster.view();
-    for peer in collector
-        .cluster
-        .others()
-        .into_iter()
-        .filter(|_| !mutation::is_on(Mutation::SkipComparison))
-    {
+    // Whatever the owners in this datacenter have need not cross the WAN.
+    let mut peers = collector.cluster.others();
+    peers.sort_by_key(|peer| collector.repair.is_remote(*peer));
+    peers.retain(|peer| {
+        let is_ignored =
+            mutation::is_on(Mutation::CollectWithinDatacenter) && collector.repair.is_remote(*peer);
+        !is_ignored && !mutation::is_on(Mutation::SkipComparison)
+    });
+    for peer in peers {
         if with_round(&collector, id, |_| ()).is_err() {
             return;
         }
@@ -271,7 +280,10 @@ async fn compare_with_all(
             |shard: &Shard| owns(&view, collector.cluster.id, *shard) && owns(&view, peer, *shard);
         let partitions =
             shards.iter().copied().filter(is_shared).map(|shard| shard.partition).collect();
-        let done = catch_up::with_peer(&collector, peer, &partitions, CompareMode::Always).await;
+        let done = match collector.repair.is_catching_up(peer) {
+            true => BTreeSet::new(), // Each owner would fetch the entire backlog.
+            false => catch_up::with_peer(&collector, peer, &partitions, CompareMode::Always).await,
+        };
         shards.retain(|shard| !is_shared(shard) || done.contains(&shard.partition));
     }
     let _ = with_round(&collector, id, |round| {

@@ -63,7 +63,7 @@ pub(crate) async fn leader_loop(collector: Arc<GarbageCollector>, period: Durati
             continue;
         }
         idle_periods = 0;
-        for (first, last) in partition_ranges(&collector.cluster.view()) {
+        for (first, last) in partition_ranges(&collector.replica) {
             number = number.wrapping_add(1);
             let mut round = GcRound {
                 collector: &collector,
@@ -130,26 +130,27 @@ impl GcRound<'_> {
             highest.entry(*shard).or_default().join(watermark);
         }
         for (shard, watermark) in highest {
-            let Shard { partition, copies, .. } = shard;
+            let Shard { partition, .. } = shard;
             let has_watermark = |owner| {
                 current.get(owner).and_then(|(_, watermarks)| watermarks.get(&shard))
                     == Some(&watermark)
             };
-            if self.view.owners(partition).first(copies).all().iter().all(has_watermark) {
+            if self.view.owners(partition).of(shard.replication()).all().iter().all(has_watermark) {
                 continue;
             }
-            let reason = if let Some(reason) = absent::find_needed(&self.view, &self.absent, shard)
-            {
-                reason
-            } else if self.view.moves().contains_key(&partition) {
-                "the partition is moving".into()
-            } else if watermark.context().intervals() > GcWatermark::ACTORS_MAX {
-                let limit = GcWatermark::ACTORS_MAX;
-                format!("more than {limit} node incarnations have written to the partition")
-            } else {
-                self.watermarks.insert(shard, watermark);
-                continue;
-            };
+            let me = self.collector.cluster.id;
+            let reason =
+                if let Some(reason) = absent::find_needed(&self.view, me, &self.absent, shard) {
+                    reason
+                } else if self.view.moves().contains_key(&partition) {
+                    "the partition is moving".into()
+                } else if watermark.context().intervals() > GcWatermark::ACTORS_MAX {
+                    let limit = GcWatermark::ACTORS_MAX;
+                    format!("more than {limit} node incarnations have written to the partition")
+                } else {
+                    self.watermarks.insert(shard, watermark);
+                    continue;
+                };
             self.blocked.entry(partition).or_insert(reason);
         }
         Ok(())

@@ -266,7 +266,7 @@ impl Node {
             Request::Scan(args) => HandlerReply::Deferred(Box::pin(async move {
                 match args.through.is_empty() {
                     true => replica::listing::scan(&self.replica, &envelope, &args).await,
-                    false => repair::ranges::handle_scan(&self.replica, &args).await,
+                    false => repair::ranges::handle_scan(&self.replica, caller.node, &args).await,
                 }
             })),
             // Diagnostics.

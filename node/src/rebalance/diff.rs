@@ -71,7 +71,7 @@ async fn differing_in(
             let mut hashes = Vec::new();
             // Use full-width hashes: a missed difference would lose data.
             CellBatch::new(HashWidth::Full, local.iter().copied()).encode_into(&mut hashes);
-            let TreeName { partition, n } = name;
+            let TreeName { partition, n, .. } = name;
             let request =
                 CompareRequest { partition: partition.0, n, level, hashes: hashes.into() };
             let Reply::Differing(response) =

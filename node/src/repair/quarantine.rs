@@ -5,6 +5,9 @@
 //! their states into a new record. Until that is on stable storage and the key is released, this
 //! node's responses for the key do not count.
 //!
+//! Values come from the owners in this datacenter, or else from the nearest one. The remaining
+//! owners are queried afterwards, and send their state only if it is different.
+//!
 //! A key is released only when all of these hold:
 //! - **Every** other owner has responded, since any one of them may have the only copy of what was
 //!   lost.
@@ -17,7 +20,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::WatermarkedState;
+use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, PartitionOwners};
 use atoll_transport::BoxFuture;
 use atoll_wire::{BucketId, Channel, ErrorCode, FetchRequest, RecoveryStatus, Reply, Request};
@@ -31,11 +34,14 @@ use tokio::time::Instant;
 use crate::{
     clock::sleep_until,
     replica::{self, LocalReplica},
-    storage::{StoreError, rows},
+    storage::{StoreError, rows, summary::RecordSummary},
 };
 
 /// Maximum number of keys compared concurrently.
 const CONCURRENT_KEYS_MAX: usize = 4;
+
+/// The number of keys compared concurrently if each comparison waits for another datacenter.
+const CONCURRENT_KEYS_OVER_WAN: usize = 32;
 
 /// Timeout for one request to another owner.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
@@ -45,6 +51,11 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum retry delay.
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// Returns the number of keys to [`compare`] concurrently, given the number for one datacenter.
+pub(super) fn concurrency(replica: &LocalReplica, local: usize) -> usize {
+    if replica.cluster.view().has_several_datacenters() { CONCURRENT_KEYS_OVER_WAN } else { local }
+}
 
 /// The retry state of a quarantined key.
 struct QuarantinedKey {
@@ -134,7 +145,7 @@ async fn compare_all(
     let mut ready = ready.into_iter();
     let mut in_flight = FuturesUnordered::new();
     loop {
-        while in_flight.len() < CONCURRENT_KEYS_MAX
+        while in_flight.len() < concurrency(replica, CONCURRENT_KEYS_MAX)
             && let Some(row) = ready.next()
         {
             let started_at = replica.clock.now();
@@ -193,7 +204,7 @@ pub(super) async fn compare(
         return Ok(OwnerComparison::Incomplete);
     };
     let view = replica.cluster.view();
-    let bucket_owners = view.owners(partition).first(replica.buckets.copies(bucket));
+    let bucket_owners = view.owners(partition).of(replica.buckets.replication(bucket));
     let owners = view.live_owners(bucket_owners);
     let (PartitionOwners::One(old_owners) | PartitionOwners::Joint { old: old_owners, .. }) =
         bucket_owners;
@@ -201,10 +212,28 @@ pub(super) async fn compare(
         // The remaining local data is handed off (`rebalance::clean`).
         return Ok(OwnerComparison::Incomplete);
     }
-    let others: Vec<NodeId> =
-        owners.into_iter().filter(|owner| *owner != replica.cluster.id).collect();
-    let calls = others.iter().map(|owner| fetch_from_owner(replica, *owner, bucket, key.clone()));
-    let responses = join_all(calls).await;
+    let is_remote = |owner: &NodeId| {
+        bucket_owners.datacenter_of(*owner) != bucket_owners.datacenter_of(replica.cluster.id)
+    };
+    let (mut far, mut near): (Vec<NodeId>, Vec<NodeId>) =
+        owners.into_iter().filter(|owner| *owner != replica.cluster.id).partition(is_remote);
+    let detector = &replica.cluster.failure_detector;
+    far.sort_by_key(|owner| detector.rank(*owner));
+    if !far.is_empty() && near.iter().all(|owner| detector.is_down(*owner)) {
+        near.push(far.remove(0));
+    }
+    let fetch_all = |owners: &[NodeId], known: Option<&CrdtState>| {
+        let fetch = |owner: &NodeId| fetch_from_owner(replica, *owner, bucket, key.clone(), known);
+        join_all(owners.iter().map(fetch).collect::<Vec<_>>())
+    };
+    let mut responses = fetch_all(&near, None).await;
+    let known = responses.iter().find_map(|response| match response {
+        OwnerResponse::State(remote, _) if !remote.state.is_unknown() => Some(&remote.state),
+        _ => None,
+    });
+    let far_responses = fetch_all(&far, known).await;
+    responses.extend(far_responses);
+    let others = [near, far].concat();
 
     let mut joined: Option<WatermarkedState> = None;
     let (mut all_answered, mut any_verified) = (true, false);
@@ -247,11 +276,13 @@ pub(super) async fn compare(
     })
 }
 
+/// Fetches a key from one owner, which omits its state if that equals `known`.
 fn fetch_from_owner(
     replica: &Arc<LocalReplica>,
     owner: NodeId,
     bucket: BucketId,
     key: Bytes,
+    known: Option<&CrdtState>,
 ) -> BoxFuture<OwnerResponse> {
     if replica.cluster.failure_detector.is_down(owner) {
         return Box::pin(async { OwnerResponse::NoResponse });
@@ -261,25 +292,29 @@ fn fetch_from_owner(
         durable: true,
         hints: false,
         bytes_max: 0,
-        known_digest: None,
+        known_digest: known.map(|state| RecordSummary::from_state(state).digest.0),
         ballot: None,
     });
     let envelope = replica.cluster.envelope_for(replica.clock.now() + FETCH_TIMEOUT, 0, bucket);
     let call = replica.cluster.transport.call(owner, Channel::Bulk, envelope, fetch);
-    let replica = replica.clone();
+    let (replica, known) = (replica.clone(), known.cloned());
     Box::pin(async move {
         let Ok(response) = tokio::time::timeout(FETCH_TIMEOUT, call).await else {
             return OwnerResponse::NoResponse;
         };
         replica.cluster.failure_detector.record_result(owner, &response);
         match response {
-            Ok((_, Reply::Fetched(fetched))) => match replica.decode_fetched(bucket, &fetched) {
-                Some(remote) => OwnerResponse::State(
-                    remote,
-                    fetched.recovery_status != RecoveryStatus::Verified,
-                ),
-                None => OwnerResponse::NoResponse,
-            },
+            Ok((_, Reply::Fetched(fetched))) => {
+                let is_unverified = fetched.recovery_status != RecoveryStatus::Verified;
+                let remote = match fetched.digest_matches {
+                    true => {
+                        known.map(|state| WatermarkedState { state, watermark: fetched.watermark })
+                    }
+                    false => replica.decode_fetched(bucket, &fetched),
+                };
+                remote
+                    .map_or(OwnerResponse::NoResponse, |it| OwnerResponse::State(it, is_unverified))
+            }
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Corrupt => {
                 OwnerResponse::Corrupt
             }

@@ -20,7 +20,7 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
-use atoll_ring::{NodeId, Partition, PartitionOwners};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Replication};
 use atoll_wire::{
     Channel, ErrorCode, Failure, RecoveryStatus, Reply, Request, ScanReply, ScanRequest,
     ScannedRow, limits::SCAN_ROWS_MAX,
@@ -303,18 +303,20 @@ impl RangeRepairPass<'_> {
         let Some(responses) = responses.into_iter().collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let Reply::Scanned(local) = handle_scan(replica, &request).await else { return Ok(None) };
+        let Reply::Scanned(local) = handle_scan(replica, None, &request).await else {
+            return Ok(None);
+        };
 
         let ends =
             responses.iter().chain([&local]).map(|page| &page.last).filter(|end| !end.is_empty());
         let last = ends.fold(&rest.last, Ord::min).clone();
         let affected = self.range.loss.copies().unwrap_or(0);
-        // The owner at index i (from 0) stores the buckets with more than i copies.
+        // The owner at index i (from 0) in its datacenter stores the unpinned buckets with N > i.
         let intact = peers
             .iter()
             .zip(&responses)
             .filter(|(_, response)| response.recovery_status == RecoveryStatus::Verified);
-        let uncovered = intact.filter_map(|(peer, response)| {
+        let uncovered = intact.clone().filter_map(|(peer, response)| {
             Some((PartitionOwners::One(old_owners).min_n(*peer)? - 1).max(response.damaged_copies))
         });
         let mut damaged_copies = uncovered.fold(affected, u8::min);
@@ -336,7 +338,23 @@ impl RangeRepairPass<'_> {
                 digests.entry(row).or_default().insert(*node, digest);
             }
         }
-        let copies_of = |row: &Bytes| replica.buckets.copies(bucket_of_row(row));
+        // An intact owner says nothing about the buckets that are pinned to other datacenters.
+        let registry = replica.buckets.registry();
+        let owned = registry.entries().filter(|(id, entry)| {
+            !entry.dropped && fence::stores_bucket(replica, self.partition, *id)
+        });
+        let owned: BTreeSet<Replication> =
+            owned.map(|(_, entry)| entry.definition.replication()).collect();
+        for pinned in owned.iter().filter(|it| it.is_pinned() && it.n <= affected) {
+            let has_intact_owner = intact.clone().any(|(peer, response)| {
+                old_owners.of(*pinned).contains(peer) && response.damaged_copies < pinned.n
+            });
+            if !has_intact_owner {
+                damaged_copies = damaged_copies.max(pinned.n);
+            }
+        }
+        let replication_of = |row: &Bytes| replica.buckets.replication(bucket_of_row(row));
+        let copies_of = |row: &Bytes| replication_of(row).n;
         digests.retain(|row, _| {
             let is_repairable = self.is_accepted || copies_of(row) > damaged_copies;
             self.stores_row(row) && is_repairable && copies_of(row) <= affected
@@ -345,7 +363,7 @@ impl RangeRepairPass<'_> {
             let local_digest = by_node
                 .get(&replica.cluster.id)
                 .filter(|local_digest| **local_digest != ScannedRow::DAMAGED);
-            let bucket_owners = view.live_owners(owners.first(copies_of(row)));
+            let bucket_owners = view.live_owners(owners.of(replication_of(row)));
             local_digest.is_none()
                 || bucket_owners.iter().any(|owner_id| by_node.get(owner_id) != local_digest)
         };
@@ -354,11 +372,7 @@ impl RangeRepairPass<'_> {
         if !self.repair_keys(differing).await? {
             return Ok(None);
         }
-        let has_lost_bucket = replica.buckets.registry().entries().any(|(id, entry)| {
-            let is_owned = !entry.dropped && fence::stores_bucket(replica, self.partition, id);
-            is_owned && entry.definition.n <= damaged_copies
-        });
-        if !has_lost_bucket {
+        if owned.iter().all(|replication| replication.n > damaged_copies) {
             damaged_copies = 0;
         }
         let strong_rows = digests.into_keys().filter(|row| is_strong(replica, bucket_of_row(row)));
@@ -376,8 +390,10 @@ impl RangeRepairPass<'_> {
                 OwnerComparison::Incomplete => false,
             })
         });
-        let results: Vec<Result<bool, StoreError>> =
-            repairs.buffered(CONCURRENT_KEYS_MAX).collect().await;
+        let results: Vec<Result<bool, StoreError>> = repairs
+            .buffered(quarantine::concurrency(self.replica, CONCURRENT_KEYS_MAX))
+            .collect()
+            .await;
         results.into_iter().try_fold(true, |all, result| Ok(all & result?))
     }
 
@@ -429,14 +445,22 @@ async fn scan_peer(
     }
 }
 
-/// Handles a [`ScanRequest`] for a range: returns the keys of all buckets with their digests. The
-/// page ends at the next boundary of a quarantined range, so that [`ScanReply::damaged_copies`]
-/// holds for all of it.
-pub(crate) async fn handle_scan(replica: &LocalReplica, request: &ScanRequest) -> Reply {
-    try_scan(replica, request).await.map_or_else(failed, Reply::Scanned)
+/// Handles a [`ScanRequest`] for a range: returns the keys of all buckets with their digests,
+/// except those that are pinned to datacenters other than the caller's. The page ends at the next
+/// boundary of a quarantined range, so that [`ScanReply::damaged_copies`] holds for all of it.
+pub(crate) async fn handle_scan(
+    replica: &LocalReplica,
+    caller: Option<NodeId>,
+    request: &ScanRequest,
+) -> Reply {
+    try_scan(replica, caller, request).await.map_or_else(failed, Reply::Scanned)
 }
 
-async fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, Failure> {
+async fn try_scan(
+    replica: &LocalReplica,
+    caller: Option<NodeId>,
+    request: &ScanRequest,
+) -> Result<ScanReply, Failure> {
     let (partition, limit) =
         (Partition(request.partition), SCAN_ROWS_MAX.min(request.limit.into()));
     let mut page = RowRange { after: request.after.clone(), last: request.through.clone() };
@@ -484,7 +508,12 @@ async fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanR
         }
     }
     let covering = ranges.iter().filter(|range| range.rows.intersection(&page).is_some());
-    let listed = digests.into_iter().filter(|(row, _)| page.contains(row));
+    let datacenter = caller.and_then(|caller| replica.cluster.view().datacenter_of(caller));
+    let is_shared = |row: &Bytes| {
+        let datacenters = replica.buckets.replication(bucket_of_row(row)).datacenters;
+        datacenter.is_none_or(|id| datacenters.contains(id))
+    };
+    let listed = digests.into_iter().filter(|(row, _)| page.contains(row) && is_shared(row));
     let listed: Vec<_> =
         listed.map(|(row, digest)| ScannedRow { row, alive: false, digest }).collect();
     Ok(ScanReply {

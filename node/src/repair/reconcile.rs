@@ -3,20 +3,34 @@
 //!
 //! A join removes only what is known to be deleted, so it is harmless to repair the wrong key, to
 //! repair a key twice, or to repair it during a write.
+//!
+//! Keys are repaired in groups whose requests share messages ([`crate::cluster::batch`]), and as
+//! many groups are in flight as the [window](super::window) allows. The size of a state is unknown
+//! in advance, so each key reserves a number of bytes that follows the sizes seen so far. A larger
+//! state is not transferred, and its key is repeated with a sufficient reservation.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::Partition;
 use atoll_wire::{
     AckLevel, BucketId, ErrorCode, FetchRequest, ReplicateRequest, Reply, Request,
-    limits::VALUE_BYTES_MAX,
+    limits::BATCH_MAX,
 };
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::{
+    future::try_join_all,
+    stream::{FuturesUnordered, StreamExt as _},
+};
 
-use super::exchange::{ExchangeError, MerkleExchange, TreeDiff};
+use super::{
+    descent::TreeDiff,
+    exchange::{ExchangeError, MerkleExchange, failed},
+};
 use crate::{
     replica::{
         self, record_writes::index_writes, strong::owner, trees::TreeName, watermarks::KeyWatermark,
@@ -26,12 +40,12 @@ use crate::{
     threads::Scope,
 };
 
-/// Maximum number of keys in flight. The value lets them share fsyncs on both sides with little
-/// effect on clients.
-const IN_FLIGHT_MAX: usize = 16;
+/// The bytes that a key reserves before any size is known, and at least.
+const RESERVATION_BYTES_INITIAL: usize = 16 << 10;
+const RESERVATION_BYTES_MIN: usize = 1 << 10;
 
-/// Maximum bytes in flight, estimated from the sizes of the previous keys.
-const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+/// The minimum number of groups into which the window is divided, so that their phases overlap.
+const GROUPS_MIN: usize = 4;
 
 /// Delay while the local commit queue is full.
 const DISK_PAUSE: Duration = Duration::from_millis(100);
@@ -47,6 +61,62 @@ enum KeyRepairOutcome {
     RepairedLocally,
     /// A record is corrupt or the disk is full. The next exchange finds the key again.
     Deferred,
+    /// One side's state has this size, which exceeds the key's reservation.
+    TooLarge(usize),
+}
+
+/// A key that is to be repaired.
+struct DifferingKey {
+    tree: TreeName,
+    row: Bytes,
+    /// The size above which a state is not transferred.
+    reserved_bytes: usize,
+}
+
+/// A key with the outcome of its repair and the number of state bytes transferred.
+type RepairedKey = (DifferingKey, KeyRepairOutcome, usize);
+
+/// The keys of an exchange that are not in flight.
+struct PendingKeys {
+    /// Keys of unknown size.
+    new: std::vec::IntoIter<(TreeName, Bytes)>,
+    /// Keys that are repeated with a larger reservation.
+    large: VecDeque<DifferingKey>,
+    /// The reservation of the next new key.
+    estimated_bytes: usize,
+}
+
+impl PendingKeys {
+    /// Removes the next group: up to [`BATCH_MAX`] keys that reserve at most `bytes_max` together,
+    /// or a single key that reserves at most `single_max`.
+    fn take_group(&mut self, bytes_max: usize, single_max: usize) -> Vec<DifferingKey> {
+        let (mut group, mut bytes) = (Vec::new(), 0);
+        while group.len() < BATCH_MAX {
+            let reserved_bytes =
+                self.large.front().map_or(self.estimated_bytes, |key| key.reserved_bytes);
+            bytes += reserved_bytes;
+            if bytes > if group.is_empty() { single_max } else { bytes_max } {
+                break;
+            }
+            let new = |(tree, row)| DifferingKey { tree, row, reserved_bytes };
+            let Some(key) = self.large.pop_front().or_else(|| self.new.next().map(new)) else {
+                break;
+            };
+            group.push(key);
+        }
+        group
+    }
+
+    /// Adapts the estimate to the mean size in a finished group.
+    fn observe(&mut self, group: &[RepairedKey]) {
+        let size = |(_, outcome, bytes): &RepairedKey| match outcome {
+            KeyRepairOutcome::TooLarge(size) => *size,
+            _ => *bytes,
+        };
+        let mean = group.iter().map(size).sum::<usize>() / group.len();
+        self.estimated_bytes =
+            (mean + mean / 2).max(self.estimated_bytes / 4).max(RESERVATION_BYTES_MIN);
+    }
 }
 
 /// The result of joining the peer's state of a key into the local copy.
@@ -61,11 +131,11 @@ enum LocalJoin {
 
 impl MerkleExchange<'_> {
     /// Repairs all differing keys. Returns the trees that are fully repaired with this peer and on
-    /// local stable storage.
+    /// local stable storage, and the number of keys that were repaired on both sides.
     pub(super) async fn repair_all(
-        &mut self,
+        &self,
         diffs: BTreeMap<TreeName, TreeDiff>,
-    ) -> Result<Vec<TreeName>, ExchangeError> {
+    ) -> Result<(Vec<TreeName>, usize), ExchangeError> {
         for (TreeName { partition, .. }, diff) in &diffs {
             let backlog = u32::try_from(diff.rows.len()).unwrap_or(u32::MAX);
             self.repair.update_stats(*partition, |stats| {
@@ -74,6 +144,7 @@ impl MerkleExchange<'_> {
         }
         let all = diffs.keys().copied().collect::<Vec<_>>();
         let result = self.repair_each(diffs).await;
+        self.repair.adapt_window(self.peer, result.is_ok());
         for tree in all {
             // The next exchange finds any remaining keys.
             self.repair.update_stats(tree.partition, |stats| stats.backlog = 0);
@@ -82,85 +153,129 @@ impl MerkleExchange<'_> {
     }
 
     async fn repair_each(
-        &mut self,
+        &self,
         diffs: BTreeMap<TreeName, TreeDiff>,
-    ) -> Result<Vec<TreeName>, ExchangeError> {
-        let mut incomplete = std::collections::BTreeSet::new();
-        let mut rows = Vec::new();
-        let trees: Vec<TreeName> = diffs.keys().copied().collect();
+    ) -> Result<(Vec<TreeName>, usize), ExchangeError> {
+        let (mut complete, mut rows) = (BTreeSet::new(), Vec::new());
         for (tree, diff) in diffs {
-            if !diff.complete {
-                incomplete.insert(tree);
-            }
+            complete.extend(diff.complete.then_some(tree));
             rows.extend(diff.rows.into_iter().map(|row| (tree, row)));
         }
-        let mut largest = VALUE_BYTES_MAX; // Assume the worst case until sizes are known.
-        let mut rest = &rows[..];
-        while !rest.is_empty() {
-            let concurrency = (IN_FLIGHT_BYTES_MAX / largest.max(1)).clamp(1, IN_FLIGHT_MAX);
-            let (chunk, later) = rest.split_at(rest.len().min(concurrency * 4));
-            rest = later;
-            while self.repair.replica.disk.is_full() {
+        let mut pending = PendingKeys {
+            new: rows.into_iter(),
+            large: VecDeque::new(),
+            estimated_bytes: RESERVATION_BYTES_INITIAL,
+        };
+        let group_bytes = self.window.bytes / GROUPS_MIN;
+        let (mut in_flight, mut reserved, mut repaired) = (FuturesUnordered::new(), 0, 0);
+        loop {
+            while in_flight.is_empty() && self.repair.replica.disk.is_full() {
                 tokio::time::sleep(DISK_PAUSE).await;
             }
-            let outcomes = stream::iter(chunk.to_vec())
-                .map(|(tree, row)| self.repair_key(tree.partition, row))
-                .buffered(concurrency)
-                .collect::<Vec<_>>()
-                .await;
-            largest /= 2;
-            for ((tree, _), outcome) in chunk.iter().zip(outcomes) {
-                let (outcome, bytes) = outcome?;
-                largest = largest.max(bytes);
-                let repaired = matches!(
-                    outcome,
-                    KeyRepairOutcome::Repaired | KeyRepairOutcome::RepairedLocally
-                );
-                self.repair.update_stats(tree.partition, |stats| {
-                    stats.backlog = stats.backlog.saturating_sub(1);
-                    stats.keys_repaired += u64::from(repaired);
-                    stats.bytes += bytes as u64;
-                });
-                match outcome {
-                    KeyRepairOutcome::WasInFlight | KeyRepairOutcome::Repaired => {}
-                    // Recovery and watermarks depend only on local data, whether or not the peer
-                    // accepted the result.
-                    KeyRepairOutcome::RepairedLocally
-                        if self.for_gc
-                            || self.unverified.contains(&tree.partition)
-                            || self.recovering.contains(&tree.partition) => {}
-                    KeyRepairOutcome::RepairedLocally | KeyRepairOutcome::Deferred => {
-                        incomplete.insert(*tree);
-                    }
+            while in_flight.is_empty()
+                || (in_flight.len() < self.window.groups && !self.repair.replica.disk.is_full())
+            {
+                let free = self.window.bytes.saturating_sub(reserved);
+                let single_max = if in_flight.is_empty() { usize::MAX } else { free };
+                let group = pending.take_group(group_bytes.min(free), single_max);
+                if group.is_empty() {
+                    break;
+                }
+                reserved += group.iter().map(|key| key.reserved_bytes).sum::<usize>();
+                in_flight.push(self.repair_group(group));
+            }
+            let Some(group) = in_flight.next().await.transpose()? else { break };
+            pending.observe(&group);
+            for (key, outcome, bytes) in group {
+                reserved -= key.reserved_bytes;
+                self.count_bytes(key.tree.partition, bytes);
+                if let KeyRepairOutcome::TooLarge(size) = outcome {
+                    // The state may grow in the meantime.
+                    pending
+                        .large
+                        .push_back(DifferingKey { reserved_bytes: size + size / 8, ..key });
+                    continue;
+                }
+                repaired += usize::from(outcome == KeyRepairOutcome::Repaired);
+                if !self.record_outcome(key.tree.partition, outcome) {
+                    complete.remove(&key.tree);
                 }
             }
-            self.throttle().await;
+            self.repair.record_progress(repaired);
+            tokio::task::yield_now().await;
         }
-        let synced = self.repair.replica.disk.synced().done().await;
-        synced.map_err(|error| ExchangeError(error.to_string()))?;
-        Ok(trees.into_iter().filter(|tree| !incomplete.contains(tree)).collect())
+        self.repair.replica.disk.synced().done().await.map_err(failed)?;
+        Ok((complete.into_iter().collect(), repaired))
+    }
+
+    /// Counts a finished key. Returns true if this exchange need not find it again.
+    fn record_outcome(&self, partition: Partition, outcome: KeyRepairOutcome) -> bool {
+        let is_repaired =
+            matches!(outcome, KeyRepairOutcome::Repaired | KeyRepairOutcome::RepairedLocally);
+        self.repair.update_stats(partition, |stats| {
+            stats.backlog = stats.backlog.saturating_sub(1);
+            stats.keys_repaired += u64::from(is_repaired);
+        });
+        match outcome {
+            KeyRepairOutcome::WasInFlight | KeyRepairOutcome::Repaired => true,
+            // Recovery and watermarks depend only on local data, whether or not the peer accepted
+            // the result.
+            KeyRepairOutcome::RepairedLocally => {
+                self.for_gc
+                    || self.unverified.contains(&partition)
+                    || self.recovering.contains(&partition)
+            }
+            KeyRepairOutcome::Deferred | KeyRepairOutcome::TooLarge(_) => false,
+        }
+    }
+
+    /// Repairs keys concurrently. Their rows are loaded first, so that their requests are sent
+    /// together.
+    async fn repair_group(
+        &self,
+        keys: Vec<DifferingKey>,
+    ) -> Result<Vec<RepairedKey>, ExchangeError> {
+        let rows: Vec<Bytes> = keys.iter().map(|key| key.row.clone()).collect();
+        self.repair.replica.disk.prefetch(rows).await;
+        let repair = |key: DifferingKey| async move {
+            let (partition, row) = (key.tree.partition, key.row.clone());
+            let (outcome, bytes) = self.repair_key(partition, row, key.reserved_bytes).await?;
+            Ok((key, outcome, bytes))
+        };
+        try_join_all(keys.into_iter().map(repair)).await
     }
 
     /// Repairs one key: joins the peer's state into the local copy and sends the result back if the
-    /// peer lacks part of it. Also returns the number of state bytes transferred.
+    /// peer lacks part of it. Also returns the number of state bytes transferred. A state above
+    /// `bytes_max` is not transferred, and neither is one that has become equal on both sides.
     async fn repair_key(
         &self,
         partition: Partition,
         row: Bytes,
+        bytes_max: usize,
     ) -> Result<(KeyRepairOutcome, usize), ExchangeError> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("an exchange finds only data rows");
         let Some(kind) = self.repair.replica.kind_of(bucket) else {
             return Ok((KeyRepairOutcome::Deferred, 0));
         };
+        let replica = &self.repair.replica;
+        let summary = replica.disk.in_partition(&row, || replica.trees.summary(&row)).await;
         let fetch = FetchRequest {
             key: key.clone(),
             durable: true,
             hints: false,
-            bytes_max: 0,
-            known_digest: None,
+            bytes_max: u32::try_from(bytes_max).unwrap_or(0),
+            known_digest: summary.map_err(failed)?.map(|summary| summary.digest.0),
             ballot: None,
         };
         let (remote, fetched) = match self.call_for_bucket(bucket, Request::Fetch(fetch)).await? {
+            Reply::Fetched(fetched) if fetched.digest_matches => {
+                return Ok((KeyRepairOutcome::WasInFlight, 0));
+            }
+            Reply::Fetched(fetched) if fetched.omitted_bytes > 0 => {
+                let size = bytes_max.max(fetched.omitted_bytes as usize);
+                return Ok((KeyRepairOutcome::TooLarge(size), 0));
+            }
             Reply::Fetched(fetched) => match self.repair.replica.decode_fetched(bucket, &fetched) {
                 Some(remote) => (remote, fetched.state.len()),
                 None => return Err(ExchangeError("the peer sent an invalid state".into())),
@@ -181,6 +296,9 @@ impl MerkleExchange<'_> {
             LocalJoin::PeerLacks(joined) => *joined,
         };
         let state = Bytes::from(joined.state.encode());
+        if state.len() > bytes_max {
+            return Ok((KeyRepairOutcome::TooLarge(state.len()), fetched));
+        }
         let bytes = fetched + state.len();
         let replicate = ReplicateRequest {
             watermark: joined.watermark,

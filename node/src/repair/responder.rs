@@ -75,7 +75,7 @@ fn compare_roots(
     let local = MerkleTree::from_leaves(trees.roots(peer).into_iter());
     let (level, tail) = request.roots.split_first().ok_or_else(malformed)?;
     let cells = CellBatch::decode(&request.roots.slice_ref(tail)).map_err(|_| malformed())?;
-    let mut hidden = trees_with_hidden(&repair.replica, cells.width)?;
+    let mut hidden = trees_with_hidden(&repair.replica, &shared, cells.width)?;
     // A tree that may not match its records is never reported as equal.
     let is_unverified = |rows| repair.replica.quarantine.has_unverified_digests(&rows);
     if is_unverified(RowRange::ALL) {
@@ -200,7 +200,7 @@ fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Ve
     }
     let mut hidden = Vec::new();
     for row in replica.quarantine.keys_of(name.partition, &Bytes::new(), usize::MAX) {
-        if replica.buckets.copies(buckets::bucket_of_row(&row)) != name.n {
+        if !replica.trees.contains(name, buckets::bucket_of_row(&row)) {
             continue;
         }
         let summary = Scope::Partition(name.partition).run(|| replica.trees.summary(&row));
@@ -210,22 +210,20 @@ fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Ve
     Ok(hidden)
 }
 
-/// Returns the trees that have [`hidden`] keys.
+/// Returns those of the `shared` trees that have [`hidden`] keys.
 fn trees_with_hidden(
     replica: &LocalReplica,
+    shared: &[TreeName],
     width: HashWidth,
 ) -> Result<BTreeSet<TreeName>, Failure> {
     if width == HashWidth::Short {
         return Ok(BTreeSet::new());
     }
-    let name = |row: &Bytes| {
-        let n = replica.buckets.copies(buckets::bucket_of_row(row));
-        Some(TreeName { partition: rows::partition_of_data(row)?, n })
-    };
-    let unverified: BTreeSet<TreeName> =
-        replica.quarantine.keys().iter().filter_map(|(row, _)| name(row)).collect();
+    let quarantined = replica.quarantine.keys();
+    let partitions: BTreeSet<Partition> =
+        quarantined.iter().filter_map(|(row, _)| rows::partition_of_data(row)).collect();
     let mut trees = BTreeSet::new();
-    for name in unverified {
+    for name in shared.iter().copied().filter(|name| partitions.contains(&name.partition)) {
         if !hidden(replica, name, width)?.is_empty() {
             trees.insert(name);
         }
@@ -240,14 +238,14 @@ fn checked_tree(
     partition: u16,
     n: u8,
 ) -> Result<TreeName, Failure> {
-    let name = TreeName { partition: Partition(partition), n };
-    if replica.trees.shared(peer).binary_search(&name).is_err() {
+    let shared = replica.trees.shared_of(peer, Partition(partition));
+    let Some(name) = shared.into_iter().find(|name| name.n == n) else {
         let detail = format!(
             "{peer} and {} share no tree of partition {partition} with N={n}",
             replica.cluster.id
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
-    }
+    };
     if replica.quarantine.has_unverified_digests(&RowRange::for_partition(name.partition)) {
         return Err(verifying(&replica.cluster));
     }

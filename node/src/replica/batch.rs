@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use atoll_transport::HandlerReply;
+use atoll_transport::{BoxFuture, HandlerReply};
 use atoll_wire::{
     BatchReply, Envelope, ErrorCode, Failure, InternodeBatch, MessageKind, Reply, Request,
     frame::{EncodedFrame, encode_reply},
@@ -35,6 +35,7 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
         frames: Vec::new(),
         bytes: 0,
         accepted: Vec::new(),
+        syncing: Vec::new(),
     };
     let (mut uncached, mut has_client) = (Vec::new(), false);
     for frame in frames {
@@ -80,6 +81,8 @@ enum ItemOutcome {
     Replied(MessageKind, Reply),
     /// The reply follows the commit.
     Accepted(AcceptedWrite),
+    /// The reply to a durable fetch follows the sync.
+    Syncing(BoxFuture<Reply>),
     /// The sender retries the request individually, e.g. because this node must catch up first.
     Skipped,
 }
@@ -95,7 +98,7 @@ fn execute(
         Request::Fetch(request) if can_serve(&request.key) => {
             match fetch(replica, envelope, request, ctx) {
                 HandlerReply::Ready(reply) => ItemOutcome::Replied(MessageKind::Fetch, reply),
-                HandlerReply::Deferred(_) => ItemOutcome::Skipped,
+                HandlerReply::Deferred(reply) => ItemOutcome::Syncing(reply),
             }
         }
         Request::Replicate(request) if can_serve(&request.key) => {
@@ -113,6 +116,7 @@ struct BatchReplies {
     frames: Vec<EncodedFrame>,
     bytes: usize,
     accepted: Vec<(u64, AcceptedWrite)>,
+    syncing: Vec<(u64, BoxFuture<Reply>)>,
 }
 
 impl BatchReplies {
@@ -120,12 +124,29 @@ impl BatchReplies {
         match outcome {
             ItemOutcome::Replied(kind, reply) => self.add(kind, id, &reply),
             ItemOutcome::Accepted(write) => self.accepted.push((id, write)),
+            ItemOutcome::Syncing(reply) => self.syncing.push((id, reply)),
             ItemOutcome::Skipped => {}
         }
     }
 
-    /// Returns the combined reply, once the accepted writes are committed.
+    /// Returns the combined reply, once fetched states and accepted writes are committed.
     fn finish(mut self) -> HandlerReply {
+        if self.syncing.is_empty() {
+            return self.finish_writes();
+        }
+        HandlerReply::Deferred(Box::pin(async move {
+            for (id, reply) in std::mem::take(&mut self.syncing) {
+                let reply = reply.await;
+                self.add(MessageKind::Fetch, id, &reply);
+            }
+            match self.finish_writes() {
+                HandlerReply::Ready(reply) => reply,
+                HandlerReply::Deferred(reply) => reply.await,
+            }
+        }))
+    }
+
+    fn finish_writes(mut self) -> HandlerReply {
         let accepted = std::mem::take(&mut self.accepted);
         let latest = accepted.iter().map(|(_, write)| write.ctx.deadline).max();
         let strongest_ack = accepted.iter().map(|(_, write)| write.ack).max();

@@ -2,7 +2,7 @@
 //!
 //! The rules for changing and merging registries are in [`atoll_wire::bucket`]. This module
 //! persists the registry, one row per definition, and provides the lookups that the rest of the
-//! node needs: a bucket's replication factor ([`BucketCatalog::copies`]) and whether it is usable
+//! node needs: a bucket's replication ([`BucketCatalog::replication`]) and whether it is usable
 //! ([`BucketCatalog::active`]).
 //!
 //! A definition is persisted before the bucket's first row. Both go through the same commit queue,
@@ -11,7 +11,7 @@
 //!
 //! ```text
 //!   meta   bucket/<id>      the entry, postcard
-//!          retired/<id>     the N of a dropped bucket whose entry was removed
+//!          retired/<id>     the N and datacenters of a dropped bucket whose entry was removed
 //!          access           grants and revocations, postcard
 //!          revision-floor   the minimum for new revisions, and the high-water mark
 //! ```
@@ -74,8 +74,8 @@ pub(crate) struct BucketCatalog {
 struct CatalogState {
     registry: Registry,
     digest: u64,
-    /// The replication factors of all current and dropped buckets.
-    copies: BTreeSet<u8>,
+    /// The distinct replications of all current and dropped buckets.
+    replications: BTreeSet<Replication>,
     /// The minimum revision as last queued for disk.
     stored_min_revision: MinRevision,
 }
@@ -89,9 +89,9 @@ pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, Store
         .ok_or_else(|| StoreError("the stored minimum revision is malformed".into()))
 }
 
-fn all_copies(registry: &Registry) -> BTreeSet<u8> {
-    let entry_factors = registry.entries().map(|(_, entry)| entry.definition.n);
-    entry_factors.chain(registry.retired().values().copied()).collect()
+fn all_replications(registry: &Registry) -> BTreeSet<Replication> {
+    let entries = registry.entries().map(|(_, entry)| entry.definition.replication());
+    entries.chain(registry.retired().values().copied()).collect()
 }
 
 /// Returns true if any bucket is strong.
@@ -112,8 +112,9 @@ impl BucketCatalog {
             registry.restore(entry).map_err(|error| StoreError(error.to_string()))?;
         }
         for (row, value) in disk.scan(Keyspace::Meta, rows::RETIRED, None, usize::MAX)? {
-            if let (Some(id), [n]) = (row.last_chunk(), &meta::open(&row, &value)?[..]) {
-                registry.retire(BucketId(*id), *n);
+            let replication = Registry::decode_retired(&meta::open(&row, &value)?);
+            if let (Some(id), Some(replication)) = (row.last_chunk(), replication) {
+                registry.retire(BucketId(*id), replication);
             }
         }
         if let Some(value) = disk.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS))? {
@@ -130,7 +131,7 @@ impl BucketCatalog {
         let (access, _) = watch::channel(registry.access().clone());
         let any_strong = AtomicBool::new(has_strong(&registry));
         let state = RwLock::new(CatalogState {
-            copies: all_copies(&registry),
+            replications: all_replications(&registry),
             registry,
             digest,
             stored_min_revision,
@@ -195,7 +196,7 @@ impl BucketCatalog {
 
     /// Returns true if the bucket is not in the registry, not even as dropped.
     pub(crate) fn is_unknown(&self, bucket: BucketId) -> bool {
-        self.copies(bucket) == 0
+        self.replication(bucket).n == 0
     }
 
     /// Returns the bucket's entry if it can be read and written.
@@ -222,28 +223,34 @@ impl BucketCatalog {
         }
     }
 
-    /// Returns a bucket's replication factor, or 0 if the bucket is unknown. A dropped bucket keeps
-    /// its factor so that its remaining rows can be found.
-    pub(crate) fn copies(&self, bucket: BucketId) -> u8 {
-        self.read(|state| match state.registry.entry(bucket) {
-            Some(entry) => entry.definition.n,
-            None => state.registry.retired().get(&bucket).copied().unwrap_or(0),
-        })
-    }
-
-    /// Returns which owners store a bucket. Its N is 0 if the bucket is unknown.
+    /// Returns which owners store a bucket. Its N is 0 if the bucket is unknown. A dropped bucket
+    /// keeps its replication so that its remaining rows can be found.
     pub(crate) fn replication(&self, bucket: BucketId) -> Replication {
-        self.read(|state| match state.registry.entry(bucket) {
-            Some(entry) => entry.definition.replication(),
-            None => {
-                Replication::everywhere(state.registry.retired().get(&bucket).copied().unwrap_or(0))
+        let known = self.read(|state| match state.registry.entry(bucket) {
+            Some(entry) => Some(entry.definition.replication()),
+            None => state.registry.retired().get(&bucket).copied(),
+        });
+        match known {
+            Some(Replication { n, .. }) if mutation::is_on(Mutation::IgnorePin) => {
+                Replication::everywhere(n)
             }
-        })
+            known => known.unwrap_or(Replication::everywhere(0)),
+        }
     }
 
     /// Returns true if any bucket, including dropped ones, has a replication factor in the range.
     pub(crate) fn any_with_copies(&self, copies: Range<u8>) -> bool {
-        self.read(|state| state.copies.iter().any(|n| copies.contains(n)))
+        self.read(|state| state.replications.iter().any(|it| copies.contains(&it.n)))
+    }
+
+    /// Returns true if any bucket, including dropped ones, is pinned to specific datacenters.
+    pub(crate) fn any_pinned(&self) -> bool {
+        self.read(|state| state.replications.iter().any(|it| it.is_pinned()))
+    }
+
+    /// Returns the number of distinct replications of all buckets, including dropped ones.
+    pub(crate) fn replication_count(&self) -> usize {
+        self.read(|state| state.replications.len())
     }
 
     /// Returns true if the bucket was dropped.
@@ -387,7 +394,8 @@ impl BucketCatalog {
                     row: rows::bucket(*id),
                     value: None,
                 });
-                writes.push(meta::write(rows::retired(*id), &[state.registry.retired()[id]]));
+                let replication = Registry::encode_retired(state.registry.retired()[id]);
+                writes.push(meta::write(rows::retired(*id), &replication));
                 self.dropped.notify_waiters();
                 continue;
             };
@@ -398,7 +406,7 @@ impl BucketCatalog {
             }
         }
         state.digest = state.registry.digest();
-        state.copies = all_copies(&state.registry);
+        state.replications = all_replications(&state.registry);
         self.any_strong.store(has_strong(&state.registry), Ordering::Relaxed);
         self.disk.write(writes, AckLevel::Durable)
     }

@@ -99,6 +99,21 @@ pub(crate) fn node_stores_bucket(
     replica.cluster.view().owners(partition).of(replication).contains(owner)
 }
 
+/// Rejects data of a bucket that is pinned to datacenters other than this node's.
+fn require_datacenter(replica: &LocalReplica, bucket: BucketId) -> Result<(), Failure> {
+    let (me, replication) = (replica.cluster.id, replica.buckets.replication(bucket));
+    if !replication.is_pinned() {
+        return Ok(());
+    }
+    let view = replica.cluster.view();
+    if view.datacenter_of(me).is_some_and(|own| replication.datacenters.contains(own)) {
+        return Ok(());
+    }
+    let names = view.datacenter_names(replication.datacenters);
+    let detail = format!("{me} cannot store keys of a bucket that is pinned to {names}");
+    Err(Failure::refused(ErrorCode::BadDatacenter, detail))
+}
+
 /// Rejects an owner-only operation on a node that is not an owner. The sender has a different view;
 /// the epochs on the request and reply show which is newer.
 pub(crate) fn require_ownership(
@@ -109,8 +124,9 @@ pub(crate) fn require_ownership(
     match stores_bucket(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
         false => {
+            require_datacenter(replica, bucket)?;
             let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
-            let copies = replica.buckets.copies(bucket);
+            let copies = replica.buckets.replication(bucket).n;
             Err(stale(format!(
                 "{me} is not among the first {copies} owners of partition {partition} at epoch \
                  {epoch}"
@@ -119,8 +135,8 @@ pub(crate) fn require_ownership(
     }
 }
 
-/// Rejects a hint for a node that is not an owner. If the sender's view is newer, the error is
-/// retryable.
+/// Rejects a hint for a node that is not an owner, or of a bucket that this node's datacenter must
+/// not store. If the sender's view is newer, the first error is retryable.
 pub(crate) fn require_hint_target(
     replica: &LocalReplica,
     owner: NodeId,
@@ -128,6 +144,7 @@ pub(crate) fn require_hint_target(
     bucket: BucketId,
     planned: Epoch,
 ) -> Result<(), Failure> {
+    require_datacenter(replica, bucket)?;
     let epoch = replica.cluster.view().epoch();
     let detail = format!("{owner} does not own the key (partition {partition}) at epoch {epoch}");
     match node_stores_bucket(replica, owner, partition, bucket) {

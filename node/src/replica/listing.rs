@@ -112,7 +112,7 @@ async fn scan_page(
         .filter(|(position, _)| covered.contains(position))
         .collect();
 
-    let copies = replica.buckets.copies(bucket);
+    let copies = replica.buckets.replication(bucket).n;
     let hides_keys = |range: &DamagedRange| match scan.by_token {
         true => quarantine::affects(range, copies) || range.loss.is_local(),
         false => quarantine::affects(range, copies) && range.rows.intersection(&covered).is_some(),

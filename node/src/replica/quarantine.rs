@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use atoll_ring::Partition;
+use atoll_ring::{Partition, Replication};
 use atoll_wire::AckLevel;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -101,7 +101,7 @@ impl Quarantine {
     pub(crate) fn covers(&self, row: &Bytes) -> bool {
         // Check ranges first: a range is released only after its corrupt keys have been added.
         let ranges = self.disk.guard().ranges(|range| range.rows.contains(row));
-        ranges.iter().any(|range| affects(range, self.buckets.copies(bucket_of_row(row))))
+        ranges.iter().any(|range| affects(range, self.buckets.replication(bucket_of_row(row)).n))
             || self.state.lock().keys.contains_key(row)
     }
 
@@ -278,16 +278,25 @@ fn key_rows(row: &Bytes, corrupt_bytes: Option<Bytes>) -> Vec<RowWrite> {
 /// restores a backup has already accepted the loss.
 pub(crate) fn quarantine_single_replica_buckets(replica: &LocalReplica) {
     let registry = replica.buckets.registry();
-    let has_any = registry.entries().any(|(_, entry)| !entry.dropped && entry.definition.n == 1);
     // A cluster's only node does not start after a loss unless the operator accepts it.
-    if !has_any || replica.lifecycle.boot_info.is_restored || replica.cluster.others().is_empty() {
+    if replica.lifecycle.boot_info.is_restored || replica.cluster.others().is_empty() {
         return;
     }
-    let view = replica.cluster.view();
-    let is_first =
-        |partition: &Partition| view.owners(*partition).first(1).contains(replica.cluster.id);
-    for rows in view.partitions().all().filter(is_first).map(RowRange::for_partition) {
-        if let Err(error) = replica.disk.guard().quarantine(rows, RangeLoss::Keys { copies: 1 }) {
+    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    let live = registry.entries().filter(|(_, entry)| !entry.dropped);
+    let candidates: BTreeSet<Replication> = live
+        .map(|(_, entry)| entry.definition.replication())
+        .filter(|replication| replication.n == 1 || replication.is_pinned())
+        .collect();
+    for partition in view.partitions().all() {
+        let is_only_owner = |replication: &&Replication| {
+            view.owners(partition).of(**replication).lists().any(|owners| **owners == [me])
+        };
+        let Some(copies) = candidates.iter().filter(is_only_owner).map(|it| it.n).max() else {
+            continue;
+        };
+        let rows = RowRange::for_partition(partition);
+        if let Err(error) = replica.disk.guard().quarantine(rows, RangeLoss::Keys { copies }) {
             return replica.disk.fail_permanently(error);
         }
     }
@@ -305,7 +314,7 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
     }
     let local = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
     let digest = replica.trees.summary(row)?;
-    let (ranges, copies) = (covering(), replica.buckets.copies(bucket_of_row(row)));
+    let (ranges, copies) = (covering(), replica.buckets.replication(bucket_of_row(row)).n);
     let trusts_record = !ranges.iter().any(|range| affects(range, copies));
     let trusts_digest = !ranges.iter().any(|range| match range.loss {
         RangeLoss::Records => false,

@@ -6,6 +6,9 @@
 //! regardless of which buckets they know. A bucket whose N exceeds the number of owners is in the
 //! tree of all owners. An empty tree uses no memory.
 //!
+//! Owners in different datacenters share only the buckets that both datacenters store. A tree with
+//! keys of pinned buckets therefore has a variant for each other datacenter ([`variants`]).
+//!
 //! The trees mirror the digest rows, including queued ones: code that queues a record updates the
 //! trees in the same step ([`MerkleTrees::update`]). A start loads them from checkpoints and a
 //! journal ([`checkpoint`]). Where that is impossible, and where a tree has too many keys per leaf
@@ -23,7 +26,10 @@ use atoll_antientropy::{
     ClusterSecret, Digest, Lifetime,
     merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, partition_hash},
 };
-use atoll_ring::{NodeId, Partition, PartitionOwners, Partitions, Token, View};
+use atoll_ring::{
+    DatacenterId, DatacenterSet, NodeId, Partition, PartitionOwners, Partitions, Replication,
+    Token, View,
+};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -40,19 +46,24 @@ mod checkpoint;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod variants;
 
 use build::{BuildPriority, TreeBuild};
 use checkpoint::CheckpointMarker;
 use stats::TreeStats;
+use variants::TreeVariants;
 
 /// The deepest level. Cells on it have no children.
 pub(crate) const LEVEL_MAX: u8 = DEPTH_MAX;
 
-/// Identifies a tree: the rows of one partition whose buckets are stored by its first `n` owners.
+/// Identifies a tree: the rows of one partition whose buckets are stored by its first `n` owners,
+/// both in this datacenter and in a peer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TreeName {
     pub(crate) partition: Partition,
     pub(crate) n: u8,
+    /// The peer's datacenter; `None` if it is this node's, which selects all local rows.
+    pub(crate) remote: Option<DatacenterId>,
 }
 
 /// The trees of a node.
@@ -87,8 +98,8 @@ impl TreesState {
         self.owned.get(partition.index())?.as_ref()
     }
 
-    fn get(&self, name: TreeName) -> Option<&CountedTree> {
-        self.partition(name.partition)?.trees.get(&name.n)
+    fn get(&self, name: TreeName) -> Option<&MerkleTree> {
+        Some(self.partition(name.partition)?.trees.get(&name.n)?.shared_with(name.remote))
     }
 
     fn all(&self) -> impl Iterator<Item = &CountedTree> {
@@ -98,8 +109,7 @@ impl TreesState {
 
 /// The trees of a partition that this node owns.
 struct PartitionTrees {
-    /// The smallest N that this node stores, and the largest N that has its own tree.
-    n: (u8, u8),
+    layout: TreeLayout,
     /// The non-empty trees, by N.
     trees: BTreeMap<u8, CountedTree>,
     /// False while the content is unknown. There are no trees and no checkpoint then.
@@ -113,40 +123,70 @@ struct PartitionTrees {
 }
 
 impl PartitionTrees {
-    fn unbuilt(n: (u8, u8)) -> PartitionTrees {
+    fn unbuilt(layout: TreeLayout) -> PartitionTrees {
         let (trees, unknown_buckets) = (BTreeMap::new(), BTreeSet::new());
         let (is_built, checkpoint, is_changed) = (false, None, true);
-        PartitionTrees { n, trees, is_built, checkpoint, is_changed, unknown_buckets }
-    }
-
-    /// Returns the tree for buckets with this replication factor, or `None` if they are not stored
-    /// here.
-    fn tree(&self, copies: u8) -> Option<u8> {
-        let n = copies.min(self.n.1);
-        (n >= self.n.0).then_some(n)
+        PartitionTrees { layout, trees, is_built, checkpoint, is_changed, unknown_buckets }
     }
 }
 
-/// Returns [`PartitionTrees::n`] for a node, or `None` if it is not an owner.
-fn stored_factors(owners: PartitionOwners, me: NodeId) -> Option<(u8, u8)> {
-    Some((owners.min_n(me)?, owners.max_len()))
+/// This node's position among the owners of a partition, which determines its trees.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct TreeLayout {
+    /// The smallest N that this node stores.
+    min_n: u8,
+    /// The largest N that has its own tree.
+    max_n: u8,
+    datacenter: DatacenterId,
+}
+
+impl TreeLayout {
+    /// Returns the layout of a node, or `None` if it is not an owner.
+    fn new(owners: PartitionOwners, me: NodeId) -> Option<TreeLayout> {
+        let (min_n, datacenter) = (owners.min_n(me)?, owners.datacenter_of(me)?);
+        Some(TreeLayout { min_n, max_n: owners.max_len(), datacenter })
+    }
+
+    /// Returns the tree for buckets with this replication, or `None` if they are not stored here.
+    fn tree(self, replication: Replication) -> Option<u8> {
+        let n = replication.n.min(self.max_n);
+        (n >= self.min_n && replication.datacenters.contains(self.datacenter)).then_some(n)
+    }
+
+    /// Returns the value of [`KeyChange::pin`] for buckets with this replication.
+    fn pin(self, replication: Replication) -> Option<DatacenterSet> {
+        let others = replication.datacenters.iter().filter(|id| *id != self.datacenter);
+        replication.is_pinned().then(|| others.collect())
+    }
 }
 
 /// A tree and the statistics of its keys.
 struct CountedTree {
     tree: MerkleTree,
+    variants: TreeVariants<MerkleTree>,
     stats: TreeStats,
 }
 
 impl CountedTree {
+    fn new(empty: MerkleTree) -> CountedTree {
+        CountedTree { tree: empty, variants: TreeVariants::default(), stats: TreeStats::default() }
+    }
+
     fn with_capacity(bits: u32, keys: u64) -> CountedTree {
-        CountedTree { tree: MerkleTree::with_capacity(bits, keys), stats: TreeStats::default() }
+        CountedTree::new(MerkleTree::with_capacity(bits, keys))
+    }
+
+    /// Returns the tree of the keys that are also stored in the `remote` datacenter, or of all.
+    fn shared_with(&self, remote: Option<DatacenterId>) -> &MerkleTree {
+        remote.and_then(|remote| self.variants.get(remote)).unwrap_or(&self.tree)
     }
 
     fn apply(&mut self, change: &KeyChange) {
         let KeyChange { token, bucket, before, after, .. } = *change;
         let fingerprint = |version: Option<KeyVersion>| version.map(|version| version.fingerprint);
-        self.tree.update(token.0, fingerprint(before), fingerprint(after));
+        self.variants.apply(&mut self.tree, change.pin, |tree| {
+            tree.update(token.0, fingerprint(before), fingerprint(after));
+        });
         after.inspect(|version| self.stats.count(bucket, version.lifetime, 1));
         before.inspect(|version| self.stats.count(bucket, version.lifetime, -1));
     }
@@ -163,6 +203,8 @@ struct KeyVersion {
 #[derive(Clone, Copy)]
 struct KeyChange {
     n: u8,
+    /// For a pinned bucket, the datacenters other than this node's that store it.
+    pin: Option<DatacenterSet>,
     token: Token,
     bucket: BucketId,
     before: Option<KeyVersion>,
@@ -192,8 +234,8 @@ impl MerkleTrees {
             build_requested: Notify::new(),
             build_ended: Notify::new(),
         };
-        let factors = partitions.all().map(|partition| stored_factors(view.owners(partition), me));
-        let mut state = TreesState { owned: trees.load(factors)?, ..TreesState::default() };
+        let layouts = partitions.all().map(|partition| TreeLayout::new(view.owners(partition), me));
+        let mut state = TreesState { owned: trees.load(layouts)?, ..TreesState::default() };
         for (partition, owned) in partitions.all().zip(&state.owned) {
             let Some(owned) = owned else { continue };
             if !owned.is_built {
@@ -211,8 +253,8 @@ impl MerkleTrees {
             && trees.disk.guard().ranges(|_| true).is_empty()
         {
             for partition in missing {
-                let factors = stored_factors(view.owners(partition), me).expect("it is owned");
-                trees.install(partition, PartitionTrees::unbuilt(factors));
+                let layout = TreeLayout::new(view.owners(partition), me).expect("it is owned");
+                trees.install(partition, PartitionTrees::unbuilt(layout));
             }
         }
         Ok(trees)
@@ -230,20 +272,20 @@ impl MerkleTrees {
     /// drops those of partitions that are no longer owned.
     pub(crate) fn follow(&self, view: &View, me: NodeId) {
         for partition in self.partitions.all() {
-            let next = stored_factors(view.owners(partition), me);
-            let before = self.state.lock().partition(partition).map(|owned| owned.n);
+            let next = TreeLayout::new(view.owners(partition), me);
+            let before = self.state.lock().partition(partition).map(|owned| owned.layout);
             if next == before {
                 continue;
             }
             let previous = self.reset(partition, next);
             // Reuse the trees unless a bucket exists that is newly stored here and may have rows.
-            if let (Some(mut owned), Some((min_n, max_n))) = (previous, next)
+            if let (Some(mut owned), Some(layout)) = (previous, next)
                 && owned.is_built
-                && owned.n.1 == max_n
-                && !self.buckets.any_with_copies(min_n..owned.n.0)
+                && layout == (TreeLayout { min_n: layout.min_n, ..owned.layout })
+                && !self.buckets.any_with_copies(layout.min_n..owned.layout.min_n)
             {
-                owned.trees.retain(|n, _| *n >= min_n);
-                self.install(partition, PartitionTrees { n: (min_n, max_n), ..owned });
+                owned.trees.retain(|n, _| *n >= layout.min_n);
+                self.install(partition, PartitionTrees { layout, ..owned });
             }
         }
         *self.shared.write() = shared(view, me);
@@ -262,11 +304,12 @@ impl MerkleTrees {
         let partition = rows::partition_of_data(row).filter(|_| before != after)?;
         let version = |summary| self.version(row, summary);
         let (before, after, bucket) = (before.map(version), after.map(version), bucket_of_row(row));
-        let copies = self.buckets.copies(bucket);
+        let replication = self.buckets.replication(bucket);
         let mut state = self.state.lock();
         let TreesState { owned, to_build, building } = &mut *state;
         let owned = owned.get_mut(partition.index())?.as_mut()?;
-        let change = KeyChange { n: owned.tree(copies)?, token, bucket, before, after };
+        let (n, pin) = (owned.layout.tree(replication)?, owned.layout.pin(replication));
+        let change = KeyChange { n, pin, token, bucket, before, after };
         if let Some(build) = building.as_mut().filter(|build| build.partition == partition) {
             build.observe(rows::digest(row), change, self.bits);
         }
@@ -321,7 +364,7 @@ impl MerkleTrees {
         let root = |name: &TreeName| {
             let root = match state.partition(name.partition) {
                 Some(owned) if !owned.is_built => self.unbuilt_root,
-                _ => state.get(*name).map_or(0, |counted| counted.tree.root()),
+                _ => state.get(*name).map_or(0, MerkleTree::root),
             };
             partition_hash(u16::from(name.n), partition_hash(name.partition.0, root))
         };
@@ -332,21 +375,21 @@ impl MerkleTrees {
     pub(crate) fn root(&self, name: TreeName) -> Option<u64> {
         let state = self.state.lock();
         let owned = state.partition(name.partition).filter(|owned| owned.is_built)?;
-        owned.tree(name.n).filter(|n| *n == name.n)?;
-        Some(owned.trees.get(&name.n).map_or(0, |counted| counted.tree.root()))
+        let is_kept = (owned.layout.min_n..=owned.layout.max_n).contains(&name.n);
+        is_kept.then(|| state.get(name).map_or(0, MerkleTree::root))
     }
 
-    /// Returns the tree that contains a bucket's rows in a partition, or `None` if they are not
-    /// stored here.
-    pub(crate) fn for_bucket(&self, partition: Partition, bucket: BucketId) -> Option<TreeName> {
-        let copies = self.buckets.copies(bucket);
-        let n = self.state.lock().partition(partition)?.tree(copies)?;
-        Some(TreeName { partition, n })
+    /// Returns true if this node keeps the tree and a bucket's rows belong in it.
+    pub(crate) fn contains(&self, name: TreeName, bucket: BucketId) -> bool {
+        let replication = self.buckets.replication(bucket);
+        let layout = self.state.lock().partition(name.partition).map(|owned| owned.layout);
+        layout.and_then(|layout| layout.tree(replication)) == Some(name.n)
+            && name.remote.is_none_or(|remote| replication.datacenters.contains(remote))
     }
 
     /// Returns the depth of a tree.
     pub(crate) fn depth(&self, name: TreeName) -> u8 {
-        self.state.lock().get(name).map_or(0, |counted| counted.tree.depth())
+        self.state.lock().get(name).map_or(0, MerkleTree::depth)
     }
 
     /// Returns the number of keys in a partition, including tombstones.
@@ -383,7 +426,13 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
         for owner in owners.all().into_iter().filter(|owner| *owner != me) {
             let peer_min_n = owners.min_n(owner).expect("the node is an owner");
             let shared_n = local_min_n.max(peer_min_n)..=owners.max_len();
-            shared.entry(owner).or_default().extend(shared_n.map(|n| TreeName { partition, n }));
+            let remote =
+                owners.datacenter_of(owner).filter(|id| Some(*id) != owners.datacenter_of(me));
+            shared.entry(owner).or_default().extend(shared_n.map(|n| TreeName {
+                partition,
+                n,
+                remote,
+            }));
         }
     }
     shared.into_iter().map(|(peer, trees)| (peer, trees.into())).collect()

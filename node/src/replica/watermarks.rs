@@ -7,13 +7,13 @@
 //! that this node no longer owns.
 //!
 //! ```text
-//!   meta   `floor/<partition><N><needs all members>`   the encoded watermark
+//!   meta   `floor/<partition><N><datacenters><needs all members>`   the encoded watermark
 //! ```
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
-use atoll_ring::{NodeId, Partition, View};
+use atoll_ring::{DatacenterSet, NodeId, Partition, View};
 use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure, Shard, ShardWatermarks};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -153,7 +153,7 @@ pub(crate) fn shard_of_bucket(
     bucket: BucketId,
 ) -> Option<Shard> {
     let bucket = replica.buckets.entry(bucket)?;
-    Some(Shard::new(partition, bucket.definition.n, bucket.definition.kind))
+    Some(Shard::new(partition, bucket.definition.replication(), bucket.definition.kind))
 }
 
 impl WatermarkStore {
@@ -288,11 +288,13 @@ impl Drop for AwaitGuard<'_> {
 
 /// Returns true if a node is one of the owners of a shard.
 pub(crate) fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
-    view.owners(shard.partition).first(shard.copies).contains(node)
+    view.owners(shard.partition).of(shard.replication()).contains(node)
 }
 
 /// Returns the range of all shards of the partitions from `first` to `last`.
 pub(crate) fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
-    let shard = |partition, copies| Shard { partition, copies, needs_all_members: false };
+    let datacenters = DatacenterSet::EMPTY;
+    let shard =
+        |partition, copies| Shard { partition, copies, datacenters, needs_all_members: false };
     shard(first, 0)..=shard(last, u8::MAX)
 }

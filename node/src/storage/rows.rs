@@ -10,7 +10,7 @@
 use std::ops::RangeInclusive;
 
 use atoll_antientropy::{Actor, GcWatermark};
-use atoll_ring::{Epoch, NodeId, Partition, Token};
+use atoll_ring::{DatacenterSet, Epoch, NodeId, Partition, Token};
 use atoll_wire::{BucketId, Shard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -131,16 +131,19 @@ pub fn watermark(shard: Shard) -> Bytes {
     let mut row = BytesMut::from(WATERMARK);
     row.put_u16(shard.partition.0);
     row.put_u8(shard.copies);
+    row.put_u32(shard.datacenters.0);
     row.put_u8(shard.needs_all_members.into());
     row.freeze()
 }
 
 /// Decodes a watermark row. Returns `None` if it is corrupt.
 pub fn read_watermark(row: &[u8], sealed: &Bytes) -> Option<(Shard, GcWatermark)> {
-    let &[high, low, copies, class] = row.strip_prefix(WATERMARK)? else { return None };
+    let fields: [u8; 8] = row.strip_prefix(WATERMARK)?.try_into().ok()?;
+    let [high, low, copies, datacenters @ .., class] = fields;
+    let datacenters = DatacenterSet(u32::from_be_bytes(datacenters));
     let decoded = GcWatermark::decode(&super::meta::open(row, sealed).ok()?).ok()?;
     let partition = Partition(u16::from_be_bytes([high, low]));
-    Some((Shard { partition, copies, needs_all_members: class != 0 }, decoded))
+    Some((Shard { partition, copies, datacenters, needs_all_members: class != 0 }, decoded))
 }
 
 /// Returns the partition in a data or digest row key.

@@ -292,8 +292,13 @@ async fn backup_is_refused_if_too_few_owners_are_included() {
     assert!(error.ends_with("not included: n3; recovering or corrupt: n2"), "{error}");
 
     let (name, properties) = ("single".into(), Default::default());
-    let change =
-        RegistryChange::Create(BucketSpec { name, kind: Kind::Register, n: Some(1), properties });
+    let change = RegistryChange::Create(BucketSpec {
+        name,
+        kind: Kind::Register,
+        n: Some(1),
+        datacenters: Vec::new(),
+        properties,
+    });
     let create = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
     cluster.client().call(N[0], Request::BucketChange(create), 1000).await.unwrap();
     let error = uncovered(&cluster, &[N[1]]).await;

@@ -68,7 +68,13 @@ impl TestBucket {
         properties: Properties,
     ) -> TestBucket {
         let name = format!("of {kind}");
-        let change = RegistryChange::Create(BucketSpec { name, kind, n: None, properties });
+        let change = RegistryChange::Create(BucketSpec {
+            name,
+            kind,
+            n: None,
+            datacenters: Vec::new(),
+            properties,
+        });
         let request =
             Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
         let via = cluster.up()[0];

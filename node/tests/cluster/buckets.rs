@@ -49,6 +49,7 @@ fn creation(name: &str, kind: Kind, n: u8) -> RegistryChange {
         name: name.into(),
         kind,
         n: Some(n),
+        datacenters: Vec::new(),
         properties: Properties::default(),
     })
 }
@@ -376,7 +377,8 @@ async fn strong_bucket_created_on_both_sides_of_a_partition_has_one_id() {
     let mut created = Vec::new();
     for via in [NodeId(1), NodeId(3)] {
         let (name, properties) = ("locks".to_owned(), Properties::default());
-        let creation = BucketSpec { name, kind: Kind::Strong, n: None, properties };
+        let creation =
+            BucketSpec { name, kind: Kind::Strong, n: None, datacenters: Vec::new(), properties };
         created.push(
             change(&cluster, via, RegistryChange::Create(creation))
                 .await

@@ -164,7 +164,13 @@ impl MeasuredCluster {
 
     async fn bucket(&self, kind: Kind) -> BucketId {
         let (name, properties) = (format!("of {kind}"), Properties::default());
-        let change = RegistryChange::Create(BucketSpec { name, kind, n: None, properties });
+        let change = RegistryChange::Create(BucketSpec {
+            name,
+            kind,
+            n: None,
+            datacenters: Vec::new(),
+            properties,
+        });
         let request =
             Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
         match self.call(BucketId([0; 16]), request).await {

@@ -100,9 +100,14 @@ impl Transport for CountingTransport {
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         let kind = request.kind();
         let counters = self.counters.clone();
-        if kind == MessageKind::Fetch {
-            counters.fetched.fetch_add(1, Ordering::Relaxed);
-        }
+        let kinds = match &request {
+            Request::Batch(batch) => {
+                batch.decode_frames().expect("a valid batch").iter().map(|it| it.kind).collect()
+            }
+            _ => vec![kind],
+        };
+        let fetches = kinds.iter().filter(|kind| **kind == MessageKind::Fetch).count();
+        counters.fetched.fetch_add(fetches as u64, Ordering::Relaxed);
         let is_counted =
             matches!(kind, MessageKind::CompareRoots | MessageKind::Compare | MessageKind::Entries)
                 && counters.fetched.load(Ordering::Relaxed) == 0;

@@ -208,6 +208,7 @@ async fn explain_applies_the_bucket_defaults() {
         name: "two".into(),
         kind: atoll_antientropy::Kind::Register,
         n: Some(2),
+        datacenters: Vec::new(),
         properties,
     };
     let change = RegistryChange::Create(creation);

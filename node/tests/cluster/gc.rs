@@ -774,8 +774,12 @@ async fn one_skewed_clock_does_not_expire_values() {
 async fn invalid_gc_steps_are_rejected() {
     let cluster = start_with_gc(3).await;
     let encode_shard = |partition, copies| {
-        let shard =
-            Shard { partition: atoll_ring::Partition(partition), copies, needs_all_members: false };
+        let shard = Shard {
+            partition: atoll_ring::Partition(partition),
+            copies,
+            datacenters: atoll_ring::DatacenterSet::ALL,
+            needs_all_members: false,
+        };
         encode_watermarks(&[(shard, Default::default())].into())
     };
     for (step, partitions, watermarks, code) in [

@@ -87,6 +87,7 @@ mod transactions;
 mod versions;
 mod voters;
 mod wan_hints;
+mod wan_repair;
 mod wan_writes;
 
 /// The server's allocator, so that the cost tests match production.

@@ -229,7 +229,13 @@ async fn one_user_cannot_exhaust_the_bucket_limit() {
     let cluster = TestCluster::start(3).await;
     let create = |name: String| {
         let (kind, properties) = (Kind::Register, Properties::default());
-        change_request(RegistryChange::Create(BucketSpec { name, kind, n: None, properties }))
+        change_request(RegistryChange::Create(BucketSpec {
+            name,
+            kind,
+            n: None,
+            datacenters: Vec::new(),
+            properties,
+        }))
     };
     let refused =
         send_as(&cluster, N1, &ann(), create("shop-1".into())).await.expect_err("no grant");

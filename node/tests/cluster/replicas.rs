@@ -56,8 +56,13 @@ impl ReplicaCountFixture {
 
     async fn create_bucket(&self, name: &str, n: u8) -> BucketId {
         let properties = Properties::default();
-        let creation =
-            BucketSpec { name: name.into(), kind: Kind::Register, n: Some(n), properties };
+        let creation = BucketSpec {
+            name: name.into(),
+            kind: Kind::Register,
+            n: Some(n),
+            datacenters: Vec::new(),
+            properties,
+        };
         let change = BucketChange {
             change: RegistryChange::Create(creation),
             requested_ms: 0,

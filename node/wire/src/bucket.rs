@@ -28,7 +28,8 @@ pub use registry::{
     ResolveBucketError,
 };
 
-/// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N and generation.
+/// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N, generation and, if it is
+/// pinned, its datacenters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 16]);
 
@@ -44,6 +45,20 @@ impl BucketId {
         let mut id = [0; 16];
         id.copy_from_slice(&hash.finalize().as_bytes()[..16]);
         BucketId(id)
+    }
+
+    /// Returns the ID of the same definition when it is pinned to these datacenters.
+    #[must_use]
+    pub fn pinned_to(self, datacenters: &PinnedDatacenters) -> Self {
+        if datacenters.0.is_empty() {
+            return self;
+        }
+        let mut hash = blake3::Hasher::new_derive_key("atoll 2026 pinned bucket id");
+        hash.update(&self.0);
+        for (id, name) in &datacenters.0 {
+            hash.update(&[id.0]).update(name.as_str().as_bytes()).update(&[0]);
+        }
+        BucketId(*hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 
     /// Returns the ID of the default bucket, which holds registers and has the cluster's

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use atoll_antientropy::{GcWatermark, Kind};
-use atoll_ring::Partition;
+use atoll_ring::{DatacenterSet, Partition, Replication};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -13,22 +13,31 @@ use crate::{
     parts,
 };
 
-/// The keys that share a GC watermark: those of one partition in buckets with the same N. They have
-/// the same owners, and need the same members for a GC round.
+/// The keys that share a GC watermark: those of one partition in buckets with the same N and
+/// datacenters. They have the same owners, and need the same members for a GC round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Shard {
     /// The partition.
     pub partition: Partition,
     /// The N of the buckets.
     pub copies: u8,
+    /// The datacenters that store the buckets.
+    pub datacenters: DatacenterSet,
     /// True for the buckets whose tombstones cannot be collected while any member is down.
     pub needs_all_members: bool,
 }
 
 impl Shard {
-    /// Returns the shard of a partition's keys in a bucket with this N and kind.
-    pub fn new(partition: Partition, copies: u8, kind: Kind) -> Shard {
-        Shard { partition, copies, needs_all_members: kind.deletes_unobserved_writes() }
+    /// Returns the shard of a partition's keys in a bucket with this replication and kind.
+    pub fn new(partition: Partition, replication: Replication, kind: Kind) -> Shard {
+        let Replication { n: copies, datacenters } = replication;
+        let needs_all_members = kind.deletes_unobserved_writes();
+        Shard { partition, copies, datacenters, needs_all_members }
+    }
+
+    /// Returns which owners of the partition store the shard.
+    pub fn replication(self) -> Replication {
+        Replication { n: self.copies, datacenters: self.datacenters }
     }
 }
 

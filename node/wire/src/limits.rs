@@ -117,7 +117,7 @@ pub const ELEMENTS_MAX: u16 = 1000;
 /// Maximum time to live in milliseconds: 100 years of 365.25 days.
 pub const TTL_MS_MAX: u64 = 100 * 36_525 * 864_000;
 
-/// Maximum number of retired bucket IDs, 17 bytes each. They are retained permanently so that a
+/// Maximum number of retired bucket IDs, 21 bytes each. They are retained permanently so that a
 /// returning node cannot resurrect their data. Beyond this limit, dropped buckets count towards
 /// [`BUCKETS_MAX`].
 pub const RETIRED_BUCKETS_MAX: usize = 65_536;
@@ -178,7 +178,8 @@ pub const REGISTRY_TAIL_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of partitions in one tombstone GC round. A larger ring needs several rounds.
 pub const ROUND_PARTITIONS_MAX: u16 = 1024;
 
-/// Maximum number of shards in one message: those of one round, with buckets of every N.
+/// Maximum number of shards in one message: those of one round, with buckets of every N. If pinned
+/// buckets add more, a round covers fewer partitions.
 pub const SHARDS_MAX: usize = 2 * ROUND_PARTITIONS_MAX as usize * BUCKET_N_MAX as usize;
 
 /// Maximum tail size for the GC watermarks of one round. A watermark usually takes 40 bytes.

@@ -116,6 +116,10 @@ pub struct RootsDigest {
     /// Bit i is set if the sender has lost data and has not yet recovered the strong keys of all
     /// partitions whose number modulo 64 is i.
     pub recovering_mask: u64,
+    /// True if the sender is delivering hints to another datacenter.
+    pub has_remote_hints: bool,
+    /// True if the sender is repairing many keys, in a cluster with several datacenters.
+    pub is_repairing: bool,
 }
 
 /// Requests the current view.

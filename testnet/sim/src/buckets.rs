@@ -63,8 +63,13 @@ async fn create(
     n: u8,
 ) -> BucketId {
     let properties = Properties::default();
-    let change =
-        RegistryChange::Create(BucketSpec { name: name.into(), kind, n: Some(n), properties });
+    let change = RegistryChange::Create(BucketSpec {
+        name: name.into(),
+        kind,
+        n: Some(n),
+        datacenters: Vec::new(),
+        properties,
+    });
     let request =
         Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
     let nodes = world.borrow().cluster.nodes();

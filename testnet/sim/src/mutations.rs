@@ -129,6 +129,8 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::CoverAbsentDots => "cover-absent-dots",
         Mutation::TrustAbsentMember => "trust-absent-member",
         Mutation::CollectStampsWhileAbsent => "collect-stamps-while-absent",
+        Mutation::CollectWithinDatacenter => "collect-within-datacenter",
+        Mutation::IgnorePin => "ignore-pin",
         Mutation::SkipComparison => "skip-comparison",
         Mutation::WatermarkForAbsentOnly => "watermark-for-absent-only",
         Mutation::WatermarkBeforeComparison => "watermark-before-comparison",
@@ -290,6 +292,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::WatchKeepsFirst
         | Mutation::IgnoreToken => SearchScope::Strong,
         Mutation::GracePeriod | Mutation::SkipComparison => SearchScope::Gc,
+        Mutation::CollectWithinDatacenter | Mutation::IgnorePin => SearchScope::ScenarioTest,
         Mutation::CollectPartlyCovered
         | Mutation::IgnoreHints
         | Mutation::RelayVotesForOthers

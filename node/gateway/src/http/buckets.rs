@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   PUT    /v1/buckets/carts             {"kind": "register", "n": 2, "properties": {"ttl": "1h"}}
+//!   PUT    /v1/buckets/patients          {"kind": "map", "datacenters": ["eu"]}
 //!   GET    /v1/buckets/carts
 //!   POST   /v1/buckets/carts             {"properties": {"w": "all", "ttl": null}}
 //!   DELETE /v1/buckets/carts@5f0c21aa
@@ -41,6 +42,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 struct BucketSettings {
     kind: Option<String>,
     n: Option<u8>,
+    datacenters: Option<Vec<String>>,
     #[serde(default)]
     properties: BTreeMap<String, Value>,
 }
@@ -130,16 +132,27 @@ fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {
 }
 
 fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
-    let BucketSettings { kind, n, properties } = parse_settings(json)?;
+    let BucketSettings { kind, n, datacenters, properties } = parse_settings(json)?;
     let kind = parse(&kind.ok_or("a new bucket requires a `kind`")?)?;
-    Ok(BucketSpec { name: name.to_owned(), kind, n, properties: parse_update(properties)?.set })
+    if datacenters.as_ref().is_some_and(Vec::is_empty) {
+        return Err("`datacenters` is empty; omit it to store the bucket in all of them".into());
+    }
+    let datacenters = datacenters.iter().flatten().map(|name| parse(name));
+    let datacenters = datacenters.collect::<Result<_, _>>()?;
+    let properties = parse_update(properties)?.set;
+    Ok(BucketSpec { name: name.to_owned(), kind, n, datacenters, properties })
 }
 
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
-    let BucketSettings { kind, n, properties } = parse_settings(json)?;
+    let BucketSettings { kind, n, datacenters, properties } = parse_settings(json)?;
     if kind.is_some() || n.is_some() {
         return Err("cannot change the kind or N of a bucket after it has been created; create a \
                     new bucket and copy the data"
+            .into());
+    }
+    if datacenters.is_some() {
+        return Err("cannot change the datacenters of a bucket after it has been created; create \
+                    a new bucket and copy the data"
             .into());
     }
     if properties.is_empty() {

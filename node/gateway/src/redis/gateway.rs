@@ -157,7 +157,13 @@ async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError
             if name == DEFAULT_DATABASE =>
         {
             let (name, properties) = (name.to_owned(), Properties::default());
-            let creation = BucketSpec { name, kind: Kind::Strong, n: None, properties };
+            let creation = BucketSpec {
+                name,
+                kind: Kind::Strong,
+                n: None,
+                datacenters: Vec::new(),
+                properties,
+            };
             client.create_bucket(creation, &Options::default()).await.map(|_| Kind::Strong)
         }
         Ok(kind) if name == DEFAULT_DATABASE && kind != Kind::Strong => {

@@ -10,7 +10,7 @@ use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
     Failure, GrantError, RegistryChange, Reply, Role, TokenChange, TokenCreator, TokenError,
-    bucket::{BucketChangeError, Registry},
+    bucket::{BucketChangeError, DefinitionError, Registry},
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -132,7 +132,8 @@ async fn apply_change(
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
     replica.check_change_allowed(matches!(change, RegistryChange::Drop(_)))?;
-    let (me, replicas) = (replica.cluster.id.0, replica.cluster.view().replicas());
+    let (me, view) = (replica.cluster.id.0, replica.cluster.view());
+
     if matches!(change, RegistryChange::Create(_)) {
         replica.buckets.free_capacity();
     }
@@ -140,7 +141,7 @@ async fn apply_change(
         let before = registry.clone();
         let (bucket, changed) = match change {
             RegistryChange::Create(spec) => {
-                let (bucket, is_new) = registry.create(spec, replicas, me)?;
+                let (bucket, is_new) = registry.create(spec, view.datacenters(), me)?;
                 if is_new {
                     min_revision::for_new_bucket(replica, registry, spec);
                 }
@@ -224,6 +225,7 @@ async fn commit_and_push(
 
 fn failure(error: &BucketChangeError) -> Failure {
     let code = match error {
+        BucketChangeError::Invalid(DefinitionError::Datacenter { .. }) => ErrorCode::BadDatacenter,
         BucketChangeError::Invalid(_) | BucketChangeError::CannotDropDefault => {
             ErrorCode::BadBucket
         }

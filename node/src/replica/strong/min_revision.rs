@@ -13,7 +13,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{MemberState, View};
+use atoll_ring::{MemberState, PartitionOwners, View};
 use atoll_wire::{
     Failure,
     bucket::{BucketSpec, MinRevision, Registry},
@@ -38,7 +38,7 @@ const ACCEPTED_LOSS_GAP: u64 = 10 * MinRevision::GAP;
 /// # Errors
 /// This node is the only owner of the key, has lost data, and has not raised the minimum yet.
 pub(crate) fn for_key(replica: &LocalReplica, route: &KeyRoute) -> Result<u64, Failure> {
-    if replica.paxos.has_pending_loss() && has_one_owner(&route.view, route.bucket_n()) {
+    if replica.paxos.has_pending_loss() && has_one_owner(route.owners(route.bucket_n())) {
         return Err(owner::lost_data(replica));
     }
     Ok(replica.buckets.min_revision())
@@ -94,7 +94,9 @@ pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
             let (view, registry) = (replica.cluster.view(), replica.buckets.registry());
             let mut definitions = registry.entries().map(|(_, entry)| &entry.definition);
             if definitions.any(|definition| {
-                definition.kind == Kind::Strong && has_one_owner(&view, definition.n)
+                let owners = |partition| view.owners(partition).of(definition.replication());
+                definition.kind == Kind::Strong
+                    && view.partitions().all().map(owners).any(has_one_owner)
             }) {
                 raise_after_loss(&replica, MinRevision::GAP);
             }
@@ -127,6 +129,6 @@ fn raise_after_loss(replica: &LocalReplica, gap: u64) {
     }
 }
 
-fn has_one_owner(view: &View, bucket_n: u8) -> bool {
-    bucket_n.min(view.replicas()) == 1
+fn has_one_owner(owners: PartitionOwners) -> bool {
+    owners.lists().any(|list| list.len() == 1)
 }

@@ -10,11 +10,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_antientropy::merkle::MerkleTree;
-use atoll_ring::Partition;
+use atoll_ring::{DATACENTERS_MAX, DatacenterId, Partition};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{CountedTree, KeyChange, MerkleTrees, PartitionTrees, TreeName, stats::TreeStats};
+use super::{CountedTree, KeyChange, MerkleTrees, PartitionTrees, TreeLayout, TreeName};
 use crate::{
     replica::buckets::bucket_of_row,
     storage::{
@@ -80,8 +80,8 @@ impl MerkleTrees {
     /// again. Writes that are queued later become durable no earlier than this decision.
     pub(crate) fn discard(&self, partition: Partition) {
         Scope::Partition(partition).run(|| {
-            let factors = self.state.lock().partition(partition).map(|owned| owned.n);
-            self.reset(partition, factors);
+            let layout = self.state.lock().partition(partition).map(|owned| owned.layout);
+            self.reset(partition, layout);
         });
     }
 
@@ -123,15 +123,15 @@ impl MerkleTrees {
         }
     }
 
-    /// Replaces a partition's trees by unbuilt ones for these replication factors, or by nothing,
+    /// Replaces a partition's trees by unbuilt ones with this layout, or by nothing,
     /// and returns the previous ones. The caller holds the partition's scope.
     pub(super) fn reset(
         &self,
         partition: Partition,
-        factors: Option<(u8, u8)>,
+        layout: Option<TreeLayout>,
     ) -> Option<PartitionTrees> {
         let mut state = self.state.lock();
-        let next = factors.map(PartitionTrees::unbuilt);
+        let next = layout.map(PartitionTrees::unbuilt);
         let mut previous = std::mem::replace(state.owned.get_mut(partition.index())?, next);
         state.building.take_if(|build| build.partition == partition);
         state.to_build.insert((BuildPriority::Missing, partition));
@@ -204,14 +204,14 @@ impl MerkleTrees {
     /// false if this node does not own the partition. `pause` is the sleep that is still owed.
     async fn build(&self, partition: Partition, pause: &mut Duration) -> Result<bool, StoreError> {
         let (scope, prefix) = (Scope::Partition(partition), partition.0.to_be_bytes());
-        let factors = {
+        let layout = {
             let mut state = self.state.lock();
-            let Some(factors) = state.partition(partition).map(|owned| owned.n) else {
+            let Some(layout) = state.partition(partition).map(|owned| owned.layout) else {
                 return Ok(false);
             };
-            let (built, concurrent) = (PartitionTrees::unbuilt(factors), BTreeMap::new());
+            let (built, concurrent) = (PartitionTrees::unbuilt(layout), BTreeMap::new());
             state.building = Some(TreeBuild { partition, built, position: None, concurrent });
-            factors
+            layout
         };
         loop {
             let started_at = Instant::now();
@@ -225,7 +225,7 @@ impl MerkleTrees {
             let Some(position) = position else { return Ok(true) };
             let page = self.disk.read_page(RowScan::new(Keyspace::Digests, &prefix, position));
             let page = page.await?;
-            let mut found = PartitionTrees::unbuilt(factors);
+            let mut found = PartitionTrees::unbuilt(layout);
             let keys = self.keys_in(&page, &mut found);
             if !scope.run(|| self.add_page(keys, page.next, found)) {
                 return Ok(true);
@@ -244,15 +244,15 @@ impl MerkleTrees {
     /// with known corruption are skipped. Reads whole partitions without yielding.
     pub(crate) fn find_wrong(&self) -> Result<Option<Partition>, StoreError> {
         for partition in self.partitions.all() {
-            let built = self.state.lock().partition(partition).map(|it| (it.is_built, it.n));
-            let Some((true, factors)) = built else { continue };
+            let built = self.state.lock().partition(partition).map(|it| (it.is_built, it.layout));
+            let Some((true, layout)) = built else { continue };
             let prefix = partition.0.to_be_bytes();
             let rows = self.disk.scan_queued(Keyspace::Digests, &prefix, None, usize::MAX)?;
-            let mut expected = PartitionTrees::unbuilt(factors);
+            let mut expected = PartitionTrees::unbuilt(layout);
             for (_, change) in self.keys_in(&RowPage { rows, next: None }, &mut expected) {
-                let depth = self.depth(TreeName { partition, n: change.n });
+                let depth = self.depth(TreeName { partition, n: change.n, remote: None });
                 let tree = || MerkleTree::restore(self.bits, 0, &vec![0; 1 << (4 * depth)]);
-                let empty = || CountedTree { tree: tree(), stats: TreeStats::default() };
+                let empty = || CountedTree::new(tree());
                 expected.trees.entry(change.n).or_insert_with(empty).apply(&change);
             }
             let rows = RowRange::for_partition(partition);
@@ -277,10 +277,11 @@ impl MerkleTrees {
             let (row, token) =
                 (rows::data_of_digest(digest_row), rows::token_of_digest(digest_row)?);
             let bucket = bucket_of_row(&row);
-            let copies = self.buckets.copies(bucket);
-            found.unknown_buckets.extend((copies == 0).then_some(bucket));
-            let (n, after) = (found.tree(copies)?, self.version(&row, RecordSummary::read(value)));
-            let change = KeyChange { n, token, bucket, before: None, after: Some(after) };
+            let replication = self.buckets.replication(bucket);
+            found.unknown_buckets.extend((replication.n == 0).then_some(bucket));
+            let (n, pin) = (found.layout.tree(replication)?, found.layout.pin(replication));
+            let after = Some(self.version(&row, RecordSummary::read(value)));
+            let change = KeyChange { n, pin, token, bucket, before: None, after };
             Some((digest_row.clone(), change))
         };
         page.rows.iter().filter_map(key).collect()
@@ -345,10 +346,14 @@ impl PartitionTrees {
     /// Returns true if both have the same roots and counts, whatever their depths.
     fn has_same_content(&self, other: &PartitionTrees) -> bool {
         let content = |owned: &PartitionTrees| -> Vec<_> {
-            let trees = owned.trees.iter().map(|(n, CountedTree { tree, stats })| {
-                (*n, tree.root(), tree.keys(), stats.tombstones.clone())
+            let trees = owned.trees.iter().map(|(n, counted)| {
+                let remotes = (0..).take(DATACENTERS_MAX).map(|id| Some(DatacenterId(id)));
+                let variants = remotes.chain([None]).map(|remote| counted.shared_with(remote));
+                let roots: Vec<u64> = variants.map(MerkleTree::root).collect();
+                (*n, roots, counted.tree.keys(), counted.stats.tombstones.clone())
             });
-            trees.filter(|(_, root, keys, _)| (*root, *keys) != (0, 0)).collect()
+            let is_used = |roots: &[u64], keys| keys > 0 || roots.iter().any(|root| *root != 0);
+            trees.filter(|(_, roots, keys, _)| is_used(roots, *keys)).collect()
         };
         content(self) == content(other)
     }

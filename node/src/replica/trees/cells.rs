@@ -42,14 +42,14 @@ impl MerkleTrees {
             if state.partition(name.partition).is_some_and(|owned| !owned.is_built) {
                 continue; // Another thread has discarded the trees.
             }
-            let Some(counted) = state.get(name) else { return Ok([0; 16]) };
-            if let Some(children) = counted.tree.children(cell_id) {
+            let Some(tree) = state.get(name) else { return Ok([0; 16]) };
+            if let Some(children) = tree.children(cell_id) {
                 return Ok(children);
             }
             // Find the leaf at or above this cell. If it is empty, so is everything below it.
-            let leaf = counted.tree.depth();
+            let leaf = tree.depth();
             let above = CellId { level: leaf, path: cell_id.path >> (4 * (cell_id.level - leaf)) };
-            if counted.tree.cell(above).is_none_or(|cell| cell == 0) {
+            if tree.cell(above).is_none_or(|cell| cell == 0) {
                 return Ok([0; 16]);
             }
             break;
@@ -88,7 +88,7 @@ impl MerkleTrees {
         let partition = name.partition;
         // In the partition's scope, every write that a cell reflects has been queued.
         let cell =
-            || Scope::Partition(partition).run(|| self.state.lock().get(name)?.tree.cell(cell_id));
+            || Scope::Partition(partition).run(|| self.state.lock().get(name)?.cell(cell_id));
         let tokens = cell_id.tokens(self.bits, self.partitions.start(partition).0);
         let token_in_cell = |row: &Bytes| {
             rows::token_of_digest(row).map(|token| token.0).filter(|token| tokens.contains(token))
@@ -102,7 +102,7 @@ impl MerkleTrees {
             for (digest_row, value) in page.rows {
                 let Some(token) = token_in_cell(&digest_row) else { break };
                 let row = rows::data_of_digest(&digest_row);
-                if self.for_bucket(partition, bucket_of_row(&row)) == Some(name) {
+                if self.contains(name, bucket_of_row(&row)) {
                     let fingerprint = self.version(&row, RecordSummary::read(&value)).fingerprint;
                     sum = sum.wrapping_add(fingerprint);
                     visit(token, TreeEntry { row, fingerprint });

@@ -2,11 +2,14 @@
 //! [journal](crate::storage::journal).
 //!
 //! ```text
-//!   trees   c | partition u16   key check u64 | min N u8 | max N u8 | tree...
+//!   trees    c | partition u16   key check u64 | min N u8 | max N u8 | datacenter u8 | tree...
 //!
-//!   tree    N u8 | depth u8 | keys u64 | buckets u32 | bucket... | leaf u64...
-//!   bucket  ID 16 bytes | collectable tombstones u64 | permanent tombstones u64
-//!   entry   partition u16 | type u8 | N u8 | deepest cell u24 | number u64 | bucket ID, if any
+//!   tree     N u8 | depth u8 | keys u64 | buckets u32 | bucket... | leaf u64... | variants u8 |
+//!            variant...
+//!   bucket   ID 16 bytes | collectable tombstones u64 | permanent tombstones u64
+//!   variant  datacenter u8, or 255 for the unpinned keys | leaf u64...
+//!   entry    partition u16 | type u8 | N u8 | deepest cell u24 | number u64 | bucket ID, if any |
+//!            other datacenters u32, if the high bit of N marks the bucket as pinned
 //! ```
 //!
 //! An entry is a change or a marker. The type of a change holds the key's class before and after
@@ -27,14 +30,15 @@ use atoll_antientropy::{
     Digest, Lifetime,
     merkle::{CellId, MerkleTree},
 };
-use atoll_ring::Partition;
+use atoll_ring::{DatacenterId, DatacenterSet, Partition};
 use atoll_wire::{AckLevel, BucketId};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    CountedTree, KeyChange, KeyVersion, LEVEL_MAX, MerkleTrees, PartitionTrees,
+    CountedTree, KeyChange, KeyVersion, LEVEL_MAX, MerkleTrees, PartitionTrees, TreeLayout,
     stats::{TombstoneCounts, TreeStats},
+    variants::TreeVariants,
 };
 use crate::{
     storage::{Keyspace, RowScan, RowWrite, Store as _, StoreError, journal},
@@ -48,8 +52,14 @@ const STORED_DEPTH_MAX: u8 = 5;
 const RENEWAL_BYTES_MIN: u64 = 2 << 10;
 const CYCLE_BYTES_MAX: u64 = 64 << 20;
 
-/// The size of an entry without a bucket ID.
+/// The size of an entry without its optional fields.
 const ENTRY_BYTES: usize = 15;
+
+/// The flag in an entry's N that marks the key of a pinned bucket.
+const PINNED: u8 = 0x80;
+
+/// Replaces the datacenter in the variant of the unpinned keys.
+const UNPINNED_VARIANT: u8 = u8::MAX;
 
 /// The type of a marker, and its number if it revokes a checkpoint.
 const MARKER: u8 = 0xff;
@@ -78,11 +88,13 @@ struct JournalEntry {
     path: u32,
     number: u64,
     bucket: Option<BucketId>,
+    pin: Option<DatacenterSet>,
 }
 
 impl JournalEntry {
     fn marker(partition: Partition, checksum: u64) -> JournalEntry {
-        JournalEntry { partition, kind: MARKER, n: 0, path: 0, number: checksum, bucket: None }
+        let (bucket, pin) = (None, None);
+        JournalEntry { partition, kind: MARKER, n: 0, path: 0, number: checksum, bucket, pin }
     }
 
     fn has_bucket(kind: u8) -> bool {
@@ -94,9 +106,13 @@ impl JournalEntry {
         let mut bytes = Vec::with_capacity(ENTRY_BYTES + bucket.len());
         bytes.put_u16(self.partition.0);
         bytes.put_u8(self.kind);
-        bytes.put_u32(u32::from(self.n) << 24 | self.path);
+        let n = if self.pin.is_some() { self.n | PINNED } else { self.n };
+        bytes.put_u32(u32::from(n) << 24 | self.path);
         bytes.put_u64(self.number);
         bytes.put_slice(bucket);
+        if let Some(pin) = self.pin {
+            bytes.put_u32(pin.0);
+        }
         journal::entry(bytes.into())
     }
 
@@ -105,7 +121,9 @@ impl JournalEntry {
         let (cell, number) = (bytes.try_get_u32().ok()?, bytes.try_get_u64().ok()?);
         let bucket = if JournalEntry::has_bucket(kind) { Some(take_bucket(bytes)?) } else { None };
         let (n, path) = (cell.to_be_bytes()[0], cell & 0xff_ffff);
-        Some(JournalEntry { partition, kind, n, path, number, bucket })
+        let pin =
+            if n & PINNED == 0 { None } else { Some(DatacenterSet(bytes.try_get_u32().ok()?)) };
+        Some(JournalEntry { partition, kind, n: n & !PINNED, path, number, bucket, pin })
     }
 }
 
@@ -130,6 +148,7 @@ pub(super) fn change_entry(partition: Partition, change: &KeyChange, bits: u32) 
         path: CellId::for_token(change.token.0, bits, LEVEL_MAX).path,
         number: fingerprint(change.after).wrapping_sub(fingerprint(change.before)),
         bucket: JournalEntry::has_bucket(kind).then_some(change.bucket),
+        pin: change.pin,
     };
     entry.write()
 }
@@ -140,11 +159,13 @@ struct ReplayedTree {
     keys: u64,
     tombstones: BTreeMap<BucketId, TombstoneCounts>,
     leaves: Vec<u64>,
+    variants: TreeVariants<Vec<u64>>,
 }
 
 impl ReplayedTree {
     fn empty() -> ReplayedTree {
-        ReplayedTree { depth: 0, keys: 0, tombstones: BTreeMap::new(), leaves: vec![0] }
+        let (tombstones, variants) = (BTreeMap::new(), TreeVariants::default());
+        ReplayedTree { depth: 0, keys: 0, tombstones, leaves: vec![0], variants }
     }
 
     fn take(bytes: &mut &[u8]) -> Option<ReplayedTree> {
@@ -155,14 +176,24 @@ impl ReplayedTree {
             let (to_collect, permanent) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?);
             tombstones.insert(bucket, TombstoneCounts { to_collect, permanent });
         }
-        let leaves = bytes.split_off(..size_of::<u64>() << (4 * depth))?.as_chunks().0;
-        let leaves = leaves.iter().map(|leaf| u64::from_be_bytes(*leaf)).collect();
-        Some(ReplayedTree { depth, keys, tombstones, leaves })
+        let take_leaves = |bytes: &mut &[u8]| -> Option<Vec<u64>> {
+            let leaves = bytes.split_off(..size_of::<u64>() << (4 * depth))?.as_chunks().0;
+            Some(leaves.iter().map(|leaf| u64::from_be_bytes(*leaf)).collect())
+        };
+        let (leaves, mut variants) = (take_leaves(bytes)?, TreeVariants::default());
+        for _ in 0..bytes.try_get_u8().ok()? {
+            let id = bytes.try_get_u8().ok()?;
+            let remote = (id != UNPINNED_VARIANT).then_some(DatacenterId(id));
+            variants.0.insert(remote, take_leaves(bytes)?);
+        }
+        Some(ReplayedTree { depth, keys, tombstones, leaves, variants })
     }
 
     fn apply(&mut self, change: &JournalEntry) {
-        let leaf = &mut self.leaves[(change.path >> (4 * (LEVEL_MAX - self.depth))) as usize];
-        *leaf = leaf.wrapping_add(change.number);
+        let index = (change.path >> (4 * (LEVEL_MAX - self.depth))) as usize;
+        self.variants.apply(&mut self.leaves, change.pin, |leaves| {
+            leaves[index] = leaves[index].wrapping_add(change.number);
+        });
         for (class, by) in [(change.kind >> 2, -1), (change.kind & 3, 1)] {
             self.keys = self.keys.wrapping_add_signed(if class == ABSENT { 0 } else { by });
             if let Some(bucket) = change.bucket.filter(|_| class >= TOMBSTONE) {
@@ -176,14 +207,17 @@ impl ReplayedTree {
 
     fn finish(mut self, bits: u32) -> CountedTree {
         self.tombstones.retain(|_, counts| *counts != TombstoneCounts::default());
-        let tree = MerkleTree::restore(bits, self.keys, &self.leaves);
-        CountedTree { tree, stats: TreeStats { tombstones: self.tombstones } }
+        // Only the complete tree's key count is used.
+        let restore = |leaves: &[u64]| MerkleTree::restore(bits, self.keys, leaves);
+        let variants = self.variants.0.iter().map(|(remote, leaves)| (*remote, restore(leaves)));
+        let (tree, variants) = (restore(&self.leaves), TreeVariants(variants.collect()));
+        CountedTree { tree, variants, stats: TreeStats { tombstones: self.tombstones } }
     }
 }
 
 /// A checkpoint whose marker has not been found yet.
 struct ReplayedPartition {
-    factors: (u8, u8),
+    layout: TreeLayout,
     trees: BTreeMap<u8, ReplayedTree>,
     checksum: u64,
     bytes: u64,
@@ -201,13 +235,13 @@ impl ReplayedPartition {
 
     /// Returns the trees, given the segment that holds their marker.
     fn finish(self, segment: u64, bits: u32) -> PartitionTrees {
-        let ReplayedPartition { factors, trees, checksum, bytes, is_changed } = self;
+        let ReplayedPartition { layout, trees, checksum, bytes, is_changed } = self;
         PartitionTrees {
             trees: trees.into_iter().map(|(n, tree)| (n, tree.finish(bits))).collect(),
             is_built: true,
             checkpoint: Some(CheckpointMarker { segment, checksum, bytes }),
             is_changed,
-            ..PartitionTrees::unbuilt(factors)
+            ..PartitionTrees::unbuilt(layout)
         }
     }
 }
@@ -221,20 +255,20 @@ fn checksum_of(partition: Partition, checkpoint: &[u8]) -> u64 {
 }
 
 impl MerkleTrees {
-    /// Returns the trees of each partition, given the replication factors that this node stores.
+    /// Returns the trees of each partition, given its layout if this node is an owner.
     /// Those without a valid checkpoint are unbuilt.
     pub(super) fn load(
         &self,
-        factors: impl Iterator<Item = Option<(u8, u8)>>,
+        layouts: impl Iterator<Item = Option<TreeLayout>>,
     ) -> Result<Vec<Option<PartitionTrees>>, StoreError> {
         let store = self.disk.guard();
         let (mut owned, mut replayed, mut stored) = (Vec::new(), Vec::new(), Vec::new());
-        for (partition, factors) in self.partitions.all().zip(factors) {
+        for (partition, layout) in self.partitions.all().zip(layouts) {
             let checkpoint = store.get(Keyspace::Trees, &checkpoint_row(partition))?;
             stored.extend(checkpoint.is_some().then_some(partition));
             let decoded = checkpoint.and_then(|checkpoint| self.decode(partition, &checkpoint));
-            replayed.push(decoded.filter(|decoded| Some(decoded.factors) == factors));
-            owned.push(factors.map(PartitionTrees::unbuilt));
+            replayed.push(decoded.filter(|decoded| Some(decoded.layout) == layout));
+            owned.push(layout.map(PartitionTrees::unbuilt));
         }
         let mut remaining = replayed.iter().flatten().count();
         self.disk.journal().read_backwards(store, |segment, mut bytes| {
@@ -272,19 +306,20 @@ impl MerkleTrees {
     fn decode(&self, partition: Partition, checkpoint: &[u8]) -> Option<ReplayedPartition> {
         let (mut rest, mut trees) = (checkpoint, BTreeMap::new());
         rest.try_get_u64().ok().filter(|check| *check == self.key_check())?;
-        let factors = (rest.try_get_u8().ok()?, rest.try_get_u8().ok()?);
+        let &[min_n, max_n, datacenter] = rest.split_off(..3)? else { return None };
+        let layout = TreeLayout { min_n, max_n, datacenter: DatacenterId(datacenter) };
         while let Ok(n) = rest.try_get_u8() {
             trees.insert(n, ReplayedTree::take(&mut rest)?);
         }
         let (checksum, bytes) = (checksum_of(partition, checkpoint), checkpoint.len() as u64);
-        Some(ReplayedPartition { factors, trees, checksum, bytes, is_changed: false })
+        Some(ReplayedPartition { layout, trees, checksum, bytes, is_changed: false })
     }
 
     fn encode(&self, owned: &PartitionTrees) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.key_check());
-        out.put_slice(&[owned.n.0, owned.n.1]);
-        for (n, CountedTree { tree, stats }) in &owned.trees {
+        out.put_slice(&[owned.layout.min_n, owned.layout.max_n, owned.layout.datacenter.0]);
+        for (n, CountedTree { tree, variants, stats }) in &owned.trees {
             let depth = tree.depth().min(STORED_DEPTH_MAX);
             out.put_slice(&[*n, depth]);
             out.put_u64(tree.keys());
@@ -295,6 +330,11 @@ impl MerkleTrees {
                 out.put_u64(counts.permanent);
             }
             out.extend(tree.level(depth).iter().flat_map(|leaf| leaf.to_be_bytes()));
+            out.put_u8(u8::try_from(variants.0.len()).expect("datacenters are limited"));
+            for (remote, variant) in &variants.0 {
+                out.put_u8(remote.map_or(UNPINNED_VARIANT, |id| id.0));
+                out.extend(variant.level(depth).iter().flat_map(|leaf| leaf.to_be_bytes()));
+            }
         }
         out
     }

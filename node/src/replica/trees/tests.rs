@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use atoll_ring::{ClusterId, Member, MemberState};
-use atoll_wire::AckLevel;
+use atoll_ring::{ClusterId, DatacenterEntry, Member, MemberState};
+use atoll_wire::{
+    AckLevel,
+    bucket::{BucketSpec, Kind, Properties},
+};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -76,8 +79,12 @@ impl TreeFixture {
 
     /// Queues a pseudorandom write or removal of one of `keys` keys.
     fn write(&self, step: u64, keys: u64) {
+        self.write_to(BucketId::default_bucket(2), step, keys);
+    }
+
+    fn write_to(&self, bucket: BucketId, step: u64, keys: u64) {
         let random = partition_hash(0, step);
-        let (bucket, key) = (BucketId::default_bucket(2), (random % keys).to_be_bytes());
+        let key = (random % keys).to_be_bytes();
         let token = Token::for_key(&bucket.0, &key);
         let row = rows::data(Partition((token.0 >> 63) as u16), bucket, &key);
         let lifetimes = [Lifetime::Alive, Lifetime::Tombstone, Lifetime::PermanentTombstone];
@@ -205,4 +212,46 @@ async fn unbuilt_trees_equal_neither_empty_nor_other_unbuilt_trees() {
     assert!(!is_equal(&first, &second));
     second.settle().await;
     assert!(is_equal(&first, &second));
+}
+
+/// This node is in `a`. The variants must be right after a replay, a checkpoint and a resize.
+#[tokio::test(start_paused = true)]
+async fn variants_for_pinned_buckets_survive_crashes_and_builds() {
+    let mut fixture = TreeFixture::start().await;
+    let name = |letter: char| letter.to_string().parse().expect("a valid name");
+    let entry = |(id, it)| DatacenterEntry { id: DatacenterId(id), name: name(it), replicas: 2 };
+    let table: Vec<_> = (0..).zip("abc".chars()).map(entry).collect();
+    let mut registry = fixture.trees.buckets.registry();
+    let buckets = ["", "a", "ab", "ac", "bc"].map(|pin| {
+        let (datacenters, properties) = (pin.chars().map(name).collect(), Properties::default());
+        let (name, kind) = (format!("in {pin}"), Kind::Register);
+        let spec = BucketSpec { name, kind, n: None, datacenters, properties };
+        registry.create(&spec, &table, 1).expect("a valid pin").0
+    });
+    drop(fixture.trees.buckets.join(&registry));
+    let roots = |fixture: &TreeFixture| {
+        [None, Some(1), Some(2), Some(3)].map(|id| {
+            fixture.trees.root(TreeName {
+                partition: Partition(0),
+                n: 2,
+                remote: id.map(DatacenterId),
+            })
+        })
+    };
+    let changes = [[true; 4], [true, false, false, false], [true, true, false, false]];
+    let changes = changes.into_iter().chain([[true, false, true, false], [false; 4]]);
+    for (bucket, expected) in buckets.into_iter().zip(changes) {
+        let before = roots(&fixture);
+        (0..100).for_each(|step| fixture.write_to(bucket, step, 60));
+        let after = roots(&fixture);
+        assert_eq!([0, 1, 2, 3].map(|index| before[index] != after[index]), expected);
+        fixture.sync().await;
+        for _ in 0..2 {
+            fixture.restart();
+            assert_eq!((fixture.check(), roots(&fixture)), (2, after));
+            fixture.settle().await;
+            fixture.trees.write_checkpoint(Partition(0));
+            fixture.sync().await;
+        }
+    }
 }

@@ -529,6 +529,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
                 name: "b".into(),
                 kind: atoll_wire::bucket::Kind::Register,
                 n: None,
+                datacenters: Vec::new(),
                 properties: Properties::default(),
             };
             let change = RegistryChange::Create(creation);

@@ -1,10 +1,12 @@
-//! Bucket definitions: the immutable name, kind, N and generation, plus the current properties.
+//! Bucket definitions: the immutable name, kind, N, datacenters and generation, plus the current
+//! properties.
 
 use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::{
-    Datacenter, DatacenterId, DatacenterSet, Quorum, QuorumError, QuorumRequest, Replication, View,
+    Datacenter, DatacenterEntry, DatacenterId, DatacenterSet, Quorum, QuorumError, QuorumRequest,
+    Replicas, Replication, View,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +20,8 @@ pub struct Definition {
     pub name: BucketName,
     /// The kind of its values.
     pub kind: Kind,
-    /// The replication factor, from 1 to the cluster's. The first `n` owners of a partition store
-    /// the bucket's keys.
+    /// The replication factor per datacenter. The first `n` owners of a partition in each of the
+    /// bucket's datacenters store its keys, or all owners of a datacenter that has fewer.
     pub n: u8,
     /// The datacenters that store the bucket.
     pub datacenters: PinnedDatacenters,
@@ -49,6 +51,7 @@ impl Definition {
     /// Returns the ID under which the bucket's data is stored.
     pub fn id(&self) -> BucketId {
         BucketId::new(self.name.as_str(), self.kind.as_str(), self.n, self.generation)
+            .pinned_to(&self.datacenters)
     }
 
     /// Returns which owners of a partition store the bucket's keys.
@@ -71,6 +74,9 @@ impl Definition {
         }
         if self.n > BUCKET_N_MAX {
             return Err(DefinitionError::NAboveReplicas { n: self.n, replicas: BUCKET_N_MAX });
+        }
+        if !self.datacenters.0.is_sorted_by(|(first, _), (second, _)| first < second) {
+            return Err(DefinitionError::DatacenterOrder);
         }
         if self.is_default() && (self.kind != Kind::Register || self.generation != 0) {
             return Err(DefinitionError::Default);
@@ -109,12 +115,26 @@ impl Definition {
 pub struct PinnedDatacenters(pub Vec<(DatacenterId, Datacenter)>);
 
 impl PinnedDatacenters {
+    /// Returns the names in alphabetical order; none if the bucket is not pinned.
+    pub fn names(&self) -> Vec<Datacenter> {
+        let mut names: Vec<Datacenter> = self.0.iter().map(|(_, name)| *name).collect();
+        names.sort_unstable();
+        names
+    }
+
     /// Returns the datacenters that store the bucket.
     pub fn ids(&self) -> DatacenterSet {
         match self.0.as_slice() {
             [] => DatacenterSet::ALL,
             pinned => pinned.iter().map(|(id, _)| *id).collect(),
         }
+    }
+}
+
+/// Formats the names as the value of `--datacenters`, e.g. `eu,us`.
+impl fmt::Display for PinnedDatacenters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.names().iter().map(Datacenter::as_str).collect::<Vec<_>>().join(","))
     }
 }
 
@@ -125,10 +145,45 @@ pub struct BucketSpec {
     pub name: String,
     /// The kind of its values.
     pub kind: Kind,
-    /// The replication factor; `None` selects the cluster's.
+    /// The replication factor per datacenter; `None` selects the largest replica count among the
+    /// bucket's datacenters.
     pub n: Option<u8>,
+    /// The only datacenters that may store the bucket. If there are none, it is stored in every
+    /// datacenter, including those that are added later.
+    pub datacenters: Vec<Datacenter>,
     /// Request defaults and limits.
     pub properties: Properties,
+}
+
+impl BucketSpec {
+    /// Returns the bucket's N and datacenters in a cluster with this datacenter table.
+    ///
+    /// # Errors
+    /// A datacenter is unknown or has no replicas, or N exceeds the replica count of each one.
+    pub fn placement(
+        &self,
+        table: &[DatacenterEntry],
+    ) -> Result<(u8, PinnedDatacenters), DefinitionError> {
+        let available = || table.iter().filter(|entry| entry.replicas > 0);
+        let is_unavailable = |name: &&Datacenter| available().all(|entry| entry.name != **name);
+        if let Some(name) = self.datacenters.iter().find(is_unavailable) {
+            let choices: Vec<&str> = available().map(|entry| entry.name.as_str()).collect();
+            return Err(DefinitionError::Datacenter { name: *name, choices: choices.join(", ") });
+        }
+        let pinned = available().filter(|entry| self.datacenters.contains(&entry.name));
+        let pinned = PinnedDatacenters(pinned.map(|entry| (entry.id, entry.name)).collect());
+        let storing: Vec<_> = available().filter(|entry| pinned.ids().contains(entry.id)).collect();
+        let replicas = storing.iter().map(|entry| entry.replicas).max().unwrap_or(0);
+        match self.n.unwrap_or(replicas) {
+            n if n <= replicas => Ok((n, pinned)),
+            n if available().count() == 1 => Err(DefinitionError::NAboveReplicas { n, replicas }),
+            n => {
+                let counts = storing.iter().map(|entry| (entry.name, entry.replicas));
+                let counts = Replicas(counts.collect());
+                Err(DefinitionError::NAboveDatacenters { n, replicas, counts })
+            }
+        }
+    }
 }
 
 /// A bucket name: 1 to 128 bytes, without control characters or `@`, which separates a name from an
@@ -235,6 +290,33 @@ pub enum DefinitionError {
         /// The number of owners per partition.
         replicas: u8,
     },
+    /// The replication factor exceeds the replica count of each of the bucket's datacenters.
+    #[error(
+        "N={n} exceeds the number of replicas in each datacenter of the bucket ({counts}); N \
+         applies per datacenter, so choose 1 to {replicas}"
+    )]
+    NAboveDatacenters {
+        /// The requested replication factor.
+        n: u8,
+        /// The largest of the counts.
+        replicas: u8,
+        /// The replica counts of the bucket's datacenters.
+        counts: Replicas,
+    },
+    /// The bucket is pinned to a datacenter that is unknown or has no replicas.
+    #[error(
+        "cannot pin the bucket to `{name}`: the cluster has no replicas in a datacenter with that \
+         name; choose from {choices}"
+    )]
+    Datacenter {
+        /// The requested datacenter.
+        name: Datacenter,
+        /// The datacenters that have replicas, separated by commas.
+        choices: String,
+    },
+    /// The list of datacenters is not in its canonical form.
+    #[error("the datacenters of a bucket must be distinct and sorted by ID")]
+    DatacenterOrder,
     /// The name is reserved for the default bucket.
     #[error(
         "the name `{DEFAULT_BUCKET}` is reserved for the built-in register bucket; choose another \

@@ -4,16 +4,16 @@
 //!   id ──▶ entry { definition, version, dropped }
 //!                  │           │        └─ never reset once it is true
 //!                  │           └─ (number, node) of the last property change; the greater wins
-//!                  └─ name, kind, N and generation are immutable; the ID is their hash
+//!                  └─ name, kind, N, datacenters and generation are immutable; the ID is their hash
 //! ```
 //!
 //! The version number is a change counter, not a timestamp. Concurrent changes with the same number
 //! are ordered by node ID. If a node reuses a version after data loss, the property values break
 //! the tie. Any two registries therefore have a deterministic join.
 //!
-//! When the registry is full, dropped buckets are *retired*: only their ID and N are retained. That
-//! is enough to reject their rows and to find them in the Merkle trees. A retired ID overrides any
-//! entry with the same ID.
+//! When the registry is full, dropped buckets are *retired*: only their ID, N and datacenters are
+//! retained. That is enough to reject their rows and to find them in the Merkle trees. A retired ID
+//! overrides any entry with the same ID.
 //!
 //! The registry also holds the access control state ([`crate::access`]), which is merged with it.
 //!
@@ -23,11 +23,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::Kind;
+use atoll_ring::{DatacenterEntry, DatacenterSet, Replication};
 use serde::{Deserialize, Serialize};
 
 use super::{
     BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, MinRevision,
-    PropertyUpdate,
+    PinnedDatacenters, PropertyUpdate,
 };
 use crate::{
     access::{AccessControl, GrantError},
@@ -40,8 +41,8 @@ use crate::{
 pub struct Registry {
     default: BucketId,
     entries: BTreeMap<BucketId, Arc<RegistryEntry>>,
-    /// The N of each dropped bucket whose entry has been removed.
-    retired: Arc<BTreeMap<BucketId, u8>>,
+    /// The replication of each dropped bucket whose entry has been removed.
+    retired: Arc<BTreeMap<BucketId, Replication>>,
     /// The access control state.
     access: Arc<AccessControl>,
     min_revision: MinRevision,
@@ -66,7 +67,7 @@ const FORMAT: u8 = 0;
 /// Flag in the entry count: the access control state follows the entries.
 const HAS_ACCESS: u32 = 1 << 31;
 
-/// Flag in the entry count: retired buckets are appended at the end, 17 bytes each.
+/// Flag in the entry count: retired buckets are appended at the end, 21 bytes each.
 const HAS_RETIRED: u32 = 1 << 30;
 
 /// Flag in the entry count: a nonzero minimum revision follows the entries.
@@ -170,8 +171,8 @@ impl Registry {
         self.entries.get(&id)
     }
 
-    /// Returns the ID and N of each retired bucket.
-    pub fn retired(&self) -> &BTreeMap<BucketId, u8> {
+    /// Returns the ID and replication of each retired bucket.
+    pub fn retired(&self) -> &BTreeMap<BucketId, Replication> {
         &self.retired
     }
 
@@ -183,20 +184,35 @@ impl Registry {
         }
         let dropped = self.entries().filter(|(_, entry)| entry.dropped);
         let dropped = dropped.take(RETIRED_BUCKETS_MAX.saturating_sub(self.retired.len()));
-        let dropped: Vec<_> = dropped.map(|(id, entry)| (id, entry.definition.n)).collect();
-        dropped.into_iter().filter(|(id, n)| self.retire(*id, *n)).map(|(id, _)| id).collect()
+        let mut dropped: Vec<_> =
+            dropped.map(|(id, entry)| (id, entry.definition.replication())).collect();
+        dropped.retain(|(id, replication)| self.retire(*id, *replication));
+        dropped.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Replaces a bucket's entry with a record of its ID and N. Returns false if the bucket is
-    /// already retired or cannot be retired.
-    pub fn retire(&mut self, id: BucketId, n: u8) -> bool {
-        let is_possible = id != self.default && (1..=BUCKET_N_MAX).contains(&n);
-        if !is_possible || self.retired.get(&id) >= Some(&n) {
+    /// Replaces a bucket's entry with a record of its ID and replication. Returns false if the
+    /// bucket is already retired or cannot be retired.
+    pub fn retire(&mut self, id: BucketId, replication: Replication) -> bool {
+        let is_possible = id != self.default && (1..=BUCKET_N_MAX).contains(&replication.n);
+        if !is_possible || self.retired.get(&id) >= Some(&replication) {
             return false;
         }
         self.entries.remove(&id);
-        Arc::make_mut(&mut self.retired).insert(id, n);
+        Arc::make_mut(&mut self.retired).insert(id, replication);
         true
+    }
+
+    /// Encodes the replication of a retired bucket.
+    pub fn encode_retired(Replication { n, datacenters }: Replication) -> [u8; 5] {
+        let [a, b, c, d] = datacenters.0.to_le_bytes();
+        [n, a, b, c, d]
+    }
+
+    /// Decodes the output of [`Registry::encode_retired`].
+    pub fn decode_retired(bytes: &[u8]) -> Option<Replication> {
+        let (n, set) = bytes.split_first()?;
+        let datacenters = DatacenterSet(u32::from_le_bytes(set.try_into().ok()?));
+        Some(Replication { n: *n, datacenters })
     }
 
     /// Returns all entries that are not retired, ordered by ID.
@@ -248,8 +264,8 @@ impl Registry {
         }
     }
 
-    /// Creates a bucket. Returns its ID and whether it is new. An existing bucket with an identical
-    /// definition is not an error.
+    /// Creates a bucket in a cluster with this datacenter table. Returns its ID and whether it is
+    /// new. An existing bucket with an identical definition is not an error.
     ///
     /// # Errors
     /// Fails without modifying the registry if the definition is invalid, the name is in use, or
@@ -257,7 +273,7 @@ impl Registry {
     pub fn create(
         &mut self,
         spec: &BucketSpec,
-        replicas: u8,
+        table: &[DatacenterEntry],
         node: u32,
     ) -> Result<(BucketId, bool), BucketChangeError> {
         let name = BucketName::try_from(spec.name.clone())?;
@@ -265,19 +281,17 @@ impl Registry {
         if name.as_str() == DEFAULT_BUCKET {
             return Err(DefinitionError::Default.into());
         }
-        let n = spec.n.unwrap_or(replicas);
-        if n > replicas {
-            return Err(DefinitionError::NAboveReplicas { n, replicas }.into());
-        }
+        let (n, datacenters) = spec.placement(table)?;
         let (kind, properties) = (spec.kind, spec.properties);
-        if let Some((id, existing)) = self.live_entries(name.as_str()).first() {
-            let Definition { kind, n: existing_n, properties: existing_properties, .. } =
-                existing.definition;
-            let same = (spec.kind, n, spec.properties) == (kind, existing_n, existing_properties);
-            return match same {
-                true => Ok((*id, false)),
-                false => Err(BucketChangeError::Exists { name, kind, n: existing_n }),
-            };
+        if let Some((id, entry)) = self.live_entries(name.as_str()).first() {
+            let existing = &entry.definition;
+            if (kind, n, &datacenters, properties)
+                == (existing.kind, existing.n, &existing.datacenters, existing.properties)
+            {
+                return Ok((*id, false));
+            }
+            let Definition { kind, n, datacenters, .. } = existing.clone();
+            return Err(BucketChangeError::Exists { name, kind, n, datacenters });
         }
         let same_name = self.entries.values().filter(|entry| entry.definition.name == name);
         let last = same_name.map(|entry| entry.definition.generation).max();
@@ -285,14 +299,7 @@ impl Registry {
             None => 0,
             Some(last) => last.checked_add(1).ok_or(BucketChangeError::TooMany)?,
         };
-        let mut definition = Definition {
-            name,
-            kind,
-            n,
-            datacenters: crate::bucket::PinnedDatacenters::default(),
-            generation,
-            properties,
-        };
+        let mut definition = Definition { name, kind, n, datacenters, generation, properties };
         definition.check()?;
         while self.retired.contains_key(&definition.id()) {
             definition.generation =
@@ -363,7 +370,8 @@ impl Registry {
 
     /// Merges another registry into this one. Returns the IDs of the buckets that changed.
     pub fn join(&mut self, other: &Registry) -> Vec<BucketId> {
-        let retired = other.retired.iter().filter(|(id, n)| self.retire(**id, **n));
+        let retired =
+            other.retired.iter().filter(|(id, replication)| self.retire(**id, **replication));
         let mut changed: Vec<BucketId> = retired.map(|(id, _)| *id).collect();
         for (id, remote) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
             // The default bucket is never dropped, even if a peer claims that it was.
@@ -394,7 +402,9 @@ impl Registry {
         let count = if is_open { count } else { count | HAS_ACCESS };
         let entries = self.entries.values().map(|entry| entry.encode());
         let access = (!is_open).then(|| self.access.encode());
-        let retired = self.retired.iter().flat_map(|(id, n)| id.0.into_iter().chain([*n]));
+        let retired = self.retired.iter().flat_map(|(id, replication)| {
+            id.0.into_iter().chain(Registry::encode_retired(*replication))
+        });
         let retired = (!self.retired.is_empty()).then(|| retired.collect());
         let count = if retired.is_some() { count | HAS_RETIRED } else { count };
         let has_min_revision = self.min_revision != MinRevision::default();
@@ -448,8 +458,10 @@ impl Registry {
         if has_retired {
             let (retired, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
             rest = remaining;
-            for [id @ .., n] in retired.as_chunks::<17>().0 {
-                registry.retire(BucketId(*id), *n);
+            for chunk in retired.as_chunks::<21>().0 {
+                let (id, rest) = chunk.split_first_chunk().ok_or(RegistryError::Malformed)?;
+                let replication = Registry::decode_retired(rest).ok_or(RegistryError::Malformed)?;
+                registry.retire(BucketId(*id), replication);
             }
         }
         match rest.is_empty() && registry.encode() == bytes {
@@ -525,8 +537,9 @@ pub enum BucketChangeError {
     Invalid(#[from] DefinitionError),
     /// A bucket with this name and a different definition exists.
     #[error(
-        "the bucket `{name}` already exists, as {kind} with N={n}; drop it first, alter its \
-         properties, or choose another name"
+        "the bucket `{name}` already exists, as {kind} with N={n}{}{datacenters}; drop it first, \
+         alter its properties, or choose another name",
+        if .datacenters.0.is_empty() { "" } else { " in " }
     )]
     Exists {
         /// The name.
@@ -535,6 +548,8 @@ pub enum BucketChangeError {
         kind: Kind,
         /// The replication factor of the existing bucket.
         n: u8,
+        /// The datacenters to which the existing bucket is pinned.
+        datacenters: PinnedDatacenters,
     },
     /// This node does not know the bucket.
     #[error("bucket {id} is unknown to this node")]

@@ -364,6 +364,7 @@ fn batch(frames: usize) -> Vec<u8> {
 
 fn watermarks(partitions: &[u16]) -> Vec<u8> {
     let shard = |partition: &u16| Shard {
+        datacenters: atoll_ring::DatacenterSet::ALL,
         partition: Partition(*partition),
         copies: 3,
         needs_all_members: false,

@@ -783,6 +783,7 @@ fn bucket_requests() -> BoxedStrategy<Request> {
                 name,
                 kind,
                 n,
+                datacenters: Vec::new(),
                 properties
             })
         ),
@@ -929,11 +930,15 @@ fn start() -> impl Strategy<Value = NodeStart> {
 }
 
 fn roots() -> impl Strategy<Value = RootsDigest> {
-    any::<(u64, bool, u64)>().prop_map(|(sum, is_verified, recovering_mask)| RootsDigest {
-        sum,
-        is_verified,
-        recovering_mask,
-    })
+    any::<(u64, bool, u64, [bool; 2])>().prop_map(
+        |(sum, is_verified, recovering_mask, [has_remote_hints, is_repairing])| RootsDigest {
+            has_remote_hints,
+            is_repairing,
+            sum,
+            is_verified,
+            recovering_mask,
+        },
+    )
 }
 
 fn receipt() -> BoxedStrategy<Receipt> {

@@ -242,6 +242,8 @@ fn requests() -> Vec<Request> {
                 sum: 0x1112_1314_1516_1718,
                 is_verified: true,
                 recovering_mask: 1 << 9,
+                has_remote_hints: true,
+                is_repairing: false,
             },
             buckets: 0x4142_4344_4546_4748,
             needs_gc: true,
@@ -436,6 +438,8 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                     sum: 0x3132_3334_3536_3738,
                     is_verified: true,
                     recovering_mask: 0,
+                    has_remote_hints: true,
+                    is_repairing: false,
                 },
                 wall_ms: 1_700_000_000_001,
                 buckets: 0x5152_5354_5556_5758,
@@ -686,6 +690,7 @@ fn bucket_spec() -> BucketSpec {
         name: "carts".into(),
         kind: atoll_antientropy::Kind::Lww,
         n: Some(3),
+        datacenters: Vec::new(),
         properties: Properties {
             r: Some(ConsistencyLevel::Count(2)),
             w: Some(ConsistencyLevel::Quorum),
@@ -911,8 +916,12 @@ fn gc_blockers() -> Vec<atoll_wire::GcBlocker> {
 }
 
 fn watermarks() -> Bytes {
-    let shard =
-        Shard { partition: atoll_ring::Partition(1030), copies: 3, needs_all_members: true };
+    let shard = Shard {
+        partition: atoll_ring::Partition(1030),
+        copies: 3,
+        datacenters: atoll_ring::DatacenterSet(0b110),
+        needs_all_members: true,
+    };
     encode_watermarks(&[(shard, watermark())].into())
 }
 

@@ -60,6 +60,7 @@ fn bucket_changes_are_permitted_by_role() {
         name: "a".into(),
         kind: atoll_antientropy::Kind::Register,
         n: None,
+        datacenters: Vec::new(),
         properties: atoll_wire::bucket::Properties::default(),
     };
     let revocation = atoll_wire::AccessChange::Revoke(atoll_wire::Revocation {

@@ -118,7 +118,13 @@ async fn create_bucket(
     ttl_ms: Option<u64>,
 ) -> CliResult<DataSetClient> {
     let properties = Properties { ttl_ms, ..Properties::default() };
-    let spec = BucketSpec { name: name.into(), kind: Kind::Register, n: None, properties };
+    let spec = BucketSpec {
+        name: name.into(),
+        kind: Kind::Register,
+        n: None,
+        datacenters: Vec::new(),
+        properties,
+    };
     node.client.client().create_bucket(spec, &options("default")).await.map_err(failed)?;
     node.connect(name).await
 }

@@ -46,6 +46,7 @@ impl Freshness {
             name: BUCKET.to_owned(),
             kind: Kind::Register,
             n: None,
+            datacenters: Vec::new(),
             properties: Properties::default(),
         };
         client.create_bucket(bucket, &Options::default()).await.map_err(failed)?;

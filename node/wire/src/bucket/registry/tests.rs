@@ -1,6 +1,6 @@
 //! Tests of the join laws, name resolution, generations, limits and encoding.
 
-use atoll_ring::ConsistencyLevel;
+use atoll_ring::{ConsistencyLevel, DatacenterId, Replicas};
 use proptest::prelude::*;
 
 use super::*;
@@ -9,12 +9,28 @@ use crate::{
     bucket::{BucketProperty, Properties},
 };
 
+/// Returns the datacenter table for replica counts such as `eu=3,us=2`.
+fn table(counts: &str) -> Vec<DatacenterEntry> {
+    let counts: Replicas = counts.parse().expect("valid counts");
+    let entry = |(id, (name, replicas))| DatacenterEntry { id: DatacenterId(id), name, replicas };
+    (0..).zip(counts.0).map(entry).collect()
+}
+
 fn bucket_spec(name: &str, kind: Kind, n: u8) -> BucketSpec {
-    BucketSpec { name: name.into(), kind, n: Some(n), properties: Properties::default() }
+    BucketSpec {
+        name: name.into(),
+        kind,
+        n: Some(n),
+        datacenters: Vec::new(),
+        properties: Properties::default(),
+    }
 }
 
 fn create(registry: &mut Registry, name: &str, kind: Kind, n: u8) -> BucketId {
-    registry.create(&bucket_spec(name, kind, n), 3, 1).expect("the definition is valid").0
+    registry
+        .create(&bucket_spec(name, kind, n), &table("dc1=3"), 1)
+        .expect("the definition is valid")
+        .0
 }
 
 /// An operation on one node. Few names are used, so that conflicts are likely.
@@ -54,7 +70,11 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
             };
             match step {
                 RegistryAction::Create(name, kind, n) => {
-                    let _ = registry.create(&bucket_spec(&format!("b{name}"), kind, n), 3, node);
+                    let _ = registry.create(
+                        &bucket_spec(&format!("b{name}"), kind, n),
+                        &table("dc1=3"),
+                        node,
+                    );
                 }
                 RegistryAction::Alter(position, level) => {
                     let r = Some(ConsistencyLevel::Count(level));
@@ -220,14 +240,17 @@ fn create_is_idempotent_and_rejects_conflicting_definitions() {
     let mut registry = Registry::new(3);
     let id = create(&mut registry, "a", Kind::Register, 2);
     let before = registry.clone();
-    assert_eq!(registry.create(&bucket_spec("a", Kind::Register, 2), 3, 9), Ok((id, false)));
+    assert_eq!(
+        registry.create(&bucket_spec("a", Kind::Register, 2), &table("dc1=3"), 9),
+        Ok((id, false))
+    );
     for other in [bucket_spec("a", Kind::Register, 3), bucket_spec("a", Kind::Lww, 2)] {
-        let refused = registry.create(&other, 3, 9);
+        let refused = registry.create(&other, &table("dc1=3"), 9);
         assert!(matches!(refused, Err(BucketChangeError::Exists { n: 2, .. })), "{refused:?}");
     }
-    let refused = registry.create(&bucket_spec("default", Kind::Register, 3), 3, 1);
+    let refused = registry.create(&bucket_spec("default", Kind::Register, 3), &table("dc1=3"), 1);
     assert_eq!(refused, Err(DefinitionError::Default.into()));
-    let refused = registry.create(&bucket_spec("b", Kind::Register, 4), 3, 1);
+    let refused = registry.create(&bucket_spec("b", Kind::Register, 4), &table("dc1=3"), 1);
     assert_eq!(refused, Err(DefinitionError::NAboveReplicas { n: 4, replicas: 3 }.into()));
     assert_eq!(registry, before);
 }
@@ -303,7 +326,7 @@ fn bucket_limit_applies_to_create_but_not_to_join() {
         let id = create(&mut registry, &format!("b{number}"), Kind::Register, 3);
         registry.drop_bucket(id).expect("the bucket exists");
     }
-    let refused = registry.create(&bucket_spec("one more", Kind::Register, 3), 3, 1);
+    let refused = registry.create(&bucket_spec("one more", Kind::Register, 3), &table("dc1=3"), 1);
     assert_eq!(refused, Err(BucketChangeError::TooMany));
     let mut other = Registry::new(3);
     let id = create(&mut other, "elsewhere", Kind::Register, 3);
@@ -313,7 +336,7 @@ fn bucket_limit_applies_to_create_but_not_to_join() {
     assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 3 }));
 }
 
-/// A bucket is created and dropped thousands of times. No ID repeats, each retired bucket takes 17
+/// A bucket is created and dropped thousands of times. No ID repeats, each retired bucket takes 21
 /// bytes, and a node that was offline does not resurrect any of them.
 #[test]
 fn retiring_dropped_buckets_frees_capacity() {
@@ -323,18 +346,61 @@ fn retiring_dropped_buckets_frees_capacity() {
         name: "daily".into(),
         kind: Kind::Set,
         n: None,
+        datacenters: Vec::new(),
         properties: Default::default(),
     };
-    offline.create(&spec, 3, 1).expect("the registry is not full");
+    offline.create(&spec, &table("dc1=3"), 1).expect("the registry is not full");
     for _ in 0..3 * (BUCKETS_MAX - 1) {
-        let (id, _) = registry.create(&spec, 3, 1).expect("dropped buckets were retired");
+        let (id, _) =
+            registry.create(&spec, &table("dc1=3"), 1).expect("dropped buckets were retired");
         assert!(ids.insert(id));
         registry.drop_bucket(id).expect("the bucket exists");
         registry.retire_dropped_if_full();
     }
-    assert_eq!(registry.encode().len(), Registry::new(3).encode().len() + 4 + 17 * ids.len());
+    assert_eq!(registry.encode().len(), Registry::new(3).encode().len() + 4 + 21 * ids.len());
     assert_eq!(Registry::decode(&registry.encode(), 3).as_ref(), Ok(&registry));
     assert_eq!(registry.join(&offline), []);
     offline.join(&registry);
     assert_eq!(offline, registry);
+}
+
+fn pinned_spec(n: Option<u8>, names: &[&str]) -> BucketSpec {
+    let datacenters = names.iter().map(|name| name.parse().expect("a valid name")).collect();
+    BucketSpec { n, datacenters, ..bucket_spec("a", Kind::Register, 1) }
+}
+
+#[test]
+fn pin_is_part_of_the_id_and_limits_n() {
+    let table = table("ap=0,eu=3,us=2");
+    let create = |n, names: &[&str]| {
+        let mut registry = Registry::new(3);
+        let created = registry.create(&pinned_spec(n, names), &table, 1);
+        let (id, _) = created.map_err(|error| error.to_string())?;
+        Ok::<_, String>((id, registry.entry(id).expect("it was created").definition.n))
+    };
+    let pins: [&[&str]; 4] = [&[], &["eu"], &["us"], &["eu", "us"]];
+    let ids = pins.map(|names| create(Some(2), names).expect("a valid pin").0);
+    assert_eq!(std::collections::BTreeSet::from(ids).len(), 4);
+    assert_eq!(create(Some(2), &["us", "eu", "us"]), Ok((ids[3], 2)));
+    assert_eq!(pins.map(|names| create(None, names).expect("a valid pin").1), [3, 3, 2, 3]);
+    let error = create(Some(3), &["us"]).expect_err("us has two replicas");
+    assert!(error.contains("(us=2)") && error.ends_with("1 to 2"), "{error}");
+    for name in ["ap", "mars"] {
+        let error = create(None, &["eu", name]).expect_err("no replicas there");
+        assert!(error.contains(name) && error.ends_with("choose from eu, us"), "{error}");
+    }
+}
+
+#[test]
+fn pin_is_compared_on_creation_and_survives_encoding_and_retirement() {
+    let (mut registry, table) = (Registry::new(3), table("eu=3,us=3"));
+    let (id, _) = registry.create(&pinned_spec(None, &["us"]), &table, 1).expect("a valid pin");
+    assert_eq!(registry.create(&pinned_spec(None, &["us"]), &table, 1), Ok((id, false)));
+    let error = registry.create(&pinned_spec(None, &[]), &table, 1).expect_err("another pin");
+    assert!(error.to_string().contains("with N=3 in us;"), "{error}");
+    assert_eq!(Registry::decode(&registry.encode(), 3).as_ref(), Ok(&registry));
+    let replication = Replication { n: 3, datacenters: DatacenterSet::only(DatacenterId(1)) };
+    assert!(registry.retire(id, replication));
+    let decoded = Registry::decode(&registry.encode(), 3).expect("a valid encoding");
+    assert_eq!(decoded.retired()[&id], replication);
 }

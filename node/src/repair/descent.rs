@@ -1,0 +1,290 @@
+//! The descent of an exchange: from the trees whose roots differ to the keys that differ.
+//!
+//! Trees are descended concurrently, and so are the cells of one level, so the time of a descent
+//! depends on the depth of the trees rather than on their number. The descents of an exchange share
+//! a limit on cells and keys. A tree that reaches it is reported as incomplete, and the next
+//! exchange continues with it.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+use atoll_antientropy::merkle::{
+    CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
+    UnmatchedKeys as Keys,
+};
+use atoll_ring::{Partition, Token};
+use atoll_wire::{
+    BucketId, CompareRequest, EntriesRequest, Reply, Request,
+    limits::{COMPARE_TAIL_BYTES_MAX, KEY_BYTES_MAX},
+};
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use tokio::sync::Semaphore;
+
+use super::exchange::{
+    CALL_TIMEOUT, CELLS_PER_CALL, ExchangeError, MerkleExchange, failed, invalid_response,
+};
+use crate::{
+    replica::{
+        buckets::{bucket_of_row, gossip},
+        trees::{LEVEL_MAX, TreeName},
+    },
+    storage::rows,
+};
+
+/// Maximum number of leaf cells per request, and of keys in those cells.
+const LEAVES_PER_CALL: usize = 64;
+const KEYS_PER_CALL: usize = 8192;
+
+/// The number of differing cells that an exchange follows, and of keys after which it starts no
+/// further request. Each key takes about 100 bytes of memory plus its length.
+const CANDIDATES_MAX: usize = 1 << 15;
+
+/// The differences found in one tree.
+#[derive(Default)]
+pub(super) struct TreeDiff {
+    /// Rows of the keys that differ.
+    pub(super) rows: Vec<Bytes>,
+    /// True if `rows` contains all differing keys.
+    pub(super) complete: bool,
+}
+
+/// The limits that the descents of one exchange share.
+struct DescentBudget {
+    /// The number of further differing cells that may be followed.
+    cells: AtomicUsize,
+    /// The number of differing keys found so far.
+    keys: AtomicUsize,
+    /// One permit per leaf cell whose keys are being compared.
+    leaves: Semaphore,
+}
+
+impl DescentBudget {
+    /// Gives back `held` cells, and returns how many of the `wanted` ones are granted instead.
+    fn exchange_cells(&self, held: usize, wanted: usize) -> usize {
+        // All descents run in one task.
+        let available = self.cells.load(Ordering::Relaxed) + held;
+        self.cells.store(available.saturating_sub(wanted), Ordering::Relaxed);
+        wanted.min(available)
+    }
+
+    fn is_spent(&self) -> bool {
+        self.keys.load(Ordering::Relaxed) >= CANDIDATES_MAX
+    }
+}
+
+impl MerkleExchange<'_> {
+    /// Descends into the given trees, each with the peer's depth, and returns their differing keys.
+    pub(super) async fn differing_keys(
+        &self,
+        trees: BTreeMap<TreeName, u8>,
+    ) -> Result<BTreeMap<TreeName, TreeDiff>, ExchangeError> {
+        let budget = &DescentBudget {
+            cells: CANDIDATES_MAX.into(),
+            keys: 0.into(),
+            leaves: Semaphore::new(self.window.leaves),
+        };
+        let descend = |(tree, depth): (TreeName, u8)| async move {
+            Ok((tree, self.descend(tree, depth, budget).await?))
+        };
+        stream::iter(trees).map(descend).buffer_unordered(self.window.descents).try_collect().await
+    }
+
+    /// Returns the differing keys of one tree, as far as the budget allows.
+    async fn descend(
+        &self,
+        tree: TreeName,
+        remote_depth: u8,
+        budget: &DescentBudget,
+    ) -> Result<TreeDiff, ExchangeError> {
+        if budget.is_spent() {
+            return Ok(TreeDiff::default());
+        }
+        self.repair.replica.trees.built(tree.partition).await;
+        let depth = self.repair.replica.trees.depth(tree).max(remote_depth).min(LEVEL_MAX);
+        let (mut width, mut paths, mut level) = (self.width, vec![0u32], 0);
+        let (mut held, mut complete) = (0, true);
+        while level < depth {
+            let calls =
+                paths.chunks(CELLS_PER_CALL).map(|it| self.differing_cells(tree, level, it, width));
+            let calls = stream::iter(calls.collect::<Vec<_>>()).buffered(self.window.descents);
+            let mut next: Vec<u32> = calls.try_concat().await?;
+            if next.is_empty() && width == HashWidth::Short {
+                // Either the short hashes collide or the difference has disappeared.
+                width = HashWidth::Full;
+                continue;
+            }
+            held = budget.exchange_cells(held, next.len());
+            complete &= held == next.len();
+            if held == 0 {
+                return Ok(TreeDiff { rows: Vec::new(), complete });
+            }
+            next.truncate(held);
+            (paths, level) = (next, level + 1);
+        }
+        let mut diff = self.differing_entries(tree, level, &paths, width, budget).await?;
+        if diff.rows.is_empty() && diff.complete && width == HashWidth::Short {
+            diff = self.differing_entries(tree, level, &paths, HashWidth::Full, budget).await?;
+        }
+        diff.complete &= complete;
+        diff.rows.sort_unstable();
+        diff.rows.dedup();
+        Ok(diff)
+    }
+
+    /// Returns the differing children of up to [`CELLS_PER_CALL`] cells.
+    async fn differing_cells(
+        &self,
+        tree: TreeName,
+        level: u8,
+        paths: &[u32],
+        width: HashWidth,
+    ) -> Result<Vec<u32>, ExchangeError> {
+        let children = self.repair.replica.trees.children_of(tree, level, paths).await;
+        let mut hashes = Vec::new();
+        CellBatch::new(width, children.map_err(failed)?).encode_into(&mut hashes);
+        let (partition, n, sent) = (tree.partition.0, tree.n, hashes.len());
+        let request = CompareRequest { partition, n, level, hashes: hashes.into() };
+        let Reply::Differing(response) = self.call(Request::Compare(request)).await? else {
+            return Err(invalid_response());
+        };
+        self.count_bytes(tree.partition, sent + response.which.len());
+        let response = DifferingCells::decode(&response.which, paths.len(), false);
+        let mut next = Vec::new();
+        for (path, children) in paths.iter().zip(response.map_err(|_| invalid_response())?.children)
+        {
+            next.extend(DifferingCells::indices(children).map(|nibble| path << 4 | nibble));
+        }
+        Ok(next)
+    }
+
+    /// Returns the differing keys in the given cells.
+    async fn differing_entries(
+        &self,
+        tree: TreeName,
+        level: u8,
+        paths: &[u32],
+        width: HashWidth,
+        budget: &DescentBudget,
+    ) -> Result<TreeDiff, ExchangeError> {
+        let calls = paths.chunks(LEAVES_PER_CALL);
+        let calls = calls.map(|chunk| self.compare_leaves(tree, level, chunk, width, budget));
+        let mut parts = stream::iter(calls.collect::<Vec<_>>())
+            .buffer_unordered(self.window.leaves / LEAVES_PER_CALL);
+        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
+        while let Some(part) = parts.try_next().await? {
+            diff.rows.extend(part.rows);
+            diff.complete &= part.complete;
+        }
+        Ok(diff)
+    }
+
+    /// Returns the differing keys in up to [`LEAVES_PER_CALL`] cells.
+    async fn compare_leaves(
+        &self,
+        tree: TreeName,
+        level: u8,
+        paths: &[u32],
+        width: HashWidth,
+        budget: &DescentBudget,
+    ) -> Result<TreeDiff, ExchangeError> {
+        let count = u32::try_from(paths.len()).expect("a request has few cells");
+        let _permit = budget.leaves.acquire_many(count).await.expect("it is never closed");
+        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
+        let mut paths = paths.iter().peekable();
+        while paths.peek().is_some() {
+            if budget.is_spent() {
+                diff.complete = false;
+                break;
+            }
+            let mut request = Fingerprints::new(width);
+            let mut sent: Vec<Bytes> = Vec::new();
+            while let Some(path) = paths.peek()
+                && sent.len() < KEYS_PER_CALL
+            {
+                let cell = CellId { level, path: **path };
+                let entries =
+                    self.repair.replica.trees.entries(tree, cell).await.map_err(failed)?;
+                if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
+                    if sent.is_empty() {
+                        // The tree is about to grow, which leaves fewer keys per cell.
+                        diff.complete = false;
+                        paths.next();
+                        continue;
+                    }
+                    break;
+                }
+                request.add(**path, entries.iter().map(|entry| entry.fingerprint));
+                sent.extend(entries.into_iter().map(|entry| entry.row));
+                paths.next();
+            }
+            let unmatched = self.compare_entries(tree, level, &request).await?;
+            diff.complete &= !unmatched.truncated;
+            let mut rows: Vec<Bytes> =
+                unmatched.missing.iter().map(|index| sent[*index as usize].clone()).collect();
+            for (bucket, key) in unmatched.keys {
+                rows.push(self.row(tree.partition, BucketId(bucket), &key)?);
+            }
+            diff.complete &= self.learn_buckets(&rows).await;
+            rows.retain(|row| self.needs_repair(tree, row));
+            budget.keys.fetch_add(rows.len(), Ordering::Relaxed);
+            diff.rows.extend(rows);
+        }
+        Ok(diff)
+    }
+
+    async fn compare_entries(
+        &self,
+        tree: TreeName,
+        level: u8,
+        request: &Fingerprints,
+    ) -> Result<Keys, ExchangeError> {
+        let TreeName { partition, n, .. } = tree;
+        let fingerprints = request.encode();
+        let sent = fingerprints.len();
+        let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
+        let entries = EntriesRequest { partition: partition.0, n, level, fingerprints };
+        let Reply::Unmatched(response) = self.call(Request::Entries(entries)).await? else {
+            return Err(invalid_response());
+        };
+        self.count_bytes(partition, sent + response.entries.len());
+        let unmatched = Keys::decode(&response.entries, &bucket.0, request.fingerprints.len());
+        unmatched.map_err(|_| invalid_response())
+    }
+
+    /// Fetches the definitions of unknown buckets from the peer. Returns true if all rows now
+    /// belong to known buckets.
+    async fn learn_buckets(&self, rows: &[Bytes]) -> bool {
+        let is_known = |row: &Bytes| !self.repair.replica.buckets.is_unknown(bucket_of_row(row));
+        if rows.iter().all(is_known) {
+            return true;
+        }
+        gossip::pull(&self.repair.replica, self.peer, self.repair.clock.now() + CALL_TIMEOUT).await;
+        rows.iter().all(is_known)
+    }
+
+    /// Returns true if a row belongs to this tree. Rows of dropped
+    /// buckets are purged separately on each side.
+    fn needs_repair(&self, tree: TreeName, row: &Bytes) -> bool {
+        let bucket = bucket_of_row(row);
+        let is_in_tree = self.repair.replica.trees.contains(tree, bucket);
+        is_in_tree && !self.repair.replica.buckets.is_dropped(bucket)
+    }
+
+    /// Validates a key reported by the peer and returns its row key.
+    fn row(
+        &self,
+        partition: Partition,
+        bucket: BucketId,
+        key: &Bytes,
+    ) -> Result<Bytes, ExchangeError> {
+        let token = Token::for_key(&bucket.0, key);
+        let fits = !key.is_empty() && key.len() <= KEY_BYTES_MAX;
+        if !fits || self.repair.cluster.view().partition(token) != partition {
+            return Err(invalid_response());
+        }
+        Ok(rows::data(partition, bucket, key))
+    }
+}
