@@ -96,8 +96,7 @@ pub(crate) async fn clear_regained_partitions(
     };
     // A watermark would claim that the deleted keys were collected.
     replica.watermarks.drop_where(|shard| {
-        strong.contains(&Replication::everywhere(shard.copies))
-            && is_new(shard.partition, Replication::everywhere(shard.copies))
+        strong.contains(&shard.replication()) && is_new(shard.partition, shard.replication())
     });
     let is_regained =
         |partition: &Partition| strong.iter().any(|replication| is_new(*partition, *replication));
