@@ -5,23 +5,27 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind};
 use atoll_node::{
     UnverifiedStart,
-    storage::{Keyspace, Store as _},
+    storage::{Keyspace, Store as _, rows},
     testing::faulty_store::MoveStep,
 };
 use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum},
     NodeId, TopologyChange,
 };
-use atoll_wire::{Channel, Envelope, ErrorCode, ReplicateRequest, Reply, Request, Role};
+use atoll_wire::{
+    BucketChange, BucketId, Channel, Envelope, ErrorCode, RegistryChange, ReplicateRequest, Reply,
+    Request, Role,
+    bucket::{BucketSpec, Properties},
+};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{TestCluster, at, r, values},
+    cluster::{DEFAULT, RequestOptions, TestCluster, at, blind, r, values},
     strong::{StrongBucket, put},
 };
 
@@ -115,6 +119,22 @@ async fn read_in_us(
     found.map(|found| values(&found)).map_err(|failure| failure.code)
 }
 
+async fn create_pinned(cluster: &TestCluster, datacenter: &str) -> BucketId {
+    let change = RegistryChange::Create(BucketSpec {
+        name: "pinned".into(),
+        kind: Kind::Register,
+        n: None,
+        datacenters: vec![datacenter.parse().expect("a datacenter name")],
+        properties: Properties::default(),
+    });
+    let request =
+        Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
+    match cluster.client().call(EU[0], request, 1000).await {
+        Ok(Reply::BucketChanged(created)) => created.bucket,
+        other => panic!("unexpected reply to a creation: {other:?}"),
+    }
+}
+
 /// The second key was acknowledged at `quorum` by the dead node and the other datacenter.
 #[tokio::test(start_paused = true)]
 async fn join_and_replacement_copy_within_their_datacenter_and_keep_quorum_writes() {
@@ -139,11 +159,16 @@ async fn join_and_replacement_copy_within_their_datacenter_and_keep_quorum_write
 
 /// Clients send 50 reads per second meanwhile.
 #[tokio::test(start_paused = true)]
-async fn new_datacenter_receives_one_copy() {
+async fn new_datacenter_receives_one_copy_and_no_pinned_rows() {
     let mut cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
     assert_eq!(cluster.add_nodes("us", 3).await, US);
     let keys = fill(&cluster, &EU, KEYS, VALUE_BYTES).await;
     store_on(&cluster, &EU[2..], "one", b"v").await;
+    let (pinned, value) = (create_pinned(&cluster, "eu").await, "x".repeat(VALUE_BYTES));
+    for key in &keys[..KEYS / 2] {
+        let client = cluster.client_of(pinned);
+        client.put(EU[0], key, &value, &blind(), &DEFAULT).await.expect("all are up");
+    }
     let client = cluster.client();
     let reads = tokio::spawn(async move {
         for via in EU.into_iter().cycle() {
@@ -159,6 +184,10 @@ async fn new_datacenter_receives_one_copy() {
     assert!(elapsed < Duration::from_secs(8), "{elapsed:?}");
     keys.iter().for_each(|key| assert_stored_on(&cluster, &US, key));
     assert_stored_on(&cluster, &US, "one");
+    let is_pinned = |row: &Bytes| rows::bucket_and_key(row).is_some_and(|(id, _)| id == pinned);
+    for node in US {
+        assert!(!data_rows(&cluster, node).iter().any(|(row, _)| is_pinned(row)), "{node}");
+    }
 }
 
 /// Cleanup is paused, because it would also hand off the keys, but only after the move.
@@ -191,6 +220,22 @@ async fn remaining_owners_hold_every_write_when_a_datacenter_is_removed_and_adde
     cluster.crash_all(&EU[..2]);
     cluster.settle().await;
     assert_eq!(strong_value(&bucket, US[0]).await.as_deref(), Some("two of three"));
+}
+
+/// The write is acknowledged by a fallback, which is the only node that has it.
+#[tokio::test(start_paused = true)]
+async fn hints_in_a_removed_datacenter_reach_the_remaining_owners() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=2", "eu=3,us=1", RTT).await;
+    let owner = cluster.owners_in("us", "k")[0];
+    let fallback = US[usize::from(owner == US[0])];
+    cluster.isolate(fallback);
+    cluster.settle().await;
+    let sloppy = RequestOptions { sloppy: true, ..at(LocalQuorum, "us") };
+    cluster.put(fallback, "k", "v", &blind(), &sloppy).await.expect("the fallback stores a hint");
+    cluster.heal();
+    cluster.remove_datacenter("us").await;
+    let found = cluster.get(EU[0], "k", &r(3)).await.expect("all are up");
+    assert_eq!(values(&found), ["v"]);
 }
 
 #[tokio::test(start_paused = true)]
