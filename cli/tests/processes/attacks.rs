@@ -305,7 +305,8 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
         for _ in 0..RANDOM_REQUESTS {
             // A request that is still running after its deadline of 500 ms is abandoned.
             let request = random_request(&mut rng);
-            let reply = tokio::time::timeout(Duration::from_millis(600), attacker.send(&link, &request));
+            let reply =
+                tokio::time::timeout(Duration::from_millis(600), attacker.send(&link, &request));
             if !matches!(reply.await, Ok(Some(_))) {
                 link = attacker.link(node).await;
             }

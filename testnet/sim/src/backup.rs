@@ -218,7 +218,7 @@ fn resolve(
     let cluster = &world.cluster;
     let newest = |key: &str| {
         let (name, owners) = (cluster.row(key), view.owners(cluster.partition(key)));
-        let owners = owners.first(cluster.replicas(key)).all();
+        let owners = owners.of(cluster.replication(key)).all();
         let read = |store: &EngineStore| {
             let value = store.get(Keyspace::Data, &name).expect("the store was verified")?;
             StoredRecord::decode(&name, &value).ok()

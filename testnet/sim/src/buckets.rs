@@ -63,11 +63,13 @@ async fn create(
     n: u8,
 ) -> BucketId {
     let properties = Properties::default();
+    let pinned = world.borrow().cluster.narrow_bucket().datacenters.0.into_iter();
+    let datacenters = pinned.filter(|_| name == NARROW_BUCKET).map(|(_, name)| name).collect();
     let change = RegistryChange::Create(BucketSpec {
         name: name.into(),
         kind,
         n: Some(n),
-        datacenters: Vec::new(),
+        datacenters,
         properties,
     });
     let request =

@@ -40,7 +40,9 @@ use atoll_wire::{
 use bytes::Bytes;
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::engine_disk::EngineDisk;
+use crate::{engine_disk::EngineDisk, profile::Layout};
+
+mod datacenters;
 
 /// The default number of replicas per key.
 pub const REPLICATION_FACTOR: u8 = 3;
@@ -67,6 +69,8 @@ pub struct SimCluster {
     pub network: Arc<Network>,
     /// The membership log, which defines the ring.
     pub log: Arc<SeededLog>,
+    /// The initial members, and the distance between datacenters.
+    pub layout: Layout,
     /// Hint limits for nodes started from now on.
     hint_limits: HintLimits,
     /// Tombstone GC period for nodes started from now on. `None` disables GC.
@@ -92,6 +96,7 @@ pub struct SimCluster {
 
 /// The simulated hardware that a node runs on.
 pub struct SimMachine {
+    datacenter: atoll_ring::Datacenter,
     /// The contents of the disk.
     pub store: Arc<MemoryStore>,
     /// The real storage engine, if the node uses it. `store` is then the model of its contents.
@@ -127,21 +132,28 @@ struct SimNodeProcess {
 impl SimCluster {
     /// Creates machines for `nodes` nodes without starting any of them.
     pub fn new(nodes: u32, hint_limits: HintLimits, rng: &mut SeededRng) -> Self {
+        SimCluster::with_layout(Layout::single(nodes), hint_limits, rng)
+    }
+
+    /// Creates the machines of a layout without starting any of them.
+    pub fn with_layout(layout: Layout, hint_limits: HintLimits, rng: &mut SeededRng) -> Self {
+        let nodes = u32::try_from(layout.nodes.len()).expect("a small cluster");
         let member = |id| Member {
             id: NodeId(id),
             incarnation: 0,
             address: node_address(NodeId(id)),
             client_address: None,
-            datacenter: atoll_ring::Datacenter::default(),
+            datacenter: layout.nodes[id as usize - 1],
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
         };
         let members = (1..=nodes).map(member).collect();
-        let (view, _) = View::create(ClusterId([7; 16]), partitions(), REPLICATION_FACTOR, members)
-            .expect("enough nodes for the replication factor");
+        let (view, _) =
+            View::create_with(ClusterId([7; 16]), partitions(), &layout.replicas, members)
+                .expect("enough nodes for the replication factor");
         let initial_view = Arc::new(view.clone());
-        let machine = |id| (NodeId(id), SimMachine::new(initial_view.clone()));
+        let machine = |id| (NodeId(id), SimMachine::new(NodeId(id), initial_view.clone()));
         let seed = rng.next_u64();
         SimCluster {
             wrong_trees: RefCell::default(),
@@ -149,6 +161,7 @@ impl SimCluster {
             rng: SeededRng::from_seed(seed ^ 0x57a7),
             log: SeededLog::new(view, rng.next_u64()),
             engine_seeds: None,
+            layout,
             hint_limits,
             gc_period: None,
             unverified_start: UnverifiedStart::Serve,
@@ -226,7 +239,7 @@ impl SimCluster {
 
     /// Adds a machine for a new member, with the current view as its initial view.
     pub fn add_machine(&mut self, id: NodeId) {
-        let before = self.machines.insert(id, SimMachine::new(self.head()));
+        let before = self.machines.insert(id, SimMachine::new(id, self.head()));
         assert!(before.is_none(), "node ID {id} is already in use");
     }
 
@@ -461,7 +474,7 @@ impl SimCluster {
             let registers =
                 |bucket, replicas| BucketId::new(bucket, Kind::Register.as_str(), replicas, 0);
             let bucket = match name {
-                _ if NARROW_KEYS.contains(&name) => registers(NARROW_BUCKET, NARROW_REPLICAS),
+                _ if NARROW_KEYS.contains(&name) => self.narrow_bucket().id(),
                 _ if WIDE_KEYS.contains(&name) => registers(WIDE_BUCKET, WIDE_REPLICAS),
                 _ => BucketId::default_bucket(REPLICATION_FACTOR),
             };
@@ -510,7 +523,7 @@ impl SimCluster {
 
     /// Returns the owners of a key, including future owners while its partition is moving.
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
-        self.head().owners(self.partition(key)).first(self.replicas(key)).all()
+        self.head().owners(self.partition(key)).of(self.replication(key)).all()
     }
 
     fn token(&self, key: &str) -> Token {
@@ -582,8 +595,9 @@ pub fn stored_view(store: &MemoryStore) -> Option<View> {
 }
 
 impl SimMachine {
-    fn new(initial_view: Arc<View>) -> Self {
+    fn new(id: NodeId, initial_view: Arc<View>) -> Self {
         SimMachine {
+            datacenter: initial_view.member(id).map(|member| member.datacenter).unwrap_or_default(),
             store: Arc::new(MemoryStore::new()),
             engine: None,
             is_corrupt: false,

@@ -202,7 +202,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
     candidate_rows(cluster, store).iter().all(|row| {
         let Some(own) = synced_replica(cluster, store, row) else { return true };
         let Some(partition) = rows::partition_of_data(row) else { return true };
-        let owners = head.owners(partition).first(cluster.replicas(&cluster.key_name(row)));
+        let owners = head.owners(partition).of(cluster.replication(&cluster.key_name(row)));
         let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) = owners;
         if !owners.contains(&node) {
             return true;

@@ -92,12 +92,20 @@ kinds! {
     /// The operator changes the ring. The membership log loses leaders, quorum and responses, and
     /// nodes involved in a partition move are targeted by faults.
     Ring = "ring";
+    /// The links between datacenters are cut, in one or both directions.
+    WanCut = "wan-cut";
+    /// All nodes of one datacenter lose power at once.
+    DatacenterBlackout = "datacenter-blackout";
 }
 
 impl SimFaultKind {
     /// Faults based on disk copies. They use a separate random number stream; see `run`.
     pub const DISK_COPY_FAULTS: [SimFaultKind; 3] =
         [SimFaultKind::Restored, SimFaultKind::Rollback, SimFaultKind::Twin];
+
+    /// Faults that occur only in runs with several datacenters.
+    pub const DATACENTER_FAULTS: [SimFaultKind; 2] =
+        [SimFaultKind::WanCut, SimFaultKind::DatacenterBlackout];
 
     /// Returns all fault names, separated by commas.
     pub fn all_names() -> String {

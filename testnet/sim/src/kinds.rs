@@ -24,7 +24,8 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    cluster::{REPLICATION_FACTOR, RowContent},
+    cluster::RowContent,
+    profile,
     session::FIRST_CLIENT_ID,
     world::{SimWorld, decode_value, encode_value},
 };
@@ -174,6 +175,10 @@ impl TypedClient {
                 ..Default::default()
             },
         };
+        let quorum = match world.cluster.layout.has_datacenters() {
+            true => profile::draw_datacenter_quorum(rng, &world.cluster, self.number, &key),
+            false => quorum,
+        };
         TypedRequest {
             key,
             context: change.as_ref().and(context).unwrap_or_default(),
@@ -214,15 +219,15 @@ impl TypedClient {
         planned: &TypedRequest,
         op: Op,
     ) -> TypedOutcome {
-        let quorum =
-            Quorum::new(&planned.quorum, REPLICATION_FACTOR).expect("generated quorum is valid");
+        let Some(quorum) = world.borrow().cluster.resolve(&planned.quorum, &planned.key) else {
+            return TypedOutcome::NotApplied; // The level is unavailable while its datacenter changes.
+        };
         let session = self
             .in_session
             .then(|| self.latest_tokens.get(&planned.key).cloned().unwrap_or_default());
         let call = {
             let world = &mut world.borrow_mut();
-            let nodes = world.cluster.nodes();
-            let via = self.rng.choose(&nodes);
+            let via = profile::draw_coordinator(&mut self.rng, &world.cluster, &planned.quorum);
             let (bucket, key) = world.cluster.locate(&planned.key);
             let key = Bytes::copy_from_slice(key.as_bytes());
             let kind = key_kind(&planned.key);
@@ -364,10 +369,9 @@ impl generator::WorkloadClient for TypedClient {
 
 /// Reads a key from all its owners, with up to three attempts. `seed` selects the coordinators.
 pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32, seed: u64) {
-    let level = |count| Some(ConsistencyLevel::Count(count));
     let mut client = TypedClient::new(number, false, SeededRng::from_seed(seed), 1);
     let quorum =
-        QuorumRequest { r: level(REPLICATION_FACTOR), sloppy: Some(false), ..Default::default() };
+        QuorumRequest { r: Some(ConsistencyLevel::All), sloppy: Some(false), ..Default::default() };
     let (key, repair) = (key.to_owned(), ReadRepairMode::Async);
     let planned =
         TypedRequest { key, change: None, context: Bytes::new(), quorum, repair, timeout_ms: 2000 };

@@ -2,6 +2,7 @@
 //! network and simulated disks that model crashes. All faults derive from one seed.
 //!
 //! Start with [`run`], which executes one seed.
+//! - [`profile`] selects the topology: one datacenter or several, with or without bounded reads.
 //! - [`cluster`] holds the nodes and their machines.
 //! - [`session`] has the register clients and [`kinds`] the clients of other values, in the
 //!   [`buckets`] that they create.
@@ -38,6 +39,7 @@ pub mod many;
 pub mod mutations;
 pub mod nemesis;
 pub mod operator;
+pub mod profile;
 pub mod recorder;
 pub mod run;
 pub mod session;

@@ -19,6 +19,7 @@ use atoll_sim::{
     kv679,
     many::{RunControl, for_each_seed, run_many, seeds_from_commit},
     mutations::{self, CAUGHT},
+    profile::SimProfile,
     run::{SimResult, SimSettings},
     stats::SimStats,
 };
@@ -44,6 +45,8 @@ Examples:
   atoll-sim --from-commit $(git rev-parse HEAD) --count 100
   atoll-sim --seeds 17 --trace 17.trace   write the trace of one run
   atoll-sim --mutations                    check that injected bugs are detected
+  atoll-sim --profile datacenters         several datacenters, cuts between them, their levels
+  atoll-sim --profile staleness           about 10,000 reads with a staleness bound per seed
   atoll-sim --scenario kv679              run only the kv679 model
   atoll-sim --scenario bit-rot            10,000 single-bit errors in storage files
 
@@ -64,6 +67,10 @@ struct SimArgs {
     /// Comma-separated faults to allow, or `none` [default: all]
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     faults: Option<FaultSelection>,
+
+    /// Topology and levels of the main scenario
+    #[arg(long, value_enum, default_value_t, conflicts_with_all = ["scenario", "mutations"])]
+    profile: SimProfile,
 
     /// Use only registers, without session guarantees
     #[arg(long)]
@@ -146,12 +153,18 @@ fn main() -> ExitCode {
     }
     let faults = cli.faults.as_ref().map(|FaultSelection(kinds)| kinds.clone());
     let settings = SimSettings {
+        profile: cli.profile,
         kinds: faults.clone().unwrap_or_else(|| SimFaultKind::ALL.to_vec()),
         all_kinds: !cli.registers_only,
         mutation: cli.mutation,
         verbose: false,
     };
-    let replay = Replay { faults, mutation: cli.mutation, registers_only: cli.registers_only };
+    let replay = Replay {
+        profile: cli.profile,
+        faults,
+        mutation: cli.mutation,
+        registers_only: cli.registers_only,
+    };
     let seeds = match (&cli.seeds, &cli.from_commit) {
         (Some(SeedList(seeds)), _) => seeds.clone(),
         (None, Some(text)) => seeds_from_commit(text, cli.count),
@@ -213,6 +226,7 @@ fn run_key_model(mutation: Option<Mutation>) -> bool {
 /// The options needed to reproduce a run.
 #[derive(Clone)]
 struct Replay {
+    profile: SimProfile,
     faults: Option<Vec<SimFaultKind>>,
     mutation: Option<Mutation>,
     registers_only: bool,
@@ -221,6 +235,9 @@ struct Replay {
 impl Replay {
     fn command(&self, seed: u64) -> String {
         let mut command = format!("atoll-sim --seeds {seed}");
+        if self.profile != SimProfile::Basic {
+            command += &format!(" --profile {}", self.profile.as_str());
+        }
         if let Some(kinds) = &self.faults {
             let names: Vec<&str> = kinds.iter().map(|kind| kind.as_str()).collect();
             let list = if names.is_empty() { "none".to_owned() } else { names.join(",") };

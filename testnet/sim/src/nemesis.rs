@@ -25,6 +25,7 @@ use crate::{
 
 mod copies;
 mod corruption;
+mod datacenters;
 mod destruction;
 mod membership;
 mod shapes;
@@ -325,6 +326,8 @@ impl Nemesis {
                 world.cluster.machine(node).faults.fail_next(operation);
                 Some(format!("the next {operation} of {node} fails"))
             }
+            SimFaultKind::WanCut => Some(self.cut_datacenter(world, node)),
+            SimFaultKind::DatacenterBlackout => Some(self.black_out_datacenter(world, node)),
             SimFaultKind::Ring => self.inject_ring_fault(world),
             SimFaultKind::Stop | SimFaultKind::Twin => unreachable!("handled above"),
             SimFaultKind::Backup => unreachable!("backups have their own client"),
@@ -552,7 +555,9 @@ impl Nemesis {
                 | NemesisEffect::LostResponses => {}
             }
         }
-        for ((from, to), conditions) in conditions {
+        for ((from, to), mut conditions) in conditions {
+            let distance = world.cluster.distance(from, to);
+            conditions.delay = (conditions.delay.0 + distance, conditions.delay.1 + distance);
             network.set_conditions(from, to, conditions);
         }
     }

@@ -11,7 +11,8 @@ use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use atoll_node::storage::memory::MemoryStore;
 use atoll_ring::{
-    Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan, TopologyChange, View,
+    Datacenter, Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan,
+    ReplicaCounts, Replicas, TopologyChange, View,
 };
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{BucketId, Channel, Envelope, ErrorCode, ProposeRequest, Reply, Request, Role};
@@ -123,24 +124,17 @@ impl Operator {
 
     /// Removes or replaces members that were shut down permanently and are not yet marked dead.
     async fn remove_dead_nodes(&mut self, world: &RefCell<SimWorld>) {
-        let (dead, remaining, joining) = {
-            let world = world.borrow();
-            let head = world.cluster.head();
-            let is_dead = |member: &&Member| {
-                world.cluster.is_removed(member.id) && member.state != MemberState::Dead
-            };
-            let dead: Vec<NodeId> = head.members().iter().filter(is_dead).map(|m| m.id).collect();
-            let remaining = head.eligible().filter(|member| !is_dead(member)).count();
-            let is_joining = |member: &&Member| member.state == MemberState::Joining;
-            let joining: Vec<NodeId> =
-                head.members().iter().filter(is_joining).map(|m| m.id).collect();
-            (dead, remaining, joining)
+        let head = world.borrow().cluster.head();
+        let is_dead = |member: &&Member| {
+            world.borrow().cluster.is_removed(member.id) && member.state != MemberState::Dead
         };
-        let replicas = world.borrow().cluster.head().replicas();
-        for node in dead {
+        let dead: Vec<&Member> = head.members().iter().filter(is_dead).collect();
+        for &Member { id: node, datacenter, .. } in dead.clone() {
+            let DatacenterMembers { active, joining, replicas } = members_in(&head, datacenter);
+            let remaining = active.iter().filter(|id| dead.iter().all(|it| it.id != **id)).count();
             if remaining >= usize::from(replicas) {
                 self.plan_and_propose(world, TopologyChange::RemoveDead { node }).await;
-            } else if let Some(new) = self.joining_node(world, &joining).await {
+            } else if let Some(new) = self.joining_node(world, datacenter, &joining).await {
                 self.plan_and_propose(
                     world,
                     TopologyChange::Replace { old: node, new, dead: true },
@@ -152,37 +146,31 @@ impl Operator {
 
     async fn change(&mut self, world: &RefCell<SimWorld>) {
         self.remove_dead_nodes(world).await;
-        let (active, joining, machines, replicas) = {
-            let world = world.borrow();
-            let head = world.cluster.head();
-            if is_busy(&head) && !self.rng.happens(100) {
-                return; // moves are pending; occasionally propose anyway, to test the rejection
-            }
-            let members_in = |state| {
-                let members = head.members().iter().filter(move |member| member.state == state);
-                members.map(|member| member.id).collect::<Vec<NodeId>>()
-            };
-            let machines = world.cluster.nodes().len();
-            (
-                members_in(MemberState::Active),
-                members_in(MemberState::Joining),
-                machines,
-                head.replicas(),
-            )
-        };
-        let member_id = self.rng.choose(&active);
-        let has_capacity = machines < MACHINES_MAX;
+        let head = world.borrow().cluster.head();
+        if is_busy(&head) && !self.rng.happens(100) {
+            return; // moves are pending; occasionally propose anyway, to test the rejection
+        }
+        let Member { id: member_id, datacenter, .. } =
+            *self.rng.choose(&head.eligible().collect::<Vec<_>>());
+        let DatacenterMembers { active, joining, replicas } = members_in(&head, datacenter);
+        let has_datacenters = head.datacenters().len() > 1;
+        let machines_max = MACHINES_MAX + if has_datacenters { 2 } else { 0 };
+        let has_capacity = world.borrow().cluster.nodes().len() < machines_max;
         let can_spare = active.len() > usize::from(replicas);
         let replica_counts = self.other_replica_counts(active.len(), replicas);
-        let changes_replicas = self.is_wide && self.rng.happens(350);
+        let changes_replicas = (self.is_wide || has_datacenters) && self.rng.happens(350);
         let topology_change = match if changes_replicas { 12 } else { self.rng.below(14) } {
             0..=2 if has_capacity || !joining.is_empty() => {
-                let Some(node) = self.joining_node(world, &joining).await else { return };
+                let Some(node) = self.joining_node(world, datacenter, &joining).await else {
+                    return;
+                };
                 TopologyChange::Join { node }
             }
             3 | 4 if can_spare => TopologyChange::Leave { node: member_id },
             5 | 6 if has_capacity || !joining.is_empty() => {
-                let Some(new) = self.joining_node(world, &joining).await else { return };
+                let Some(new) = self.joining_node(world, datacenter, &joining).await else {
+                    return;
+                };
                 let dead = self.rng.happens(400) && self.shut_down(world, member_id);
                 TopologyChange::Replace { old: member_id, new, dead }
             }
@@ -191,13 +179,26 @@ impl Operator {
             }
             8 if has_capacity && self.rng.happens(500) => {
                 // Register two nodes. The second waits until the moves of the first have finished.
-                let Some(first) = self.joining_node(world, &joining).await else { return };
-                self.joining_node(world, &[]).await;
+                let Some(first) = self.joining_node(world, datacenter, &joining).await else {
+                    return;
+                };
+                self.joining_node(world, datacenter, &[]).await;
                 TopologyChange::Join { node: first }
             }
             9 if self.rng.happens(200) => TopologyChange::Rebalance,
             10 | 11 => {
                 TopologyChange::Rezone { node: member_id, zone: self.rng.choose(&ZONES).to_owned() }
+            }
+            12 | 13 if has_datacenters => {
+                // A count of 0 removes the datacenter, and any other count adds it again.
+                let count = self.rng.choose(if replicas == 0 {
+                    &[1, 2, 3, 3, 3]
+                } else {
+                    &[0, 0, 1, 2, 3]
+                });
+                let count = count.min(u8::try_from(active.len()).expect("a small cluster"));
+                let replicas = ReplicaCounts::PerDatacenter(Replicas([(datacenter, count)].into()));
+                TopologyChange::Replicas { replicas }
             }
             12 | 13 if !replica_counts.is_empty() => {
                 TopologyChange::Replicas { replicas: self.rng.choose(&replica_counts).into() }
@@ -266,7 +267,8 @@ impl Operator {
         let member_id = self.rng.choose(&candidates);
         let (remaining, replicas) = {
             let head = world.borrow().cluster.head();
-            (head.eligible().filter(|member| member.id != member_id).count(), head.replicas())
+            let local = members_in(&head, world.borrow().cluster.datacenter_of(member_id));
+            (local.active.iter().filter(|id| **id != member_id).count(), local.replicas)
         };
         if remaining < usize::from(replicas)
             || world.borrow().is_finished
@@ -309,6 +311,7 @@ impl Operator {
     async fn joining_node(
         &mut self,
         world: &RefCell<SimWorld>,
+        datacenter: Datacenter,
         joining: &[NodeId],
     ) -> Option<NodeId> {
         if !joining.is_empty() {
@@ -323,14 +326,8 @@ impl Operator {
         let Some(ProposalOutcome::Done) = self.propose(world, invite).await else { return None };
         let zone = self.rng.choose(&[ZONES[0], ZONES[0], ZONES[1], ZONES[2]]).to_owned();
         let address = node_address(node);
-        let register = MembershipCommand::Register {
-            invitation,
-            node,
-            address,
-            datacenter: Default::default(),
-            zone,
-            weight: 1,
-        };
+        let register =
+            MembershipCommand::Register { invitation, node, address, datacenter, zone, weight: 1 };
         let Some(ProposalOutcome::Done) = self.propose(world, register).await else { return None };
         world.borrow_mut().cluster.add_machine(node);
         boot(world, node).await;
@@ -486,6 +483,25 @@ impl Operator {
             let remaining = duration.saturating_sub(started_at.elapsed());
             tokio::time::sleep(remaining.min(Duration::from_millis(100))).await;
         }
+    }
+}
+
+/// The members and the replica count of one datacenter.
+struct DatacenterMembers {
+    active: Vec<NodeId>,
+    joining: Vec<NodeId>,
+    replicas: u8,
+}
+
+fn members_in(view: &View, datacenter: Datacenter) -> DatacenterMembers {
+    let in_state = |state| {
+        let members = view.members().iter().filter(|member| member.datacenter == datacenter);
+        members.filter(|member| member.state == state).map(|member| member.id).collect()
+    };
+    DatacenterMembers {
+        active: in_state(MemberState::Active),
+        joining: in_state(MemberState::Joining),
+        replicas: view.datacenter_id(datacenter).map_or(0, |id| view.replicas_in(id)),
     }
 }
 

@@ -38,6 +38,7 @@ use crate::{
     },
     nemesis::Nemesis,
     operator::Operator,
+    profile::{Layout, SimProfile},
     recorder::{Recorder, RunRecord},
     session::{FIRST_CLIENT_ID, RegisterClient},
     stats::SimStats,
@@ -72,9 +73,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// One seed in this many also runs the scenario of [`access`].
 const ACCESS_EVERY: u64 = 16;
 
+/// The number of clients that read with a staleness bound in [`SimProfile::Staleness`].
+const BOUNDED_READERS: u32 = 3;
+
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct SimSettings {
+    /// The topology and the levels.
+    pub profile: SimProfile,
     /// The faults that may be injected.
     pub kinds: Vec<SimFaultKind>,
     /// If true, clients use all kinds of values and some use sessions. Otherwise they use only
@@ -136,7 +142,10 @@ async fn run_scenarios(seed: u64, settings: &SimSettings) -> SimResult {
         return access::run_scenario(seed, settings.verbose).await;
     }
     let mut result = main_scenario(seed, settings).await;
-    if settings.mutation.is_none() && seed.is_multiple_of(ACCESS_EVERY) {
+    if settings.mutation.is_none()
+        && settings.profile == SimProfile::Basic
+        && seed.is_multiple_of(ACCESS_EVERY)
+    {
         result.violations.extend(access::run_scenario(seed, settings.verbose).await.violations);
     }
     result
@@ -146,18 +155,29 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     // Mix the seed so that consecutive seeds are uncorrelated.
     let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xa701).next_u64());
     let nodes = rng.choose(&[5, 5, 5, 4, 6, 3]);
+    let layout = Layout::draw(settings.profile, seed, nodes);
+    let nodes = u32::try_from(layout.nodes.len()).expect("a small cluster");
+    let has_datacenters = layout.has_datacenters();
     let limits = HintLimits {
         // Either unlimited, or space for one or two states of one key.
         bytes_per_owner_max: rng.choose(&[u64::MAX, u64::MAX, 5000, 150, 150]),
         downtime_max: Duration::from_secs(rng.choose(&[100_000, 100_000, 6])),
     };
-    let mut cluster = SimCluster::new(nodes, limits, &mut rng);
+    let mut cluster = SimCluster::with_layout(layout, limits, &mut rng);
     let keys = ["a", "b", "c", "d"][..rng.between(2, 4) as usize].iter();
     let mut keys: Vec<String> =
         keys.chain(&COLD_KEYS).chain(&NARROW_KEYS).map(|key| (*key).to_owned()).collect();
-    let sessions = rng.between(3, 6) as u32;
+    let readers = if settings.profile == SimProfile::Staleness { BOUNDED_READERS } else { 0 };
+    let sessions = rng.between(3, 6) as u32 + readers;
     let mut fault_kinds = draw_fault_kinds(&mut rng, &settings.kinds);
     draw_disk_copy_faults(seed, &settings.kinds, &mut fault_kinds);
+    if has_datacenters {
+        let is_allowed = |kind: &SimFaultKind| settings.kinds.contains(kind);
+        let [cut, blackout] = SimFaultKind::DATACENTER_FAULTS;
+        let drawn =
+            [cut, cut, blackout].into_iter().filter(is_allowed).filter(|_| rng.happens(600));
+        fault_kinds.extend(drawn.collect::<Vec<_>>());
+    }
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
     // The guarantees of counters and sessions do not survive a rollback of the entire cluster.
     let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
@@ -178,8 +198,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         // A separate random number stream leaves other runs unchanged, so the seeds that catch rare
         // bugs still do.
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x71de).next_u64());
-        let may_be_wide =
-            settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
+        let may_be_wide = !has_datacenters
+            && settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
         if may_be_wide && has_ring_faults && nodes >= u32::from(WIDE_REPLICAS) && rng.happens(400) {
             cluster.widen(&mut rng);
             keys.extend(WIDE_KEYS.map(str::to_owned));
@@ -204,6 +224,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         keys.len(),
         cluster.unverified_start
     ));
+    if has_datacenters {
+        recorder.log(format_args!("{:?}", cluster.layout));
+    }
     let is_wide = cluster.is_wide;
     let world = RefCell::new(SimWorld::new(cluster, recorder, keys));
     let clients = sessions + 2 + if all_kinds { kinds::CLIENTS + 1 } else { 0 };
@@ -220,6 +243,19 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let mut register_clients: Vec<RegisterClient> = (0..sessions)
         .map(|number| RegisterClient::new(number, rng.split(), session_pause_ms))
         .collect();
+    if readers > 0 {
+        let (writers, readers) = register_clients.split_at_mut((sessions - readers) as usize);
+        writers.iter_mut().for_each(RegisterClient::prefer_majorities);
+        readers.iter_mut().for_each(RegisterClient::read_with_bounds);
+        let cluster = &world.borrow().cluster;
+        for node in cluster.nodes() {
+            // The bound tolerates a clock that is 1 % slow.
+            cluster
+                .machine(node)
+                .clock
+                .set_uptime_drift(rng.choose(&[-10_000, -10_000, 0, 10_000]));
+        }
+    }
     let final_reader = RegisterClient::new(sessions, rng.split(), 1);
     let typed_clients = match all_kinds {
         true => {
@@ -327,6 +363,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let record = recorder.finish();
     let check_result = crate::checker::check_history(&record.events);
     stats.quorum_overlap_reads = check_result.stats.guaranteed_reads;
+    stats.bounded_overlap_reads = check_result.stats.bounded_reads;
     violations.extend(check_result.violations.iter().map(ToString::to_string));
     SimResult { seed, violations, stats, record }
 }
@@ -396,6 +433,7 @@ fn count_promoted_owners(
 fn draw_fault_kinds(rng: &mut SeededRng, allowed: &[SimFaultKind]) -> Vec<SimFaultKind> {
     let is_drawn_here = |kind: &SimFaultKind| {
         !SimFaultKind::DISK_COPY_FAULTS.contains(kind)
+            && !SimFaultKind::DATACENTER_FAULTS.contains(kind)
             && !matches!(kind, SimFaultKind::Corruption | SimFaultKind::Backup)
     };
     let allowed: Vec<SimFaultKind> = allowed.iter().copied().filter(is_drawn_here).collect();
@@ -632,7 +670,7 @@ fn find_orphan(cluster: &SimCluster, head: &View, node: NodeId) -> Option<String
     let rows = durable_copies::all_rows(&cluster.machine(node).store, Keyspace::Data);
     let (row, _) = rows.iter().find(|(row, _)| {
         let at = rows::partition_of_data(row).expect("a data row contains its partition");
-        !head.owners(at).first(cluster.replicas(&cluster.key_name(row))).contains(node)
+        !head.owners(at).of(cluster.replication(&cluster.key_name(row))).contains(node)
     })?;
     Some(format!("{node} still stores {} but is not one of its replicas", row_key(row)))
 }

@@ -21,9 +21,14 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{NARROW_KEYS, REPLICATION_FACTOR, WIDE_KEYS},
+    profile,
     run::{COLD_KEYS, QUEUE_KEYS},
     world::{IssuedContext, SimWorld, decode_value, encode_value},
 };
+
+mod bounded;
+
+use bounded::BoundedReader;
 
 /// The first client ID on the network. All node IDs are lower.
 pub const FIRST_CLIENT_ID: u32 = 1000;
@@ -47,6 +52,10 @@ pub struct RegisterClient {
     uses_queue: bool,
     /// The queue key that it has just read and will delete next.
     dequeued: Option<String>,
+    /// Set if the client sends only reads with a staleness bound.
+    bounded_reader: Option<BoundedReader>,
+    /// True if most of its writes must be seen by such reads.
+    prefers_majorities: bool,
 }
 
 /// A request that is about to be sent.
@@ -60,6 +69,7 @@ struct RegisterRequest {
     quorum: QuorumRequest,
     repair: ReadRepairMode,
     timeout_ms: u32,
+    max_staleness_ms: Option<u32>,
 }
 
 /// The action to take after a response.
@@ -81,6 +91,8 @@ impl RegisterClient {
             session_tokens: None,
             uses_queue: false,
             dequeued: None,
+            bounded_reader: None,
+            prefers_majorities: false,
         }
     }
 
@@ -94,6 +106,16 @@ impl RegisterClient {
     /// Makes the client also write to [`QUEUE_KEYS`] and delete everything that it reads there.
     pub fn use_queue(&mut self) {
         self.uses_queue = true;
+    }
+
+    /// Makes the client send only reads with a staleness bound, about a hundred per second.
+    pub fn read_with_bounds(&mut self) {
+        (self.bounded_reader, self.pause_ms) = (Some(BoundedReader::default()), 30);
+    }
+
+    /// Makes most writes of the client strict majority writes, which a bounded read must reflect.
+    pub fn prefer_majorities(&mut self) {
+        self.prefers_majorities = true;
     }
 
     /// Sends requests until the run ends.
@@ -128,7 +150,9 @@ impl RegisterClient {
         let owners =
             u8::try_from(world.borrow().cluster.owners(key).len()).expect("owner count fits in u8");
         let copies = world.borrow().cluster.replicas(key).min(owners);
-        let quorum = QuorumRequest { r: level(copies), sloppy: Some(false), ..Default::default() };
+        let has_datacenters = world.borrow().cluster.layout.has_datacenters();
+        let r = if has_datacenters { Some(ConsistencyLevel::All) } else { level(copies) };
+        let quorum = QuorumRequest { r, sloppy: Some(false), ..Default::default() };
         let planned = RegisterRequest {
             key: key.to_owned(),
             op_kind: RegisterOperation::Get,
@@ -137,6 +161,7 @@ impl RegisterClient {
             quorum,
             repair: ReadRepairMode::Async,
             timeout_ms: 2000,
+            max_staleness_ms: None,
         };
         for _ in 0..3 {
             if matches!(self.send(world, &planned).await, RetryDecision::Done) {
@@ -146,6 +171,22 @@ impl RegisterClient {
     }
 
     fn next_request(&mut self, world: &SimWorld) -> Option<RegisterRequest> {
+        if let Some(reader) = &mut self.bounded_reader {
+            return Some(reader.next_request(&mut self.rng, world, self.number));
+        }
+        let mut request = self.next_counted_request(world)?;
+        let (rng, cluster) = (&mut self.rng, &world.cluster);
+        if cluster.layout.has_datacenters() {
+            request.quorum =
+                profile::draw_datacenter_quorum(rng, cluster, self.number, &request.key);
+        } else if self.prefers_majorities && rng.happens(800) {
+            request.quorum = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
+        }
+        Some(request)
+    }
+
+    /// Selects a request whose levels are counts, as in a cluster with one datacenter.
+    fn next_counted_request(&mut self, world: &SimWorld) -> Option<RegisterRequest> {
         let rng = &mut self.rng;
         if let Some(restarted) = world.restarted_node
             && rng.happens(400)
@@ -160,6 +201,7 @@ impl RegisterClient {
                 quorum: QuorumRequest { r, sloppy, ..Default::default() },
                 repair: ReadRepairMode::Async,
                 timeout_ms: 400,
+                max_staleness_ms: None,
             });
         }
         self.hot_key_share = if rng.happens(100) { rng.below(4) } else { self.hot_key_share };
@@ -280,6 +322,7 @@ impl RegisterClient {
                 ReadRepairMode::None,
             ]),
             timeout_ms: rng.choose(&[150, 400, 400, 1000, 1000, 3000]),
+            max_staleness_ms: None,
         })
     }
 
@@ -289,12 +332,14 @@ impl RegisterClient {
         world: &RefCell<SimWorld>,
         planned: &RegisterRequest,
     ) -> RetryDecision {
-        let copies = world.borrow().cluster.replicas(&planned.key);
-        let quorum = Quorum::new(&planned.quorum, copies).expect("generated quorum is valid");
+        let Some(quorum) = world.borrow().cluster.resolve(&planned.quorum, &planned.key) else {
+            return RetryDecision::Done; // The level is unavailable while its datacenter changes.
+        };
         let (op, call) = {
             let mut world = world.borrow_mut();
-            let nodes = world.cluster.nodes();
-            let via = planned.via.unwrap_or_else(|| self.rng.choose(&nodes));
+            let via = planned.via.unwrap_or_else(|| {
+                profile::draw_coordinator(&mut self.rng, &world.cluster, &planned.quorum)
+            });
             let op = world.next_op();
             let at_us = world.recorder.now_us();
             let levels = levels(&quorum, planned);
@@ -330,6 +375,10 @@ impl RegisterClient {
             self.epoch = self.epoch.max(*epoch);
         }
         let world = &mut world.borrow_mut();
+        let staleness = match &response {
+            Ok(Ok((_, Reply::Found(read)))) => read.receipt.staleness,
+            _ => None,
+        };
         let (reply, next) = match response {
             Ok(Ok((_, Reply::Written(stored)))) => {
                 (self.on_written(world, op, planned, &quorum, stored), RetryDecision::Done)
@@ -351,6 +400,11 @@ impl RegisterClient {
             _ => None,
         };
         world.recorder.event(HistoryEvent::End { op, at_us, reply });
+        if let Some(staleness) = staleness {
+            world.recorder.event(HistoryEvent::ProvenAge { op, age_us: staleness.age_micros });
+            world.stats.bounded_reads += 1;
+            world.stats.from_one_replica += u64::from(staleness.from_one_replica);
+        }
         if let Some(dot) = in_memory {
             world.track_unsynced_write(op, &planned.key, dot);
         }
@@ -410,7 +464,7 @@ impl RegisterClient {
     }
 
     fn record_context(&self, world: &mut SimWorld, op: Op, key: &str, context: Bytes) {
-        if !context.is_empty() {
+        if !context.is_empty() && self.bounded_reader.is_none() {
             let issued = world.issued_contexts.get_mut(key).expect("a key of this run");
             issued.push(IssuedContext { op, session: self.number, context });
         }
@@ -435,7 +489,7 @@ impl RegisterRequest {
                     quorum,
                     repair: self.repair,
                     newer_than: None,
-                    max_staleness_ms: None,
+                    max_staleness_ms: self.max_staleness_ms,
                 });
             }
         };
@@ -451,6 +505,7 @@ fn levels(quorum: &Quorum, planned: &RegisterRequest) -> Levels {
     match planned.op_kind {
         RegisterOperation::Get => Levels {
             blocking: planned.repair == ReadRepairMode::Blocking,
+            max_staleness_ms: planned.max_staleness_ms,
             ..Levels::for_read(quorum)
         },
         RegisterOperation::Put | RegisterOperation::Delete => Levels::for_write(quorum),

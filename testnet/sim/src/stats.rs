@@ -37,6 +37,12 @@ pub struct SimStats {
     pub reads: u64,
     /// Successful reads that had to return an earlier write because W + R > N.
     pub quorum_overlap_reads: u64,
+    /// Successful reads with a staleness bound.
+    pub bounded_reads: u64,
+    /// Bounded reads that one replica answered alone.
+    pub from_one_replica: u64,
+    /// Bounded reads that had to return an earlier write.
+    pub bounded_overlap_reads: u64,
     /// Acknowledged writes to kinds other than registers.
     pub typed_writes: u64,
     /// Successful reads of kinds other than registers.
@@ -96,6 +102,9 @@ impl SimStats {
         self.unanswered += other.unanswered;
         self.reads += other.reads;
         self.quorum_overlap_reads += other.quorum_overlap_reads;
+        self.bounded_reads += other.bounded_reads;
+        self.from_one_replica += other.from_one_replica;
+        self.bounded_overlap_reads += other.bounded_overlap_reads;
         self.typed_writes += other.typed_writes;
         self.typed_reads += other.typed_reads;
         self.strong_writes += other.strong_writes;
@@ -150,6 +159,13 @@ impl fmt::Display for SimStats {
             "    reads               {} ({} with W + R > N)",
             self.reads, self.quorum_overlap_reads
         )?;
+        if self.bounded_reads > 0 {
+            writeln!(
+                f,
+                "      with a bound      {} ({} from one replica, {} had to return a write)",
+                self.bounded_reads, self.from_one_replica, self.bounded_overlap_reads
+            )?;
+        }
         writeln!(f, "    no response         {}", self.unanswered)?;
         writeln!(f, "    exempt              {}", self.exempt)?;
         writeln!(

@@ -200,7 +200,7 @@ impl SimWorld {
                 let is_confirmed = |owner: &&NodeId| !unconfirmed.contains(&(*partition, **owner));
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
-            let is_lost = match head.owners(*partition).first(cluster.replicas(strong)) {
+            let is_lost = match head.owners(*partition).of(cluster.replication(strong)) {
                 PartitionOwners::One(set) => is_lost(&set),
                 PartitionOwners::Joint { old, new } => is_lost(&old) || is_lost(&new),
             };
@@ -218,7 +218,7 @@ impl SimWorld {
         }
         let head = cluster.head();
         let sets =
-            |key: &String| match head.owners(cluster.partition(key)).first(cluster.replicas(key)) {
+            |key: &String| match head.owners(cluster.partition(key)).of(cluster.replication(key)) {
                 PartitionOwners::One(set) => vec![set.to_vec()],
                 PartitionOwners::Joint { old, new } => vec![old.to_vec(), new.to_vec()],
             };

@@ -5,12 +5,14 @@ use std::process::Command;
 use atoll_sim::{
     faults::SimFaultKind,
     many::{RunControl, run_many, seeds_from_commit},
+    profile::SimProfile,
     run::SimSettings,
     stats::SimStats,
 };
 
 fn settings() -> SimSettings {
     SimSettings {
+        profile: SimProfile::Basic,
         kinds: SimFaultKind::ALL.to_vec(),
         all_kinds: true,
         mutation: None,

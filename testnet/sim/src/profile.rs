@@ -1,0 +1,139 @@
+//! The profiles of the main scenario: the topology of the cluster and the levels that clients use.
+
+use std::time::Duration;
+
+use atoll_ring::{ConsistencyLevel, Datacenter, NodeId, QuorumRequest, Replicas};
+use atoll_transport::rng::SeededRng;
+
+use crate::cluster::{REPLICATION_FACTOR, SimCluster};
+
+/// The variant of the main scenario that a run uses. All variants inject the same faults.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum SimProfile {
+    /// One datacenter.
+    #[default]
+    Basic,
+    /// Two or three datacenters, with the levels for them, a pinned bucket, faults of whole
+    /// datacenters, and datacenters that are added and removed.
+    Datacenters,
+    /// One or several datacenters, drifting monotonic clocks, and additional clients that send
+    /// reads with a staleness bound at a high rate.
+    Staleness,
+}
+
+impl SimProfile {
+    /// Returns the name used on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            SimProfile::Basic => "basic",
+            SimProfile::Datacenters => "datacenters",
+            SimProfile::Staleness => "staleness",
+        }
+    }
+}
+
+/// The name, the number of nodes and the replica count of each datacenter.
+type DatacenterSizes = &'static [(&'static str, u32, u8)];
+
+const DATACENTER_LAYOUTS: [DatacenterSizes; 8] = [
+    &[("eu", 3, 3), ("us", 3, 3)],
+    &[("eu", 3, 3), ("us", 3, 3)],
+    &[("eu", 4, 3), ("us", 4, 3)],
+    &[("eu", 4, 3), ("us", 2, 2)],
+    &[("eu", 3, 3), ("us", 2, 1)],
+    &[("eu", 3, 3), ("us", 3, 0)],
+    &[("eu", 3, 2), ("us", 3, 3)],
+    &[("eu", 3, 3), ("us", 2, 2), ("ap", 2, 1)],
+];
+
+/// The initial members of a cluster and the distance between its datacenters.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    /// The datacenter of each node, starting at n1.
+    pub nodes: Vec<Datacenter>,
+    /// The initial replica counts.
+    pub replicas: Replicas,
+    /// The one-way delay between datacenters.
+    pub wan_delay: Duration,
+    /// True if the narrow bucket is pinned to the first datacenter.
+    pub pins_narrow_bucket: bool,
+}
+
+impl Layout {
+    /// Returns the layout of `nodes` nodes in one datacenter.
+    pub fn single(nodes: u32) -> Layout {
+        Layout::new(&[("dc1", nodes, REPLICATION_FACTOR)])
+    }
+
+    /// Selects the layout of a run. `nodes` is its size if it has one datacenter.
+    pub fn draw(profile: SimProfile, seed: u64, nodes: u32) -> Layout {
+        let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xdc46).next_u64());
+        match profile {
+            SimProfile::Basic => Layout::single(nodes),
+            SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
+            SimProfile::Staleness | SimProfile::Datacenters => Layout {
+                wan_delay: Duration::from_millis(rng.choose(&[2, 30, 30, 75])),
+                pins_narrow_bucket: rng.happens(500),
+                ..Layout::new(rng.choose(&DATACENTER_LAYOUTS))
+            },
+        }
+    }
+
+    fn new(sizes: &[(&str, u32, u8)]) -> Layout {
+        let (mut nodes, mut replicas) = (Vec::new(), Replicas::default());
+        for (name, node_count, replica_count) in sizes {
+            let name: Datacenter = name.parse().expect("a valid name");
+            nodes.extend((0..*node_count).map(|_| name));
+            replicas.0.insert(name, *replica_count);
+        }
+        Layout { nodes, replicas, wan_delay: Duration::ZERO, pins_narrow_bucket: false }
+    }
+
+    /// Returns true if the cluster has more than one datacenter.
+    pub fn has_datacenters(&self) -> bool {
+        self.replicas.0.len() > 1
+    }
+}
+
+/// Returns the datacenter of a client.
+pub fn client_datacenter(cluster: &SimCluster, client: u32) -> Datacenter {
+    let head = cluster.head();
+    head.datacenters()[client as usize % head.datacenters().len()].name
+}
+
+/// Selects a coordinator: usually a node in the request's datacenter, otherwise any node.
+pub fn draw_coordinator(
+    rng: &mut SeededRng,
+    cluster: &SimCluster,
+    quorum: &QuorumRequest,
+) -> NodeId {
+    let local = quorum.datacenter.map(|datacenter| cluster.nodes_in(datacenter));
+    match local.filter(|nodes| !nodes.is_empty() && rng.happens(800)) {
+        Some(local) => rng.choose(&local),
+        None => rng.choose(&cluster.nodes()),
+    }
+}
+
+/// Selects the levels of a request in a cluster with several datacenters. It sets both r and w.
+pub fn draw_datacenter_quorum(
+    rng: &mut SeededRng,
+    cluster: &SimCluster,
+    client: u32,
+    key: &str,
+) -> QuorumRequest {
+    use ConsistencyLevel::{All, Count, EachQuorum, LocalOne, LocalQuorum, Quorum};
+    let levels = [LocalQuorum, EachQuorum, Quorum, LocalOne, Count(1), All];
+    let level = levels[rng.choose(&[0, 0, 0, 0, 0, 1, 1, 1, 2, 2, 3, 4, 5])];
+    let sloppy = rng.happens(300);
+    let request = |level| QuorumRequest {
+        r: Some(level),
+        w: Some(level),
+        sloppy: Some(sloppy),
+        datacenter: Some(client_datacenter(cluster, client)),
+        ..QuorumRequest::default()
+    };
+    match cluster.resolve(&request(level), key) {
+        Some(_) => request(level),
+        None => request(EachQuorum), // The client's datacenter has no replicas of the key.
+    }
+}
