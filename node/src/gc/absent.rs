@@ -33,7 +33,7 @@ use atoll_antientropy::{CausalContext, GcWatermark};
 use atoll_ring::{
     DatacenterId, DatacenterSet, Epoch, Member, MemberState, NodeId, Partition, View,
 };
-use atoll_wire::{GcStep, Shard, ShardWatermarks};
+use atoll_wire::{GcStep, Shard, ShardWatermarks, relay::hinted_datacenter};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
@@ -254,7 +254,8 @@ pub(super) async fn partitions_with_hints(
 ) -> Result<BTreeMap<Partition, DatacenterSet>, StoreError> {
     let mut found = BTreeMap::new();
     for target in replica.hints.targets() {
-        let datacenter = replica.cluster.view().datacenter_of(target);
+        let datacenter =
+            hinted_datacenter(target).or_else(|| replica.cluster.view().datacenter_of(target));
         let addressed = datacenter.map_or(DatacenterSet::ALL, DatacenterSet::only);
         let before = |partition: u16| rows::hint(target, &partition.to_be_bytes());
         let mut after = Some(before(range.start().0));

@@ -18,7 +18,7 @@ use atoll_ring::{NodeId, Partition};
 use atoll_wire::RootsDigest;
 use tokio::time::Instant;
 
-use super::AntiEntropy;
+use super::{AntiEntropy, handoff};
 use crate::replica::trees::TreeName;
 
 /// The minimum duration of an outage that may leave a backlog.
@@ -71,9 +71,7 @@ fn is_recent(at: Option<Instant>, duration: Duration, now: Instant) -> bool {
 impl AntiEntropy {
     /// Returns true if the peer is in another datacenter.
     pub(crate) fn is_remote(&self, peer: NodeId) -> bool {
-        let view = self.cluster.view();
-        view.has_several_datacenters()
-            && view.datacenter_of(peer) != view.datacenter_of(self.cluster.id)
+        self.cluster.remote_datacenter(peer).is_some()
     }
 
     /// Returns true if the peer is in another datacenter, and the writes that either side missed
@@ -92,8 +90,8 @@ impl AntiEntropy {
             return (false, false);
         }
         let is_receiving = |peer: NodeId| {
-            self.replica.hints.count(peer) > 0
-                && self.is_remote(peer)
+            self.is_remote(peer)
+                && handoff::has_hints_for(&self.replica, peer)
                 && self.cluster.failure_detector.is_up(peer)
         };
         let has_hints = !self.replica.hints.targets().is_empty()
