@@ -191,8 +191,8 @@ fn parse_name(text: &str) -> Result<Datacenter, String> {
 
 fn parse_ms(text: &str) -> Result<u32, String> {
     let time = humantime::parse_duration(text).ok();
-    let whole = time.filter(|time| time.subsec_nanos().is_multiple_of(1_000_000));
-    let ms = whole.and_then(|time| u32::try_from(time.as_millis()).ok());
+    let exact = time.filter(|time| time.subsec_nanos().is_multiple_of(1_000_000));
+    let ms = exact.and_then(|time| u32::try_from(time.as_millis()).ok());
     ms.filter(|ms| *ms <= RTT_MS_MAX).ok_or_else(|| {
         format!("invalid round-trip time {text:?}: expected whole milliseconds up to 1s, e.g. 60ms")
     })

@@ -142,8 +142,8 @@ impl LoadState {
         }
     }
 
-    /// Reads a key from all its owners in all datacenters, failing if one does not respond. A strong
-    /// key needs only a majority.
+    /// Reads a key from all its owners in all datacenters, failing if one does not respond. A
+    /// strong key needs only a majority.
     pub async fn get_from_all_owners(
         &self,
         key: u32,

@@ -439,7 +439,7 @@ mod tests {
         check(5, ModelReader::AnyNode, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
     }
 
-    /// The writer is in eu and the reader in us. Only n1 has samples, and it has never read from us.
+    /// The writer is in eu and the reader in us. Only n1 has samples, but none of remote reads.
     #[test]
     fn levels_and_bounds_cross_the_wan_only_when_they_must() {
         use ConsistencyLevel::{EachQuorum, LocalQuorum, Quorum as Majority};

@@ -65,7 +65,8 @@ pub(super) fn bounded(reads: &BoundedReads) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(age) = reads.proven_age_ms {
         lines.push(format!(
-            "bounded reads: {} % served by one replica; proven age: p50 {} ms, p99 {} ms, max {} ms",
+            "bounded reads: {} % served by one replica; proven age: p50 {} ms, p99 {} ms, \
+             max {} ms",
             fresh_percent(reads.reads, reads.from_one_replica),
             milliseconds(age.p50),
             milliseconds(age.p99),

@@ -319,8 +319,8 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
     let TuneReport { bucket, n, reporting_nodes, best, settings, alternatives, applied, .. } =
         report;
     let locations = report.from.zip(report.read_from);
-    let place = locations.map(|(from, to)| format!(", written from {from} and read from {to}"));
-    let subject = format!("for `{bucket}`, n={n}{}", place.unwrap_or_default());
+    let sites = locations.map(|(from, to)| format!(", written from {from} and read from {to}"));
+    let subject = format!("for `{bucket}`, n={n}{}", sites.unwrap_or_default());
     match best {
         Some(best) => {
             println!("\x1b[1m{}\x1b[0m   {subject}", best.setting);

@@ -187,7 +187,7 @@ mod tests {
     /// Each case gives the directed links that are cut, and the nodes to and from which a client in
     /// eu is cut off.
     #[test]
-    fn client_is_cut_off_only_with_its_whole_datacenter() {
+    fn client_is_cut_off_only_with_its_entire_datacenter() {
         let check = |cuts: &[(u32, u32)], outbound: &[u32], inbound: &[u32]| {
             let mut rules: BTreeMap<NodeId, Vec<LinkFault>> = BTreeMap::new();
             for (from, to) in cuts {
