@@ -585,7 +585,8 @@ impl Replication {
                     self.fsyncs.retain(|slot| *slot != owner);
                 }
                 self.request_fsyncs();
-                if self.tracker.counts(owner) && self.should_try_fallback(&refusal) {
+                let may_replace = self.tracker.counts(owner) || !self.is_remote(owner);
+                if may_replace && self.should_try_fallback(&refusal) {
                     self.handle_missed_owner(owner);
                 }
             }

@@ -210,7 +210,7 @@ async fn deliver_all(
     let mut pass = HandoffPass { delivered: 0, complete: true, has_postponed: false };
     loop {
         let mut resume_at = None;
-        while pass.complete {
+        while pass.complete && (scan.is_some() || !waiting.is_empty()) {
             if waiting.is_empty() {
                 let Some(current) = scan.take() else { break };
                 let page = disk.read_page(current.clone()).await?;
