@@ -274,6 +274,9 @@ impl Poller {
             return;
         };
         self.next_gap_search = now + GAP_PAUSE_MIN;
+        if self.collector.repair.is_catching_up(peer) {
+            return; // Each pair of owners would send the missed writes over the WAN again.
+        }
         let shared = replica.trees.shared(peer);
         let mut partitions: Vec<Partition> = shared.iter().map(|tree| tree.partition).collect();
         partitions.dedup();

@@ -22,7 +22,7 @@ const WARM_UP: Duration = Duration::from_millis(1500);
 /// Returns a key of a skewed distribution: half of the requests use the same one.
 fn key(number: u64) -> String {
     let random = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    format!("k{}", random.trailing_zeros().pow(2) * (1 + u32::from(random % 3 == 0)))
+    format!("k{}", random.trailing_zeros().pow(2) * (1 + u32::from(random.is_multiple_of(3))))
 }
 
 /// Increments and reads counters through all running nodes, 100 times per second each. Asserts that
