@@ -1,14 +1,14 @@
 //! `explain`: predicts how a request would be routed from the view, peer liveness and measured
 //! latencies, without sending anything.
 
-use atoll_ring::{NodeId, PartitionOwners};
+use atoll_ring::{ConsistencyLevel, NodeId, PartitionOwners};
 use atoll_wire::{
     ExplainReply, ExplainRequest, Failure, NodeDatacenters, ReplicaHealth, ReplicaInfo, Reply,
     explain::REPLICAS_MAX,
 };
 
 use crate::{
-    coordinate::{Coordinator, fallbacks::Fallbacks, quorum},
+    coordinate::{Coordinator, fallbacks::Fallbacks, get::bounded::bounded_quorum, quorum},
     replica::route::KeyRoute,
     request::{RequestContext, failed, peer_latency::Hop},
 };
@@ -35,7 +35,14 @@ fn build_explanation(
     is_recovering: impl Fn(NodeId) -> bool,
 ) -> Result<ExplainReply, Failure> {
     let route = KeyRoute::new(&coordinator.replica, ctx.bucket, request.key.clone())?;
-    let quorum = quorum(&request.quorum, &route)?;
+    let mut requested = request.quorum;
+    if let Some(bound_ms) = request.max_staleness_ms {
+        // The read is strict, and its bound covers only writes that owners have acknowledged.
+        let read = bounded_quorum(&requested, bound_ms, &route)?.read_requirements();
+        (requested.r, requested.sloppy) = (Some(read.acks.level()), Some(false));
+        requested.pr = Some(ConsistencyLevel::Count(0));
+    }
+    let quorum = quorum(&requested, &route)?;
     let owners = route.owners(quorum.n());
     let mut all = owners.all();
     let mut fallbacks = Fallbacks::for_route(&route).all();
