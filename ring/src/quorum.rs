@@ -268,7 +268,8 @@ impl ConsistencyLevel {
         matches!(self, ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum)
     }
 
-    /// Returns the replica count for n owners in one datacenter. An explicit count is not capped at n.
+    /// Returns the replica count for n owners in one datacenter. An explicit count is not capped at
+    /// n.
     fn resolve(self, n: NonZeroU8) -> u8 {
         match self {
             ConsistencyLevel::Count(count) => count,

@@ -10,8 +10,8 @@
 //!   new: n1 n2 n4   2        pending                reached
 //! ```
 //!
-//! With several datacenters, each owner set can have several [`QuorumClause`]s, all of which must be
-//! met.
+//! With several datacenters, each owner set can have several [`QuorumClause`]s, all of which must
+//! be met.
 //!
 //! Counting a joining node as an ordinary ack instead would lose acknowledged writes.
 //!
@@ -55,7 +55,8 @@ impl QuorumTally {
     }
 
     /// Returns a tally without votes for writing back the result of this read. Each clause requires
-    /// as many replicas as the read did, and enough that a later read with that clause overlaps them.
+    /// as many replicas as the read did, and enough that a later read with that clause overlaps
+    /// them.
     #[must_use]
     pub fn for_write_back(&self) -> QuorumTally {
         let mut tally = QuorumTally { slots: SmallVec::new(), ..self.clone() };

@@ -301,7 +301,8 @@ impl<'a> MerkleExchange<'a> {
         }
     }
 
-    /// Sends a request for the given bucket, batched if possible. A failure reply is returned as `Ok`.
+    /// Sends a request for the given bucket, batched if possible. A failure reply is returned as
+    /// `Ok`.
     pub(super) async fn call_for_bucket(
         &self,
         bucket: BucketId,

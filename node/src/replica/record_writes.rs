@@ -26,7 +26,8 @@ pub(crate) struct RecordWrites {
 }
 
 /// Returns the writes that store a state in place of the record summarized by `before`, and logs
-/// the change. `delta` is the digest of a state whose join with that record gives `state`, if known.
+/// the change. `delta` is the digest of a state whose join with that record gives `state`, if
+/// known.
 pub(crate) fn record_writes(
     replica: &LocalReplica,
     row: &Bytes,

@@ -43,7 +43,8 @@ const PARALLEL_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
 /// The reply to a yielding cancel of a running transaction. No other cancel returns this code.
 pub(super) const STILL_RUNNING: ErrorCode = ErrorCode::ConditionNotMet;
 
-/// Returns [`LOCK_WAIT_TIMEOUT`], or the three round trips that a transaction takes if that is more.
+/// Returns [`LOCK_WAIT_TIMEOUT`], or the three round trips that a transaction takes if that is
+/// more.
 fn lock_wait(strong: &StrongCoordinator, route: &KeyRoute) -> Duration {
     LOCK_WAIT_TIMEOUT.max(3 * super::majority_round_trip(&strong.cluster, route))
 }

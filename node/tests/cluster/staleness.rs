@@ -1,7 +1,8 @@
 //! Reads with a staleness bound under faults. The simulator's tests run the public scenarios again
 //! with a mutation, and expect them to fail.
 //!
-//! Unless a test says otherwise, [`READER`] misses a write that [`PEER`] and [`WRITER`] acknowledge.
+//! Unless a test says otherwise, [`READER`] misses a write that [`PEER`] and [`WRITER`]
+//! acknowledge.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,8 @@
 //! The consistency levels of a request, and which of them overlap.
 //!
 //! In one datacenter, levels are counts: `a` of the first `n` owners and `b` of the first `m` share
-//! an owner if a + b > max(n, m). With several datacenters, levels are compared by name, because the
-//! number of owners changes when a datacenter is added or removed:
+//! an owner if a + b > max(n, m). With several datacenters, levels are compared by name, because
+//! the number of owners changes when a datacenter is added or removed:
 //!
 //! | write \ read | one | local-quorum | local-quorum elsewhere | quorum | each-quorum | all |
 //! |---|---|---|---|---|---|---|

@@ -1,9 +1,9 @@
 //! Times the hedged request of a read. [`crate::request::hedge`] limits their number.
 //!
 //! An owner is late once it has exceeded its own p95, so a distant owner is not mistaken for a slow
-//! one. The hedge also waits for one round trip to the spare owner, because it could not be answered
-//! any sooner than that. The spare owner shares a clause with the late one, so a local level is
-//! never hedged to another datacenter.
+//! one. The hedge also waits for one round trip to the spare owner, because it could not be
+//! answered any sooner than that. The spare owner shares a clause with the late one, so a local
+//! level is never hedged to another datacenter.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ impl QuorumRead {
     }
 
     /// Returns the p95 of an owner's response times. The p95 of all nearby owners substitutes for
-    /// it if there are too few samples, and for the local disk, whose samples are mostly cache hits.
+    /// it if there are too few samples, and for the local disk, whose samples are mostly cache
+    /// hits.
     fn p95(&self, owner: NodeId) -> Option<Duration> {
         let coordinator = &self.coordinator;
         if owner != coordinator.cluster.id

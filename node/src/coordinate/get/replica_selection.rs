@@ -1,7 +1,7 @@
 //! Replica selection for reads: picks the minimum number of owners for each clause. Does no I/O.
 //!
-//! A moving partition has each clause for two owner sets. Most owners are in both, and their responses count for
-//! each.
+//! A moving partition has each clause for two owner sets. Most owners are in both, and their
+//! responses count for each.
 //!
 //! ```text
 //!   r = 2    old  n1 n2 n3     n1 and n2 are queried; n3 and n4 are in reserve

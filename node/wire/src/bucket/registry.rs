@@ -4,7 +4,7 @@
 //!   id ──▶ entry { definition, version, dropped }
 //!                  │           │        └─ never reset once it is true
 //!                  │           └─ (number, node) of the last property change; the greater wins
-//!                  └─ name, kind, N, datacenters and generation are immutable; the ID is their hash
+//!                  └─ name, kind, N, datacenters and generation are immutable and form the ID
 //! ```
 //!
 //! The version number is a change counter, not a timestamp. Concurrent changes with the same number

@@ -1,8 +1,9 @@
 //! Checks that overlapping quorums see each other; [`crate::levels`] defines which ones overlap. A
 //! read that starts after such a write was acknowledged must return its value, unless a superseding
 //! write had started, and must not return the values it superseded. A blocking read counts as a
-//! write of the values it returned. For a read with a staleness bound, the same holds for the writes
-//! that were acknowledged earlier than the bound, or than the age in its receipt, before it started.
+//! write of the values it returned. For a read with a staleness bound, the same holds for the
+//! writes that were acknowledged earlier than the bound, or than the age in its receipt, before it
+//! started.
 //!
 //! **Complexity.** Reads are grouped into a few classes of equal levels. For each class, one
 //! pass over the history maintains the required values of each key, ordered by time. A read
