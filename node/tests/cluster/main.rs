@@ -88,6 +88,7 @@ mod versions;
 mod voters;
 mod wan_hints;
 mod wan_repair;
+mod wan_rules;
 mod wan_writes;
 
 /// The server's allocator, so that the cost tests match production.

@@ -9,25 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{DEFAULT, RequestOptions, TestCluster, blind, incompressible_text},
-    wan_writes::{LOCAL, RTT, sloppy, timed_put, wan_copies},
+    wan_rules::{LOCAL, RTT, cluster_with_hints, keys, sloppy, wan_copies},
 };
-
-fn keys(count: usize) -> Vec<String> {
-    (0..count).map(|number| format!("k{number}")).collect()
-}
-
-/// Starts a cluster in which eu has one hint per key for us, which is still cut off.
-async fn cluster_with_hints(nodes: &str, keys: &[String]) -> TestCluster {
-    let cluster = TestCluster::start_datacenters(nodes, "3", RTT).await;
-    cluster.cut_off("us");
-    cluster.settle().await;
-    for key in keys {
-        assert!(timed_put(&cluster, key, &sloppy(LocalQuorum)).await < LOCAL);
-    }
-    sleep(LOCAL).await;
-    assert_eq!(cluster.hints().await, keys.len() as u64);
-    cluster
-}
 
 #[tokio::test(start_paused = true)]
 async fn hints_reach_a_distant_owner_at_10_000_per_second() {
@@ -66,27 +49,6 @@ async fn missed_write_crosses_once_after_a_cut_and_a_restart() {
     for key in &keys {
         cluster.assert_converged(key, &["v"]).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn datacenter_hint_is_kept_until_a_majority_has_fsynced_it() {
-    let mut cluster = cluster_with_hints("eu=3,us=3", &keys(1)).await;
-    let (via, us) = (cluster.owners_in("eu", "k0")[0], cluster.nodes_in("us"));
-    cluster.crash_all(&us[1..]);
-    cluster.heal();
-    cluster.settle().await;
-    assert_eq!((cluster.status(via).await.hints, wan_copies(&cluster).await), (1, 0));
-
-    cluster.cut_off("us");
-    cluster.boot_slow(us[1], Duration::from_millis(400)).await;
-    cluster.heal();
-    let started = Instant::now();
-    while cluster.status(via).await.hints > 0 {
-        assert!(started.elapsed() < Duration::from_secs(20), "the hint was never delivered");
-        sleep(Duration::from_millis(5)).await;
-    }
-    cluster.crash(us[1]);
-    assert!(us[..2].iter().all(|owner| cluster.on_disk(*owner, "k0").is_some()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,6 +13,7 @@ mod fast_paths;
 mod gc;
 mod kv679;
 mod moving;
+mod relays;
 mod same_seed;
 mod simulated_cluster;
 mod staleness;
