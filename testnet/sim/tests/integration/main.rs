@@ -8,6 +8,7 @@ mod bucket;
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod cluster;
 mod damage;
+mod datacenter_moves;
 mod durable_copies;
 mod fast_paths;
 mod gc;
