@@ -1,4 +1,7 @@
 //! Anti-entropy and garbage collection between datacenters, and pinned buckets.
+//!
+//! The simulator's integration tests rerun the public tests, each with a deliberate bug that the
+//! test must detect.
 
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use atoll_node::{
     GC_PERIOD,
     storage::{Keyspace, Store as _, rows},
 };
-use atoll_ring::{ConsistencyLevel::LocalQuorum, NodeId};
+use atoll_ring::{ConsistencyLevel::LocalQuorum, NodeId, TopologyChange};
 use atoll_wire::{
     BucketChange, BucketId, Channel, Envelope, ErrorCode, Failure, RegistryChange,
     ReplicateRequest, Reply, Request, Role,
@@ -36,23 +39,46 @@ async fn create_pinned(cluster: &TestCluster, name: &str) -> Result<BucketId, Fa
     }
 }
 
-/// Stores a new value under each key on one node only, so that no hints exist.
+/// Stores a state on one node only, so that no hints exist.
+async fn store_state(
+    cluster: &TestCluster,
+    node: NodeId,
+    bucket: BucketId,
+    key: String,
+    state: Vec<u8>,
+) {
+    let (epoch, role) = (cluster.view.epoch(), Role::Node);
+    let envelope = Envelope { epoch, remaining_ms: 5000, operation: 0, bucket, trace: false, role };
+    let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
+    let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;
+    assert!(matches!(reply, Ok((_, Reply::Replicated(_)))), "{reply:?}");
+}
+
+/// Returns a value that an earlier incarnation of n1 wrote with this counter.
+fn value(counter: u64, bytes: usize) -> CrdtState {
+    let event = DotEvent::single(Actor::new(1, 77), counter);
+    CrdtState::put(&CausalContext::new(), event, vec![7; bytes].into())
+}
+
+/// Stores the keys `k0`, `k1` and so on, with the counters 1, 2 and so on, on one node only.
 async fn store_on(cluster: &TestCluster, node: NodeId, bucket: BucketId, keys: u64, bytes: usize) {
-    let port = cluster.network.port(node);
     let store = |number: u64| {
-        let event = DotEvent::single(Actor::new(1, 77), number + 1);
-        let state = CrdtState::put(&CausalContext::new(), event, vec![7; bytes].into());
-        let request = ReplicateRequest::durable(format!("k{number}").into(), state.encode().into());
-        let (epoch, role) = (cluster.view.epoch(), Role::Node);
-        let envelope =
-            Envelope { epoch, remaining_ms: 5000, operation: 0, bucket, trace: false, role };
-        port.call(node, Channel::Bulk, envelope, Request::Replicate(request))
+        store_state(cluster, node, bucket, format!("k{number}"), value(number + 1, bytes).encode())
     };
     for first in (0..keys).step_by(256) {
-        for reply in join_all((first..keys.min(first + 256)).map(store)).await {
-            assert!(matches!(reply, Ok((_, Reply::Replicated(_)))), "{reply:?}");
-        }
+        join_all((first..keys.min(first + 256)).map(store)).await;
     }
+}
+
+async fn start_with_gc(nodes: &str, replicas: &str) -> TestCluster {
+    let mut cluster = TestCluster::start_datacenters(nodes, replicas, RTT).await;
+    cluster.gc_period = Some(GC_PERIOD);
+    let all = cluster.up();
+    cluster.crash_all(&all);
+    cluster.boot_all(&all).await;
+    cluster.enable_anti_entropy();
+    sleep(Duration::from_secs(10)).await;
+    cluster
 }
 
 /// Returns the number of a bucket's records on each node.
@@ -127,7 +153,7 @@ async fn other_pairs_repair_what_the_designated_pair_cannot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pinned_bucket_is_repaired_only_within_its_datacenter() {
+pub async fn pinned_bucket_is_repaired_only_within_its_datacenter() {
     let mut cluster = TestCluster::start_datacenters("eu=3,us=2", "eu=3,us=2", RTT).await;
     let refused = create_pinned(&cluster, "mars").await.expect_err("an unknown datacenter");
     assert_eq!(refused.code, ErrorCode::BadDatacenter);
@@ -148,15 +174,9 @@ async fn pinned_bucket_is_repaired_only_within_its_datacenter() {
 
 #[tokio::test(start_paused = true)]
 async fn collection_pauses_only_for_buckets_in_an_unreachable_datacenter() {
-    let mut cluster = TestCluster::start_datacenters("eu=2,us=2", "2", RTT).await;
-    cluster.gc_period = Some(GC_PERIOD);
-    let all = cluster.up();
-    cluster.crash_all(&all);
-    cluster.boot_all(&all).await;
-    cluster.enable_anti_entropy();
+    let cluster = start_with_gc("eu=2,us=2", "2").await;
     let pinned = create_pinned(&cluster, "eu").await.expect("a valid pin");
     let (buckets, local) = ([pinned, cluster.bucket()], at(LocalQuorum, "eu"));
-    sleep(Duration::from_secs(10)).await;
     for bucket in buckets {
         let put = cluster.client_of(bucket).put(NodeId(1), "k", "v", &blind(), &local).await;
         put.expect("eu is up");
@@ -175,4 +195,42 @@ async fn collection_pauses_only_for_buckets_in_an_unreachable_datacenter() {
     cluster.heal();
     sleep(Duration::from_secs(60)).await;
     assert_eq!(records(&cluster, cluster.bucket()), [0; 4]);
+}
+
+/// The tombstone in eu has a later dot of the same actor, so its watermark covers the value.
+#[tokio::test(start_paused = true)]
+pub async fn value_stored_only_in_an_unreachable_datacenter_survives_collection() {
+    let cluster = start_with_gc("eu=1,us=1", "1").await;
+    cluster.cut_off("us");
+    cluster.settle().await;
+    store_on(&cluster, NodeId(2), cluster.bucket(), 1, 10).await;
+    // A state is encoded as its kind, its context and its values.
+    let nothing = CrdtState::unknown(Kind::Register).encode();
+    let mut tombstone = vec![nothing[0]];
+    value(2, 0).context().encode_into(&mut tombstone);
+    tombstone.extend_from_slice(&nothing[2..]);
+    let deleted = cluster.keys_in_same_partition("k0", 2).remove(1);
+    store_state(&cluster, NodeId(1), cluster.bucket(), deleted.clone(), tombstone).await;
+    sleep(Duration::from_secs(40)).await;
+    cluster.heal();
+    sleep(Duration::from_secs(60)).await;
+    for node in cluster.up() {
+        assert_eq!(cluster.state(node, "k0"), Some(value(1, 10)), "{node}");
+        assert_eq!(cluster.state(node, &deleted), None, "{node}");
+    }
+}
+
+/// The removal is appended to the log directly, as if it had been accepted before the pin existed.
+#[tokio::test(start_paused = true)]
+pub async fn move_does_not_remove_the_last_owners_of_a_pinned_bucket() {
+    let cluster = TestCluster::start_datacenters("eu=2,us=1", "1", RTT).await;
+    let pinned = create_pinned(&cluster, "us").await.expect("a valid pin");
+    store_on(&cluster, NodeId(3), pinned, 20, 10).await;
+    let replicas = "us=0".parse().expect("valid replica counts");
+    cluster.propose_change(TopologyChange::Replicas { replicas }).await;
+    sleep(Duration::from_secs(20)).await;
+    let head = cluster.log.shared_head();
+    assert!(head.partitions().all().all(|partition| head.owners(partition).contains(NodeId(3))));
+    assert!(!head.moves().is_empty(), "the moves have begun");
+    assert_eq!(records(&cluster, pinned), [0, 0, 20]);
 }

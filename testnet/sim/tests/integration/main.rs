@@ -19,3 +19,4 @@ mod same_seed;
 mod simulated_cluster;
 mod staleness;
 mod strong;
+mod wan_repair;
