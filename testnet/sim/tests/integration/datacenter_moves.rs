@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind, Operation};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind, Operation, ReadValue};
 use atoll_node::{
     RECOVERY_DELAY, UnverifiedStart,
     mutation::{self, Mutation},
@@ -123,7 +123,7 @@ fn remaining_owners_copy_strong_keys_when_the_majority_shrinks() {
         });
         let reply = bucket.client().call(NodeId(2), get, 2000).await.expect("two of three");
         let Reply::Found(found) = reply else { panic!("unexpected reply to a get: {reply:?}") };
-        found.receipt.consensus.is_some_and(|consensus| consensus.revision > 0)
+        matches!(ReadValue::decode(&found.reading), Ok(ReadValue::Strong { value: Some(_), .. }))
     });
 }
 
