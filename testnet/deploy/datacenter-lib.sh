@@ -74,7 +74,7 @@ id_of() { sed -n 's/^node = /n/p' "$1.data/identity"; }
 admin() { on "$HOME_SITE" timeout 200 atoll "$@"; }
 
 # status_is FILTER: succeeds if the jq filter is true for the cluster's status.
-status_is() { { admin status -o json || true; } | tee status.json | jq -e "$1"; }
+status_is() { [ "$(admin status -o json | jq "$1")" = true ]; }
 
 # settles NODES: waits until that many nodes are healthy and no partition moves.
 settles() {

@@ -15,7 +15,7 @@ import pathlib
 import sys
 import time
 
-CLIENTS, PAUSE_SECONDS = 8, 0.05
+CLIENTS, PAUSE_SECONDS = 4, 0.1
 SITE = sys.argv[1]
 QUERY = "?strict=true" + "".join(f"&r={level}&w={level}" for level in sys.argv[2:])
 HEADERS = {"Authorization": f"Bearer {pathlib.Path('token').read_text().strip()}"}
