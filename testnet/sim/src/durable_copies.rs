@@ -67,7 +67,7 @@ impl DurableState {
 pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) -> GcWatermark {
     let row = rows::watermark(Shard::new(
         cluster.partition(key),
-        atoll_ring::Replication::everywhere(cluster.replicas(key)),
+        cluster.replication(key),
         kinds::key_kind(key),
     ));
     let applies = store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
