@@ -213,6 +213,7 @@ async fn remaining_owners_hold_every_write_when_a_datacenter_is_removed_and_adde
     assert_eq!(strong_value(&bucket, EU[1]).await.as_deref(), Some("four of six"));
     cluster.heal();
     US.iter().for_each(|node| cluster.faults(*node).hold([]));
+    cluster.settle().await; // A handoff to a node that is cut off would wait for its timeout.
     choose_without(&cluster, &bucket, &EU[2..], "two of three").await;
     assert!(US.iter().all(|node| data_rows(&cluster, *node).is_empty()), "cleanup has finished");
 
