@@ -276,8 +276,8 @@ fn views() -> CorpusEntries {
         with("epoch-1e300", &|d| d["epoch"] = json!(1e300)),
         with("partitions-3", &|d| d["partitions"] = json!(3)),
         with("partitions-2-to-32", &|d| d["partitions"] = json!(1u64 << 32)),
-        with("replicas-0", &|d| d["replicas"] = json!(0)),
-        with("replicas-256", &|d| d["replicas"] = json!(256)),
+        with("replicas-0", &|d| d["datacenters"][0]["replicas"] = json!(0)),
+        with("replicas-256", &|d| d["datacenters"][0]["replicas"] = json!(256)),
         with("no-members", &|d| d["members"] = json!([])),
         with("members-null", &|d| d["members"] = json!(null)),
         with("member-twice", &|d| d["members"][1] = d["members"][0].clone()),
@@ -327,7 +327,7 @@ fn views() -> CorpusEntries {
             bytes[18] = 3;
             framed(&bytes)
         }),
-        named("view-of-a-later-format", framed(&[&[3], &binary[1..]].concat())),
+        named("view-of-a-later-format", framed(&[&[4], &binary[1..]].concat())),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let members = framed(&[head, huge, &[0; 200]].concat());
@@ -413,7 +413,7 @@ fn lists() -> CorpusEntries {
         all.push(named(&format!("report-of-huge-{index}"), part(&huge.repeat(6))));
         all.push(named(
             &format!("watermarks-of-huge-{index}"),
-            part(&[&[1, 3][..], huge].concat()),
+            part(&[&[1, 3, 1][..], huge].concat()),
         ));
         all.push(named(&format!("moves-of-huge-{index}"), part(&huge.repeat(8))));
     }
@@ -511,10 +511,10 @@ fn framed(view: &[u8]) -> Vec<u8> {
     [&postcard::to_stdvec(&view.len()).expect("in memory")[..], view].concat()
 }
 
-/// The offset of the members, after the format, cluster, epoch, partitions, replicas and bucket N.
-const MEMBERS_OFFSET: usize = 1 + 16 + 4;
+/// The offset of the members, after the format, cluster, epoch, partitions, datacenter and N.
+const MEMBERS_OFFSET: usize = 1 + 16 + 2 + 7 + 1;
 /// The encoded size of the first member of [`view`].
-const MEMBER_BYTES: usize = 22;
+const MEMBER_BYTES: usize = 26;
 
 fn named(name: &str, bytes: Vec<u8>) -> (String, Vec<u8>) {
     (name.to_owned(), bytes)
@@ -543,10 +543,10 @@ fn header_of(frame: &[u8]) -> Vec<u8> {
 fn peers_of_zeros() -> Vec<u8> {
     let status = postcard::to_stdvec(&NodeStatus::default()).expect("in memory");
     let head = [&EPOCH[..], &status].concat();
-    let head = &head[..head.len() - 6]; // Omit the peer count and the fields after it.
-    let peers = (HEADER_BYTES_MAX - head.len() - 3 - 5) / 5;
+    let head = &head[..head.len() - 11]; // Omit the peer count and the fields after it.
+    let peers = (HEADER_BYTES_MAX - head.len() - 3 - 10) / 5;
     let count = postcard::to_stdvec(&peers).expect("in memory");
-    frame(MessageKind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 5]].concat(), &[])
+    frame(MessageKind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 10]].concat(), &[])
 }
 
 /// Returns a header filled with 7-byte replica entries, which exceeds the decoder's limit.
@@ -731,10 +731,14 @@ pub fn max_view_bytes() -> usize {
             (0..partitions).map(|partition| (partition.to_string(), value.clone())).collect()
         };
         let address = format!("{}a:65535", "a.".repeat(126));
+        let datacenter = |index: usize| format!("d{index:030}");
+        let datacenters = (0..atoll_ring::DATACENTERS_MAX).map(|index| {
+            json!({ "id": index, "name": datacenter(index), "replicas": if index == 0 { 16 } else { 0 } })
+        });
         let members = (0..MEMBERS_MAX).map(|index| {
             json!({
                 "id": id(index), "incarnation": u32::MAX, "address": address,
-                "client_address": address,
+                "client_address": address, "datacenter": datacenter(0),
                 "zone": "z".repeat(ZONE_BYTES_MAX), "weight": u32::MAX, "state": "active",
             })
         });
@@ -746,7 +750,8 @@ pub fn max_view_bytes() -> usize {
         });
         let document = json!({
             "cluster": "07".repeat(16), "epoch": u64::MAX, "partitions": partitions,
-            "replicas": 16, "bucket_n": 16, "members": members.collect::<Value>(),
+            "datacenters": datacenters.collect::<Value>(),
+            "bucket_n": 16, "members": members.collect::<Value>(),
             "removed": removed.collect::<Value>(), "invitations": invitations.collect::<Value>(),
             "voters": (0..VOTERS_MAX).map(id).collect::<Value>(),
             "owners": vec![owners(0); partitions], "last_changed": vec![1; partitions],

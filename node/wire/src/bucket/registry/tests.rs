@@ -314,7 +314,7 @@ fn concurrent_alterations_resolve_to_greater_version() {
     let unset = PropertyUpdate { set: Properties::default(), unset: vec![BucketProperty::R] };
     assert_eq!(after.alter(id, &unset, 9), Ok(true));
     assert_eq!(read(&after).0, None);
-    let bad = set(4);
+    let bad = set(17); // Counts up to 16 are checked against the view, in the node.
     assert!(matches!(after.alter(id, &bad, 9), Err(BucketChangeError::Invalid(_))));
 }
 
