@@ -98,13 +98,6 @@ fn variables(
         variables.push((format!("ATOLL_{name}_ADDRESS"), node.address.to_string()));
         variables.push((format!("ATOLL_{name}_DIR"), path(node.dir())));
     }
-    if testnet.has_datacenters() {
-        variables.push(("ATOLL_DATACENTERS".to_owned(), list(testnet.datacenters().iter())));
-        for (node, _) in nodes {
-            let name = node.id.to_string().to_uppercase();
-            variables.push((format!("ATOLL_{name}_DATACENTER"), node.datacenter.to_string()));
-        }
-    }
     variables
 }
 
