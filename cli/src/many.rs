@@ -112,6 +112,13 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
     options.max_staleness = args.staleness.max_staleness;
     args.request_flags.reject_session()?;
     let bulk = open_bucket(cluster, &options).await?;
+    if options.max_staleness.is_some() && bulk.bucket().1.kind == Kind::Strong {
+        bulk.client().close().await;
+        let message = "--max-staleness cannot be used with a strong bucket, whose reads are always \
+                       linearizable";
+        let hint = "omit it, or use a bucket of kind register, lww, counter, set, flag, max or map";
+        return Err(CliError::refused(message).hint(hint));
+    }
     let item = |key: ByteName| PipelineItem {
         exclusive_key: None,
         bytes: key.as_bytes().len(),
