@@ -26,7 +26,7 @@ pub struct MoveRules {
     pub after_death: AfterDeath,
     /// The holder of a new slot copies from all old owners.
     pub copy_to_new_slots: bool,
-    /// The data of a removed slot is copied to a remaining owner.
+    /// If a slot is removed, the remaining owners copy from all old owners.
     pub copy_removed_slots: bool,
     /// Nodes that are declared dead really are down.
     pub dead_nodes_stay_down: bool,
@@ -188,12 +188,12 @@ impl<'a> MoveModel<'a> {
         view: usize,
         rules: MoveRules,
     ) -> Vec<(Option<usize>, usize)> {
-        let (old, new_len) = (history.old_owners(view), history.target_owners(view).len());
-        let is_slot_removed = |from: usize| old.iter().skip(new_len).any(|holder| *holder == from);
+        let removes_slots = history.target_owners(view).len() < history.old_owners(view).len();
         let mut needed = history.copies(view);
         needed.retain(|(from, _)| match from {
+            None if removes_slots => rules.copy_removed_slots,
             None => rules.copy_to_new_slots,
-            Some(from) => rules.copy_removed_slots || !is_slot_removed(*from),
+            Some(_) => true,
         });
         needed
     }
