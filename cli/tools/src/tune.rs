@@ -410,7 +410,10 @@ impl TuneArgs {
     ) -> CliResult<(Datacenter, Datacenter)> {
         let storing = view.serving_datacenters().intersection(bucket.replication().datacenters);
         let stores = |name: &_| view.datacenter_id(*name).is_some_and(|id| storing.contains(id));
-        if let Some(name) = self.from.iter().chain(&self.read_from).find(|name| !stores(*name)) {
+        // The client's own datacenter need not store the bucket, but it must exist.
+        let unknown = view.datacenter_id(own).is_none().then_some(own);
+        let mut named = self.from.iter().chain(&self.read_from).chain(&unknown);
+        if let Some(name) = named.find(|name| !stores(*name)) {
             return Err(CliError::refused(format!(
                 "datacenter {name} has no replicas of `{}`; use one of these: {}",
                 bucket.name,
