@@ -4,8 +4,7 @@
 //! the usual case for distant owners:
 //!
 //! - If the coordinator has no state yet but has queried a nearby replica, it briefly waits for
-//! that
-//!   response, and sends its digest.
+//!   that response, and sends its digest.
 //! - Only the nearest distant owner may return a large state. Another one reports the size instead,
 //!   and is queried again with the digest of the state that has arrived by then.
 

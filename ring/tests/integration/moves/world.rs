@@ -212,6 +212,9 @@ impl<'a> MoveModel<'a> {
             self.steps.push(step);
             return false;
         }
+        if let Some(copy) = next.iter().copied().find(|next| self.is_idle_copy(state, *next)) {
+            next = vec![copy];
+        }
         for (step, state) in next {
             self.steps.push(step);
             if !self.visit(state) {
@@ -220,6 +223,20 @@ impl<'a> MoveModel<'a> {
             self.steps.pop();
         }
         true
+    }
+
+    /// Returns true for a copy that changes nothing but its own progress, in a move that removes
+    /// slots. Such a move needs a copy per pair of owners, too many to explore in every order.
+    /// Completing the copy at once loses no violation: a later copy could only add a holder.
+    fn is_idle_copy(
+        &self,
+        state: MoveModelState,
+        (step, after): (MoveModelStep, MoveModelState),
+    ) -> bool {
+        let view = usize::from(state.view);
+        matches!(step, MoveModelStep::Copy(..))
+            && (after.holders, after.known_view) == (state.holders, state.known_view)
+            && self.history.target_owners(view).len() < self.old_owners[view].len()
     }
 
     /// Adds the transition to the next view if its preconditions hold.
