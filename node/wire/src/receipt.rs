@@ -132,13 +132,14 @@ impl Receipt {
                 clauses.iter().find_map(|clause| self.clause_violation(clause))
             }
             None => {
+                // The coordinator may have had fewer datacenters in its view than the caller.
                 let slots: BTreeSet<u32> = self.replicas.iter().map(slot).collect();
                 self.clause_violation(&QuorumClause {
                     owners: slots.into_iter().map(NodeId).collect(),
                     datacenter: None,
-                    acks: quorum.w(),
-                    owner_acks: quorum.pw(),
-                    durable: quorum.dw(),
+                    acks: requirements.acks.size.of(self.n),
+                    owner_acks: requirements.owners.size.of(self.n),
+                    durable: requirements.durable.size.of(self.n),
                 })
             }
         };
