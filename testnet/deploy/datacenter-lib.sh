@@ -83,6 +83,17 @@ settles() {
         fail "$1 nodes did not settle: $(admin status)"
 }
 
+# bench SITE NAME ARGUMENT...: runs a benchmark and stores its report in NAME.json.
+bench() {
+    on "$1" atoll bench run -o json "${@:3}" >"$2.json" 2>"$2.err" || fail "$2: $(cat "$2.err")"
+}
+
+# require NAME FILTER: fails unless the jq filter is true for a report.
+require() {
+    jq -e "$2" "$1.json" >/dev/null || fail "$1: $2 is false:" \
+        "$(jq -c '.reads.errors, .writes.errors, .datacenters, .bounded' "$1.json")"
+}
+
 # start_writers SITE [LEVEL]: starts the clients of datacenter_load.py in a site.
 start_writers() {
     spawn "$1" "writers-$1.log" python3 "$REPOSITORY/testnet/deploy/datacenter_load.py" "$@"

@@ -4,12 +4,6 @@
 . "$(dirname "$0")/datacenter-lib.sh"
 SMALL_KEYS=100000 LARGE_KEYS=20000
 
-# bench SITE NAME ARGUMENT...: runs a benchmark and stores its report in NAME.json.
-bench() {
-    on "$1" atoll bench run --timeout 10s -o json "${@:3}" >"$2.json" 2>out || fail "$2: $(cat out)"
-}
-# require NAME FILTER: fails unless the jq filter is true for a report.
-require() { jq -e "$2" "$1.json" >/dev/null || fail "$1: $2 is false: $(jq -c '.datacenters, .bounded' "$1.json")"; }
 # p99 NAME: measures three times and prints the median p99 of reads and of writes, in milliseconds.
 p99() {
     for run in 1 2 3; do
@@ -33,11 +27,12 @@ rate() {
 
 sites 60 eu us
 found 3 eu1 eu2 eu3
-for bucket in hot large; do admin bucket create $bucket >out 2>&1 || fail "$(cat out)"; done
+for bucket in hot large; do admin bucket create $bucket --kind register >out 2>&1 || fail "$(cat out)"; done
 read -r single_read single_write < <(p99 single)
 
 # One node in us receives everything over the WAN: by a join, by hints and after losing its disk.
-bench eu preload --bucket large --keys $LARGE_KEYS --value-bytes 10000 --for 100ms --warmup 0s --read-ratio 1
+bench eu preload --bucket large --keys $LARGE_KEYS --value-bytes 10000 --for 100ms --warmup 0s \
+    --read-ratio 1 --timeout 10s
 start us1
 settles 4
 spawn eu light.log atoll bench run --bucket hot --rate 50 --read-ratio 1 --keys 1000 --for 10m
@@ -50,7 +45,8 @@ within 60 eval '[ "$(keys_of us1)" = 1000 ]' || fail "the dropped bucket is not 
 
 disconnect us
 within 20 status_is '.healthy | not' || fail "the cut is not detected"
-bench eu missed --keys $SMALL_KEYS --value-bytes 200 --for 100ms --warmup 0s --read-ratio 1
+bench eu missed --keys $SMALL_KEYS --value-bytes 200 --for 100ms --warmup 0s \
+    --read-ratio 1 --timeout 10s
 reconnect us
 echo "hint delivery: $(rate us1 1000 $((SMALL_KEYS + 1000))) keys/s"
 settles 4
