@@ -37,6 +37,7 @@ use crate::{
     strong::StrongCoordinator,
 };
 
+mod congestion;
 mod descent;
 pub(crate) mod dump;
 pub(crate) mod exchange;

@@ -112,7 +112,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         }
         let rejected_before = rejected.rows.len();
         let round_trip = members.iter().map(|member| repair.cluster.ping_time(*member)).max();
-        let pace = Pace::new(&repair, round_trip.unwrap_or_default());
+        let pace = Pace::new(round_trip.unwrap_or_default(), now);
         let pass = deliver_all(&repair, target, to, pace, &mut rejected.rows);
         let Ok(pass) = Scope::Background.wrap(pass).await else {
             return; // Storage failed; the node is stopping.
@@ -223,7 +223,9 @@ async fn deliver_all(
             if !pace.has_room(bytes) {
                 break;
             }
-            let Ok(timeout) = pace.start(repair, bytes).map_err(|at| resume_at = Some(at)) else {
+            let started_at = repair.clock.now();
+            let Ok(timeout) = pace.start(bytes, started_at).map_err(|at| resume_at = Some(at))
+            else {
                 break;
             };
             let Some((row, value)) = waiting.pop_front() else { break };
@@ -233,17 +235,17 @@ async fn deliver_all(
             }
             in_flight.push(async move {
                 let outcome = deliver_one(&repair.replica, target, to, &row, &value, timeout).await;
-                (row, value, outcome)
+                (row, value, outcome, repair.clock.now() - started_at)
             });
         }
-        let (row, value, outcome) = tokio::select! { biased;
+        let (row, value, outcome, latency) = tokio::select! { biased;
             Some(delivery) = in_flight.next() => delivery,
             () = sleep_until(resume_at), if resume_at.is_some() => continue,
             else => return Ok(pass),
         };
-        pace.finish(value.len());
+        pace.finish(value.len(), matches!(outcome, Delivery::Done).then_some(latency));
         match outcome {
-            Delivery::Done => {
+            Delivery::Done | Delivery::Obsolete => {
                 let remove = || hints.remove_delivered(target, &row, &value);
                 pass.delivered +=
                     u64::from(disk.in_partition(&rows::data_of_hint(&row), remove).await?);
@@ -276,6 +278,8 @@ struct Hint {
 enum Delivery {
     /// An owner, or a majority in the datacenter, has fsynced the hint.
     Done,
+    /// The bucket was dropped. It never returns, so its hints are discarded.
+    Obsolete,
     /// The owner rejected this hint, e.g. because it has a different view. Other hints may proceed.
     Rejected,
     /// Too few of the key's owners in the datacenter are up. Nothing was sent.
@@ -296,7 +300,7 @@ async fn deliver_one(
 ) -> Delivery {
     let data_row = rows::data_of_hint(row);
     if replica.buckets.is_dropped(bucket_of_row(&data_row)) {
-        return Delivery::Done; // A dropped bucket never returns, so its hints are discarded.
+        return Delivery::Obsolete;
     }
     let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::Rejected };
     let Some(state) = LocalCopy::decode(row, Some(value.clone())).record().map(|it| it.bytes)

@@ -5,9 +5,10 @@
 //! repair a key twice, or to repair it during a write.
 //!
 //! Keys are repaired in groups whose requests share messages ([`crate::cluster::batch`]), and as
-//! many groups are in flight as the [window](super::window) allows. The size of a state is unknown
-//! in advance, so each key reserves a number of bytes that follows the sizes seen so far. A larger
-//! state is not transferred, and its key is repeated with a sufficient reservation.
+//! many groups are in flight as the [window](super::window) and the peer's
+//! [load](super::congestion) allow. The size of a state is unknown in advance, so each key reserves
+//! a number of bytes that follows the sizes seen so far. A larger state is not transferred, and its
+//! key is repeated with a sufficient reservation.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,8 +27,10 @@ use futures_util::{
     future::try_join_all,
     stream::{FuturesUnordered, StreamExt as _},
 };
+use parking_lot::Mutex;
 
 use super::{
+    congestion::CongestionWindow,
     descent::TreeDiff,
     exchange::{ExchangeError, MerkleExchange, failed},
 };
@@ -167,13 +170,17 @@ impl MerkleExchange<'_> {
             estimated_bytes: RESERVATION_BYTES_INITIAL,
         };
         let group_bytes = self.window.bytes / GROUPS_MIN;
+        let limits = GROUPS_MIN * BATCH_MAX..=self.window.groups.max(GROUPS_MIN) * BATCH_MAX;
+        let round_trip = self.repair.cluster.ping_time(self.peer);
+        let congestion = Mutex::new(CongestionWindow::new(limits, round_trip));
         let (mut in_flight, mut reserved, mut repaired) = (FuturesUnordered::new(), 0, 0);
         loop {
             while in_flight.is_empty() && self.repair.replica.disk.is_full() {
                 tokio::time::sleep(DISK_PAUSE).await;
             }
+            let groups_max = congestion.lock().size() / BATCH_MAX;
             while in_flight.is_empty()
-                || (in_flight.len() < self.window.groups && !self.repair.replica.disk.is_full())
+                || (in_flight.len() < groups_max && !self.repair.replica.disk.is_full())
             {
                 let free = self.window.bytes.saturating_sub(reserved);
                 let single_max = if in_flight.is_empty() { usize::MAX } else { free };
@@ -182,7 +189,7 @@ impl MerkleExchange<'_> {
                     break;
                 }
                 reserved += group.iter().map(|key| key.reserved_bytes).sum::<usize>();
-                in_flight.push(self.repair_group(group));
+                in_flight.push(self.repair_group(group, &congestion));
             }
             let Some(group) = in_flight.next().await.transpose()? else { break };
             pending.observe(&group);
@@ -234,12 +241,14 @@ impl MerkleExchange<'_> {
     async fn repair_group(
         &self,
         keys: Vec<DifferingKey>,
+        congestion: &Mutex<CongestionWindow>,
     ) -> Result<Vec<RepairedKey>, ExchangeError> {
         let rows: Vec<Bytes> = keys.iter().map(|key| key.row.clone()).collect();
         self.repair.replica.disk.prefetch(rows).await;
         let repair = |key: DifferingKey| async move {
             let (partition, row) = (key.tree.partition, key.row.clone());
-            let (outcome, bytes) = self.repair_key(partition, row, key.reserved_bytes).await?;
+            let (outcome, bytes) =
+                self.repair_key(partition, row, key.reserved_bytes, congestion).await?;
             Ok((key, outcome, bytes))
         };
         try_join_all(keys.into_iter().map(repair)).await
@@ -253,6 +262,7 @@ impl MerkleExchange<'_> {
         partition: Partition,
         row: Bytes,
         bytes_max: usize,
+        congestion: &Mutex<CongestionWindow>,
     ) -> Result<(KeyRepairOutcome, usize), ExchangeError> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("an exchange finds only data rows");
         let Some(kind) = self.repair.replica.kind_of(bucket) else {
@@ -268,7 +278,10 @@ impl MerkleExchange<'_> {
             known_digest: summary.map_err(failed)?.map(|summary| summary.digest.0),
             ballot: None,
         };
-        let (remote, fetched) = match self.call_for_bucket(bucket, Request::Fetch(fetch)).await? {
+        let sent_at = self.repair.clock.now();
+        let reply = self.call_for_bucket(bucket, Request::Fetch(fetch)).await?;
+        congestion.lock().on_reply(self.repair.clock.now() - sent_at, true);
+        let (remote, fetched) = match reply {
             Reply::Fetched(fetched) if fetched.digest_matches => {
                 return Ok((KeyRepairOutcome::WasInFlight, 0));
             }

@@ -12,9 +12,10 @@ use crate::{
     wan_rules::{LOCAL, RTT, cluster_with_hints, keys, sloppy, wan_copies},
 };
 
+/// Delivery starts slowly, because the owner's capacity is unknown.
 #[tokio::test(start_paused = true)]
 async fn hints_reach_a_distant_owner_at_10_000_per_second() {
-    let (cluster, keys) = (TestCluster::start(3).await, keys(2000));
+    let (cluster, keys) = (TestCluster::start(3).await, keys(4000));
     let (via, far) = (cluster.up()[0], cluster.up()[2]);
     cluster.network.set_delay(via, far, Duration::from_millis(50));
     cluster.network.set_delay(far, via, Duration::from_millis(50));
@@ -28,8 +29,16 @@ async fn hints_reach_a_distant_owner_at_10_000_per_second() {
     while cluster.status(far).await.keys == 0 {
         sleep(Duration::from_millis(5)).await;
     }
+    let started = Instant::now();
+    sleep(Duration::from_millis(50)).await;
+    assert!(cluster.status(far).await.keys <= 16);
+    while cluster.status(far).await.keys < 2000 {
+        assert!(started.elapsed() < Duration::from_millis(800));
+        sleep(Duration::from_millis(5)).await;
+    }
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(cluster.status(far).await.keys, 2000);
+    assert_eq!(cluster.status(far).await.keys, 4000);
+    sleep(Duration::from_millis(50)).await; // The last acknowledgements return.
     assert_eq!(cluster.hints().await, 0);
 }
 
