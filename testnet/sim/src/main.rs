@@ -46,7 +46,7 @@ Examples:
   atoll-sim --seeds 17 --trace 17.trace   write the trace of one run
   atoll-sim --mutations                    check that injected bugs are detected
   atoll-sim --profile datacenters         several datacenters, cuts between them, their levels
-  atoll-sim --profile staleness           about 10,000 reads with a staleness bound per seed
+  atoll-sim --profile staleness           about 3,500 reads with a staleness bound per seed
   atoll-sim --scenario kv679              run only the kv679 model
   atoll-sim --scenario bit-rot            10,000 single-bit errors in storage files
 
