@@ -294,7 +294,8 @@ pub fn apply_strong_quorum(options: &mut Options) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use atoll_ring::Quorum;
+    use atoll_ring::{ClusterId, Member, MemberState, Partitions, Quorum, Replication, View};
+    use atoll_wire::NodeDatacenters;
 
     use super::*;
 
@@ -337,6 +338,58 @@ mod tests {
             .into_iter()
             .map(|[label, text]| (label, text))
             .collect()
+    }
+
+    /// Returns the reason for the consistency of a request in eu. Both eu and us have three owners.
+    fn reason_in_eu(r: &str, w: &str, sloppy: bool) -> String {
+        let member = |id: u32| Member {
+            id: NodeId(id),
+            incarnation: 0,
+            address: ([127, 0, 0, 1], 7400).into(),
+            client_address: None,
+            datacenter: if id <= 3 { "eu" } else { "us" }.parse().unwrap(),
+            zone: "z".into(),
+            weight: 1,
+            state: MemberState::Active,
+        };
+        let (partitions, members) = (Partitions::new(1).unwrap(), (1..=6).map(member).collect());
+        let (view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).unwrap();
+        let request = QuorumRequest {
+            r: Some(r.parse().unwrap()),
+            w: Some(w.parse().unwrap()),
+            sloppy: Some(sloppy),
+            datacenter: "eu".parse().ok(),
+            ..QuorumRequest::default()
+        };
+        let details = ExplainReply {
+            quorum: Quorum::resolve(&request, &view, Replication::everywhere(3)).unwrap(),
+            datacenters: NodeDatacenters::new(&view, (1..=6).map(NodeId)),
+            owners: (1..=6).collect(),
+            fallbacks: Vec::new(),
+            ..example_details(&QuorumRequest::default(), None)
+        };
+        let [_, reason] = consistency(&details, false);
+        reason
+    }
+
+    #[test]
+    fn overlap_within_one_datacenter_names_it_and_counts_only_its_owners() {
+        let overlap = "in datacenter eu, 2 + 2 > 3: among 3 owners";
+        let too_few = "in datacenter eu, r + w = 1 + 2 is not above n = 3";
+        for (r, w, sloppy, start) in [
+            ("each-quorum", "local-quorum", false, overlap),
+            ("local-quorum", "each-quorum", false, overlap),
+            ("local-quorum", "local-quorum", false, overlap),
+            ("local-one", "local-quorum", false, too_few),
+            ("local-one", "each-quorum", false, too_few),
+            ("each-quorum", "local-quorum", true, "the quorums overlap in datacenter eu, but"),
+            ("each-quorum", "each-quorum", false, "4 + 4 > 6"),
+            ("local-quorum", "all", false, "2 + 6 > 6"),
+            ("local-quorum", "quorum", false, "r + w = 2 + 4 is not above n = 6"),
+        ] {
+            let reason = reason_in_eu(r, w, sloppy);
+            assert!(reason.starts_with(start), "r {r}, w {w}: {reason}");
+        }
     }
 
     /// The default quorum is sloppy, so consistency is eventual. One owner is down.
