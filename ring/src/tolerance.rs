@@ -51,7 +51,8 @@ pub enum EventualReason {
         r: u8,
         /// The number of acks that a write waits for.
         w: u8,
-        /// The number of participating owners.
+        /// The number of participating owners, or if the quorums are compared within one
+        /// datacenter, the number there. `r` and `w` count among these.
         n: u8,
     },
     /// The quorums are large enough, but may include fallbacks.
@@ -71,7 +72,6 @@ impl Consistency {
     #[must_use]
     pub fn for_quorums(read: &Quorum, write: &Quorum) -> Consistency {
         let (reading, writing) = (read.read_requirements(), write.write_requirements());
-        let n = read.replicas().max(write.replicas());
         if let Some((r, w, n)) = read.overlap(reading.owners, write, writing.owners) {
             let fsynced = read.overlap(reading.owners, write, write.fsynced_owners());
             Consistency::Strict { r, w, n, after_power_loss: fsynced.is_some() }
@@ -79,7 +79,8 @@ impl Consistency {
             let (pr, pw) = (read.pr(), write.pw());
             Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n })
         } else {
-            Consistency::Eventual(EventualReason::TooFew { r: read.r(), w: write.w(), n })
+            let (r, w, n) = read.overlap_terms(reading.acks, write, writing.acks);
+            Consistency::Eventual(EventualReason::TooFew { r, w, n })
         }
     }
 

@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::{
-    Client, Consistency, ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate,
-    LatencySummary, LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth, ReplicaInfo,
+    Client, Consistency, ConsistencyLevel, EventualReason, ExplainReply, Explanation,
+    LatencyEstimate, LatencySummary, LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth,
+    ReplicaInfo,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -129,16 +130,28 @@ pub fn consistency(details: &ExplainReply, is_strong: bool) -> [String; 2] {
     let consistency = details.consistency();
     let label = Consistency::label(&details.quorum, &details.quorum);
     let is_spread = details.datacenter_losses().len() > 1;
+    let counts_fallbacks =
+        matches!(consistency, Consistency::Eventual(EventualReason::FallbacksCount { .. }));
+    let overlap = match datacenters::place_of_overlap(details).filter(|_| is_spread) {
+        None => consistency.to_string(),
+        // pr and pw may count owners in other datacenters, so their sum would prove nothing.
+        Some(name) if counts_fallbacks => format!(
+            "the quorums overlap in datacenter {name}, but fallbacks may substitute for owners: \
+             if owners are unreachable, a read may miss a write until its hint is delivered \
+             (--strict counts owners only)"
+        ),
+        Some(name) => format!("in datacenter {name}, {consistency}"),
+    };
     let reason = match datacenters::levels(details).filter(|_| is_spread) {
         Some([read, write])
             if label != "strict" && read.datacenter.is_some() && write.datacenter.is_some() =>
         {
-            format!("{consistency}. Reads may miss recent writes from other datacenters")
+            format!("{overlap}. Reads may miss recent writes from other datacenters")
         }
         _ if label == "local-strict" => {
-            format!("{consistency}. This may not hold for requests from other datacenters")
+            format!("{overlap}. This may not hold for requests from other datacenters")
         }
-        Some(_) | None => consistency.to_string(),
+        Some(_) | None => overlap,
     };
     [label.into(), reason]
 }

@@ -151,7 +151,19 @@ impl Quorum {
         writer: &Quorum,
         write: Threshold,
     ) -> Option<(u8, u8, u8)> {
-        let (r, w, n) = match (read.scope, write.scope) {
+        let (r, w, n) = self.overlap_terms(read, writer, write);
+        (r.saturating_add(w) > n).then_some((r, w, n))
+    }
+
+    /// Returns the numbers (r, w, n) that decide whether the thresholds overlap. They count within
+    /// one datacenter if one threshold is local and the other also has a minimum there.
+    pub(crate) fn overlap_terms(
+        &self,
+        read: Threshold,
+        writer: &Quorum,
+        write: Threshold,
+    ) -> (u8, u8, u8) {
+        match (read.scope, write.scope) {
             (QuorumScope::Local(one), QuorumScope::Local(other)) if one == other => {
                 (read.total, write.total, self.local_replicas)
             }
@@ -162,8 +174,7 @@ impl Quorum {
                 (read.size.of(writer.local_replicas), write.total, writer.local_replicas)
             }
             (_, _) => (read.total, write.total, self.replicas.max(writer.replicas)),
-        };
-        (r.saturating_add(w) > n).then_some((r, w, n))
+        }
     }
 
     /// Returns the acks of a write that are certain to be both from owners and fsynced. In the

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use atoll_client::{DatacenterLoss, ExplainReply, NodeId, PlacedLevel};
+use atoll_ring::{Datacenter, QuorumScope};
 use serde::Serialize;
 
 use super::ms;
@@ -13,6 +14,22 @@ pub(super) fn levels(details: &ExplainReply) -> Option<[PlacedLevel; 2]> {
     let requirements = [details.quorum.read_requirements(), details.quorum.write_requirements()];
     let levels = requirements.map(|needed| PlacedLevel::new(needed.acks, &details.datacenters));
     (!details.datacenters.is_empty()).then_some(levels)
+}
+
+/// Returns the datacenter whose owners [`ExplainReply::consistency`] counts, or `None` if it counts
+/// all owners.
+pub(super) fn place_of_overlap(details: &ExplainReply) -> Option<Datacenter> {
+    let (read, write) = (details.quorum.read_requirements(), details.quorum.write_requirements());
+    let scopes = match details.consistency().is_strict() {
+        true => (read.owners.scope, write.owners.scope),
+        false => (read.acks.scope, write.acks.scope),
+    };
+    match scopes {
+        // The local levels of one request refer to the same datacenter.
+        (QuorumScope::Local(id), QuorumScope::Local(_) | QuorumScope::Each)
+        | (QuorumScope::Each, QuorumScope::Local(id)) => details.datacenters.name(id),
+        (_, _) => None,
+    }
 }
 
 /// Builds the JSON for the datacenters that store the key.
