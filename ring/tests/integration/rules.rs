@@ -117,6 +117,26 @@ fn invalid_registrations_are_rejected() {
     );
 }
 
+/// Hints for an entire datacenter are stored under the 32 highest IDs.
+#[test]
+fn reserved_node_ids_are_rejected() {
+    let (view, highest) = (cluster(3), u32::MAX - 32);
+    let create = |id| {
+        let mut members = view.members().to_vec();
+        members[2].id = NodeId(id);
+        View::create(view.cluster(), view.partitions(), 3, members)
+    };
+    for id in [highest + 1, u32::MAX] {
+        let message = format!("node ID n{id} is reserved");
+        assert_rejected(apply(&view, invite(id)), &message);
+        let error = create(id).expect_err("the ID is reserved").to_string();
+        assert!(error.contains(&message), "{error}");
+    }
+    create(highest).expect("the ID is not reserved");
+    let invited = apply(&view, invite(highest)).expect("the ID is not reserved");
+    apply(&invited, register(highest, 4)).expect("the node is invited");
+}
+
 /// The join file of an expired invitation still contains a certificate for its ID, so the ID must
 /// not be reassigned.
 #[test]
