@@ -282,12 +282,16 @@ impl View {
         at_ms: u64,
         expires_ms: u64,
     ) -> Result<(), Rejected> {
+        // A registration needs an invitation for its ID, so this check also covers members.
+        if node.is_reserved() {
+            return Err(Rejected::IdReserved { node });
+        }
         let epoch = self.epoch;
         for expired in self.invitations.extract_if(.., |pending| pending.expires_ms < at_ms) {
             self.removed.push(RemovedMember { id: expired.node, incarnation: 0, epoch });
         }
-        let is_reserved = self.invitations.iter().any(|pending| pending.node == node);
-        if is_reserved || self.is_id_used(node) {
+        let is_invited = self.invitations.iter().any(|pending| pending.node == node);
+        if is_invited || self.is_id_used(node) {
             return Err(Rejected::IdTaken { node });
         }
         if self.invitations.len() >= INVITATIONS_MAX {

@@ -60,6 +60,12 @@ pub enum ViewError {
     /// There are too many datacenter names.
     #[error("a cluster has at most {DATACENTERS_MAX} datacenters")]
     TooManyDatacenters,
+    /// A node ID is above [`NodeId::MAX`].
+    #[error("node ID {id} is reserved: choose an unused ID up to {max}", max = NodeId::MAX)]
+    IdReserved {
+        /// The ID.
+        id: NodeId,
+    },
     /// The epoch is 0.
     #[error("invalid epoch 0: epochs start at 1")]
     EpochZero,
@@ -299,13 +305,17 @@ impl View {
         Ok(())
     }
 
-    /// Checks that node IDs are unique and that the voters are members in ascending order.
+    /// Checks that node IDs are unique and not reserved, and that the voters are members in
+    /// ascending order.
     fn check_ids(&self) -> Result<(), ViewError> {
         let members = self.members.iter().map(|member| member.id);
         let removed = self.removed.iter().map(|removed_node| removed_node.id);
         let invited = self.invitations.iter().map(|pending| pending.node);
         let mut ids: Vec<NodeId> = members.chain(removed).chain(invited).collect();
         ids.sort_unstable();
+        if let Some(&id) = ids.last().filter(|id| id.is_reserved()) {
+            return Err(ViewError::IdReserved { id });
+        }
         if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(ViewError::IdTwice { id: pair[0] });
         }

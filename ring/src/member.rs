@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Address, Datacenter};
+use crate::{Address, DATACENTERS_MAX, Datacenter};
 
 /// A node as recorded in the view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -66,6 +66,18 @@ impl fmt::Display for MemberState {
 /// The ID of a node within its cluster: `n1`, `n2` and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u32);
+
+impl NodeId {
+    /// The highest ID that a node can have. The [`DATACENTERS_MAX`] IDs above it are reserved: the
+    /// hints for an entire datacenter are stored under them.
+    pub const MAX: NodeId = NodeId(u32::MAX - DATACENTERS_MAX as u32);
+
+    /// Returns true if no node can have this ID.
+    #[must_use]
+    pub fn is_reserved(self) -> bool {
+        self > NodeId::MAX
+    }
+}
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

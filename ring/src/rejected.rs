@@ -264,4 +264,10 @@ pub enum Rejected {
         /// The datacenter.
         name: Datacenter,
     },
+    /// The ID is above [`NodeId::MAX`].
+    #[error("node ID {node} is reserved: choose an unused ID up to {max}", max = NodeId::MAX)]
+    IdReserved {
+        /// The ID.
+        node: NodeId,
+    },
 }

@@ -137,12 +137,16 @@ impl ClusterDir {
     /// a certificate counts as used even if its node never joined.
     ///
     /// # Errors
-    /// Fails if the directory cannot be read.
+    /// Fails if the directory cannot be read or the next ID is reserved.
     pub fn next_node(&self, view: &View) -> Result<NodeId, ClusterError> {
         let named = self.names()?;
         let named = named.iter().filter_map(|name| name.parse::<NodeId>().ok());
         let highest = named.chain(used_node_ids(view)).max();
-        Ok(NodeId(highest.map_or(1, |node| node.0 + 1)))
+        let id = NodeId(highest.map_or(1, |node| node.0.saturating_add(1)));
+        if id.is_reserved() {
+            return Err(atoll_ring::ViewError::IdReserved { id }.into());
+        }
+        Ok(id)
     }
 
     /// Checks that an ID can be assigned to a new node.

@@ -266,5 +266,6 @@ fn next_id(view: &View) -> Option<NodeId> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|node| node.id);
     let invited = view.invitations().iter().map(|invitation| invitation.node);
-    members.chain(removed).chain(invited).max()?.0.checked_add(1).map(NodeId)
+    let highest = members.chain(removed).chain(invited).max()?;
+    (highest < NodeId::MAX).then(|| NodeId(highest.0 + 1))
 }

@@ -72,7 +72,7 @@ pub struct DatacenterTraffic {
 }
 
 /// Returns the target under which the hints for an entire datacenter are stored. These targets
-/// take the highest node IDs.
+/// are the reserved IDs above [`NodeId::MAX`].
 pub fn hint_target(datacenter: DatacenterId) -> NodeId {
     NodeId(u32::MAX - u32::from(datacenter.0))
 }
