@@ -151,6 +151,10 @@ impl ResponseTracker {
 
     /// Returns the clause that is furthest from being met: the one that lacks the most replicas
     /// that may still respond, and then the most acknowledgements.
+    ///
+    /// [`Receipt::shortfall`] cannot replace this ranking. It has no clauses in a cluster with one
+    /// datacenter, and it counts a replica that timed out as failed, whereas a running write still
+    /// accepts that replica's acknowledgement.
     pub(super) fn weakest_clause(&self) -> &QuorumClause {
         let may_ack = |outcome| {
             is_ack(outcome) || may_still_respond(outcome) || outcome == ReplicaOutcome::NotContacted
