@@ -1,6 +1,6 @@
 //! Recovery of quarantined keys.
 //!
-//! A corrupt record is moved to quarantine ([`crate::replica::quarantine_record`]). Its content
+//! A corrupt record is moved to quarantine ([`crate::replica::local_copy`]). Its content
 //! survives, if at all, on the other owners. This task fetches the key from all of them and joins
 //! their states into a new record. Until that is on stable storage and the key is released, this
 //! node's responses for the key do not count.

@@ -1,0 +1,163 @@
+//! Joins states into local records, and stores and removes records.
+
+use atoll_antientropy::{CrdtState, Digest, Kind, WatermarkedState};
+use atoll_wire::{AckLevel, ErrorCode, Failure};
+use bytes::Bytes;
+
+use super::{
+    LocalReplica, PriorCopy, buckets, change_log, fence, read, read_prior,
+    record_writes::{RecordWrites, record_writes, removal_writes},
+    storage_failure,
+    strong::owner,
+    watermarks::KeyWatermark,
+};
+use crate::{
+    mutation::{self, Mutation},
+    storage::{
+        StoreError,
+        causal_cache::CausalSummary,
+        commit::CommitTicket,
+        record::{LocalNote, StoredRecord},
+        rows,
+        summary::RecordSummary,
+    },
+};
+
+/// Joins a state into the local record on an owner. The ticket completes when the result, or an
+/// existing record that already covers it, has the requested durability.
+pub(crate) fn join(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: WatermarkedState,
+    ack: AckLevel,
+) -> Result<CommitTicket, Failure> {
+    join_with_watermark(replica, row, incoming, ack, KeyWatermark::for_row)
+}
+
+/// Joins the other owners' state into a quarantined record, ignoring the local GC watermark.
+pub(crate) fn restore(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: WatermarkedState,
+) -> Result<CommitTicket, Failure> {
+    join_with_watermark(replica, row, incoming, AckLevel::Durable, |_, _| KeyWatermark::default())
+}
+
+fn join_with_watermark(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: WatermarkedState,
+    ack: AckLevel,
+    watermark_of: fn(&LocalReplica, &Bytes) -> KeyWatermark,
+) -> Result<CommitTicket, Failure> {
+    if incoming.state.kind() == Kind::Strong {
+        return match owner::accept_under(replica, row, incoming, ack, watermark_of)? {
+            owner::AcceptOutcome::Accepted(ticket) => Ok(ticket),
+            owner::AcceptOutcome::Outbid(_) => Err(Failure::refused(
+                ErrorCode::StaleView,
+                "a higher ballot was already promised for this key",
+            )),
+        };
+    }
+    let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
+    let bucket = buckets::bucket_of_row(row);
+    // A peer that has missed the drop must not bring the bucket's data back.
+    replica.buckets.active(bucket)?;
+    fence::require_ownership(replica, partition, bucket)?;
+    let watermark = watermark_of(replica, row);
+    if !watermark.is_irrelevant_to(&incoming) {
+        let local = read(replica, row).map_err(|error| storage_failure(&error))?;
+        return join_across_watermarks(
+            replica,
+            row,
+            local,
+            &watermark_of(replica, row),
+            incoming,
+            ack,
+        );
+    }
+    let incoming = incoming.state;
+    let (only_removes, delta) = (incoming.is_tombstone(), replica.changes.digest_of(&incoming));
+    let local =
+        read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|local| match local {
+            // The sender may delete its copy after this acknowledgement, so verify the record by
+            // reading it.
+            Some(local) if local.state.covers(&incoming) => {
+                Ok(read(replica, row)?.map(PriorCopy::from))
+            }
+            local => Ok(local),
+        });
+    let (note, before, state) = match local.map_err(|error| storage_failure(&error))? {
+        None if watermark.current.subsumes(&incoming) => return Ok(replica.disk.all_queued(ack)),
+        None => (None, None, incoming),
+        Some(PriorCopy { note, state: mut local, summary, .. }) => {
+            if local.covers(&incoming) {
+                change_log::note_covered(replica, row, delta);
+                return Ok(replica.disk.all_queued(ack));
+            }
+            let newest =
+                |state: &CrdtState| state.context().iter().map(|interval| interval.hi).max();
+            match mutation::is_on(Mutation::NewerClockWins) {
+                true if newest(&incoming) > newest(&local) => local = incoming,
+                true => {}
+                false => local.join(incoming),
+            }
+            (note, Some(summary), local)
+        }
+    };
+    replica.check_change_allowed(only_removes)?;
+    Ok(store(replica, row, note.as_ref(), before, &state, delta, ack))
+}
+
+/// Handles the rare join in which one side may have obsolete values. It may remove the record
+/// entirely.
+fn join_across_watermarks(
+    replica: &LocalReplica,
+    row: &Bytes,
+    local: Option<StoredRecord>,
+    watermark: &KeyWatermark,
+    incoming: WatermarkedState,
+    ack: AckLevel,
+) -> Result<CommitTicket, Failure> {
+    let (note, before, local) = match local {
+        Some(record) => (record.note, Some(record.summary()), record.state),
+        None => (None, None, CrdtState::unknown(incoming.state.kind())),
+    };
+    let joined = watermark.join(local.clone(), incoming)?.state;
+    if watermark.current.subsumes(&joined) {
+        remove(replica, row).map_err(|error| storage_failure(&error))?;
+        if before.is_some() {
+            replica.count_collected();
+        }
+    } else if joined != local {
+        replica.check_change_allowed(joined.is_tombstone())?;
+        return Ok(store(replica, row, note.as_ref(), before, &joined, None, ack));
+    }
+    Ok(replica.disk.all_queued(ack))
+}
+
+/// Deletes a record, if present, from disk and from its Merkle tree.
+pub(crate) fn remove(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
+    let before = replica.trees.summary(row)?;
+    drop(replica.disk.write(removal_writes(replica, row, before), AckLevel::Written));
+    Ok(())
+}
+
+/// Queues a record and its digest, replacing the record summarized by `before`. The Merkle tree is
+/// updated immediately, at the same time as reads start to see the record. See [`record_writes()`]
+/// for `delta`.
+pub(crate) fn store(
+    replica: &LocalReplica,
+    row: &Bytes,
+    note: Option<&LocalNote>,
+    before: Option<RecordSummary>,
+    state: &CrdtState,
+    delta: Option<Digest>,
+    ack: AckLevel,
+) -> CommitTicket {
+    let RecordWrites { writes, summary, bytes } =
+        record_writes(replica, row, note, before, state, delta);
+    let ticket = replica.disk.write(writes, ack);
+    replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, summary, bytes));
+    ticket
+}

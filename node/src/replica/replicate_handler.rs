@@ -1,0 +1,191 @@
+//! Handles replicate requests: joins a state on an owner, or stores it as a hint on a fallback.
+
+use atoll_antientropy::{Actor, CrdtState, Dot, Kind, WatermarkedState};
+use atoll_paxos::Ballot;
+use atoll_ring::{Epoch, NodeId, Partition};
+use atoll_wire::{
+    AckLevel, Envelope, ErrorCode, Failure, ReplicateReply, ReplicateRequest, Reply, TraceEvent,
+};
+use bytes::Bytes;
+
+use super::{
+    LocalReplica, buckets, check_still_valid, failures::disk_timeout, fence, hints_full, join,
+    overloaded, read, row_of, storage_failure, strong::owner, watermarks,
+};
+use crate::{
+    request::{RequestContext, failed},
+    storage::{StoreError, commit::CommitTicket},
+};
+
+/// Handles a replicate request. Replies once the state has reached the requested durability.
+pub(crate) async fn replicate(
+    replica: &LocalReplica,
+    envelope: &Envelope,
+    replicate: &ReplicateRequest,
+    ctx: RequestContext,
+) -> Reply {
+    let accept = || accept_write(replica, envelope, replicate, ctx);
+    match replica
+        .disk
+        .run_step(ctx.deadline, accept)
+        .await
+        .unwrap_or_else(|timeout| Err(timeout.into()))
+    {
+        Ok((accepted, ticket)) => {
+            let written = tokio::time::timeout_at(ctx.deadline, ticket.done()).await;
+            accepted.into_reply(replica, written.ok())
+        }
+        Err(failure) => failed(failure),
+    }
+}
+
+/// A state that was joined or stored as a hint and is queued for disk.
+pub(crate) struct AcceptedWrite {
+    partition: Partition,
+    planned: Epoch,
+    pub(super) ack: AckLevel,
+    pub(super) ctx: RequestContext,
+    /// For a strong key: the promised ballot, if it is higher than the incoming one.
+    outbid: Option<Ballot>,
+    /// For a strong key: whether this owner may vote, including the check of its view.
+    may_vote: Option<bool>,
+}
+
+/// Applies a replicate request. The ticket completes when the state has the requested durability.
+pub(super) fn accept_write(
+    replica: &LocalReplica,
+    envelope: &Envelope,
+    replicate: &ReplicateRequest,
+    ctx: RequestContext,
+) -> Result<(AcceptedWrite, CommitTicket), Failure> {
+    if replica.disk.is_full() {
+        return Err(overloaded());
+    }
+    let incoming = replica.decode_state(envelope.bucket, &replicate.state).ok_or_else(|| {
+        let detail = "the replicated state is not valid for this bucket";
+        Failure::refused(ErrorCode::Malformed, detail)
+    })?;
+    let (partition, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
+    let planned = envelope.epoch;
+    fence::check_remote_plan(&replica.cluster, partition, planned)?;
+    let is_strong = incoming.kind() == Kind::Strong;
+    if is_strong {
+        fence::check_not_ahead(&replica.cluster, planned)?;
+    }
+    if let Some((node, incarnation, counter)) = replicate.event {
+        refuse_fenced(replica, &row, &Dot { actor: Actor::new(node, incarnation), counter })?;
+    }
+    let (mut outbid, mut may_vote) = (None, None);
+    let ticket = match replicate.hint_for.map(NodeId) {
+        Some(_) if is_strong => {
+            let detail = "strong keys cannot be stored on a fallback";
+            return Err(Failure::refused(ErrorCode::Malformed, detail));
+        }
+        None if is_strong => {
+            let incoming =
+                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
+            let outcome = owner::accept(replica, &row, incoming, replicate.ack)?;
+            // Check only now, because reading the record may reveal corruption.
+            may_vote = Some(owner::may_vote(replica, &row));
+            match outcome {
+                owner::AcceptOutcome::Accepted(ticket) => ticket,
+                owner::AcceptOutcome::Outbid(promised) => {
+                    outbid = Some(promised);
+                    replica.disk.all_queued(replicate.ack) // The promise must survive a crash.
+                }
+            }
+        }
+        None => {
+            let incoming =
+                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
+            join(replica, &row, incoming, replicate.ack)?
+        }
+        Some(owner) => {
+            fence::require_hint_target(replica, owner, partition, envelope.bucket, planned)?;
+            fence::require_not_leaving(&replica.cluster)?;
+            store_hint(replica, &row, &incoming, owner)?
+        }
+    };
+    replica.traces.record(ctx, TraceEvent::Joined);
+    Ok((AcceptedWrite { partition, planned, ack: replicate.ack, ctx, outbid, may_vote }, ticket))
+}
+
+/// Rejects a change that a garbage collection round has fenced. Otherwise this node would
+/// acknowledge a value that the watermark makes obsolete.
+fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(), Failure> {
+    if !watermarks::is_fenced(replica, row, event) {
+        return Ok(());
+    }
+    match read(replica, row).map_err(|error| storage_failure(&error))? {
+        Some(local) if local.state.context().contains(event) => Ok(()),
+        Some(_) | None => {
+            let detail = format!(
+                "the change {event} arrived too late: a garbage collection round has already \
+                 passed it"
+            );
+            Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
+        }
+    }
+}
+
+impl AcceptedWrite {
+    /// Builds the reply from the result of the disk write. `None` means that the deadline passed
+    /// first.
+    pub(super) fn into_reply(
+        self,
+        replica: &LocalReplica,
+        written: Option<Result<(), StoreError>>,
+    ) -> Reply {
+        let AcceptedWrite { partition, planned, ack, ctx, outbid, may_vote } = self;
+        let outcome = match written {
+            Some(Ok(())) => {
+                replica.traces.record(ctx, ack_trace_event(ack));
+                check_still_valid(&replica.cluster, partition, planned, ctx.deadline)
+            }
+            Some(Err(error)) => Err(storage_failure(&error)),
+            None => Err(disk_timeout()),
+        };
+        match outcome {
+            Ok(()) => {
+                let durable = ack == AckLevel::Durable && outbid.is_none();
+                let may_be_outdated = match may_vote {
+                    Some(may_vote) if !replica.lifecycle.has_lost_data() => !may_vote,
+                    _ => may_vote == Some(false) || replica.lifecycle.may_be_outdated(),
+                };
+                Reply::Replicated(ReplicateReply {
+                    durable,
+                    trace: None,
+                    may_be_outdated,
+                    promised: outbid,
+                    fence: replica.cluster.restart_fence.token(),
+                })
+            }
+            Err(failure) => failed(failure),
+        }
+    }
+}
+
+/// Returns the trace event for reaching an acknowledgement level.
+pub(crate) fn ack_trace_event(ack: AckLevel) -> TraceEvent {
+    match ack {
+        AckLevel::Written => TraceEvent::Written,
+        AckLevel::Durable => TraceEvent::Fsynced,
+    }
+}
+
+/// Stores a state as a hint for an owner. The hint counts as an acknowledgement, so beyond the size
+/// limit the write is rejected rather than dropped.
+fn store_hint(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: &CrdtState,
+    owner: NodeId,
+) -> Result<CommitTicket, Failure> {
+    replica.buckets.active(buckets::bucket_of_row(row))?;
+    // A hint needs disk space like any other write.
+    replica.check_change_allowed(incoming.is_tombstone())?;
+    let commit = replica.hints.merge(owner, row, incoming);
+    commit
+        .map_err(|error| storage_failure(&error))?
+        .ok_or_else(|| hints_full(&replica.cluster, owner))
+}
