@@ -88,6 +88,27 @@ fn each_database_supports_the_commands_of_its_bucket_kind() {
     }
 }
 
+#[test]
+fn strong_database_ignores_an_inherited_staleness_bound_and_rejects_an_explicit_one() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateway = RedisGatewayProcess::open(testnet, &["strong"]);
+    let name = rand::random::<u64>().to_string();
+    let defaults = "timeout 30s r local-one max-staleness 1s";
+    let auth = format!("AUTH {}", token(testnet, &[&name, "--allow", "manage", "--use", defaults]));
+    let rejected = "-ERR database 0 is strong, and its reads are never stale…";
+    gateway.unauthenticated_client().check(&[
+        (&auth, "+OK"),
+        ("GET bounded", "$-1"),
+        ("ATOLL.WITH max-staleness 1s GET bounded", rejected),
+        ("ATOLL.WITH timeout 20s GET bounded", "$-1"),
+        ("ATOLL.USE max-staleness 1s", "+OK"),
+        ("GET bounded", rejected),
+        ("ATOLL.WITH max-staleness none GET bounded", "$-1"),
+        ("ATOLL.USE timeout 20s", "+OK"),
+        ("GET bounded", "$-1"),
+    ]);
+}
+
 /// Another connection may read stale data. Errors indicate whether a write may have been applied.
 #[test]
 fn connection_reads_its_own_writes() {
