@@ -128,6 +128,12 @@ pub(crate) fn apply_all_options(mut options: Options, argv: &[Bytes]) -> RedisRe
     .into())
 }
 
+/// Returns true if the options at the start of `argv`, applied to `options`, set a staleness bound.
+pub(crate) fn sets_staleness_bound(options: &Options, argv: &[Bytes]) -> bool {
+    let mut options = Options { max_staleness: None, ..options.clone() };
+    apply_leading_options(&mut options, argv).is_ok() && options.max_staleness.is_some()
+}
+
 /// Applies the options at the start of `argv` and returns the remaining arguments.
 pub(crate) fn apply_leading_options<'a>(
     options: &mut Options,

@@ -92,6 +92,8 @@ pub(crate) struct CommandCall {
     pub(crate) command: &'static CommandSpec,
     argv: Vec<Bytes>,
     pub(crate) options: Options,
+    /// True if a staleness bound in `options` was set by the client and not by its token.
+    pub(crate) is_bound_explicit: bool,
     /// The sequence number within the connection.
     pub(crate) sequence: u64,
     /// Set when a script command is admitted.
@@ -135,7 +137,7 @@ impl CommandCall {
         if !matches!(command.action, CommandAction::Data(KeyAccess::Read, ..)) {
             options.max_staleness = None; // A write must not be based on an old value.
         }
-        Ok(CommandCall { command, argv, options, sequence, script: None })
+        Ok(CommandCall { command, argv, options, is_bound_explicit: false, sequence, script: None })
     }
 
     pub(crate) fn arguments(&self) -> &[Bytes] {

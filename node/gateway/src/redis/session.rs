@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::redis::{
     RedisGateway,
-    arguments::{apply_leading_options, integer},
+    arguments::{apply_leading_options, integer, sets_staleness_bound},
     commands::{CommandAction, CommandCall, TransactionCommand},
     error::{RedisError, RedisResult},
     reply::{RespReply, RespVersion},
@@ -47,6 +47,8 @@ pub(crate) struct RedisSession<'a> {
     pub(crate) database: usize,
     /// The token's default options with the ATOLL.USE overrides applied.
     pub(crate) options: Options,
+    /// True if ATOLL.USE has set the staleness bound in `options`.
+    pub(crate) is_bound_explicit: bool,
     pub(crate) labels: ClientLabels,
     pub(crate) multi: Option<QueuedTransaction>,
     pub(crate) watched: KeyVersions,
@@ -104,6 +106,7 @@ impl<'a> RedisSession<'a> {
             login: None,
             database: 0,
             options: Options::default(),
+            is_bound_explicit: false,
             labels: ClientLabels::default(),
             multi: None,
             watched: KeyVersions::new(),
@@ -152,10 +155,13 @@ impl<'a> RedisSession<'a> {
         }
         self.connection.identify(self.login.as_ref().map(|grant| grant.name.as_str()));
         let mut options = self.options.clone();
+        let mut is_bound_explicit = self.is_bound_explicit;
         if argv[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
+            is_bound_explicit |= sets_staleness_bound(&options, &argv[1..]);
             argv = apply_leading_options(&mut options, &argv[1..])?.to_vec();
         }
         let mut call = CommandCall::new(argv, options, self.sequence)?;
+        call.is_bound_explicit = is_bound_explicit;
         if matches!(call.command.action, CommandAction::Unauthenticated(_)) {
             return Ok(call);
         }
@@ -181,7 +187,8 @@ impl<'a> RedisSession<'a> {
         // a script may be slow, so it must not delay the replies to ordinary commands before it
         let class = |call: &CommandCall| {
             let Options { quorum, via, timeout, max_staleness, .. } = call.options;
-            (call.is_evaluation(), quorum, via, timeout, max_staleness)
+            let bound = max_staleness.map(|bound| (bound, call.is_bound_explicit));
+            (call.is_evaluation(), quorum, via, timeout, bound)
         };
         let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
         let calls = &calls[..alike];
@@ -344,7 +351,8 @@ impl<'a> RedisSession<'a> {
             gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
-            if options.max_staleness.is_some() {
+            // a strong read is never stale, so it meets the token's default bound
+            if options.max_staleness.take().is_some() && call.is_bound_explicit {
                 return Err(format!(
                     "ERR database {} is strong, and its reads are never stale; use \
                      `max-staleness none` or select a database that is not strong",

@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 use super::server::{REDIS_VERSION, subcommand_error};
 use crate::redis::{
-    arguments::{apply_all_options, integer, integer_in, keyword, parse_options, quotable},
+    arguments::{
+        apply_all_options, integer, integer_in, keyword, parse_options, quotable,
+        sets_staleness_bound,
+    },
     error::{RedisError, RedisResult},
     reply::{RespReply, RespVersion},
     session::{ClientLabels, RedisSession},
@@ -27,6 +30,7 @@ pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
         .ok_or(RedisError::new("WRONGPASS invalid username-password pair or user is disabled."))?;
     session.options = parse_options(&grant.options)
         .map_err(|reason| format!("ERR invalid default options in the token: {reason}"))?;
+    session.is_bound_explicit = false;
     session.connection.identify(Some(&grant.name));
     session.login = Some(grant);
     Ok(RespReply::OK)
@@ -170,12 +174,14 @@ pub(super) fn use_options(
     args: &[Bytes],
 ) -> RedisResult<RespReply> {
     let grant = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
-    let options = apply_all_options(parse_options(&grant.options).unwrap_or_default(), args)?;
+    let defaults = parse_options(&grant.options).unwrap_or_default();
+    let is_bound_explicit = sets_staleness_bound(&defaults, args);
+    let options = apply_all_options(defaults, args)?;
     session
         .gateway
         .check_quorum(&options)
         .map_err(|reason| format!("ERR no database allows these options: {reason}"))?;
-    session.options = options;
+    (session.options, session.is_bound_explicit) = (options, is_bound_explicit);
     Ok(RespReply::OK)
 }
 
