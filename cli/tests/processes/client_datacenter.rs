@@ -30,6 +30,12 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     let http = HttpTestClient::for_testnet(&testnet);
     let status = |query| http.status_code(&format!("/v1/buckets/default/keys/k?{query}"));
     assert_eq!(["r=local-quorum&datacenter=us", "datacenter=mars"].map(status), [200, 400]);
+    testnet.ok(&["bucket", "create", "pinned", "--kind", "register", "--datacenters", "us"]);
+    testnet.until_ok(&["put", "k", "v", "--bucket", "pinned"]);
+    let pinned = |query: &str| http.status_code(&format!("/v1/buckets/pinned/keys/k?{query}"));
+    until("the gateway in eu reads the bucket in us", || pinned("r=quorum") == 200);
+    assert_eq!(pinned("r=local-quorum&datacenter=us"), 200);
+    assert_eq!(pinned("r=local-quorum&datacenter=eu"), 400, "eu has no replica");
     RedisGatewayProcess::open(&testnet, &["redis"]).client().check(&[
         ("ATOLL.USE r local-quorum datacenter us", "+OK"),
         ("SET k v", "+OK"),

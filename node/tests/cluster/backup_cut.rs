@@ -305,6 +305,32 @@ async fn backup_is_refused_if_too_few_owners_are_included() {
     assert!(error.contains("buckets with n=1"), "{error}");
 }
 
+/// One datacenter has a replica of every key, but only half of the owners of a strong key.
+#[tokio::test(start_paused = true)]
+async fn backup_needs_a_strong_majority_across_datacenters_and_restores_their_layout() {
+    let mut cluster =
+        TestCluster::start_datacenters("eu=3,us=3", "3", Duration::from_millis(20)).await;
+    let (eu, us) = (cluster.nodes_in("eu"), cluster.nodes_in("us"));
+    cluster.put(eu[0], "k", "v", &blind(), &w(6)).await.expect("all owners are up");
+    back_up(&cluster, &us).await.expect("eu has every key");
+
+    let bucket = StrongBucket::create(&cluster).await;
+    bucket.apply(us[0], "key", put("before")).await;
+    let refused = back_up(&cluster, &[us.as_slice(), &eu[..1]].concat()).await;
+    assert!(matches!(&refused, Err(BackupError::Uncovered(gap)) if gap.is_strong), "{refused:?}");
+    back_up(&cluster, &us).await.expect("every majority has an owner in eu");
+
+    let backup = back_up(&cluster, &[]).await.expect("all nodes are up");
+    bucket.apply(eu[0], "key", put("after")).await;
+    restore(&mut cluster, backup.path()).await;
+    recover(&mut cluster).await;
+    assert_eq!((&cluster.nodes_in("eu"), &cluster.nodes_in("us")), (&eu, &us));
+    for via in [eu[0], us[0]] {
+        assert_eq!(values(&cluster.get(via, "k", &r(6)).await.expect("all are up")), ["v"]);
+        bucket.assert_value(via, "key", "before").await;
+    }
+}
+
 /// One node always receives `Pause` after the others have resumed and applied further commits.
 #[tokio::test(start_paused = true)]
 async fn backup_fails_if_the_pauses_never_overlap() {

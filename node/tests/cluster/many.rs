@@ -1,7 +1,12 @@
 //! Multi-key requests, in which each key has its own outcome.
 
+use std::time::Duration;
+
 use atoll_antientropy::{Kind, Operation};
-use atoll_ring::NodeId;
+use atoll_ring::{
+    ConsistencyLevel::{EachQuorum, LocalQuorum},
+    NodeId,
+};
 use atoll_wire::{
     ErrorCode, GetRequest, KeyRequest, ManyItem, ManyReply, ManyRequest, ReadRepairMode, Reply,
     Request, WriteEffect, WriteRequest, limits::VALUE_BYTES_MAX,
@@ -10,7 +15,7 @@ use bytes::Bytes;
 
 use crate::{
     bucket::{TestBucket, VisibleValue, once, put, visible_value},
-    cluster::{DEFAULT, RequestOptions, TestCluster, r, w},
+    cluster::{DEFAULT, RequestOptions, TestCluster, at, r, w},
 };
 
 pub async fn send_many(bucket: &TestBucket, via: NodeId, requests: &[ManyItem]) -> Vec<Reply> {
@@ -93,6 +98,43 @@ async fn each_key_has_its_own_outcome_with_an_owner_down() {
         let was_stored = !(bucket.owners(key).contains(&down) && number % 2 == 1);
         let expected = if was_stored { vec![number.to_string()] } else { Vec::new() };
         assert_eq!(visible_value(&found), VisibleValue::Values(expected), "{key}");
+    }
+}
+
+/// Every second key needs both datacenters.
+#[tokio::test(start_paused = true)]
+async fn each_key_has_its_own_level_while_a_datacenter_is_down() {
+    let mut cluster =
+        TestCluster::start_datacenters("eu=4,us=3", "3", Duration::from_millis(60)).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    let (eu, us) = (cluster.nodes_in("eu"), cluster.nodes_in("us"));
+    cluster.crash_all(&us);
+    cluster.settle().await;
+    let levels = [LocalQuorum, EachQuorum].into_iter().cycle();
+    let keys: Vec<_> = (0..20).map(|number| format!("key {number}")).zip(levels).collect();
+    let writes: Vec<ManyItem> =
+        keys.iter().map(|(key, level)| write(&bucket, key, &put(key), &at(*level, "eu"))).collect();
+    for ((key, level), reply) in keys.iter().zip(send_many(&bucket, eu[0], &writes).await) {
+        match (*level, reply) {
+            (LocalQuorum, Reply::Written(_)) => {}
+            (EachQuorum, Reply::Failed(failure)) => {
+                assert!(failure.detail.contains("in datacenter us"), "{key}: {failure}");
+            }
+            (_, other) => panic!("{key} at {level}: {other:?}"),
+        }
+    }
+    let reads: Vec<ManyItem> =
+        keys.iter().map(|(key, level)| get(&bucket, key, &at(*level, "eu"))).collect();
+    for ((key, level), reply) in keys.iter().zip(send_many(&bucket, eu[1], &reads).await) {
+        match (*level, reply) {
+            (LocalQuorum, Reply::Found(found)) => {
+                assert_eq!(visible_value(&found), VisibleValue::values(&[key.as_str()]));
+            }
+            (EachQuorum, Reply::Failed(failure)) => {
+                assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet, "{key}: {failure}");
+            }
+            (_, other) => panic!("{key} at {level}: {other:?}"),
+        }
     }
 }
 

@@ -98,6 +98,28 @@ impl StrongBucket {
     }
 }
 
+/// A majority of the six owners includes both datacenters.
+#[tokio::test(start_paused = true)]
+async fn transactions_from_two_datacenters_are_atomic_and_visible_in_both() {
+    let cluster = TestCluster::start_datacenters("eu=3,us=3", "3", Duration::from_millis(60)).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let (eu, us) = (cluster.nodes_in("eu"), cluster.nodes_in("us"));
+    bucket.apply(eu[0], "ann", put("100")).await;
+    let transfer = |balance: &str| {
+        [
+            part("ann", ChangeCondition::value(balance.as_bytes()), by(-30)),
+            part("ben", ChangeCondition::None, by(30)),
+        ]
+    };
+    bucket.transact(us[0], &transfer("100")).await.expect("the condition is met");
+    let failure = bucket.transact(eu[1], &transfer("100")).await.expect_err("ann has 70");
+    assert_eq!(failure.effect, WriteEffect::NotApplied, "{failure}");
+    bucket.transact(eu[1], &transfer("70")).await.expect("the condition is met");
+    for via in [eu[2], us[2]] {
+        assert_eq!((bucket.number(via, "ann").await, bucket.number(via, "ben").await), (40, 60));
+    }
+}
+
 /// The new values are immediately visible through every node, and a retry returns the same result.
 #[tokio::test(start_paused = true)]
 async fn all_keys_change_or_none() {
