@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use atoll_ring::ConsistencyLevel::LocalQuorum;
+use atoll_ring::{
+    ConsistencyLevel::{self, LocalQuorum},
+    Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
+};
 
-use crate::cluster::{TestCluster, at, blind, values};
+use crate::cluster::{TestCluster, at, blind, datacenter, values};
 
 const RTT: Duration = Duration::from_millis(60);
 
@@ -67,4 +70,47 @@ async fn datacenters_restart_and_serve_while_cut_off() {
         put(&cluster, name, name).await;
         assert_readable(&cluster, name, name).await;
     }
+}
+
+/// Returns the view after a datacenter `us` with the single node n4 has been added.
+fn with_second_datacenter(view: &View) -> View {
+    let apply = |view: &View, command| {
+        let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+        view.apply(&entry).expect("the command is valid")
+    };
+    let (invitation, node) = ([4; 16], NodeId(4));
+    let view = apply(view, MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX });
+    let register = MembershipCommand::Register {
+        invitation,
+        node,
+        address: ([127, 0, 1, 4], 1).into(),
+        datacenter: datacenter("us"),
+        zone: "z1".into(),
+        weight: 1,
+    };
+    let mut view = apply(&view, register);
+    let replicas = "us=1".parse().expect("valid replica counts");
+    for change in [TopologyChange::Join { node }, TopologyChange::Replicas { replicas }] {
+        let plan = RebalancePlan::new(&view, &change).expect("the change is valid");
+        view = apply(&view, plan.command());
+    }
+    let partitions = view.scheduled_moves().keys().copied().collect();
+    let view = apply(&view, MembershipCommand::Begin { partitions });
+    let partitions = view.moves().keys().map(|partition| (*partition, view.epoch())).collect();
+    apply(&view, MembershipCommand::Finish { partitions })
+}
+
+/// Two of the four owners are no majority, and would miss a write that the other two acknowledged.
+#[tokio::test(start_paused = true)]
+async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners() {
+    let cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
+    let (stale, view) = (NodeId(1), with_second_datacenter(&cluster.view));
+    for node in [NodeId(2), NodeId(3)] {
+        let adopted = cluster.node(node).adopt(view.clone(), &[], Vec::new()).await;
+        adopted.expect("the in-memory store does not fail");
+    }
+    assert_eq!(cluster.node(stale).view().epoch(), cluster.view.epoch());
+    let found = cluster.get(stale, "k", &at(ConsistencyLevel::Quorum, "eu")).await;
+    let receipt = found.expect("three owners are up").receipt;
+    assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 3));
 }
