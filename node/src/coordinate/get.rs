@@ -94,18 +94,35 @@ async fn try_get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    if let Some(bound_ms) = get.max_staleness_ms {
-        return Box::pin(bounded::get(coordinator, get, bound_ms, ctx)).await;
-    }
-    if is_strong(&coordinator.replica, ctx.bucket) {
+    if get.max_staleness_ms.is_none() && is_strong(&coordinator.replica, ctx.bucket) {
         return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
     }
-    let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
-    let quorum = super::quorum(&get.quorum, &route)?;
-    let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
-    let (read, joined) = read(coordinator, route, options, ctx).await?;
-    coordinator.request_stats.count_read();
-    Ok(read.into_reply(joined))
+    loop {
+        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
+        let datacenters = route.view.populated_datacenters();
+        let failure = if let Some(bound_ms) = get.max_staleness_ms {
+            match Box::pin(bounded::get(coordinator, &get, route, bound_ms, ctx)).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            }
+        } else {
+            let quorum = super::quorum(&get.quorum, &route)?;
+            let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
+            match read(coordinator, route, options, ctx).await {
+                Ok((read, joined)) => {
+                    coordinator.request_stats.count_read();
+                    return Ok(read.into_reply(joined));
+                }
+                Err(failure) => failure,
+            }
+        };
+        // The level must be resolved again after a datacenter was added or removed.
+        if failure.code != ErrorCode::StaleView
+            || coordinator.cluster.view().populated_datacenters() == datacenters
+        {
+            return Err(failure);
+        }
+    }
 }
 
 /// Reads the joined state of a key on behalf of a write coordinator.
@@ -123,6 +140,9 @@ pub(super) async fn read_state(
 
 /// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
 /// retries while writes that the session has observed are still propagating.
+///
+/// Fails with `StaleView` if a datacenter was added or removed, because the quorum in `options`
+/// was resolved for the previous ones: a majority of three owners is not a majority of six.
 async fn read(
     coordinator: &Arc<Coordinator>,
     mut route: KeyRoute,
@@ -162,7 +182,13 @@ async fn read(
                 tracing::debug!("replanning a read");
             }
         }
+        let datacenters = route.view.populated_datacenters();
         route = route.refresh(&coordinator.cluster);
+        if route.view.populated_datacenters() != datacenters {
+            let detail = "a datacenter was added or removed during the read; try again";
+            let failure = Failure::refused(ErrorCode::StaleView, detail);
+            return Err(Failure { retry_after_ms: 100, ..failure });
+        }
     }
 }
 

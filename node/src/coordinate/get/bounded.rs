@@ -30,13 +30,13 @@ use crate::{
 /// Reads a key such that the result is at most `bound_ms` older than that of a strict read.
 pub(super) async fn get(
     coordinator: &Arc<Coordinator>,
-    get: GetRequest,
+    get: &GetRequest,
+    route: KeyRoute,
     bound_ms: u32,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
     let quorum = bounded_quorum(&get.quorum, bound_ms, &route)?;
-    let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
+    let options = ReadOptions::for_request(coordinator, get, quorum, &route)?;
     let (replica, counters) = (&coordinator.replica, &coordinator.replica.freshness.counters);
 
     let bounded = async {
