@@ -313,3 +313,16 @@ fn quorum_in_one_datacenter_is_a_majority_of_each_owner_set() {
         assert_eq!(clauses.iter().map(|clause| clause.acks).collect::<Vec<_>>(), expected);
     }
 }
+
+/// A bucket is pinned to a datacenter that is being added or removed. A write that only the new
+/// owners acknowledged would be left behind if the move were cancelled.
+#[test]
+fn no_level_is_met_if_either_owner_set_is_empty() {
+    let (view, none, some) = (view(&[3, 3]), list(&[]), list(&[11, 12, 13]));
+    for (old, new) in [(none, some), (some, none)] {
+        for level in [Count(1), LocalOne, LocalQuorum, MAJORITY, EachQuorum, All] {
+            let writing = resolve(&request(level, 1), &view).write_requirements();
+            assert!(quorums(writing, PartitionOwners::Joint { old, new }).is_empty(), "{level}");
+        }
+    }
+}
