@@ -161,6 +161,7 @@ impl QuorumRequirements {
     pub fn clauses(&self, owners: PartitionOwners) -> QuorumClauses {
         let mut clauses = QuorumClauses::new();
         for list in owners.lists() {
+            let previous = clauses.len();
             let mut add = |owners: &OwnerList, scope: QuorumScope, datacenter| {
                 clauses.extend(self.clause(owners, scope, datacenter));
             };
@@ -176,17 +177,17 @@ impl QuorumRequirements {
             for id in datacenters.iter() {
                 add(&list.in_datacenter(id), QuorumScope::Local(id), Some(id));
             }
-        }
-        if clauses.is_empty() && self.acks.total > 0 {
-            // The bucket has no owners, which must not count as a quorum.
-            let (owners, acks) = (OwnerSet::new(), self.acks.total);
-            clauses.push(QuorumClause {
-                owners,
-                datacenter: None,
-                acks,
-                owner_acks: 0,
-                durable: 0,
-            });
+            if clauses.len() == previous && self.acks.total > 0 {
+                // The bucket has no owners in this set, which must not count as a quorum.
+                let (owners, acks) = (OwnerSet::new(), self.acks.total);
+                clauses.push(QuorumClause {
+                    owners,
+                    datacenter: None,
+                    acks,
+                    owner_acks: 0,
+                    durable: 0,
+                });
+            }
         }
         clauses
     }
