@@ -7,7 +7,7 @@ use atoll_ring::{
     Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
 };
 
-use crate::cluster::{TestCluster, at, blind, datacenter, values};
+use crate::cluster::{RequestOptions, TestCluster, at, blind, datacenter, values};
 
 const RTT: Duration = Duration::from_millis(60);
 
@@ -113,4 +113,29 @@ async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners
     let found = cluster.get(stale, "k", &at(ConsistencyLevel::Quorum, "eu")).await;
     let receipt = found.expect("three owners are up").receipt;
     assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 3));
+}
+
+/// No other member can tell n4 that its disk is older than its last start.
+#[tokio::test(start_paused = true)]
+async fn only_node_of_a_cut_off_datacenter_does_not_trust_its_disk() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=1", "eu=3,us=1", RTT).await;
+    cluster.enable_anti_entropy();
+    let node = cluster.nodes_in("us")[0];
+    cluster.crash(node);
+    let copy = cluster.backup(node);
+    cluster.boot(node).await;
+    cluster.settle().await;
+    put(&cluster, "us", "k").await;
+    cluster.settle().await;
+    cluster.cut_off("us");
+    cluster.crash(node);
+    cluster.restore(node, &copy);
+    cluster.boot(node).await;
+    cluster.settle().await;
+    cluster.settle().await;
+    let strict = at(LocalQuorum, "us");
+    let found = cluster.get(node, "k", &strict).await.map(|found| values(&found));
+    assert!(found.is_err(), "{found:?}");
+    let sloppy = RequestOptions { sloppy: true, ..strict };
+    cluster.put(node, "other", "v", &blind(), &sloppy).await.expect("it counts as a fallback");
 }
