@@ -145,14 +145,16 @@ impl Cluster {
     }
 
     /// Returns true if this node and those that have acknowledged its start are a majority of the
-    /// members in its own datacenter, excluding those that were declared dead.
+    /// members in its own datacenter, excluding those that were declared dead. A node is no such
+    /// majority by itself, because only a peer can detect that its disk was rolled back.
     pub(crate) fn is_start_known_in_datacenter(&self) -> bool {
         let view = self.view();
         let Some(me) = view.member(self.id) else { return false };
         let local = view.members().iter().filter(|member| member.datacenter == me.datacenter);
         let local = local.filter(|member| member.state != MemberState::Dead).map(|it| it.id);
         let knows = |node: &NodeId| *node == self.id || self.starts.is_acknowledged_by(*node);
-        2 * local.clone().filter(knows).count() > local.count()
+        let informed = local.clone().filter(knows).count();
+        informed > 1 && 2 * informed > local.count()
     }
 
     /// Marks the view as confirmed if it is now known to be recent enough.
