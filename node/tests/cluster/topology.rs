@@ -6,6 +6,7 @@ use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum},
     Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
 };
+use atoll_wire::ErrorCode;
 
 use crate::cluster::{RequestOptions, TestCluster, at, blind, datacenter, values};
 
@@ -138,4 +139,19 @@ async fn only_node_of_a_cut_off_datacenter_does_not_trust_its_disk() {
     assert!(found.is_err(), "{found:?}");
     let sloppy = RequestOptions { sloppy: true, ..strict };
     cluster.put(node, "other", "v", &blind(), &sloppy).await.expect("it counts as a fallback");
+}
+
+/// The default bucket has N = 3, but only one replica remains.
+#[tokio::test(start_paused = true)]
+async fn wiped_last_replica_reports_the_loss_instead_of_an_absent_key() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=2", "eu=3,us=1", RTT).await;
+    put(&cluster, "us", "k").await;
+    cluster.lose_datacenter("eu").await;
+    let owner = cluster.owners("k")[0];
+    cluster.wipe(owner);
+    cluster.boot(owner).await;
+    cluster.enable_anti_entropy();
+    tokio::time::sleep(atoll_node::RECOVERY_DELAY + Duration::from_secs(10)).await;
+    let found = cluster.get(owner, "k", &at(LocalQuorum, "us")).await;
+    assert_eq!(found.expect_err("the only copy is lost").code, ErrorCode::Corrupt);
 }
