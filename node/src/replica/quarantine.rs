@@ -284,10 +284,9 @@ pub(crate) fn quarantine_single_replica_buckets(replica: &LocalReplica) {
     }
     let (view, me) = (replica.cluster.view(), replica.cluster.id);
     let live = registry.entries().filter(|(_, entry)| !entry.dropped);
-    let candidates: BTreeSet<Replication> = live
-        .map(|(_, entry)| entry.definition.replication())
-        .filter(|replication| replication.n == 1 || replication.is_pinned())
-        .collect();
+    // A bucket has fewer replicas than its N if its datacenters do.
+    let candidates: BTreeSet<Replication> =
+        live.map(|(_, entry)| entry.definition.replication()).collect();
     for partition in view.partitions().all() {
         let is_only_owner = |replication: &&Replication| {
             view.owners(partition).of(**replication).lists().any(|owners| **owners == [me])
