@@ -6,7 +6,7 @@ use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum},
     Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
 };
-use atoll_wire::ErrorCode;
+use atoll_wire::{ErrorCode, WriteEffect};
 
 use crate::cluster::{RequestOptions, TestCluster, at, blind, datacenter, values};
 
@@ -101,9 +101,9 @@ fn with_second_datacenter(view: &View) -> View {
     apply(&view, MembershipCommand::Finish { partitions })
 }
 
-/// Two of the four owners are no majority, and would miss a write that the other two acknowledged.
-#[tokio::test(start_paused = true)]
-async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners() {
+/// Returns a cluster, its only node that has missed the addition of `us`, and the new view. The
+/// owner in `us` never responds.
+async fn cluster_with_stale_coordinator() -> (TestCluster, NodeId, View) {
     let cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
     let (stale, view) = (NodeId(1), with_second_datacenter(&cluster.view));
     for node in [NodeId(2), NodeId(3)] {
@@ -111,9 +111,44 @@ async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners
         adopted.expect("the in-memory store does not fail");
     }
     assert_eq!(cluster.node(stale).view().epoch(), cluster.view.epoch());
+    (cluster, stale, view)
+}
+
+/// Two of the four owners are no majority, and would miss a write that the other two acknowledged.
+#[tokio::test(start_paused = true)]
+async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners() {
+    let (cluster, stale, view) = cluster_with_stale_coordinator().await;
     let found = cluster.get(stale, "k", &at(ConsistencyLevel::Quorum, "eu")).await;
     let receipt = found.expect("three owners are up").receipt;
     assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn coordinator_that_missed_a_new_datacenter_writes_to_a_majority_of_all_owners() {
+    let (cluster, stale, view) = cluster_with_stale_coordinator().await;
+    let written = cluster.put(stale, "k", "v", &blind(), &at(ConsistencyLevel::Quorum, "eu")).await;
+    let receipt = written.expect("three owners are up").receipt;
+    assert_eq!((receipt.epoch, receipt.n, receipt.needed), (view.epoch(), 4, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replanned_write_to_all_owners_requires_the_new_datacenter() {
+    let (cluster, stale, view) = cluster_with_stale_coordinator().await;
+    let written = cluster.put(stale, "k", "v", &blind(), &at(ConsistencyLevel::All, "eu")).await;
+    let failure = written.expect_err("the owner in us is down");
+    let receipt = failure.receipt.expect("the write was sent");
+    assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 4));
+}
+
+/// A request cannot set n once its bucket is stored in several datacenters.
+#[tokio::test(start_paused = true)]
+async fn write_whose_quorum_has_become_invalid_fails_and_may_be_applied() {
+    let (cluster, stale, _) = cluster_with_stale_coordinator().await;
+    let options = RequestOptions { n: Some(3), ..at(ConsistencyLevel::All, "eu") };
+    let written = cluster.put(stale, "k", "v", &blind(), &options).await;
+    let failure = written.expect_err("three of the four owners are not all");
+    assert_eq!(failure.code, ErrorCode::StaleView);
+    assert_ne!(failure.effect, WriteEffect::NotApplied);
 }
 
 /// No other member can tell n4 that its disk is older than its last start.
