@@ -8,13 +8,15 @@
 //!
 //! If the partition changes during the write, the same delta is sent to the owners in the new view
 //! and counting restarts ([`Replication::replan`]). Acknowledgements for an earlier plan do not
-//! count, but replicas that already have the delta acknowledge it again immediately.
+//! count, but replicas that already have the delta acknowledge it again immediately. Each plan
+//! resolves the requested levels in its own view, because the number of owners may have changed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, DotEvent, WatermarkedState};
 use atoll_ring::{
-    NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, ReplicaVote,
+    NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumRequest,
+    ReplicaVote,
 };
 use atoll_transport::BoxFuture;
 use atoll_wire::{
@@ -57,6 +59,8 @@ use remote::{RemoteEvent, RemoteReplication};
 pub(super) struct Replication {
     coordinator: Arc<Coordinator>,
     route: KeyRoute,
+    requested_quorum: QuorumRequest,
+    /// `requested_quorum`, resolved in the view of `route`.
     quorum: Quorum,
     ctx: RequestContext,
     /// The role in which this node stores its local copy.
@@ -133,6 +137,7 @@ impl Replication {
         tracker: ResponseTracker,
         fallbacks: Fallbacks,
     ) -> Box<Self> {
+        let requested_quorum = write.change.request.quorum;
         let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
         let LocalWrite { event, delta, on_disk, returned } = local_write;
         let now = coordinator.clock.now();
@@ -145,6 +150,7 @@ impl Replication {
         let mut replication = Box::new(Replication {
             coordinator: coordinator.clone(),
             route,
+            requested_quorum,
             quorum,
             ctx,
             slot,
@@ -236,9 +242,13 @@ impl Replication {
 
     /// Restarts replication of the same event with the owners in the current view. Local hints
     /// remain valid because they are states.
-    fn replan(&mut self) {
+    ///
+    /// Fails and keeps the previous plan if the requested quorum is invalid in the current view.
+    fn replan(&mut self) -> Result<(), Failure> {
         let (coordinator, from) = (self.coordinator.clone(), self.route.epoch());
-        self.route = self.route.refresh(&coordinator.cluster);
+        let route = self.route.refresh(&coordinator.cluster);
+        self.quorum = super::quorum(&self.requested_quorum, &route)?;
+        self.route = route;
         self.queued = None;
         coordinator.traces.record(self.ctx, TraceEvent::Replanned);
         tracing::debug!(%from, to = %self.route.epoch(), "replanning a write");
@@ -266,6 +276,7 @@ impl Replication {
         }
         let local = self.store_locally();
         self.begin(local);
+        Ok(())
     }
 
     /// Stores the local copy for a new plan: as a record if this node is now an owner, or as a hint
@@ -346,6 +357,7 @@ impl Replication {
     pub(super) async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
         let mut acked_early = false;
         let mut plan = 1;
+        let mut invalid_quorum = None;
         loop {
             while self.tracker.tally.is_pending() && !acked_early && !self.is_stale() {
                 self.complete_remote_quorum(false);
@@ -372,10 +384,17 @@ impl Replication {
             }
             plan += usize::from(self.is_stale());
             Box::pin(self.coordinator.replica.disk.prefetch([self.route.row.clone()])).await;
-            self.replan();
+            if let Err(failure) = self.replan() {
+                invalid_quorum = Some(failure.detail);
+                break;
+            }
         }
         self.is_decided = true;
         self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
+        if let Some(reason) = invalid_quorum {
+            let detail = format!("the datacenters changed during the write: {reason}");
+            return Err(Failure { detail, ..self.replanning_failure() });
+        }
         if self.is_stale() || self.is_fenced() {
             return Err(self.replanning_failure());
         }

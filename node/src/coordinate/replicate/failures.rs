@@ -18,7 +18,7 @@ impl Replication {
         }
     }
 
-    /// Returns the error for a write whose partition changed again with no time or attempts left.
+    /// Returns the error for a write that needs another plan but cannot have one.
     pub(super) fn replanning_failure(mut self: Box<Self>) -> Failure {
         self.tracker.mark_timed_out();
         let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
