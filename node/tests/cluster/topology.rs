@@ -73,12 +73,34 @@ async fn datacenters_restart_and_serve_while_cut_off() {
     }
 }
 
-/// Returns the view after a datacenter `us` with the single node n4 has been added.
+fn apply(view: &View, command: MembershipCommand) -> View {
+    let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+    view.apply(&entry).expect("the command is valid")
+}
+
+/// Returns the view in which a change is accepted, but none of its moves has begun.
+fn with_change(view: &View, change: &TopologyChange) -> View {
+    apply(view, RebalancePlan::new(view, change).expect("the change is valid").command())
+}
+
+fn with_replicas(view: &View, replicas: &str) -> View {
+    let replicas = replicas.parse().expect("valid replica counts");
+    with_change(view, &TopologyChange::Replicas { replicas })
+}
+
+fn with_moves_begun(view: &View) -> View {
+    let partitions = view.scheduled_moves().keys().copied().collect();
+    apply(view, MembershipCommand::Begin { partitions })
+}
+
+fn with_moves_finished(view: &View) -> View {
+    let view = with_moves_begun(view);
+    let partitions = view.moves().keys().map(|partition| (*partition, view.epoch())).collect();
+    apply(&view, MembershipCommand::Finish { partitions })
+}
+
+/// Returns the view in which the moves to a datacenter `us` with the single node n4 are scheduled.
 fn with_second_datacenter(view: &View) -> View {
-    let apply = |view: &View, command| {
-        let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
-        view.apply(&entry).expect("the command is valid")
-    };
     let (invitation, node) = ([4; 16], NodeId(4));
     let view = apply(view, MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX });
     let register = MembershipCommand::Register {
@@ -89,23 +111,15 @@ fn with_second_datacenter(view: &View) -> View {
         zone: "z1".into(),
         weight: 1,
     };
-    let mut view = apply(&view, register);
-    let replicas = "us=1".parse().expect("valid replica counts");
-    for change in [TopologyChange::Join { node }, TopologyChange::Replicas { replicas }] {
-        let plan = RebalancePlan::new(&view, &change).expect("the change is valid");
-        view = apply(&view, plan.command());
-    }
-    let partitions = view.scheduled_moves().keys().copied().collect();
-    let view = apply(&view, MembershipCommand::Begin { partitions });
-    let partitions = view.moves().keys().map(|partition| (*partition, view.epoch())).collect();
-    apply(&view, MembershipCommand::Finish { partitions })
+    let view = with_change(&apply(&view, register), &TopologyChange::Join { node });
+    with_replicas(&view, "us=1")
 }
 
 /// Returns a cluster, its only node that has missed the addition of `us`, and the new view. The
 /// owner in `us` never responds.
 async fn cluster_with_stale_coordinator() -> (TestCluster, NodeId, View) {
     let cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
-    let (stale, view) = (NodeId(1), with_second_datacenter(&cluster.view));
+    let (stale, view) = (NodeId(1), with_moves_finished(&with_second_datacenter(&cluster.view)));
     for node in [NodeId(2), NodeId(3)] {
         let adopted = cluster.node(node).adopt(view.clone(), &[], Vec::new()).await;
         adopted.expect("the in-memory store does not fail");
@@ -149,6 +163,20 @@ async fn write_whose_quorum_has_become_invalid_fails_and_may_be_applied() {
     let failure = written.expect_err("three of the four owners are not all");
     assert_eq!(failure.code, ErrorCode::StaleView);
     assert_ne!(failure.effect, WriteEffect::NotApplied);
+}
+
+/// The receipt must not claim four responses, which a majority of the previous six owners had.
+#[tokio::test(start_paused = true)]
+async fn replanned_read_reports_the_majority_of_the_remaining_owners() {
+    let cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
+    let view = with_moves_finished(&with_replicas(&cluster.view, "us=1"));
+    for node in (2..=6).map(NodeId) {
+        let adopted = cluster.node(node).adopt(view.clone(), &[], Vec::new()).await;
+        adopted.expect("the in-memory store does not fail");
+    }
+    let found = cluster.get(NodeId(1), "k", &at(ConsistencyLevel::Quorum, "eu")).await;
+    let receipt = found.expect("all owners are up").receipt;
+    assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 3));
 }
 
 /// No other member can tell n4 that its disk is older than its last start.
