@@ -34,7 +34,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, CrdtState, WatermarkedState};
-use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
+use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote, View};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
@@ -99,7 +99,7 @@ async fn try_get(
     }
     loop {
         let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
-        let datacenters = route.view.populated_datacenters();
+        let planned = route.view.clone();
         let failure = if let Some(bound_ms) = get.max_staleness_ms {
             match Box::pin(bounded::get(coordinator, &get, route, bound_ms, ctx)).await {
                 Ok(response) => return Ok(response),
@@ -116,13 +116,20 @@ async fn try_get(
                 Err(failure) => failure,
             }
         };
-        // The level must be resolved again after a datacenter was added or removed.
         if failure.code != ErrorCode::StaleView
-            || coordinator.cluster.view().populated_datacenters() == datacenters
+            || !must_resolve_again(&planned, &coordinator.cluster.view())
         {
             return Err(failure);
         }
     }
+}
+
+/// Returns true if a level may have other totals in the `current` view than in the `planned` one.
+/// With one datacenter, the totals depend only on the bucket.
+fn must_resolve_again(planned: &View, current: &View) -> bool {
+    current.datacenters().len() > 1
+        && (current.populated_datacenters() != planned.populated_datacenters()
+            || current.replica_counts() != planned.replica_counts())
 }
 
 /// Reads the joined state of a key on behalf of a write coordinator.
@@ -141,8 +148,8 @@ pub(super) async fn read_state(
 /// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
 /// retries while writes that the session has observed are still propagating.
 ///
-/// Fails with `StaleView` if a datacenter was added or removed, because the quorum in `options`
-/// was resolved for the previous ones: a majority of three owners is not a majority of six.
+/// Fails with `StaleView` if the datacenters or their replica counts changed, because the quorum in
+/// `options` was resolved for the previous ones: a majority of three owners is not one of six.
 async fn read(
     coordinator: &Arc<Coordinator>,
     mut route: KeyRoute,
@@ -182,10 +189,10 @@ async fn read(
                 tracing::debug!("replanning a read");
             }
         }
-        let datacenters = route.view.populated_datacenters();
+        let planned = route.view.clone();
         route = route.refresh(&coordinator.cluster);
-        if route.view.populated_datacenters() != datacenters {
-            let detail = "a datacenter was added or removed during the read; try again";
+        if must_resolve_again(&planned, &route.view) {
+            let detail = "the replica counts of the datacenters changed during the read; try again";
             let failure = Failure::refused(ErrorCode::StaleView, detail);
             return Err(Failure { retry_after_ms: 100, ..failure });
         }
