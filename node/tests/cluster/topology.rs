@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use atoll_node::backup::coverage::BackupCoverage;
 use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum},
-    Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
+    DatacenterSet, Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, Replication,
+    TopologyChange, View,
 };
 use atoll_wire::{ErrorCode, WriteEffect};
 
@@ -177,6 +179,21 @@ async fn replanned_read_reports_the_majority_of_the_remaining_owners() {
     let found = cluster.get(NodeId(1), "k", &at(ConsistencyLevel::Quorum, "eu")).await;
     let receipt = found.expect("all owners are up").receipt;
     assert_eq!((receipt.epoch, receipt.needed), (view.epoch(), 3));
+}
+
+/// The bucket cannot have data before its first owners exist.
+#[tokio::test(start_paused = true)]
+async fn bucket_pinned_to_a_datacenter_that_is_being_added_does_not_prevent_a_backup() {
+    let cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
+    let scheduled = with_second_datacenter(&cluster.view);
+    let us = scheduled.datacenter_id(datacenter("us")).expect("n4 is registered");
+    let mut coverage = BackupCoverage::default();
+    coverage.buckets.insert((Replication { n: 1, datacenters: DatacenterSet::only(us) }, false));
+    coverage.nodes.extend((1..=4).map(|id| (NodeId(id), Default::default())));
+    assert_eq!(coverage.check(&scheduled), Ok(()));
+    assert_eq!(coverage.check(&with_moves_begun(&scheduled)), Ok(()));
+    coverage.nodes.remove(&NodeId(4));
+    assert!(coverage.check(&with_moves_finished(&scheduled)).is_err());
 }
 
 /// No other member can tell n4 that its disk is older than its last start.
