@@ -290,7 +290,8 @@ impl BackupBucket {
     fn has_quorum(&self, partition: Partition, counts: impl Fn(NodeId) -> bool) -> bool {
         let is_enough = |owners: &[NodeId]| {
             let missing = owners.iter().filter(|owner| !counts(**owner)).count();
-            missing < if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() }
+            let limit = if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() };
+            owners.is_empty() || missing < limit
         };
         match self.set.view().owners(partition).of(self.definition.replication()) {
             PartitionOwners::One(owners) => is_enough(&owners),

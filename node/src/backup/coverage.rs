@@ -89,7 +89,8 @@ impl BackupCoverage {
         };
         let missing: Vec<NodeId> = owners.iter().filter(is_missing).copied().collect();
         let limit = if uncovered.is_strong { owners.len() / 2 + 1 } else { owners.len() };
-        if missing.len() >= limit {
+        // A bucket that is pinned to a datacenter that is being added has no owners and no data.
+        if !owners.is_empty() && missing.len() >= limit {
             uncovered.partitions.insert(partition);
             for owner in missing {
                 match self.nodes.contains_key(&owner) {
