@@ -13,7 +13,7 @@ p99() {
     jq -rs '[map(.reads), map(.writes)] | map(map(.service_ms.p99) | sort[1]) | @tsv' "$1"-?.json
 }
 keys_of() {
-    { on us atoll status -o json || true; } | jq ".nodes[] | select(.node == \"$(id_of "$1")\") | .keys // 0"
+    { on us atoll status -o json || true; } | jq ".nodes[] | select(.node == \"$(id_of "$1")\") | .status.keys // 0"
 }
 has_keys() { [ "$(keys_of "$1")" -ge "$2" ]; }
 # rate NODE FROM TO: prints the rate at which a node's key count grows from FROM to TO.
@@ -36,8 +36,10 @@ bench eu preload --bucket large --keys $LARGE_KEYS --value-bytes 10000 --for 100
 start us1
 settles 4
 spawn eu light.log atoll bench run --bucket hot --rate 50 --read-ratio 1 --keys 1000 --for 10m
-light=$last started=$EPOCHREALTIME
-admin cluster replicas us=1 --yes --wait >out 2>&1 || fail "adding us: $(cat out)"
+light=$last
+admin cluster replicas us=1 --yes >out 2>&1 || fail "adding us: $(cat out)"
+started=$EPOCHREALTIME
+admin ring moves --watch >out 2>&1 || fail "the moves: $(cat out)"
 echo "join beside 50 reads/s: $(jq -n "$LARGE_KEYS / 100 / ($EPOCHREALTIME - $started) | floor") MB/s"
 kill -INT $light
 admin bucket drop large --yes >out 2>&1 || fail "$(cat out)"
