@@ -51,11 +51,11 @@ for name in eu us; do
 done
 stop_writers eu
 stop_writers us
-for name in eu1 eu2 eu3 us1 us2 us3; do
-    within 120 has_everything $name || fail "$name lacks acknowledged writes: $(cat out)"
-done
 within 120 status_is '[.nodes[].status | [.keys, .hints]] | unique | length == 1 and .[0][1] == 0' ||
     fail "the replicas differ: $(admin status)"
+for name in eu1 eu2 eu3 us1 us2 us3; do
+    within 10 has_everything $name || fail "$name lacks acknowledged writes: $(cat out)"
+done
 for name in eu us; do
     [ "$(admin keys --bucket backlog-$name --all -r all -o plain | wc -l)" = $BACKLOG_KEYS ] ||
         fail "keys that were written in $name during the cut are lost"

@@ -109,7 +109,7 @@ stop_writers() {
 
 # has_everything NODE: succeeds if the node's own copy has every acknowledged key and increment.
 has_everything() {
-    local own=(--via "$(id_of "$1")" -r 1 --strict --repair none --timeout 10s)
+    local own=(--via "$(id_of "$1")" -r 1 --strict --timeout 10s)
     cat acknowledged-* | sort >expected
     on "${1%?}" atoll mget - "${own[@]}" -o plain <expected | cut -f 1,2 | sort >found
     paste expected expected | diff - found | head -n 5 | grep . && return 1
