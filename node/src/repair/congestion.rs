@@ -67,8 +67,8 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(60);
 
     /// Runs senders against one recipient that serves `capacity` requests per second in order and
-    /// then waits for the next fsync. Returns the requests per second and the longest queueing delay
-    /// in ten seconds.
+    /// then waits for the next fsync. Returns the requests per second and the longest queueing
+    /// delay in ten seconds.
     fn simulate(senders: usize, capacity: u32, fsync: Duration) -> (u32, Duration) {
         let mut windows: Vec<_> =
             (0..senders).map(|_| (CongestionWindow::new(16..=2000, ROUND_TRIP), 0)).collect();
