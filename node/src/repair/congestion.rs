@@ -9,15 +9,11 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 /// The queueing delay that background requests may cause.
-const TARGET_DELAY: Duration = Duration::from_millis(15);
+const TARGET_DELAY: Duration = Duration::from_millis(30);
 
-/// The window is counted in this fraction of a request.
-const UNITS_PER_REQUEST: usize = 8;
-
-/// The changes per reply, in units. The window is stable when a fifth of the replies are late. It
-/// halves in a round trip in which all are late.
-const INCREASE: usize = 1;
-const DECREASE: usize = 4;
+/// The window is counted in this fraction of a request, and each reply changes it by one unit. It
+/// is stable when half of the replies are late, and halves in a round trip in which all are late.
+const UNITS_PER_REQUEST: usize = 2;
 
 /// The number of requests that one sender may have in flight to one recipient.
 pub(super) struct CongestionWindow {
@@ -49,9 +45,9 @@ impl CongestionWindow {
         // A request that just misses an fsync waits for two, without any overload.
         let service_time = self.latency_min.saturating_sub(self.round_trip);
         if latency > self.latency_min + service_time.max(TARGET_DELAY) {
-            (self.units, self.is_slow_start) = (self.units.saturating_sub(DECREASE), false);
+            (self.units, self.is_slow_start) = (self.units.saturating_sub(1), false);
         } else if is_in_use {
-            self.units += if self.is_slow_start { UNITS_PER_REQUEST } else { INCREASE };
+            self.units += if self.is_slow_start { UNITS_PER_REQUEST } else { 1 };
         }
         let (min, max) = (*self.limits.start(), *self.limits.end());
         self.units = self.units.clamp(min * UNITS_PER_REQUEST, max * UNITS_PER_REQUEST);
