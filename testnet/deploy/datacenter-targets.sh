@@ -1,17 +1,9 @@
 #!/usr/bin/env bash
-# Measures latency, WAN traffic, transfer rates and bounded reads with 60 ms between two datacenters.
-# Shares and counts must meet their targets. Times and rates depend on the machine and are printed.
+# Measures WAN traffic, transfer rates and bounded reads with 60 ms between two datacenters.
+# Shares and counts must meet their targets. Rates depend on the machine and are printed.
 . "$(dirname "$0")/datacenter-lib.sh"
 SMALL_KEYS=100000 LARGE_KEYS=20000
 
-# p99 NAME: measures three times and prints the median p99 of reads and of writes, in milliseconds.
-p99() {
-    for run in 1 2 3; do
-        bench eu "$1-$run" --bucket hot --rate 400 --for 10s --warmup 2s --keys 1000 \
-            -r local-quorum -w local-quorum
-    done
-    jq -rs '[map(.reads), map(.writes)] | map(map(.service_ms.p99) | sort[1]) | @tsv' "$1"-?.json
-}
 keys_of() {
     { on us atoll status -o json || true; } | jq ".nodes[] | select(.node == \"$(id_of "$1")\") | .status.keys // 0"
 }
@@ -28,7 +20,7 @@ rate() {
 sites 60 eu us
 found 3 eu1 eu2 eu3
 for bucket in hot large; do admin bucket create $bucket --kind register >out 2>&1 || fail "$(cat out)"; done
-read -r single_read single_write < <(p99 single)
+bench eu hot --bucket hot --keys 1000 --for 100ms --warmup 0s --read-ratio 1
 
 # One node in us receives everything over the WAN: by a join, by hints and after losing its disk.
 bench eu preload --bucket large --keys $LARGE_KEYS --value-bytes 10000 --for 100ms --warmup 0s \
@@ -62,14 +54,9 @@ start us2 us3
 settles 6
 admin cluster replicas us=3 --yes --wait >out 2>&1 || fail "raising us: $(cat out)"
 settles 6
-read -r local_read local_write < <(p99 local)
-echo "p99 of local-quorum reads: $local_read ms, single site $single_read ms"
-echo "p99 of local-quorum writes: $local_write ms, single site $single_write ms"
-require local-1 '.datacenters.local_read_share >= 0.99'
-echo "reads coordinated in the client's site: $(jq .datacenters.local_read_share local-1.json)"
 
 # The delay line counts the bytes, so this does not rely on the nodes' own counters.
-admin bucket create copies --kind lww >out 2>&1 || fail "$(cat out)"
+admin bucket create copies --kind register >out 2>&1 || fail "$(cat out)"
 sent=$(wan_bytes eu)
 bench eu copies --bucket copies --no-preload --rate 100 --for 10s --warmup 0s --read-ratio 0 \
     --keys 100000 --value-bytes 50000

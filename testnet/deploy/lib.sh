@@ -18,6 +18,8 @@ T=$(mktemp -d "${TMPDIR:-/tmp}/atoll-deploy.XXXXXX")
 P=at$$
 # Processes to stop when the test ends.
 pids=()
+# Directories outside $T to remove when the test ends.
+temporary=()
 
 clean_up() {
     local status=$? namespace
@@ -28,7 +30,7 @@ clean_up() {
     kill -KILL "${pids[@]}" 2>/dev/null
     wait 2>/dev/null
     [ "$status" != 1 ] || find "$T" -name '*.log' -exec tail -v -n 8 {} + | cut -c 1-300
-    if [ -n "${KEEP:-}" ]; then echo "kept $T"; else rm -rf "$T"; fi
+    if [ -n "${KEEP:-}" ]; then echo "kept $T" "${temporary[@]}"; else rm -rf "$T" "${temporary[@]}"; fi
 }
 trap clean_up EXIT
 
