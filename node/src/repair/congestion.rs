@@ -33,6 +33,11 @@ impl CongestionWindow {
         CongestionWindow { units, limits, round_trip, latency_min, is_slow_start: true }
     }
 
+    /// Starts with a larger window of `size` requests, which must be within the limits.
+    pub(super) fn starting_at(self, size: usize) -> Self {
+        CongestionWindow { units: size * UNITS_PER_REQUEST, ..self }
+    }
+
     /// Returns the number of requests that may be in flight.
     pub(super) fn size(&self) -> usize {
         self.units / UNITS_PER_REQUEST

@@ -172,7 +172,9 @@ impl MerkleExchange<'_> {
         let group_bytes = self.window.bytes / GROUPS_MIN;
         let limits = GROUPS_MIN * BATCH_MAX..=self.window.groups.max(GROUPS_MIN) * BATCH_MAX;
         let round_trip = self.repair.cluster.ping_time(self.peer);
-        let congestion = Mutex::new(CongestionWindow::new(limits, round_trip));
+        // A key takes two round trips, so growth from the minimum would dominate a short repair.
+        let initial = (limits.end() / 4).max(*limits.start());
+        let congestion = Mutex::new(CongestionWindow::new(limits, round_trip).starting_at(initial));
         let (mut in_flight, mut reserved, mut repaired) = (FuturesUnordered::new(), 0, 0);
         loop {
             while in_flight.is_empty() && self.repair.replica.disk.is_full() {
