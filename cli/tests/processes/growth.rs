@@ -130,15 +130,14 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     let status = cluster_status(&testnet);
     let n1_address = status["nodes"][0]["address"].as_str().expect("an address");
 
+    // Epochs only grow, so one comparison covers a series of commands. It waits for the absent n4.
     let epoch = || cluster_status(&testnet)["epoch"].as_u64().expect("a number");
     let assert_refused = |arguments: &[&str], fragments: &[&str]| {
-        let before = epoch();
         let output = testnet.run(arguments);
         assert_eq!(output.code, 2, "atoll {}: {output:?}", arguments.join(" "));
         for fragment in fragments {
             assert!(output.stderr.contains(fragment), "no {fragment:?} in {:?}", output.stderr);
         }
-        assert_eq!(epoch(), before, "atoll {}", arguments.join(" "));
     };
     let join = |file: &str, listen: &str, dir: &str| -> Vec<String> {
         ["cluster", "join", file, "--listen", listen, "--dir", dir, "--later"]
@@ -153,6 +152,7 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     let invite_hint = "atoll cluster invite";
 
     // an address in use, a weight of 0, and a previously used ID
+    let before = epoch();
     assert_join_refused(&file, n1_address, &["already used by n1", "another"]);
     let mut without_weight = join(&file, &address, &path_for("nowhere"));
     without_weight.extend(["--weight".into(), "0".into()]);
@@ -169,18 +169,19 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
         &["cannot be reused"],
     );
     assert_refused(&["cluster", "invite", &dir, "--out", &file], &["already exists", "--out"]);
+    assert_eq!(epoch(), before);
 
     // an invitation registers only one address, and repeating the command changes nothing
     let registered = join(&file, &address, &host);
     testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
     let before = epoch();
     testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(epoch(), before);
     assert_join_refused(&file, &free_address(26_560), &["was already used", invite_hint]);
+    assert_eq!(epoch(), before);
     // an expired invitation
     let late = path_for("late.join");
     testnet.ok(&["cluster", "invite", &dir, "--out", &late, "--valid", "1s"]);
-    let started = Instant::now();
+    let (started, before) = (Instant::now(), epoch());
     while started.elapsed() < Duration::from_millis(1100) {
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -207,12 +208,14 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
         &["cluster", "alter", "n1", "--zone", "z9"],
         &["confirmation required", "--yes"],
     );
+    assert_eq!(epoch(), before);
 
     // a plan is valid for one epoch
     let plan = path_for("zone.plan");
     std::fs::write(&plan, testnet.ok(&["cluster", "alter", "n1", "--zone", "z9", "--dry-run"]))
         .expect("writable");
     testnet.ok(&["ring", "commit", &plan, "--yes"]);
+    let before = epoch();
     assert_refused(&["ring", "commit", &plan, "--yes"], &["planned for epoch", "--dry-run"]);
 
     // a join file of another cluster
@@ -224,6 +227,7 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     let seeds = text.lines().find(|line| line.starts_with("seeds")).expect("seeds");
     crate::testnet::edit(foreign.as_ref(), seeds, &format!("seeds = [\"{n1_address}\"]"));
     assert_join_refused(&foreign, &free_address(26_560), &["another cluster", invite_hint]);
+    assert_eq!(epoch(), before);
 }
 
 /// Reads and writes continue while the ring is frozen.
