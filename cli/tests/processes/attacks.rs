@@ -249,7 +249,7 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     let pki = pki.path();
     std::fs::copy(dir.join("ca.pem"), pki.join("ca.pem")).expect("the file exists");
     for extension in ["pem", "key"] {
-        for (node, name) in [("n4", "removed"), ("n1", "member")] {
+        for (node, name) in [("n4", "removed"), ("n1", "member-1"), ("n2", "member-2")] {
             let from = dir.join(node).join("node").with_extension(extension);
             std::fs::copy(from, pki.join(name).with_extension(extension)).expect("the file exists");
         }
@@ -297,8 +297,9 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     }
     assert_eq!(observable_state(&testnet), before);
 
-    // a member is authorized, so its random requests reach the handlers
-    let member = node("member", Some(1));
+    // A member is authorized, so its random requests reach the handlers. That does not hold for a
+    // request that claims to come from its own recipient.
+    let members = [node("member-1", Some(1)), node("member-2", Some(2))];
     let attack = async |seed: u64, attacker: &Attacker, node: u16| {
         let mut rng = SeededRng::from_seed(seed);
         let mut link = attacker.link(node).await;
@@ -314,9 +315,8 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
         let view = attacker.send(&link, &Request::View(ViewQuery { known_epoch: 0 })).await;
         assert!(view.is_some(), "n{node} does not respond after the attack by {}", attacker.name);
     };
-    // Many requests wait for a timeout, so the attacks run concurrently.
-    let attackers = outsiders.iter().chain([&member]);
-    let attacks = attackers.flat_map(|attacker| (1..NODES).map(move |node| (attacker, node)));
+    let attacks = outsiders.iter().flat_map(|attacker| (1..NODES).map(move |to| (attacker, to)));
+    let attacks = attacks.chain([(&members[1], 1), (&members[0], 2), (&members[0], 3)]);
     join_all(attacks.zip(22..).map(|((attacker, node), seed)| attack(seed, attacker, node))).await;
     assert_eq!(observable_state(&testnet), before);
     for node in 1..NODES {
