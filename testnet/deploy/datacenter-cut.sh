@@ -61,7 +61,7 @@ for name in eu us; do
         fail "keys that were written in $name during the cut are lost"
 done
 converged=$((SECONDS - healed))
-[ "$(on us atoll get conflict -r local-one -o json | jq '.siblings | length')" = 2 ] ||
+[ "$(on us atoll get conflict -r local-one -o json | jq '.values | length')" = 2 ] ||
     fail "the concurrent writes are not both kept: $(on us atoll get conflict)"
 settles 6
 cat writers-*.log
