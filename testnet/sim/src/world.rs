@@ -152,6 +152,7 @@ impl SimWorld {
         (self.strong_keys.is_empty() || others_are_intact)
             && (affected < minority || self.recovering.contains_key(&node))
             && self.has_other_verified_owner(node)
+            && !self.cluster.is_only_owner_of_pinned_partition(node)
     }
 
     /// Describes the partitions whose strong keys a node has not yet synchronized with all other

@@ -47,6 +47,15 @@ impl SimCluster {
         }
     }
 
+    /// Returns true if the node alone stores the pinned bucket in some partition. After a data
+    /// loss, it cannot prove that the partition was empty and must wait for an operator.
+    pub fn is_only_owner_of_pinned_partition(&self, node: NodeId) -> bool {
+        let (head, pinned) = (self.head(), self.narrow_bucket().replication());
+        let is_only_owner =
+            |partition| head.owners(partition).of(pinned).lists().any(|owners| **owners == [node]);
+        pinned.is_pinned() && head.partitions().all().any(is_only_owner)
+    }
+
     /// Resolves the levels of a request for a key in the latest view. Returns `None` if they are
     /// not available there.
     pub fn resolve(&self, request: &QuorumRequest, key: &str) -> Option<Quorum> {
