@@ -360,6 +360,42 @@ async fn operator_can_recover_from_a_lost_majority() {
     assert_eq!(group.propose_at(N1, invite(3)).await, Ok(Epoch(6)));
 }
 
+/// The log is recovered on a node that never voted. The surviving voters have longer logs with
+/// higher terms, which they must discard.
+#[tokio::test(start_paused = true)]
+async fn surviving_voters_follow_a_log_recovered_from_a_non_voter() {
+    let mut group = RaftGroup::start(6).await;
+    let leader = group.leader().await;
+    for number in 1..=3 {
+        group.propose_at(leader, invite(number)).await.expect("all nodes are up");
+    }
+    group.until_epoch(Epoch(4)).await;
+    let voters = group.node(leader).view().voters().to_vec();
+    let outsider = group.up().into_iter().find(|id| !voters.contains(id)).expect("five vote");
+    let (lost, survivors) = voters.split_at(3);
+    for id in lost.iter().chain([&outsider]) {
+        group.crash(*id).await;
+    }
+    tokio::time::sleep(Duration::from_secs(20)).await; // Failed elections raise the terms.
+    group.recover(outsider, CLUSTER).await.expect("the node has a view");
+    group.boot(outsider).await;
+
+    let new_voters = [survivors, &[outsider]].concat();
+    let mut attempts = 0;
+    while let Err(error) = group.log(outsider).set_voters(new_voters.clone()).await {
+        attempts += 1;
+        assert!(attempts < 30, "the survivors cannot become voters: {error}");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let last = group.propose_until_accepted(outsider, &invite(4)).await;
+    group.crash(outsider).await;
+    let leader = group.leader().await;
+    assert!(group.propose_until_accepted(leader, &invite(5)).await > last);
+    let view_of = |id: &NodeId| group.node(*id).view().encode();
+    let agree = |_: &RaftGroup| (view_of(&survivors[0]) == view_of(&survivors[1])).then_some(());
+    group.until("the survivors have the same view", agree).await;
+}
+
 /// A wiped voter gets a new voter ID from the log and rejoins as a new member, first as a learner
 /// and then as a voter. It never uses its former ID again.
 #[tokio::test(start_paused = true)]
