@@ -514,14 +514,17 @@ async fn await_convergence(
         }
         divergence = find_divergence(&world.borrow());
     }
+    let settle = async || loop {
+        let divergence = find_divergence(&world.borrow());
+        if divergence.is_none() || started_at.elapsed() >= CONVERGENCE_TIMEOUT {
+            break divergence;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
     if divergence.is_none() {
         // Reads resolve abandoned transactions, and the result then has to replicate.
         strong::read_all(world, FINAL_READER).await;
-        divergence = find_divergence(&world.borrow());
-        while divergence.is_some() && started_at.elapsed() < CONVERGENCE_TIMEOUT {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            divergence = find_divergence(&world.borrow());
-        }
+        divergence = settle().await;
     }
     {
         let world = &mut world.borrow_mut();
@@ -538,6 +541,7 @@ async fn await_convergence(
     }
     kinds::read_all(world, FINAL_READER).await;
     strong::read_all(world, FINAL_READER).await;
+    settle().await; // A strong read may run a Paxos round. The checker reports any difference.
     let at_us = world.borrow().recorder.now_us();
     world.borrow_mut().recorder.event(atoll_check::HistoryEvent::Converged { at_us });
 }
