@@ -112,7 +112,8 @@ pub enum MembershipCommand {
         voters: Vec<NodeId>,
     },
     /// Records that the Raft quorum was permanently lost and the log continues from one node's
-    /// copy. That node is the only voter until others are chosen.
+    /// copy. That node is the only voter until others are chosen. The voter IDs of all other
+    /// members become invalid.
     Recovered {
         /// The node whose copy of the log was used.
         by: NodeId,
@@ -235,7 +236,7 @@ impl View {
                 self.start_incarnation(*node, *incarnation)?
             }
             MembershipCommand::Voters { voters } => self.set_voters(voters)?,
-            MembershipCommand::Recovered { by } => self.set_voters(&[*by])?,
+            MembershipCommand::Recovered { by } => self.recover_from(*by)?,
             MembershipCommand::Readdress { node, address } => {
                 self.check_address(address, *node)?;
                 self.set_addresses(*node, address, None)?;
@@ -632,6 +633,16 @@ impl View {
         let index = self.members.partition_point(|member| member.id < node);
         let Member { id, incarnation, .. } = self.members.remove(index);
         self.removed.push(RemovedMember { id, incarnation, epoch: self.epoch });
+        Ok(())
+    }
+
+    /// Makes one member the only voter and invalidates the other members' voter IDs. Their Raft
+    /// logs belong to the former group and may conflict with the new one in committed entries.
+    fn recover_from(&mut self, by: NodeId) -> Result<(), Rejected> {
+        self.set_voters(&[by])?;
+        for member in self.members.iter_mut().filter(|member| member.id != by) {
+            member.incarnation = member.incarnation.saturating_add(1);
+        }
         Ok(())
     }
 

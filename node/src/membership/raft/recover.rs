@@ -1,7 +1,7 @@
 //! Offline recovery from the permanent loss of the Raft quorum:
 //! `atoll cluster recover --from HIGHEST`.
 //!
-//! The operator stops all surviving nodes, picks the one with the highest epoch, and restarts the
+//! The operator stops the surviving node with the highest epoch, and this module restarts the
 //! log from its view with that node as the only voter. This has two risks, which the command's
 //! confirmation prompt must state. First, a change committed only by the lost voters is discarded.
 //! Second, if former voters return with their disks and form a majority of the old group, they
@@ -10,7 +10,8 @@
 //! `ring history`.
 //!
 //! The new log starts with a higher term than any that the node has seen, at the index after its
-//! last entry. Its vote and its unapplied entries are discarded.
+//! last entry. Its vote and its unapplied entries are discarded. Other nodes may have longer logs,
+//! so the recovery invalidates their voter IDs, and they rejoin with empty logs.
 
 use std::sync::Arc;
 
