@@ -74,11 +74,12 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         );
     }
     // the remaining nodes may show that recovery is unsafe; proceed if none responds
+    let mut survivors = Vec::new();
     if let Ok(client) = Client::connect(&profile).await {
         let client = Arc::new(client);
         let precondition = check_preconditions(&client, from).await;
         client.close().await;
-        precondition?;
+        survivors = precondition?;
     }
     let recovery = QuorumRecovery::open(config.clone(), profile.cluster)
         .map_err(|error| recovery_error(from, &error))?;
@@ -102,15 +103,19 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
                 .hint("use the node with the highest epoch for --from; see `atoll status`"));
         }
     }
-    let others = recovery.view().voters().iter().filter(|voter| **voter != from);
-    let others: Vec<String> = others.map(NodeId::to_string).collect();
+    let is_lost = |voter: &&NodeId| **voter != from && !survivors.contains(voter);
+    let lost: Vec<String> =
+        recovery.view().voters().iter().filter(is_lost).map(NodeId::to_string).collect();
     eprintln!(
-        "The membership log of cluster {} will continue from {from} at epoch {epoch}, without \
-         {}.\nChanges known only to those voters will be discarded. Wipe them before they are ever \
-         started again.",
-        cluster,
-        if others.is_empty() { "any other voter".into() } else { others.join(", ") },
+        "The membership log of cluster {cluster} will continue from {from} at epoch {epoch}."
     );
+    if !lost.is_empty() {
+        eprintln!(
+            "These voters do not respond: {}. Changes known only to them will be discarded. Wipe \
+             the lost ones before they are ever started again.",
+            lost.join(", ")
+        );
+    }
     eprintln!(
         "Revocations and ungrants that are known only to lost nodes and not recorded on this host \
          will also be discarded. {from} will have:\n{}",
@@ -137,8 +142,9 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     Ok(())
 }
 
-/// Checks with the remaining nodes that `from` is stopped and the ring is frozen.
-async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<()> {
+/// Checks with the remaining nodes that `from` is stopped and the ring is frozen. Returns the
+/// nodes that responded.
+async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<Vec<NodeId>> {
     let view = client.refresh(NODE_TIMEOUT).await;
     let (statuses, reports) = tokio::join!(statuses(client, &view), client.moves(NODE_TIMEOUT));
     if statuses.iter().any(|(node, status)| *node == from && status.is_some()) {
@@ -147,12 +153,14 @@ async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<()
     }
     let responses: Vec<&MovesReport> =
         reports.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
+    let running = statuses.iter().filter(|(_, status)| status.is_some());
+    let survivors = running.map(|(node, _)| *node).collect();
     match frozen(&responses) {
         Some(reason) => {
             eprintln!("{}", frozen_message(reason));
-            Ok(())
+            Ok(survivors)
         }
-        None if responses.is_empty() => Ok(()),
+        None if responses.is_empty() => Ok(survivors),
         None => Err(CliError::unchanged(
             "the ring is not frozen: a majority of the voters is reachable",
         )
