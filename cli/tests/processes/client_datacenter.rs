@@ -36,13 +36,18 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     until("the gateway in eu reads the bucket in us", || pinned("r=quorum") == 200);
     assert_eq!(pinned("r=local-quorum&datacenter=us"), 200);
     assert_eq!(pinned("r=local-quorum&datacenter=eu"), 400, "eu has no replica");
-    RedisGatewayProcess::open(&testnet, &["redis"]).client().check(&[
+    let redis = RedisGatewayProcess::open(&testnet, &["redis"]);
+    redis.client().check(&[
         ("ATOLL.USE r local-quorum datacenter us", "+OK"),
         ("SET k v", "+OK"),
+        ("ATOLL.WITH max-staleness 200ms DBSIZE", ":1"),
         ("ATOLL.USE datacenter mars", "-ERR no database allows these options: unknown datacenter…"),
     ]);
 
     testnet.ok(&["testnet", "stop", "n3"]);
+    redis
+        .client()
+        .check(&[("DBSIZE", ":…"), ("ATOLL.WITH timeout 1s max-staleness 200ms DBSIZE", "-…")]);
     let export = testnet.run(&["export", "--timeout", "1s"]);
     assert_ne!(export.code, 0, "us may have writes that eu lacks: {export:?}");
     let from_us = ["get", "k", "-r", "1", "--datacenter", "us", "--timeout", "2s"];

@@ -117,6 +117,11 @@ impl CommandSpec {
         }
     }
 
+    /// Returns true if the command lists keys without changing any.
+    pub(crate) fn only_lists(&self) -> bool {
+        matches!(self.action, CommandAction::Listing(_)) && self.right() == Some(Right::Read)
+    }
+
     pub(crate) fn is_never_queued(&self) -> bool {
         matches!(self.action, CommandAction::Transaction(_))
             || matches!(self.name, "QUIT" | "RESET")
@@ -134,7 +139,9 @@ impl CommandCall {
         if argv.len() < min || (command.arity > 0 && argv.len() > min) {
             return Err(RedisError::arity(command.name));
         }
-        if !matches!(command.action, CommandAction::Data(KeyAccess::Read, ..)) {
+        if !matches!(command.action, CommandAction::Data(KeyAccess::Read, ..))
+            && !command.only_lists()
+        {
             options.max_staleness = None; // A write must not be based on an old value.
         }
         Ok(CommandCall { command, argv, options, is_bound_explicit: false, sequence, script: None })

@@ -89,21 +89,10 @@ pub(crate) fn bounded_quorum(
          freshness; omit either the sloppy option or the bound"
             .into()
     } else {
-        return strict_quorum(request, request.r.unwrap_or_else(|| default_level(route)), route);
+        let default = || route.definition().bounded_read_level(&route.view);
+        return strict_quorum(request, request.r.unwrap_or_else(default), route);
     };
     Err(Failure::refused(ErrorCode::BadStaleness, detail))
-}
-
-/// Returns the level whose quorums overlap with those of the bucket's default writes, from
-/// whichever datacenter they come.
-fn default_level(route: &KeyRoute) -> ConsistencyLevel {
-    let definition = route.definition();
-    let replicas = route.view.replica_count(definition.replication());
-    match definition.properties.w {
-        Some(ConsistencyLevel::LocalOne) => ConsistencyLevel::All,
-        Some(ConsistencyLevel::Count(count)) if count <= replicas / 2 => ConsistencyLevel::All,
-        _ => ConsistencyLevel::EachQuorum,
-    }
 }
 
 /// Resolves a strict read quorum of this level, on which no default of the bucket has an effect.

@@ -5,8 +5,8 @@ use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::{
-    Datacenter, DatacenterEntry, DatacenterId, DatacenterSet, Quorum, QuorumError, QuorumRequest,
-    Replicas, Replication, View,
+    ConsistencyLevel, Datacenter, DatacenterEntry, DatacenterId, DatacenterSet, Quorum,
+    QuorumError, QuorumRequest, Replicas, Replication, View,
 };
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,17 @@ impl Definition {
     pub fn quorum(&self, request: &QuorumRequest, view: &View) -> Result<Quorum, QuorumError> {
         let replication = self.replication();
         self.properties.resolve(request, |filled| Quorum::resolve(filled, view, replication)).1
+    }
+
+    /// Returns the default level of a read with a staleness bound. Its quorums overlap with those
+    /// of the bucket's default writes, from whichever datacenter they come.
+    pub fn bounded_read_level(&self, view: &View) -> ConsistencyLevel {
+        let replicas = view.replica_count(self.replication());
+        match self.properties.w {
+            Some(ConsistencyLevel::LocalOne) => ConsistencyLevel::All,
+            Some(ConsistencyLevel::Count(count)) if count <= replicas / 2 => ConsistencyLevel::All,
+            _ => ConsistencyLevel::EachQuorum,
+        }
     }
 }
 
