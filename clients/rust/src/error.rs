@@ -180,7 +180,10 @@ impl RequestError {
     /// label of its error code.
     pub fn label(&self) -> &'static str {
         match self {
-            RequestError::Quorum(_) => "bad quorum",
+            RequestError::Quorum(error) if error.is_about_datacenter() => {
+                ErrorCode::BadDatacenter.as_str()
+            }
+            RequestError::Quorum(_) => ErrorCode::BadQuorum.as_str(),
             RequestError::Limit(_) => "limit exceeded",
             RequestError::OtherKind(_) => "wrong value kind",
             RequestError::SnapshotConflict => "snapshot conflict",

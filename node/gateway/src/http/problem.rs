@@ -124,12 +124,19 @@ impl HttpProblem {
             RequestError::Failed(failure) => Some(&**failure),
             _ => None,
         };
+        let code = match error {
+            RequestError::Quorum(error) if error.is_about_datacenter() => {
+                Some(ErrorCode::BadDatacenter)
+            }
+            RequestError::Quorum(_) => Some(ErrorCode::BadQuorum),
+            _ => failure.map(|failure| failure.code),
+        };
         let status = status(error);
         let problem = HttpProblem {
             status,
             title: error.label(),
             detail: failure.map_or_else(|| error.to_string(), |failure| failure.detail.clone()),
-            code: failure.map(|failure| failure.code.number()),
+            code: code.map(ErrorCode::number),
             effect: (request_kind != RequestKind::Read).then_some(effect),
             receipt: failure.and_then(|failure| failure.receipt.clone()),
             headers: HeaderMap::new(),
@@ -277,6 +284,14 @@ mod tests {
     fn failed(request_kind: RequestKind, code: ErrorCode, effect: WriteEffect) -> HttpProblem {
         let failure = Failure { effect, retry_after_ms: 1200, ..Failure::refused(code, "why") };
         HttpProblem::from_error(request_kind, &RequestError::Failed(Box::new(failure)))
+    }
+
+    #[test]
+    fn unknown_datacenter_has_its_documented_code_if_the_client_detects_it() {
+        let (name, choices) = ("mars".parse().expect("a name"), "eu, us".to_owned());
+        let error = atoll_ring::QuorumError::UnknownDatacenter { name, choices };
+        let problem = HttpProblem::from_error(RequestKind::Read, &error.into());
+        assert_eq!((problem.title, problem.code), ("bad datacenter", Some(42)));
     }
 
     /// Proxies automatically retry a 503 with `Retry-After`, so an increment that one owner has
