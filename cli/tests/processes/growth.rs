@@ -271,6 +271,7 @@ fn ring_is_frozen_without_a_voter_majority_and_resumes_with_one() {
     let recover = ["cluster", "recover", "--from", "n2", "--config", &config];
     let refused = testnet.run(&recover);
     assert!(refused.code == 2 && refused.stderr.contains("confirmation required"), "{refused:?}");
+    assert!(refused.stderr.contains("voters do not respond: n3."), "n1 survives: {refused:?}");
 
     testnet.ok(&["testnet", "start", "n2", "n3"]);
     until("the ring is no longer frozen", &mut || status(&testnet).1["frozen"].is_null());
