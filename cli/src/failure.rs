@@ -210,7 +210,12 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         missing => format!("{missing}; see `atoll status`"),
     };
     let datacenters = failure.receipt.as_ref().and_then(|receipt| receipt.datacenters.as_ref());
-    let is_global = datacenters.is_some_and(|quorum| !quorum.level().level.is_local());
+    // A local level helps only if the bucket has owners in several datacenters.
+    let is_global = datacenters.is_some_and(|quorum| {
+        let datacenter = |owner: &u32| quorum.nodes.of(*owner).map(|group| group.id);
+        !quorum.level().level.is_local()
+            && quorum.owners.windows(2).any(|pair| datacenter(&pair[0]) != datacenter(&pair[1]))
+    });
     let change_quorum = match request_class.writes() {
         true if is_global => "wait only for your own datacenter with -w local-quorum".into(),
         true => "lower the write quorum with -w".into(),

@@ -118,8 +118,8 @@ fn reject_quorum_options(request: &QuorumRequest) -> Result<(), Failure> {
     if let Some(level) = levels.into_iter().flatten().find(|level| level.is_local()) {
         let detail = format!(
             "{level} cannot be used with a strong bucket, which needs a majority of its owners in \
-             all datacenters together; omit the level. For local latency, pin the bucket to one \
-             datacenter with `atoll bucket create --datacenters NAME`"
+             all datacenters together; omit the level. A strong bucket has local latency only if \
+             it was created with `--datacenters NAME`"
         );
         return Err(Failure::refused(ErrorCode::BadQuorum, detail));
     }

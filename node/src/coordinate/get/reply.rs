@@ -251,11 +251,18 @@ impl QuorumRead {
             };
         }
         if !message.is_empty() && !unreachable.is_empty() {
-            message += &format!(
-                ". This requires {}: start it, with an empty data directory if necessary, or \
-                 replace it with a new node (`atoll cluster invite`, then `leave --dead`)",
-                join_names(&mut unreachable.into_iter())
-            );
+            let is_remote = |node: &NodeId| crate::coordinate::is_distant(&self.route, *node);
+            let advice = match unreachable.iter().any(is_remote) {
+                true => {
+                    "check the link between the datacenters, or use a local level until it returns"
+                }
+                false => {
+                    "start it, with an empty data directory if necessary, or replace it with a \
+                     new node (`atoll cluster invite`, then `leave --dead`)"
+                }
+            };
+            let names = join_names(&mut unreachable.into_iter());
+            message += &format!(". This requires {names}: {advice}");
         }
         message
     }

@@ -28,7 +28,8 @@ impl Registry {
         }
         Err(format!(
             "the datacenter cannot be removed, because these buckets are pinned to no other: \
-             {names}; copy their data to other buckets, then drop them (`atoll bucket drop`)"
+             {names}; copy their data to other buckets, from a backup if the datacenter is lost, \
+             then drop them (`atoll bucket drop`)"
         ))
     }
 }
