@@ -355,10 +355,11 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let mut command = Command::new(env::current_exe()?);
     command.args(["--mutation", name(mutation), "--jobs", &jobs.to_string(), "--fail-fast"]);
     let seeds = match mutation {
-        Mutation::StaleCausalCache | Mutation::TrustEmptyReplica | Mutation::ReadUnfinished => {
-            MORE_SEEDS
-        }
-        Mutation::IgnoreOwnPromise | Mutation::VoteAfterDataLoss => MANY_SEEDS,
+        Mutation::StaleCausalCache | Mutation::TrustEmptyReplica => MORE_SEEDS,
+        Mutation::IgnoreOwnPromise
+        | Mutation::VoteAfterDataLoss
+        | Mutation::ReadUnfinished
+        | Mutation::CountJoining => MANY_SEEDS,
         Mutation::CountBeforeCopy => RAREST_SEEDS,
         _ => SEEDS,
     };
