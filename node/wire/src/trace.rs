@@ -148,6 +148,10 @@ trace_events! {
     ReplicationConfirmed = 22, "confirmed on enough replicas";
     /// The reply was sent.
     Replied = 23, "replied";
+    /// A write was sent to an owner in another datacenter, which forwards it to the others there.
+    SentToRelay = 24, "sent to relay";
+    /// The relay of the preceding [`TraceEvent::SentToRelay`] is to forward the write to an owner.
+    SentThroughRelay = 25, "sent through the relay to";
 }
 
 impl From<TraceEvent> for u8 {

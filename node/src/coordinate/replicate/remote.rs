@@ -244,7 +244,7 @@ impl Replication {
     fn silence_limit(&self, group: &RemoteGroup, relay: NodeId) -> Duration {
         let coordinator = &self.coordinator;
         let transfer = coordinator.cluster.transfer_time(relay, self.state.len());
-        let patience = match self.is_needed(group) {
+        let wait = match self.is_needed(group) {
             true => {
                 let usual = coordinator.peer_latencies.get(relay, Hop::from(group.ack));
                 let usual = Duration::from_micros(usual.map_or(0, |it| it.p50_micros.into()));
@@ -252,7 +252,7 @@ impl Replication {
             }
             false => self.relay_wait(),
         };
-        transfer + patience + SILENCE_MARGIN
+        transfer + wait + SILENCE_MARGIN
     }
 
     /// Sends the write to an owner that has not been tried as the group's relay, or stores a hint.
@@ -276,8 +276,9 @@ impl Replication {
         let ctx = RequestContext { deadline: remote.deadline, ..self.ctx };
         let call = send_to_relay(&coordinator, node, &self.route, request, ctx);
         let silent_at = now + self.silence_limit(group, node);
-        for owner in &group.live {
-            coordinator.traces.record_with_peer(self.ctx, TraceEvent::Sent, *owner);
+        coordinator.traces.record_with_peer(self.ctx, TraceEvent::SentToRelay, node);
+        for owner in group.live.iter().filter(|owner| **owner != node) {
+            coordinator.traces.record_with_peer(self.ctx, TraceEvent::SentThroughRelay, *owner);
         }
         let remote = self.remote();
         remote.calls.push(call);

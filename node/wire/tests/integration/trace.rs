@@ -6,7 +6,7 @@ use atoll_wire::{Trace, TraceEvent, TraceStep, trace::STEPS_MAX};
 #[test]
 fn trace_event_numbers_are_stable() {
     let numbers: Vec<u8> = TraceEvent::ALL.iter().map(|event| event.number()).collect();
-    assert_eq!(numbers, (1..=23).collect::<Vec<u8>>());
+    assert_eq!(numbers, (1..=25).collect::<Vec<u8>>());
     for event in TraceEvent::ALL {
         assert_eq!(TraceEvent::from(event.number()), *event);
     }
