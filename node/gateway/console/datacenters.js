@@ -9,6 +9,16 @@ export function datacenterNames({ nodes }) {
   return names.length > 1 ? names : [];
 }
 
+/** Maps the nodes to their labels in diagrams, such as `n1 eu`, in order of datacenter. */
+export function nodeLabels(status) {
+  const hasSeveral = datacenterNames(status).length > 0;
+  return new Map(
+    status.nodes
+      .toSorted((a, b) => (hasSeveral ? a.datacenter.localeCompare(b.datacenter) : 0))
+      .map(({ node, datacenter }) => [node, hasSeveral ? `${node} ${datacenter}` : node]),
+  );
+}
+
 export function datacenterSection(status) {
   const names = datacenterNames(status);
   if (!names.length) return [];

@@ -3,7 +3,7 @@
 import { CLIENT, buildAnimation } from "./animation.js";
 import { explain, fetchJson, keyUrl, statusFeed } from "./api.js";
 import { commandRows } from "./commands.js";
-import { datacenterNames } from "./datacenters.js";
+import { datacenterNames, nodeLabels } from "./datacenters.js";
 import { html, setAttributes, setChildren, setText } from "./dom.js";
 import { capitalize, formatList } from "./format.js";
 import { keyPageLink } from "./key.js";
@@ -37,6 +37,7 @@ class ExplorePage {
     this.replicas = new ReplicaTracker(BUCKET, DEFAULT_KEY);
     /** `isolated` maps nodes to the remaining seconds; `via` is the node that receives requests. */
     this.cluster = { names: [], unreachable: [], isolated: {}, owners: [], via: null };
+    this.labels = new Map();
     this.allowsFaults = false;
     this.player = new Player(() => this.render());
     const handler = (action) => () => this.run(action);
@@ -225,9 +226,10 @@ class ExplorePage {
       message.isLost =
         isUnanswered && (isolated.includes(to) || unreachable.includes(to) || missesWrite);
     }
+    animation.messages = animation.messages.filter(({ cause }) => !cause?.isLost);
     if (problem) animation.messages.at(-1).style = "error";
     animation.captions = buildCaptions(animation, replicas);
-    this.timeline.layout(animation, cluster.names, this.diagram.clientWidth);
+    this.timeline.layout(animation, this.labels, this.diagram.clientWidth);
     await this.player.start(animation);
   }
 
@@ -319,6 +321,7 @@ class ExplorePage {
     const hasChanged = String(unreachable) !== String(this.cluster.unreachable);
     Object.assign(this.cluster, { names, unreachable, isolated: cut ?? {} });
     this.cluster.datacenters = datacenterNames(status);
+    this.labels = nodeLabels(status);
     // Fault injection must update every node.
     this.allowsFaults = cut != null && !unreachable.length;
     this.layout();
@@ -336,8 +339,8 @@ class ExplorePage {
     const width = this.diagram.clientWidth;
     if (!width) return; // Another page is open.
     const { animation } = this.player;
-    this.ring.layout(this.cluster.names, width);
-    if (animation) this.timeline.layout(animation, this.cluster.names, width);
+    this.ring.layout(this.labels, width);
+    if (animation) this.timeline.layout(animation, this.labels, width);
     this.render();
   }
 

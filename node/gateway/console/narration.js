@@ -67,6 +67,10 @@ export function buildCaptions(animation, { key, hints }) {
     const action = isWrite ? "replicates the write to" : "queries";
     add(firstStart(requests), `${coordinator} ${action} ${recipients(requests)}.`);
   }
+  const forwarded = messages.filter(({ cause }) => cause);
+  for (const [relay, sent] of Map.groupBy(forwarded, ({ from }) => from)) {
+    add(firstStart(sent), `${relay} forwards the write to ${recipients(sent)} in its datacenter.`);
+  }
   animation.acks.slice(0, quorum).forEach(({ node, time }, index) => {
     const owner = hints.get(node)?.owner;
     const writeAction = owner ? `stores a hint for ${owner}` : "stores the write";

@@ -20,11 +20,13 @@ export class RingDiagram {
     this.shapes = new Map();
   }
 
-  /** Positions the nodes for the given width. */
-  layout(names, width) {
-    const layoutKey = `${names} ${width}`;
+  /** Positions the nodes for the given width. `labels` maps each node to its label. */
+  layout(labels, width) {
+    const names = [...labels.keys()];
+    const layoutKey = `${[...labels.values()]} ${width}`;
     if (layoutKey === this.layoutKey || !width) return;
     this.layoutKey = layoutKey;
+    this.labels = labels;
     const baseRadius = width < 480 ? 31 : 40;
     const nodeRadius = baseRadius * Math.min(1, 7 / Math.max(1, names.length));
     const ringRadius = Math.min(width, 520) / 2 - nodeRadius - 10;
@@ -54,7 +56,7 @@ export class RingDiagram {
     const parts = {
       circle: svg("circle", { class: "node-circle", r }),
       progress: svg("g", { class: "quorum-progress" }),
-      name: svg("text", { class: "name" }, name),
+      name: svg("text", { class: "name" }, this.labels.get(name) ?? name),
       value: svg("text", { class: "value", y: isSmall ? r + 17 : r * 0.32 }),
       note: svg("text", { class: "note", y: r + (isSmall ? 34 : 21) }),
     };

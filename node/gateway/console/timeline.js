@@ -5,7 +5,7 @@ import { html, setAttributes, setText, svg } from "./dom.js";
 import { formatMs, formatNumber } from "./format.js";
 
 const ROW_HEIGHT = 22;
-const LABEL_WIDTH = 44;
+const CHARACTER_WIDTH = 7.3;
 const RIGHT_MARGIN = 8;
 
 export class Timeline {
@@ -30,16 +30,19 @@ export class Timeline {
     );
   }
 
-  /** Draws an animation at the given width. */
-  layout(animation, nodeNames, width) {
+  /** Draws an animation at the given width. `labels` maps each node to its label. */
+  layout(animation, labels, width) {
     const { messages, acks, completedAt, coordinator, duration } = animation;
-    const participants = nodeNames.filter((name) =>
+    const participants = [...labels.keys()].filter((name) =>
       messages.some(({ from, to }) => from === name || to === name),
     );
     const rows = [CLIENT, ...participants];
+    const label = (name) => labels.get(name) ?? name;
+    const labelWidth = Math.ceil(CHARACTER_WIDTH * Math.max(...rows.map((it) => label(it).length)));
+    this.slider.style.left = `${labelWidth}px`;
     const height = rows.length * ROW_HEIGHT;
     const x = (position) =>
-      LABEL_WIDTH + ((width - LABEL_WIDTH - RIGHT_MARGIN) * position) / duration;
+      labelWidth + ((width - labelWidth - RIGHT_MARGIN) * position) / duration;
     const y = (name) => (rows.indexOf(name) + 0.5) * ROW_HEIGHT;
 
     // A node is busy from the first message that it receives to the last one that it sends.
@@ -70,14 +73,14 @@ export class Timeline {
       ...acks.map(ackMark),
     ];
     const rowLine = (name) =>
-      svg("path", { class: "row-line", d: `M${LABEL_WIDTH} ${y(name)}H${width - RIGHT_MARGIN}` });
+      svg("path", { class: "row-line", d: `M${labelWidth} ${y(name)}H${width - RIGHT_MARGIN}` });
 
     this.playedArea = svg("rect", { x: 0, y: 0, width: 0, height });
     this.playhead = svg("path", { class: "playhead", d: `M0 0V${height}` });
     this.diagram.replaceChildren(
       svg("clipPath", { id: "played" }, this.playedArea),
       ...rows.map(rowLine),
-      ...rows.map((name) => svg("text", { x: 0, y: y(name) + 4 }, name)),
+      ...rows.map((name) => svg("text", { x: 0, y: y(name) + 4 }, label(name))),
       svg("g", { class: "unplayed" }, marks()),
       svg("g", { "clip-path": "url(#played)" }, marks()),
       this.playhead,
