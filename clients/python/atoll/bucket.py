@@ -231,7 +231,7 @@ class Bucket:
 
     def keys(self, prefix: Data = b"") -> Iterator[bytes]:
         """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
-        query = {**self._select(_QUORUM), "prefix": to_bytes(prefix)}
+        query = {**self._select((*_QUORUM, "max_staleness")), "prefix": to_bytes(prefix)}
         while True:
             path = with_query(f"{self._path}/keys", query)
             document = self._transport.request("GET", path, "atoll.keys/").document

@@ -1,10 +1,14 @@
 //! Paginated listing of the keys in a bucket.
 
+use std::borrow::Cow;
+
 use atoll_ring::Token;
-use atoll_wire::{ErrorCode, ListRequest, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
+use atoll_wire::{
+    ErrorCode, ListRequest, PageToken, Reply, Request, bucket::Definition, limits::LIST_KEYS_MAX,
+};
 use bytes::Bytes;
 
-use crate::{Client, Options, RequestError, request::invalid_reply};
+use crate::{Client, Kind, Options, RequestError, request::invalid_reply};
 
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
@@ -62,6 +66,9 @@ impl Client {
     /// [`KeysPage::next`] as `page`. A page has at most [`LIST_KEYS_MAX`] keys and may be empty,
     /// because the work per page is bounded.
     ///
+    /// One replica cannot prove that a listing is fresh, so a strict quorum meets the bound in
+    /// [`Options::max_staleness`].
+    ///
     /// # Errors
     /// See [`RequestError`]. A page token from another bucket or prefix is rejected.
     pub async fn keys(
@@ -72,6 +79,7 @@ impl Client {
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
         let bucket = self.bucket(options).await?;
+        let options = &*self.listing_options(options, bucket.definition())?;
         self.resolve_quorum(options, bucket.definition()).await?;
         let list = Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
@@ -93,5 +101,33 @@ impl Client {
             partitions_done: listed.partitions.0,
             partitions: listed.partitions.1,
         })
+    }
+
+    /// Replaces a staleness bound by the strict quorum to which a bounded read falls back.
+    fn listing_options<'a>(
+        &self,
+        options: &'a Options,
+        bucket: &Definition,
+    ) -> Result<Cow<'a, Options>, RequestError> {
+        if options.max_staleness.is_none() {
+            return Ok(Cow::Borrowed(options));
+        }
+        let detail = if bucket.kind == Kind::Strong {
+            format!(
+                "cannot list bucket `{}` with a staleness bound, because it is strong; omit the \
+                 bound, or use a bucket of kind register, lww, counter, set, flag, max or map",
+                bucket.name
+            )
+        } else if options.quorum.sloppy == Some(true) {
+            "a listing with a staleness bound is always strict; omit either the sloppy option or \
+             the bound"
+                .to_owned()
+        } else {
+            let mut strict = Options { max_staleness: None, ..options.clone() };
+            strict.quorum.r.get_or_insert_with(|| bucket.bounded_read_level(&self.view()));
+            strict.quorum.sloppy = Some(false);
+            return Ok(Cow::Owned(strict));
+        };
+        Err(RequestError::refused(ErrorCode::BadStaleness, detail))
     }
 }

@@ -228,7 +228,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys",
         endpoint: Endpoint::Keys,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, &["prefix", "page", "limit"]],
+        parameter_groups: &[QUORUM, &["prefix", "page", "limit", "max-staleness"]],
         headers: &[],
         body: None,
         description: "List keys (a full scan), one page at a time or as a stream with `Accept: \

@@ -118,7 +118,7 @@ impl CommandSpec {
     }
 
     /// Returns true if the command lists keys without changing any.
-    pub(crate) fn only_lists(&self) -> bool {
+    fn only_lists(&self) -> bool {
         matches!(self.action, CommandAction::Listing(_)) && self.right() == Some(Right::Read)
     }
 

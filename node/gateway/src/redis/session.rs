@@ -350,14 +350,6 @@ impl<'a> RedisSession<'a> {
         let (bucket, definition) =
             gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
-        if definition.kind != Kind::Strong
-            && call.command.only_lists()
-            && options.max_staleness.take().is_some()
-        {
-            // one replica cannot prove that a listing is fresh, so a strict quorum meets the bound
-            options.quorum.r.get_or_insert(definition.bounded_read_level(&gateway.client.view()));
-            options.quorum.sloppy = Some(false);
-        }
         if definition.kind == Kind::Strong {
             // a strong read is never stale, so it meets the token's default bound
             if options.max_staleness.take().is_some() && call.is_bound_explicit {
