@@ -17,6 +17,7 @@ class GetResult:
     context: str | None
     revision: int | None = None  # strong keys only
     expires: str | None = None  # strong keys only; an RFC 3339 time
+    staleness: float | None = field(default=None, compare=False)  # see `Reading.staleness`
 
     @property
     def value(self) -> bytes | None:
@@ -64,12 +65,18 @@ class Reading:
         """The RFC 3339 expiry time of a counter, set, flag, maximum, map or strong key."""
         return self._document.get("expires")
 
+    @property
+    def staleness(self) -> float | None:
+        """The proven age in seconds of a read with `max_staleness`, and otherwise None."""
+        proof = self._document.get("receipt", {}).get("staleness")
+        return None if proof is None else float(proof["age_ms"]) / 1000
+
     def get(self) -> GetResult:
         document = self._expect("get", "register", "lww", "strong")
         entries = document.get("values", [document] if "base64" in document else [])
         values = [from_json(entry) for entry in entries]
         revision = optional_int(document, "revision")
-        return GetResult(values, document.get("context"), revision, document.get("expires"))
+        return GetResult(values, document.get("context"), revision, self.expires, self.staleness)
 
     def count(self) -> int:
         if self._expect("count", "counter", "strong")["kind"] == "counter":

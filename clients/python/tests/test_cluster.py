@@ -140,6 +140,19 @@ class ClientTest(unittest.TestCase):
             thread.join()
         self.assertEqual(self.atoll.bucket("counter", r="all").count("visits"), 200)
 
+    def test_bounded_read_reports_its_proven_age(self) -> None:
+        bucket = self.atoll.bucket("default")
+        bucket.put("bounded", "value")
+        self.assertIsNone(bucket.get("bounded").staleness)
+        bounded = bucket.with_options(max_staleness=0.2)
+        for result in (bounded.get("bounded"), bounded.get_many(["bounded"])["bounded"]):
+            self.assertTrue(0 <= result.staleness <= 0.2, result)
+
+    def test_listing_does_not_ignore_a_staleness_bound(self) -> None:
+        self.assertEqual(list(self.atoll.bucket("default", max_staleness=1).keys("unused")), [])
+        with self.assertRaisesRegex(AtollError, "staleness bound"):
+            list(self.atoll.bucket("strong", max_staleness=1).keys())
+
     def test_ttl_applies_to_the_whole_key(self) -> None:
         counters, sets = self.atoll.bucket("counter"), self.atoll.bucket("set")
         counters.increment("window", ttl=3600, keep_ttl=True)
