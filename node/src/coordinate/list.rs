@@ -90,9 +90,10 @@ async fn try_list(
         if partition_page.complete_to.is_some() {
             (ahead, window) = (VecDeque::new(), 1);
         } else if ahead.is_empty() && partition_page.is_distant {
-            // Scan about as many partitions as it takes to fill the page.
+            // Scan about as many partitions as it takes to fill the page. Keys are hashed, so one
+            // partition is a fair sample, and a page lasts too few round trips for gradual growth.
             let rows = partition_page.rows_scanned as usize + 1;
-            window = (4 * window).min(2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
+            window = (2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
         }
         scanned += partition_page.rows_scanned;
         let mut last_row = None;

@@ -22,7 +22,7 @@ use crate::{
         DEFAULT, RequestOptions, TestCluster, at, blind, datacenter, incompressible_text, r,
         values, w,
     },
-    list::list_all,
+    list::{list_all, page},
     strong::{self, StrongBucket},
 };
 
@@ -245,6 +245,17 @@ async fn listing_across_datacenters_does_not_take_a_round_trip_per_partition() {
         timed(list_all(&bucket, &eu, "", &at(EachQuorum, "eu"), 1000)).await;
     assert_eq!(listed, keys.into_iter().collect());
     assert!(elapsed < 20 * RTT, "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_of_a_small_bucket_scans_32_partitions_per_round_trip() {
+    let cluster = start("eu=3,us=3").await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    let (eu, options) = (cluster.nodes_in("eu"), at(EachQuorum, "eu"));
+    let first = page(&bucket, eu[0], "", &Bytes::new(), &options, 1000).await.expect("all are up");
+    let round_trips = 1 + (first.partitions.1 - 1).div_ceil(32);
+    let (_, elapsed) = timed(list_all(&bucket, &eu, "", &options, 1000)).await;
+    assert!(elapsed < (round_trips + 1) * RTT, "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]

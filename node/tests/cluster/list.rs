@@ -18,7 +18,7 @@ use crate::{
 };
 use atoll_antientropy::Operation;
 
-async fn page(
+pub(crate) async fn page(
     bucket: &TestBucket,
     via: NodeId,
     prefix: &str,
