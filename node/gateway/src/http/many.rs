@@ -46,6 +46,11 @@ pub(crate) const KEYS_MAX: usize = 256;
 const WRITE_CONCURRENCY: usize = 32;
 const READ_CONCURRENCY: usize = 8;
 
+/// The concurrency of reads after a group of small outcomes, which saves round trips to distant
+/// owners. The client's share of requests still applies.
+const SMALL_READ_CONCURRENCY: usize = 64;
+const SMALL_OUTCOME_BYTES: usize = 16 << 10;
+
 /// The estimated size of the outcome of a write, which is reserved before anything is written.
 const WRITE_OUTCOME_BYTES: usize = 1 << 10;
 
@@ -99,9 +104,9 @@ pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProb
 /// arrives, and no read is in progress while the client is being waited for.
 async fn send_reads(request: &GatewayRequest, keys: &[Bytes], sender: &PartSender) {
     let account = &request.usage.account;
-    let mut sent = 0;
+    let (mut sent, mut concurrency) = (0, READ_CONCURRENCY);
     while sent < keys.len() {
-        let reads = keys[sent..].iter().take(READ_CONCURRENCY).map(|key| async move {
+        let reads = keys[sent..].iter().take(concurrency).map(|key| async move {
             let outcome = read(request, key).await;
             match account.reserve(Pool::ResponseBytes, outcome.len()) {
                 Ok(memory) => Ok(attach(outcome, memory)),
@@ -109,6 +114,10 @@ async fn send_reads(request: &GatewayRequest, keys: &[Bytes], sender: &PartSende
             }
         });
         let outcomes = futures_util::future::join_all(reads).await;
+        let are_small = outcomes
+            .iter()
+            .all(|outcome| outcome.as_ref().is_ok_and(|it| it.len() <= SMALL_OUTCOME_BYTES));
+        concurrency = if are_small { SMALL_READ_CONCURRENCY } else { READ_CONCURRENCY };
         let missing = outcomes[0].as_ref().err().copied();
         // outcomes after one that did not fit are dropped and read again
         let mut outcomes: Vec<Bytes> = outcomes.into_iter().map_while(Result::ok).collect();
