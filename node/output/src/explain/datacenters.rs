@@ -114,7 +114,8 @@ pub(super) fn staleness_line(details: &ExplainReply) -> Option<[String; 2]> {
              wait for the quorum; use at least {least:.1} ms"
         ),
     };
-    Some(["staleness".into(), text])
+    let scope = "A bound does not cover writes that fallbacks acknowledge, so write with --strict";
+    Some(["staleness".into(), format!("{text}. {scope}")])
 }
 
 /// Builds the JSON that corresponds to [`staleness_line`].
