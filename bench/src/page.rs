@@ -84,6 +84,9 @@ fn render(
     page.extend(charts.iter().flatten().map(PageFigure::to_string));
     let settings = ("Settings", settings.iter().cloned().map(SummaryBlock::Text).collect());
     for (title, blocks) in sections.iter().chain([&settings]) {
+        if blocks.iter().all(|block| matches!(block, SummaryBlock::TextChart(_))) {
+            continue; // The page has a figure instead.
+        }
         page += &format!("<section><h2>{title}</h2>");
         page.extend(blocks.iter().filter_map(|block| match block {
             SummaryBlock::Text(text) => Some(format!("<p>{}</p>\n", Escaped(text))),

@@ -141,6 +141,8 @@ pub async fn sweep(
             read_ratio: sweep.workload.read_ratio,
             distribution: sweep.workload.distribution,
             step_s: sweep.workload.length.as_secs_f64(),
+            from: sweep.workload.from.clone(),
+            read_from: sweep.workload.read_from.clone(),
         },
         rows,
         skipped,

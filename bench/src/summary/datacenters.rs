@@ -4,17 +4,17 @@ use atoll_ring::Datacenter;
 
 use super::{SummaryBlock, SummaryTable};
 use crate::{
-    BenchReport, BoundedReads, Configuration, DatacenterPair, Latency,
+    BenchReport, BoundedReads, DatacenterPair, Latency,
     format::{fresh_percent, grouped, milliseconds, percent},
 };
 
 /// Describes where the sessions write and read. Returns `None` with one datacenter.
-pub(super) fn locations(run: &Configuration) -> Option<String> {
+pub(super) fn locations(from: &[Datacenter], read_from: &[Datacenter]) -> Option<String> {
     let list =
         |names: &[Datacenter]| names.iter().map(Datacenter::as_str).collect::<Vec<_>>().join(", ");
-    (!run.from.is_empty()).then(|| match &run.read_from[..] {
-        [] => format!("clients in {}", list(&run.from)),
-        readers => format!("writes from {}, reads from {}", list(&run.from), list(readers)),
+    (!from.is_empty()).then(|| match read_from {
+        [] => format!("clients in {}", list(from)),
+        readers => format!("writes from {}, reads from {}", list(from), list(readers)),
     })
 }
 

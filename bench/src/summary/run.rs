@@ -121,7 +121,7 @@ fn settings(report: &BenchReport) -> Vec<String> {
         ),
         machine(&report.machine),
     ];
-    if let Some(locations) = datacenters::locations(run) {
+    if let Some(locations) = datacenters::locations(&run.from, &run.read_from) {
         lines.insert(1, locations);
     }
     lines

@@ -1,6 +1,6 @@
 //! The summary of a sweep.
 
-use super::{ReportSummary, SummaryBlock, SummaryTable, non_empty};
+use super::{ReportSummary, SummaryBlock, SummaryTable, datacenters, non_empty};
 use crate::{
     Latency, OverloadStep, SweepReport, SweepRow, SweepSkipped,
     format::{fresh_percent, grouped, grouped_rate, milliseconds, percent, time},
@@ -23,6 +23,7 @@ impl ReportSummary {
         };
         let interrupted =
             report.interrupted.then(|| "interrupted: some settings are missing".into());
+        let locations = datacenters::locations(&work.from, &work.read_from);
         ReportSummary {
             headline: match &front[..] {
                 [] => "No setting was measured".to_owned(),
@@ -31,12 +32,13 @@ impl ReportSummary {
             },
             key_metrics: Vec::new(),
             settings: vec![format!(
-                "{} nodes   {} % reads   {} keys of {} bytes   {} s per rate",
+                "{} nodes   {} % reads   {} keys of {} bytes   {} s per rate{}",
                 report.cluster.nodes,
                 work.read_ratio * 100.0,
                 grouped(work.keys.into()),
                 grouped(work.value_bytes as u64),
                 work.step_s,
+                locations.map(|text| format!("   {text}")).unwrap_or_default(),
             )],
             warnings: interrupted.into_iter().collect(),
             sections: non_empty([

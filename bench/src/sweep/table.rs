@@ -1,5 +1,6 @@
 //! The report of a sweep, with one row per setting. Like the report of a run, it is plain data.
 
+use atoll_ring::Datacenter;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -33,7 +34,7 @@ pub struct SweepReport {
 }
 
 /// The workload of a sweep.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepWork {
     /// The number of keys.
     pub keys: u32,
@@ -45,6 +46,12 @@ pub struct SweepWork {
     pub distribution: Distribution,
     /// The duration of the measurement at each rate.
     pub step_s: f64,
+    /// The datacenters that wrote. Omitted if the cluster has only one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub from: Vec<Datacenter>,
+    /// The datacenters that read. Omitted if each session read where it wrote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub read_from: Vec<Datacenter>,
 }
 
 /// The results of one setting.

@@ -156,6 +156,8 @@ fn sweep() -> SweepReport {
             read_ratio: 0.5,
             distribution: Distribution::Uniform,
             step_s: 3.0,
+            from: Vec::new(),
+            read_from: Vec::new(),
         },
         rows: (1..=3).flat_map(|r| (1..=3).map(move |w| row(r, w))).collect(),
         skipped: vec![SweepSkipped {
