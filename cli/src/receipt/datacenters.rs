@@ -14,10 +14,10 @@ pub(super) fn describe_guarantee(request_class: RequestClass, receipt: &Receipt)
     let overlaps = alternatives(overlaps.iter().map(ToString::to_string).collect());
     let mut text = match guarantee {
         Guarantee::Strict { .. } | Guarantee::LocalStrict { .. } if request_class.writes() => {
-            format!("visible to every strict read at {overlaps}")
+            format!("visible to every strict read at level {overlaps}")
         }
         Guarantee::Strict { .. } | Guarantee::LocalStrict { .. } => {
-            format!("reflects every strict write at {overlaps}")
+            format!("reflects every strict write at level {overlaps}")
         }
         Guarantee::Eventual => {
             "fallbacks may substitute for owners (use --strict to count only owners)".into()
@@ -112,22 +112,22 @@ mod tests {
         let text = |level, class| describe_guarantee(class, &receipt(level, class)).unwrap();
         assert_eq!(
             text("local-quorum", RequestClass::Write),
-            "local-strict (local-quorum in eu): visible to every strict read at local-quorum in \
-             eu, each-quorum or all; may be lost if datacenter eu is lost"
+            "local-strict (local-quorum in eu): visible to every strict read at level \
+             local-quorum in eu, each-quorum or all; may be lost if datacenter eu is lost"
         );
         assert_eq!(
             text("local-one", RequestClass::Read),
-            "local-strict (local-one in eu): reflects every strict write at all; may miss recent \
-             writes from other datacenters"
+            "local-strict (local-one in eu): reflects every strict write at level all; may miss \
+             recent writes from other datacenters"
         );
         assert_eq!(
             text("quorum", RequestClass::Write),
-            "strict (quorum): visible to every strict read at quorum, each-quorum or all"
+            "strict (quorum): visible to every strict read at level quorum, each-quorum or all"
         );
         assert_eq!(
             text("each-quorum", RequestClass::Read),
-            "strict (each-quorum): reflects every strict write at local-quorum in eu, local-quorum \
-             in us, quorum, each-quorum or all"
+            "strict (each-quorum): reflects every strict write at level local-quorum in eu, \
+             local-quorum in us, quorum, each-quorum or all"
         );
     }
 

@@ -378,7 +378,11 @@ fn advice(view: &View, absent: &[NodeId]) -> String {
     let (dead, down): (Vec<&NodeId>, Vec<&NodeId>) = absent.iter().partition(is_dead);
     let (nodes, advice) = match down.is_empty() {
         true => (dead, "must finish leaving the ring first (see `atoll ring moves`)"),
-        false => (down, "must be started, or removed with `atoll cluster leave --dead`"),
+        false => (
+            down,
+            "must be started or reconnected before the next round; use `atoll cluster leave \
+             --dead` only for a node that is permanently lost",
+        ),
     };
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     format!("{} {advice}", names.join(" and "))

@@ -83,6 +83,8 @@ impl Availability {
                 all.available &= local.available;
                 all.datacenters.push(DatacenterAvailability { name: entry.name, local });
             }
+        }
+        if all.datacenters.iter().any(|it| it.local.summary != all.summary) {
             let locals = all.datacenters.iter();
             let locals =
                 locals.map(|it| format!("Local quorums in {}: {}. ", it.name, it.local.summary));
@@ -244,10 +246,14 @@ fn has_majority_of(
 }
 
 fn summary(by_n: &[ReplicaAvailability], partitions: u32) -> String {
+    let has_pins = by_n.iter().any(|counts| counts.pinned_to.is_some());
     let problems = by_n.iter().filter_map(|counts| {
         let problems = counts.problems(partitions)?;
         Some(match by_n.len() {
             1 => problems,
+            _ if has_pins && counts.pinned_to.is_none() => {
+                format!("{problems} in unpinned buckets with {}", counts.label())
+            }
             _ => format!("{problems} in buckets with {}", counts.label()),
         })
     });
