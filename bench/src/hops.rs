@@ -12,6 +12,7 @@ use std::{
 };
 
 use atoll_client::{Client, HopLatencyReport, NodeHopLatencies, NodeId, SparseHistogram, View};
+use atoll_ring::Datacenter;
 use tokio::{
     sync::oneshot,
     task::JoinSet,
@@ -26,6 +27,8 @@ pub struct HopSamples {
     /// Histograms by reporting node and peer: fetch, written and durable.
     reported: BTreeMap<(NodeId, u32), [HopHistogram; 3]>,
     client_ms: Vec<f64>,
+    /// The datacenter that coordinates the client's requests, if it is not the client's own.
+    coordinators: Option<Datacenter>,
 }
 
 /// The latency of one type of request from one node to another.
@@ -96,6 +99,12 @@ impl HopSamples {
         }
     }
 
+    /// Creates an empty collection for a client whose requests cross the WAN to `datacenter`.
+    #[must_use]
+    pub fn coordinated_in(datacenter: Datacenter) -> HopSamples {
+        HopSamples { coordinators: Some(datacenter), ..HopSamples::default() }
+    }
+
     /// Polls every member once, skipping those that do not respond.
     pub async fn poll(&mut self, client: &Arc<Client>) {
         let mut requests = JoinSet::new();
@@ -115,9 +124,9 @@ impl HopSamples {
                 (node, report, times)
             });
         }
+        let coordinators = self.coordinators.unwrap_or_else(|| client.datacenter());
         for (node, report, times) in requests.join_all().await {
-            // The model's clients are in the datacenter of their coordinators.
-            if view.member(node).is_some_and(|member| member.datacenter == client.datacenter()) {
+            if view.member(node).is_some_and(|member| member.datacenter == coordinators) {
                 self.client_ms.extend(times);
             }
             for hops in report.into_iter().flat_map(|report| report.nodes) {

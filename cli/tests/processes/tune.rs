@@ -37,6 +37,10 @@ fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
         "{text_output}"
     );
 
+    testnet.ok(&["tune", "--apply", "carts", "--fresh", "100%", "--within", "200ms"]);
+    let written = run_json(&testnet, &["put", "k", "v", "--bucket", "carts"], 0);
+    assert_eq!(written["receipt"]["guarantee"], "strict", "a bound covers only strict writes");
+
     let strict = ["--fresh", "100%", "--within", "0s", "--survive", "2"];
     let none = run_json(&testnet, &[&["tune"], &strict[..]].concat(), 1);
     assert!(none["best"].is_null(), "{none}");

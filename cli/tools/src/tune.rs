@@ -13,7 +13,7 @@ use atoll_bench::{
 };
 use atoll_client::{
     Client, ConsistencyLevel, Options, View,
-    bucket::{Definition, Properties, PropertyUpdate},
+    bucket::{DEFAULT_BUCKET, Definition, Properties, PropertyUpdate},
 };
 use atoll_output::options::parse_max_staleness;
 use atoll_ring::Datacenter;
@@ -56,7 +56,8 @@ The measurements cover roughly the last thousand requests, so run this under a r
 The model ignores failures. Verify its prediction with `atoll bench run -r R -w W --probe`.
 
 --fresh 100% is met only by a guarantee: overlapping quorums, or reads with a staleness bound of
---within. A bound is an option of each read, so --apply then saves only W.
+--within. Both need strict quorums, so --apply also makes the bucket strict. A bound is an option of
+each read, and is not saved.
 
 Exits with 1 if no setting meets all targets.")]
 pub struct TuneArgs {
@@ -108,7 +109,7 @@ struct TuneReport {
     schema: &'static str,
     bucket: String,
     n: u8,
-    /// The datacenters of the writers and the readers, if the bucket is stored in several.
+    /// The datacenters of the writers and the readers, if the cluster has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<Datacenter>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -117,6 +118,8 @@ struct TuneReport {
     reporting_nodes: usize,
     /// `None` if no setting meets all targets.
     best: Option<QuorumCandidateRow>,
+    /// Whether the settings meet the targets only with strict quorums.
+    strict: bool,
     /// All settings, cheapest first.
     settings: Vec<QuorumCandidateRow>,
     /// If no setting qualifies: single targets that could be relaxed, and the resulting settings.
@@ -203,7 +206,7 @@ pub async fn run(args: TuneArgs, cluster: Option<&str>, format: OutputFormat) ->
 async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
     let mut report = advise(args, client).await?;
     if let (Some(name), Some(best)) = (&args.apply, &report.best) {
-        apply(client, name, best.setting).await?;
+        apply(client, name, best.setting, report.strict).await?;
         report.applied = true;
     }
     match format {
@@ -253,17 +256,26 @@ async fn watch(
 async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> {
     let bucket = args.apply.as_ref().unwrap_or(&args.bucket);
     let (_, definition) = client.bucket_named(bucket).await.map_err(read_error)?;
-    let mut measurements = HopSamples::default();
-    measurements.poll(client).await;
     let view = client.view();
     let (from, read_from) = args.locations(&view, &definition, client.datacenter())?;
     let (writer, reader) = (view.datacenter_id(from), view.datacenter_id(read_from));
     let placement = ModelPlacement { replication: definition.replication(), writer, reader };
-    let tuned = TunedBucket { view: &view, definition: &definition, from, read_from };
+    // A write that fallbacks acknowledge is outside both quorum overlap and a staleness bound.
+    let is_strict = args.fresh >= 1.0;
+    let tuned = TunedBucket { view: &view, definition: &definition, from, read_from, is_strict };
     let spans = tuned.spans_datacenters();
+    // Every request for a bucket that is stored only in another datacenter crosses the WAN.
+    let own = client.datacenter();
+    let is_remote = !spans && from != own && args.from.or(args.read_from).is_none();
+    let (mut measurements, clients) = match is_remote {
+        true => (HopSamples::coordinated_in(from), (own, own)),
+        false => (HopSamples::default(), (from, read_from)),
+    };
+    measurements.poll(client).await;
+    let (from, read_from) = (view.datacenters().len() > 1).then_some(clients).unzip();
     // Within one datacenter, only a demand for a guarantee can make a bound the cheapest setting.
     let bound = parse_max_staleness(&format!("{}ms", args.within.as_millis())).ok();
-    let options = tuned.options(bound.filter(|_| spans || args.fresh >= 1.0));
+    let options = tuned.options(bound.filter(|_| spans || is_strict));
     let ack_level = match definition.properties.dw {
         Some(ConsistencyLevel::Count(0)) => ModelAckLevel::Written,
         Some(_) | None => ModelAckLevel::Durable,
@@ -291,22 +303,24 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
         schema: "atoll.tune/v1",
         bucket: bucket.clone(),
         n: definition.n,
-        from: spans.then_some(from),
-        read_from: spans.then_some(read_from),
+        from,
+        read_from,
         reporting_nodes: measurements.nodes(),
         best,
+        strict: is_strict,
         settings,
         alternatives,
         applied: false,
     })
 }
 
-async fn apply(client: &Client, name: &str, best: TunedSetting) -> CliResult<()> {
+async fn apply(client: &Client, name: &str, best: TunedSetting, is_strict: bool) -> CliResult<()> {
     let (id, _) = client.bucket_named(name).await.map_err(read_error)?;
     let set = Properties {
         // Without the bound, this level of reads would be expensive.
         r: best.max_staleness_ms.is_none().then_some(best.r),
         w: Some(best.w),
+        sloppy: is_strict.then_some(false),
         ..Properties::default()
     };
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
@@ -320,10 +334,11 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
         report;
     let locations = report.from.zip(report.read_from);
     let sites = locations.map(|(from, to)| format!(", written from {from} and read from {to}"));
+    let strict = if report.strict { " --strict" } else { "" };
     let subject = format!("for `{bucket}`, n={n}{}", sites.unwrap_or_default());
     match best {
         Some(best) => {
-            println!("\x1b[1m{}\x1b[0m   {subject}", best.setting);
+            println!("\x1b[1m{}{strict}\x1b[0m   {subject}", best.setting);
             println!("expected: {}", best.expectation(args));
             let cheaper = settings.iter().take_while(|row| !row.fails.is_empty()).last();
             println!(
@@ -339,7 +354,10 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
             );
             let safest = settings.iter().find(|row| row.guaranteed && row.fails.is_empty());
             if let Some(row) = safest.filter(|_| !best.guaranteed && locations.is_some()) {
-                println!("the cheapest setting that guarantees the target is {}", row.setting);
+                println!(
+                    "the cheapest setting that guarantees the target is {} --strict",
+                    row.setting
+                );
             }
         }
         None => {
@@ -358,16 +376,20 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
         let (TunedSetting { w, max_staleness_ms, .. }, read) =
             (best.setting, best.setting.read_options());
         let defaults = match max_staleness_ms {
-            None => format!("{read} -w {w}"),
-            Some(_) => format!("-w {w}"),
+            None => format!("{read} -w {w}{strict}"),
+            Some(_) => format!("-w {w}{strict}"),
         };
         let sites = locations.map(|(from, to)| format!(" --from {from} --read-from {to}"));
+        let target = (bucket != DEFAULT_BUCKET).then(|| format!(" --bucket {bucket}"));
         match (applied, max_staleness_ms) {
-            (true, None) => println!("\nrequests to `{bucket}` now default to {}", best.setting),
-            (true, Some(_)) => println!("\nwrites to `{bucket}` now default to w={w}"),
+            (true, None) => {
+                println!("\nrequests to `{bucket}` now default to {}{strict}", best.setting)
+            }
+            (true, Some(_)) => println!("\nwrites to `{bucket}` now default to w={w}{strict}"),
             (false, _) => println!(
                 "\nmake it the default: atoll bucket alter {bucket} {defaults}; check it: atoll \
-                 bench run {read} -w {w}{} --probe",
+                 bench run {read} -w {w}{strict}{}{} --probe",
+                target.unwrap_or_default(),
                 sites.unwrap_or_default()
             ),
         }

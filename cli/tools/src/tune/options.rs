@@ -20,6 +20,8 @@ pub struct TunedBucket<'a> {
     pub definition: &'a Definition,
     pub from: Datacenter,
     pub read_from: Datacenter,
+    /// True if all requests are to be strict, whatever the bucket's default.
+    pub is_strict: bool,
 }
 
 impl TunedBucket<'_> {
@@ -71,8 +73,8 @@ impl TunedBucket<'_> {
             }
             Quorum::resolve(&request, view, replication).ok()
         };
-        let reader = resolve(self.read_from, max_staleness.is_some())?;
-        let writer = resolve(self.from, false)?;
+        let reader = resolve(self.read_from, self.is_strict || max_staleness.is_some())?;
+        let writer = resolve(self.from, self.is_strict)?;
         let tolerated = |partition| {
             let owners = view.owners(partition).of(replication);
             let fallbacks = |id| {
