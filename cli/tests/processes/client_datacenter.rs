@@ -23,6 +23,10 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     let batch = json(&["mget", "k", "--datacenter", "us"]);
     assert!(batch.replace(' ', "").contains(r#""coordinator":"n3""#), "{batch}");
 
+    let traced = json(&["put", "k", "v", "-w", "all", "--datacenter", "us", "--trace"]);
+    let count = |step: &str| traced.matches(&format!("\"{step}\"")).count();
+    assert!(count("sent to relay") > 0 && count("sent through the relay to") > 0, "{traced}");
+
     let unknown = testnet.run(&["get", "k", "--datacenter", "mars"]);
     assert!(unknown.code == 2 && unknown.stderr.contains("eu, us"), "{unknown:?}");
     let unknown = testnet.run(&["serve", "--http", "127.0.0.1:0", "--datacenter", "mars"]);
@@ -32,10 +36,15 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     assert_eq!(["r=local-quorum&datacenter=us", "datacenter=mars"].map(status), [200, 400]);
     testnet.ok(&["bucket", "create", "pinned", "--kind", "register", "--datacenters", "us"]);
     testnet.until_ok(&["put", "k", "v", "--bucket", "pinned"]);
+    let tuned = json(&["tune", "--bucket", "pinned", "--survive", "0"]);
+    let tuned: Value = serde_json::from_str(&tuned).expect("a document");
+    assert_eq!(tuned["from"], "eu");
+    assert!(tuned["best"]["read_p99_ms"].as_f64() >= Some(19.0), "the link adds 20 ms: {tuned}");
     let pinned = |query: &str| http.status_code(&format!("/v1/buckets/pinned/keys/k?{query}"));
     until("the gateway in eu reads the bucket in us", || pinned("r=quorum") == 200);
     assert_eq!(pinned("r=local-quorum&datacenter=us"), 200);
     assert_eq!(pinned("r=local-quorum&datacenter=eu"), 400, "eu has no replica");
+    testnet.ok(&["bucket", "create", "redis", "--kind", "map"]);
     let redis = RedisGatewayProcess::open(&testnet, &["redis"]);
     redis.client().check(&[
         ("ATOLL.USE r local-quorum datacenter us", "+OK"),
@@ -44,7 +53,12 @@ fn requests_stay_in_the_datacenter_that_they_name() {
         ("ATOLL.USE datacenter mars", "-ERR no database allows these options: unknown datacenter…"),
     ]);
 
+    let listing = |query: &str| http.status_code(&format!("/v1/buckets/default/keys?{query}"));
+    assert_eq!(["max-staleness=1s", "max-staleness=1s&strict=false"].map(listing), [200, 400]);
+
     testnet.ok(&["testnet", "stop", "n3"]);
+    assert_eq!(listing("timeout=5s"), 200);
+    assert!(listing("timeout=1s&max-staleness=200ms") >= 500, "us may have keys that eu lacks");
     redis
         .client()
         .check(&[("DBSIZE", ":…"), ("ATOLL.WITH timeout 1s max-staleness 200ms DBSIZE", "-…")]);
