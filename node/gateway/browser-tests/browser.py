@@ -78,7 +78,9 @@ class Browser:
 
     def texts(self, selector: str) -> list[str]:
         """Returns the text of each matching element, with normalized whitespace."""
-        script = "return [...document.querySelectorAll(arguments[0])].map((e) => e.innerText ?? '')"
+        script = """
+            return [...document.querySelectorAll(arguments[0])]
+                .map((element) => element.innerText ?? element.textContent);"""
         return [" ".join(text.split()) for text in self.execute(script, selector)]
 
     def wait_for(self, selector: str) -> list[str]:
