@@ -199,9 +199,12 @@ impl Client {
             let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
             let sent_at = Instant::now();
             let is_last = index + 1 == candidates.len();
+            // A healthy coordinator fills a page of a listing for more than half of the timeout, so
+            // only a probe can distinguish it from a failed one.
+            let is_listing = matches!(request, Request::List(_));
             // Requests for strong keys can be resent, so they need not wait for a failed node.
-            let is_probed =
-                bucket.definition().kind == Kind::Strong && channel == Channel::Request && !is_last;
+            let is_strong = bucket.definition().kind == Kind::Strong && channel == Channel::Request;
+            let is_probed = !is_last && (is_strong || (is_listing && self.retries.has_retry()));
             // A suspect node gets more time, in case the links to all nodes are slow.
             let probe_after = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
                 long if long > PROBE_TIMEOUT_MAX && !self.routes.is_suspect(node) => {
@@ -221,7 +224,7 @@ impl Client {
             };
             tokio::pin!(call);
             // An unresponsive coordinator of a read must not use up the time for the next one.
-            let may_retry = repeatable && !is_last && self.retries.has_retry();
+            let may_retry = repeatable && !is_listing && !is_last && self.retries.has_retry();
             let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
             let mut answer = tokio::time::timeout(attempt_timeout, &mut call).await;
             if answer.is_err() && may_retry {
