@@ -63,6 +63,7 @@ pub fn run(state_dir: &StateDir, args: &EnvArgs, format: OutputFormat) -> CliRes
             directory: testnet.dir(),
             profile: testnet.profile(),
             http: gateway.url(),
+            http_address: gateway.url().trim_start_matches("http://").to_owned(),
             curl: gateway.curl_config(),
             nodes: documents.collect::<Vec<_>>(),
         });
