@@ -1,6 +1,6 @@
 //! The files of one node in a backup.
 //!
-//! A node's snapshot is a [checkpoint](crate::storage::checkpoint) of its store. Each of its files
+//! A node's snapshot is a [checkpoint] of its store. Each of its files
 //! is stored as *pieces* of at most 8 MiB, which are the unit of copying, checking and reuse. The
 //! name of a piece is `FILE.OFFSET.BYTES.CHECKSUM`. A piece is never modified, so backups can share
 //! it through hard links.

@@ -43,7 +43,7 @@ macro_rules! messages {
         /// The message type of a frame. A request and its reply have the same kind.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum MessageKind {
-            $(#[doc = concat!("See [`crate::", stringify!($body), "`].")] $kind,)*
+            $(#[doc = concat!("See [`", stringify!($body), "`].")] $kind,)*
         }
 
         /// A request.
