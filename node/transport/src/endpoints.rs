@@ -125,6 +125,16 @@ impl Endpoints {
         self.all().for_each(|endpoint| endpoint.close(code, reason));
     }
 
+    /// Moves the endpoints to ephemeral ports.
+    pub(crate) fn release_ports(&self) -> io::Result<()> {
+        // An endpoint keeps its previous socket open, so each one moves twice.
+        self.0.iter().chain(&*self.0).try_for_each(|bound| {
+            let mut address = bound.address;
+            address.set_port(0);
+            bound.endpoint.rebind(UdpSocket::bind(address)?)
+        })
+    }
+
     pub(crate) async fn wait_idle(&self) {
         join_all(self.all().map(quinn::Endpoint::wait_idle)).await;
     }

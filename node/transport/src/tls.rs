@@ -414,6 +414,16 @@ impl Quic {
         self.endpoint.close(0u32.into(), STOPPING);
         let _ = tokio::time::timeout(timeout, self.endpoint.wait_idle()).await;
     }
+
+    /// Frees the ports of a closed endpoint, so that this process can bind them again. Otherwise a
+    /// closed connection holds its socket for three probe timeouts (RFC 9000, section 10.2), which
+    /// can exceed ten seconds after one slow round trip.
+    ///
+    /// # Errors
+    /// No replacement socket can be opened.
+    pub fn release_ports(&self) -> std::io::Result<()> {
+        self.endpoint.release_ports()
+    }
 }
 
 /// The close reason of an endpoint that shuts down.

@@ -110,6 +110,9 @@ pub(super) async fn run(
     let start = rounds(config, &listener, &Surveyor::new(quic.clone()), on_wait).await;
     quic.close(CLOSE_TIMEOUT).await;
     tasks.shutdown().await;
+    if let Err(error) = quic.release_ports() {
+        tracing::warn!(%error, "the listen ports stay in use until all connections have ended");
+    }
     start
 }
 

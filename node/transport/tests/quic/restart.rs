@@ -100,3 +100,15 @@ async fn dial(pki: &TestPki, address: SocketAddr) -> Link {
     let dial = quic.dial(address, ExpectedPeer::Node(NodeId(1)), Role::Node, Some(NodeId(9)));
     with_timeout(dial).await.unwrap()
 }
+
+/// A node that has founded or joined a cluster binds its port again under its new identity.
+#[tokio::test]
+async fn released_port_can_be_bound_while_the_old_endpoint_lingers() {
+    let identity = TestPki::new().node(1);
+    let quic = Quic::bind(own_address(77), &identity).unwrap();
+    let address = quic.address().unwrap();
+    quic.close(std::time::Duration::ZERO).await;
+    assert!(Quic::bind(address, &identity).is_err(), "closing alone frees nothing");
+    quic.release_ports().unwrap();
+    Quic::bind(address, &identity).expect("the port is free");
+}
