@@ -131,7 +131,7 @@ fn consistency(level: Option<ConsistencyLevel>) -> Result<Consistency, PeerError
         ConsistencyLevel::Count(3) => Ok(Consistency::Three),
         ConsistencyLevel::Quorum => Ok(Consistency::Quorum),
         ConsistencyLevel::All => Ok(Consistency::All),
-        ConsistencyLevel::Count(other) => Err(PeerError(format!(
+        other => Err(PeerError(format!(
             "invalid CQL consistency level {other}; expected 1, 2, 3, quorum or all"
         ))),
     }
@@ -142,7 +142,7 @@ fn copies(level: Option<ConsistencyLevel>, total: u8) -> u32 {
     let total = u32::from(total);
     match level.unwrap_or(ConsistencyLevel::Quorum) {
         ConsistencyLevel::Count(count) => count.into(),
-        ConsistencyLevel::Quorum => total / 2 + 1,
         ConsistencyLevel::All => total,
+        _ => total / 2 + 1, // `consistency` accepts no other level than quorum.
     }
 }
