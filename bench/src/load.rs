@@ -268,6 +268,7 @@ pub(crate) async fn create_bucket(
         kind,
         n,
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: Properties::default(),
     };
     let created = client.create_bucket(creation, &Options::default()).await;

@@ -256,7 +256,14 @@ fn options() -> Options {
 async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
     let properties = args.properties.properties();
     let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
-    let spec = BucketSpec { name: name.clone(), kind, n, datacenters, properties };
+    let spec = BucketSpec {
+        name: name.clone(),
+        kind,
+        n,
+        datacenters,
+        layout: Default::default(),
+        properties,
+    };
     let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;
     let action = if reply.changed { "created" } else { "already exists" };
     report(client, action, &name, &reply, format);

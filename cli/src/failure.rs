@@ -286,6 +286,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
              `atoll bucket list` shows their kinds",
         ),
         E::BadPage => (Exit::Refused, "restart the listing without --page"),
+        E::BadRange => (Exit::Refused, "see `atoll range --help`"),
         E::FaultsNotAllowed => (Exit::Refused, "start the node with --allow-faults"),
         E::TooManySiblings => (
             Exit::Conflict,
@@ -398,6 +399,7 @@ mod tests {
             (E::CounterSessionEnded, 2, no_hint),
             (E::NothingToDelete, 3, no_hint),
             (E::BadPage, 2, with_hint),
+            (E::BadRange, 2, with_hint),
             (E::FaultsNotAllowed, 2, with_hint),
             (E::BadFaults, 2, no_hint),
             (E::BadGrant, 2, no_hint),

@@ -128,7 +128,7 @@ pub async fn locate_key(client: &Client, key: &ByteName, bucket: &str) -> CliRes
     let bucket_lookup = client.bucket_named(bucket).await;
     let (id, definition) = bucket_lookup.map_err(read_error)?;
     let view = client.view();
-    let token = Token::for_key(&id.0, key.as_bytes());
+    let token = id.token(key.as_bytes());
     let partition = view.partition(token);
     let owners = view.owners(partition).of(definition.replication()).all();
     Ok(KeyPlacement { view, token, partition, owners })

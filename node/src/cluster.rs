@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::ClusterSecret;
-use atoll_ring::{Epoch, MemberState, NodeId, Partitions, Token, View};
+use atoll_ring::{Epoch, MemberState, NodeId, Partitions, View};
 use atoll_transport::Transport;
 use atoll_wire::{BucketId, Envelope, Request, Role, limits::TIMEOUT_MS_MAX};
 use parking_lot::RwLock;
@@ -177,13 +177,15 @@ impl Cluster {
 
     /// Returns the scope in which a key is processed.
     pub(crate) fn scope_of(&self, bucket: BucketId, key: &[u8]) -> Scope {
-        Scope::Partition(self.partitions.for_token(Token::for_key(&bucket.0, key)))
+        Scope::Partition(self.partitions.for_token(bucket.token(key)))
     }
 
     /// Returns the scope that a request's handler must hold.
     pub(crate) fn scope_of_request(&self, bucket: BucketId, request: &Request) -> Scope {
         match request {
             Request::Get(body) => self.scope_of(bucket, &body.key),
+            Request::Range(body) => self.scope_of(bucket, &body.key),
+            Request::RangeScan(body) => self.scope_of(bucket, &body.key),
             Request::Write(body) => self.scope_of(bucket, &body.key),
             Request::StrongWrite(body) => self.scope_of(bucket, &body.write.key),
             Request::Fetch(body) => self.scope_of(bucket, &body.key),

@@ -241,6 +241,30 @@ pub enum Mutation {
     DamagedMetadataIsAbsent,
     /// A listing omits corrupt and quarantined keys.
     ListingSkipsDamage,
+    /// A page with fewer rows than requested is reported as the end of its range.
+    RangeShortPageEnds,
+    /// A fallback without hints replaces an owner that is down in a range read.
+    RangeCountsFallback,
+    /// A range read keeps the rows beyond the end of another owner's response.
+    RangeWithoutFrontier,
+    /// During a move, a scan accepts any r of the old and new owners together.
+    ScanPoolsOwnerSets,
+    /// An owner with unverified data counts toward the quorum of a range read.
+    RangeCountsUnverified,
+    /// An owner reads its GC watermark some time after the rows of a range.
+    RangeWatermarkReadLater,
+    /// A range read joins rows without the owners' GC watermarks.
+    RangeWithoutWatermarks,
+    /// An owner omits corrupt and quarantined rows from a range.
+    RangeSkipsDamage,
+    /// A read by value shows a row at a position that its value has left.
+    RangeTrustsIndex,
+    /// A strong range returns the newest copy of a row without writing it back.
+    RangeWithoutWriteBack,
+    /// A strong range skips a row that has a value on none of the scanned owners.
+    RangeSkipsDeletedRows,
+    /// The passes of a snapshot are compared without their deleted rows.
+    SnapshotIgnoresDeleted,
     /// Expiry deletes all values in the record, not only the expired ones.
     ExpireAll,
     /// An owner removes a record with an expired value without replicating the delete.
@@ -259,7 +283,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 121] = [
+    pub const ALL: [Mutation; 133] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -374,6 +398,18 @@ impl Mutation {
         Mutation::DamagedRangeIsAbsent,
         Mutation::DamagedMetadataIsAbsent,
         Mutation::ListingSkipsDamage,
+        Mutation::RangeShortPageEnds,
+        Mutation::RangeCountsFallback,
+        Mutation::RangeWithoutFrontier,
+        Mutation::ScanPoolsOwnerSets,
+        Mutation::RangeCountsUnverified,
+        Mutation::RangeWatermarkReadLater,
+        Mutation::RangeWithoutWatermarks,
+        Mutation::RangeSkipsDamage,
+        Mutation::RangeTrustsIndex,
+        Mutation::RangeWithoutWriteBack,
+        Mutation::RangeSkipsDeletedRows,
+        Mutation::SnapshotIgnoresDeleted,
         Mutation::ExpireAll,
         Mutation::ExpireLocally,
         Mutation::CollectWithoutFence,

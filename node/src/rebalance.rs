@@ -25,7 +25,7 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View, leaving};
-use atoll_wire::{BucketId, MoveReport, MovesReport, limits::KEY_BYTES_MAX};
+use atoll_wire::{BucketId, MoveReport, MovesReport, limits::RECORD_KEY_BYTES_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -271,7 +271,7 @@ impl MoveSessionProgress {
 
 /// Returns a scan position that is not below any data row of a bucket in a partition.
 fn end_of_bucket(partition: Partition, bucket: BucketId) -> Bytes {
-    rows::data(partition, bucket, &[0xff; KEY_BYTES_MAX])
+    rows::data(partition, bucket, &[0xff; RECORD_KEY_BYTES_MAX])
 }
 
 /// Returns true if the node has served clients recently.

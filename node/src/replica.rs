@@ -15,6 +15,7 @@
 pub(crate) mod batch;
 pub(crate) mod buckets;
 pub(crate) mod change_log;
+pub(crate) mod deltas;
 mod failures;
 pub(crate) mod fence;
 mod fetch_handler;
@@ -28,6 +29,7 @@ pub(crate) mod local_copy;
 pub(crate) mod orphans;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;
+pub(crate) mod range_scan;
 pub(crate) mod record_writes;
 pub(crate) mod recovery;
 pub(crate) mod recovery_status;
@@ -38,6 +40,7 @@ pub(crate) mod route;
 pub(crate) mod strong;
 pub(crate) mod trees;
 pub(crate) mod unverified;
+pub(crate) mod value_index;
 pub(crate) mod watermarks;
 
 use std::{
@@ -49,7 +52,7 @@ use std::{
 };
 
 use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
-use atoll_ring::{Epoch, NodeId, Partition, Token};
+use atoll_ring::{Epoch, NodeId, Partition};
 use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, FetchReply, Role};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -206,7 +209,7 @@ impl LocalReplica {
     pub(crate) fn is_behind(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
         let (view, bucket) = (self.cluster.view(), envelope.bucket);
         envelope.role == Role::Node && envelope.epoch > view.epoch() && {
-            let partition = view.partition(Token::for_key(&bucket.0, key));
+            let partition = view.partition(bucket.token(key));
             strong::is_strong(self, bucket)
                 || !fence::node_stores_bucket(self, owner, partition, bucket)
         }
@@ -246,7 +249,7 @@ impl LocalReplica {
 
 /// Returns the partition and the row key of a key.
 pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
-    let token = Token::for_key(&bucket.0, key);
+    let token = bucket.token(key);
     let partition = cluster.view().partition(token);
     (partition, rows::data(partition, bucket, key))
 }

@@ -58,11 +58,13 @@ pub enum Keyspace {
     Lifetimes,
     /// Checkpoints of the Merkle trees and the journal of their changes.
     Trees,
+    /// The rows of indexed buckets, ordered by key and value.
+    ValueIndex,
 }
 
 impl Keyspace {
     /// All keyspaces.
-    pub const ALL: [Keyspace; 8] = [
+    pub const ALL: [Keyspace; 9] = [
         Keyspace::Data,
         Keyspace::Hints,
         Keyspace::Meta,
@@ -71,6 +73,7 @@ impl Keyspace {
         Keyspace::Mirror,
         Keyspace::Lifetimes,
         Keyspace::Trees,
+        Keyspace::ValueIndex,
     ];
 }
 

@@ -53,6 +53,7 @@ mod intents;
 pub(crate) mod proposer;
 pub(crate) mod proposers;
 pub(crate) mod read;
+pub(crate) mod rows;
 pub(crate) mod transact;
 pub(crate) mod watch;
 pub(crate) mod write;
@@ -110,7 +111,7 @@ fn majority_round_trip(cluster: &Cluster, route: &KeyRoute) -> Duration {
 }
 
 /// Rejects explicit quorum settings, which do not apply to strong buckets.
-fn reject_quorum_options(request: &QuorumRequest) -> Result<(), Failure> {
+pub(crate) fn reject_quorum_options(request: &QuorumRequest) -> Result<(), Failure> {
     if *request == (QuorumRequest { datacenter: request.datacenter, ..QuorumRequest::default() }) {
         return Ok(());
     }

@@ -38,6 +38,17 @@ impl Token {
         let first = hash.as_bytes().first_chunk::<8>().expect("a blake3 hash has 32 bytes");
         Token(u64::from_be_bytes(*first))
     }
+
+    /// Returns another token in this token's `partition`, whose remaining bits are those of `hash`.
+    ///
+    /// The number of partition bits follows from the position of the highest set bit in the token
+    /// and in the partition. Partition 0 has no such bit, so all leading zeros, up to 16, are kept.
+    #[must_use]
+    pub fn scatter(self, partition: Partition, hash: Token) -> Token {
+        let bits = self.0.leading_zeros() + u16::BITS - partition.0.leading_zeros();
+        let remaining = u64::MAX >> bits.min(u16::BITS);
+        Token(self.0 & !remaining | hash.0 & remaining)
+    }
 }
 
 /// An equal-sized token range, numbered from 0. It is the unit of placement, movement and repair.

@@ -21,7 +21,7 @@ use atoll_check::{
     Checker, HistoryEvent, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
 };
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
-use atoll_ring::{Partition, Replication, Token};
+use atoll_ring::{Partition, Replication};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -140,7 +140,7 @@ impl<'a> ConvergenceWaiter<'a> {
         };
         let (id, kind, replication) = bucket;
         let bytes = Bytes::copy_from_slice(bytes.as_bytes());
-        let partition = view.partition(Token::for_key(&id.0, &bytes));
+        let partition = view.partition(id.token(&bytes));
         let key = HistoryKey { name: name.to_owned(), replication, kind, as_register };
         self.keys.entry(partition).or_default().insert(bytes, key);
         Ok(())

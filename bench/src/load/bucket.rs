@@ -142,6 +142,7 @@ mod tests {
             kind,
             n: 3,
             datacenters: atoll_wire::bucket::PinnedDatacenters::default(),
+            layout: Default::default(),
             generation: 0,
             properties,
         };

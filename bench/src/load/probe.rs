@@ -21,7 +21,6 @@
 use std::{cell::RefCell, collections::VecDeque, io, rc::Rc, time::Duration};
 
 use atoll_client::{ContextToken, Dot, GetReply, NodeId, Options, RequestError};
-use atoll_ring::Token;
 use hdrhistogram::Histogram;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{task::JoinSet, time::Instant};
@@ -311,7 +310,7 @@ impl Prober {
             ReadCoordinator::Any => self.load.members.clone(),
             ReadCoordinator::Owners => {
                 let bucket = self.load.bucket;
-                let partition = view.partition(Token::for_key(&bucket.id.0, name));
+                let partition = view.partition(bucket.id.token(name));
                 view.owners(partition).of(bucket.replication).all()
             }
         };

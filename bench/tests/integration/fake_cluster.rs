@@ -98,6 +98,7 @@ impl FakeCluster {
             kind: Kind::Strong,
             n: None,
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties: Properties::default(),
         };
         let (strong, _) = buckets.create(&creation, view.datacenters(), 1).unwrap();

@@ -158,7 +158,14 @@ async fn prepare_target(
         Err(RequestError::Bucket(_)) => {
             let (name, properties) = (target.to_owned(), source.properties);
             let datacenters = source.datacenters.names();
-            let mut spec = BucketSpec { name, kind, n: None, datacenters, properties };
+            let mut spec = BucketSpec {
+                name,
+                kind,
+                n: None,
+                datacenters,
+                layout: Default::default(),
+                properties,
+            };
             // If a datacenter is missing, the node reports it with the valid choices.
             let largest = spec.placement(client.view().datacenters()).ok();
             spec.n = largest.map(|(n, _)| n.min(source.n));

@@ -83,8 +83,14 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         Request::BucketChange(BucketChange { change, requested_ms: 0, registry })
     };
     let (kind, properties) = (Kind::Register, Properties::default());
-    let creation =
-        BucketSpec { name: "eve".into(), kind, n: None, datacenters: Vec::new(), properties };
+    let creation = BucketSpec {
+        name: "eve".into(),
+        kind,
+        n: None,
+        datacenters: Vec::new(),
+        layout: Default::default(),
+        properties,
+    };
     let command =
         postcard::to_stdvec(&MembershipCommand::Retire { node: NodeId(1) }).expect("plain data");
     vec![
@@ -97,7 +103,13 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             newer_than: None,
             max_staleness_ms: None,
         }),
-        Request::List(ListRequest { prefix: empty(), page: empty(), limit: 9, quorum }),
+        Request::List(ListRequest {
+            prefix: empty(),
+            page: empty(),
+            limit: 9,
+            quorum,
+            rows: false,
+        }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Replicate(ReplicateRequest {
             key: key.clone(),
@@ -115,6 +127,8 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             known_digest: None,
             ballot: None,
         }),
+        Request::Range(Default::default()),
+        Request::RangeScan(Default::default()),
         Request::Scan(ScanRequest {
             partition: 1,
             after: empty(),
@@ -172,7 +186,13 @@ fn random_request(rng: &mut SeededRng) -> Request {
             max_staleness_ms: None,
         }),
         2 => Request::Many(ManyRequest { requests: tail }),
-        3 => Request::List(ListRequest { prefix: key, page: tail, limit: u16::MAX, quorum }),
+        3 => Request::List(ListRequest {
+            prefix: key,
+            page: tail,
+            limit: u16::MAX,
+            quorum,
+            rows: false,
+        }),
         4 => Request::Replicate(ReplicateRequest {
             key,
             ack: AckLevel::Durable,

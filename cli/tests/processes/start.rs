@@ -52,7 +52,7 @@ fn unsafe_or_wrong_settings_are_refused() {
     let original_identity = fs::read_to_string(&identity).expect("the file is accessible");
     // it would repair the edit
     fs::remove_file(identity.with_extension("copy")).expect("the file is accessible");
-    edit(&identity, "format = ", "format = 99"); // a format of a future version
+    edit(&identity, "format = ", "format = 109"); // a format of a future version
     assert_start_fails(&testnet, 1, 2, &["data format 99"]);
     fs::write(&identity, original_identity).expect("the file is accessible");
 
@@ -94,7 +94,8 @@ fn old_data_directory_is_refused_and_left_untouched() {
         for command in commands {
             let output = testnet.run(command);
             assert_eq!(output.code, 2, "{output:?}");
-            for fragment in [detected_format, "supports only format 9", "move the directory away"] {
+            for fragment in [detected_format, "supports only format 10", "move the directory away"]
+            {
                 assert!(output.stderr.contains(fragment), "no {fragment:?} in {output:?}");
             }
             assert!(snapshot(&data) == before, "{command:?} modified the directory");
@@ -103,7 +104,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
 
     let identity = data.join("identity");
     fs::remove_file(identity.with_extension("copy")).expect("writable");
-    edit(&identity, "format = 9", "format = 4");
+    edit(&identity, "format = 10", "format = 4");
     assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
     for format in 1..=3 {
         fs::write(&identity, format!("format = {format}")).expect("writable");
@@ -121,7 +122,7 @@ fn testnet_with_an_old_data_directory_is_refused_entirely() {
     let testnet = ProcessTestnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
     fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("writable");
-    edit(&testnet.dir().join("n1/data/identity"), "format = 9", "format = 4");
+    edit(&testnet.dir().join("n1/data/identity"), "format = 10", "format = 4");
     fs::remove_dir_all(testnet.dir().join("n2/data")).expect("writable");
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.dir().join(node)));
     let before = nodes();

@@ -125,6 +125,12 @@ pub enum RequestError {
     },
 }
 
+impl From<Failure> for RequestError {
+    fn from(failure: Failure) -> Self {
+        RequestError::Failed(Box::new(failure))
+    }
+}
+
 impl RequestError {
     /// Builds a failure that the client detected itself, using one of the cluster's error codes.
     pub(crate) fn refused(code: ErrorCode, detail: String) -> Self {

@@ -33,9 +33,9 @@ const CURSOR_SHIFT: u32 = 12;
 const CURSOR_KEYS_MIN: usize = 16;
 
 impl Client {
-    /// Like [`Client::keys`], for callers that can store only a number between pages. Returns about
-    /// `limit` keys and the next cursor, which is below 2^52. A listing starts and ends with cursor
-    /// 0 and contains no duplicates.
+    /// Like [`Client::record_keys`], for callers that can store only a number between pages.
+    /// Returns about `limit` keys and the next cursor, which is below 2^52. A listing starts and
+    /// ends with cursor 0 and contains no duplicates.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -58,7 +58,9 @@ impl Client {
             RequestError::InvalidReply { node: "the coordinator".into(), reason: error.to_string() }
         })?;
         let next = next.token(page.partitions) >> CURSOR_SHIFT;
-        page.keys.retain(|key| Token::for_key(&bucket.0, key).0 >> CURSOR_SHIFT < next);
+        let view = self.view();
+        let tree_token = |key: &[u8]| bucket.tree_token(view.partition(bucket.token(key)), key);
+        page.keys.retain(|key| tree_token(key).0 >> CURSOR_SHIFT < next);
         Ok((page.keys, next))
     }
 
@@ -78,6 +80,32 @@ impl Client {
         limit: usize,
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
+        self.list(prefix, page, limit, false, options).await
+    }
+
+    /// Like [`Client::keys`], but lists the [record key](crate::row_key) of each row of a sorted
+    /// bucket instead of each key once.
+    ///
+    /// # Errors
+    /// See [`Client::keys`].
+    pub async fn record_keys(
+        &self,
+        prefix: &[u8],
+        page: Option<&Bytes>,
+        limit: usize,
+        options: &Options,
+    ) -> Result<KeysPage, RequestError> {
+        self.list(prefix, page, limit, true, options).await
+    }
+
+    async fn list(
+        &self,
+        prefix: &[u8],
+        page: Option<&Bytes>,
+        limit: usize,
+        rows: bool,
+        options: &Options,
+    ) -> Result<KeysPage, RequestError> {
         let bucket = self.bucket(options).await?;
         let options = &*self.listing_options(options, bucket.definition())?;
         self.resolve_quorum(options, bucket.definition()).await?;
@@ -86,6 +114,7 @@ impl Client {
             page: page.cloned().unwrap_or_default(),
             limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("LIST_KEYS_MAX fits in u16"),
             quorum: self.quorum_request(options),
+            rows,
         });
         // Any node can coordinate, because the partitions are spread over all of them.
         let (node, reply) = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await?;
@@ -104,7 +133,7 @@ impl Client {
     }
 
     /// Replaces a staleness bound by the strict quorum to which a bounded read falls back.
-    fn listing_options<'a>(
+    pub(crate) fn listing_options<'a>(
         &self,
         options: &'a Options,
         bucket: &Definition,

@@ -43,6 +43,7 @@ mod request;
 mod retries;
 mod ring;
 mod routes;
+mod rows;
 mod seeds;
 mod send;
 mod session;
@@ -71,7 +72,11 @@ pub use atoll_wire::{
     Staleness, Trace, TraceEvent, TraceStep, WriteEffect,
 };
 
-pub use atoll_wire::bucket;
+pub use atoll_wire::{
+    bucket,
+    range::{Interval, RangeContent},
+    row_key,
+};
 pub use bulk::BulkClient;
 pub use connect::Client;
 pub use datacenter::DistantDatacenter;
@@ -86,6 +91,7 @@ pub use probe::{StalenessPoint, StalenessProbe};
 pub use profile::{Profile, ProfileError, ProfileFile};
 pub use request::{Explanation, GetReply, ReadReply, SiblingValue, UpdatedValue, WriteReply};
 pub use ring::ProposeError;
+pub use rows::{BatchReply, DeletedPage, Range, RangePage, Row, RowChange, RowValue};
 pub use session::{
     SESSION_KEYS_MAX, Session, SessionState,
     file::{SessionFile, SessionFileError},

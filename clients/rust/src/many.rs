@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_antientropy::{ContextToken, Kind, Operation};
-use atoll_ring::{Datacenter, NodeId, Token};
+use atoll_ring::{Datacenter, NodeId};
 use atoll_wire::{
     GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Reply, Request, WriteEffect,
     WriteRequest, limits::MANY_MAX,
@@ -244,8 +244,7 @@ impl Client {
                 .collect();
         }
         let view = self.view();
-        let partition =
-            |request: &BatchedRequest| view.partition(Token::for_key(&bucket.id.0, &request.key));
+        let partition = |request: &BatchedRequest| view.partition(bucket.id.token(&request.key));
         let partitions: Vec<_> = requests.iter().map(partition).collect();
         let mut owners = BTreeMap::new();
         for partition in remaining.iter().map(|index| partitions[*index]) {

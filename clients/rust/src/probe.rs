@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use atoll_ring::{Replication, Token};
+use atoll_ring::Replication;
 use futures_util::future::join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -131,7 +131,7 @@ impl StalenessProbeKey<'_> {
         };
         // The client would prefer an idle owner, which is often the one that has just written.
         let view = client.view();
-        let owners = view.owners(view.partition(Token::for_key(&self.bucket.0, key)));
+        let owners = view.owners(view.partition(self.bucket.token(key)));
         let mut owners = owners.of(self.replication).all();
         owners.retain(|owner| client.is_local(*owner, self.options));
         let via = owners.choose(&mut rand::rng()).copied();

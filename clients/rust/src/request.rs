@@ -18,7 +18,7 @@ use bytes::Bytes;
 use atoll_paxos::ChangeCondition;
 
 use crate::{
-    Client, Options, RequestError, retries, send::NodeResponse,
+    Client, Options, RequestError, Row, retries, send::NodeResponse,
     session::counting::with_operation_id, strong::TOKENS_NEED_STRONG_BUCKET,
 };
 
@@ -150,8 +150,13 @@ impl Client {
     ///
     /// # Errors
     /// See [`RequestError`].
-    pub async fn read(&self, key: &[u8], options: &Options) -> Result<ReadReply, RequestError> {
-        self.read_after(key, None, options).await
+    pub async fn read(
+        &self,
+        key: impl Into<Row>,
+        options: &Options,
+    ) -> Result<ReadReply, RequestError> {
+        let key = self.record_key(key.into(), options).await?;
+        self.read_after(&key, None, options).await
     }
 
     /// Reads all current values of a key whose values are plain bytes: the siblings of a
@@ -159,7 +164,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`RequestError`]. Use [`Client::read`] for other kinds of bucket.
-    pub async fn get(&self, key: &[u8], options: &Options) -> Result<GetReply, RequestError> {
+    pub async fn get(
+        &self,
+        key: impl Into<Row>,
+        options: &Options,
+    ) -> Result<GetReply, RequestError> {
         self.read(key, options).await?.into_values()
     }
 
@@ -170,7 +179,7 @@ impl Client {
     /// See [`RequestError`]. [`RequestError::effect`] reports whether a failed write was applied.
     pub async fn put(
         &self,
-        key: &[u8],
+        key: impl Into<Row>,
         value: impl Into<Bytes>,
         context: Option<&ContextToken>,
         options: &Options,
@@ -187,7 +196,7 @@ impl Client {
     /// See [`RequestError`]. [`RequestError::effect`] reports whether a failed delete was applied.
     pub async fn delete(
         &self,
-        key: &[u8],
+        key: impl Into<Row>,
         context: Option<&ContextToken>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
@@ -203,12 +212,13 @@ impl Client {
     /// unknown is retried once on another node.
     pub async fn change(
         &self,
-        key: &[u8],
+        key: impl Into<Row>,
         operation: &Operation,
         context: Option<&ContextToken>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        self.change_after(key, operation, context, None, options).await
+        let key = self.record_key(key.into(), options).await?;
+        self.change_after(&key, operation, context, None, options).await
     }
 
     /// Reads a key. If a session context is given, the result covers it.
@@ -427,7 +437,8 @@ impl Client {
                 outcome => return outcome,
             };
             let refreshed = self.refresh_bucket(options).await?;
-            if refreshed.id == bucket.id {
+            // The same bytes name another record if only one of the buckets is sorted.
+            if refreshed.id == bucket.id || refreshed.id.is_sorted() != bucket.id.is_sorted() {
                 return Err(RequestError::Failed(refused));
             }
             bucket = refreshed;
@@ -445,7 +456,9 @@ pub(crate) fn check_limits(
     if key.is_empty() {
         return Err(RequestError::Limit("the key is empty".into()));
     }
-    if key.len() > KEY_BYTES_MAX {
+    if bucket.layout.sorted {
+        atoll_wire::row_key::check(key, bucket)?;
+    } else if key.len() > KEY_BYTES_MAX {
         return Err(RequestError::Limit(format!(
             "the key has {} bytes; at most {KEY_BYTES_MAX} are allowed",
             key.len()

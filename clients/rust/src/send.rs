@@ -12,7 +12,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Epoch, NodeId, Token, View};
+use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::{CallError, Link};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, ReplicaOutcome, ReplicaReport, Reply,
@@ -121,7 +121,7 @@ impl Client {
         let mut untried: Vec<NodeId> =
             self.view().members().iter().map(|member| member.id).collect();
         let view = self.view();
-        let partition = view.partition(Token::for_key(&bucket.id.0, key));
+        let partition = view.partition(bucket.id.token(key));
         let (_, is_away) = self.preferred_owners(&view, bucket, partition, options);
         let may_leave = is_away || self.may_leave_datacenter(request);
         untried.retain(|node| {
@@ -201,7 +201,7 @@ impl Client {
             let is_last = index + 1 == candidates.len();
             // A healthy coordinator fills a page of a listing for more than half of the timeout, so
             // only a probe can distinguish it from a failed one.
-            let is_listing = matches!(request, Request::List(_));
+            let is_listing = matches!(request, Request::List(_) | Request::Range(_));
             // Requests for strong keys can be resent, so they need not wait for a failed node.
             let is_strong = bucket.definition().kind == Kind::Strong && channel == Channel::Request;
             let is_probed = !is_last && (is_strong || (is_listing && self.retries.has_retry()));
@@ -337,7 +337,9 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         // A watch may wait for a long time. That must neither trigger a retry nor block other
         // requests.
         Request::Get(get) if get.newer_than.is_some() => (Channel::Bulk, false),
-        Request::Get(_) | Request::List(_) | Request::Explain(_) => (Channel::Request, true),
+        Request::Get(_) | Request::List(_) | Request::Range(_) | Request::Explain(_) => {
+            (Channel::Request, true)
+        }
         Request::Write(_) | Request::StrongWrite(_) | Request::Many(_) | Request::Transact(_) => {
             (Channel::Request, false)
         }
@@ -368,6 +370,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Collect(_)
         | Request::Residual(_)
         | Request::Batch(_)
+        | Request::RangeScan(_)
         | Request::Scan(_) => (Channel::Control, true),
         Request::Propose(_) | Request::Raft(_) => (Channel::Control, false),
     }
@@ -440,6 +443,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::CounterSessionEnded
         | ErrorCode::NothingToDelete
         | ErrorCode::BadPage
+        | ErrorCode::BadRange
         | ErrorCode::FaultsNotAllowed
         | ErrorCode::BadFaults
         | ErrorCode::BadGrant

@@ -63,6 +63,14 @@ impl EngineRows {
         EngineRows { version, options, prefix, span, ranges, merge, examined, stopped_at, reported }
     }
 
+    /// Restricts a scan that has not begun to the keys from `from`, inclusive, to `to`, exclusive.
+    #[must_use]
+    pub fn within(mut self, from: &[u8], to: Option<&[u8]>) -> EngineRows {
+        self.span = self.span.intersect(&KeySpan::new(from, to));
+        self.ranges = self.version.ranges_in(&self.span);
+        self
+    }
+
     /// Returns the last key examined, if the scan has reached [`ScanOptions::examined_max`].
     /// Another scan can resume after that key.
     pub fn stopped_at(&self) -> Option<&Bytes> {

@@ -41,7 +41,7 @@ pub struct BucketDocument {
 
 /// Builds the document for one entry of the bucket registry.
 pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> BucketDocument {
-    let Definition { name, kind, n, datacenters, generation, properties } = &entry.definition;
+    let Definition { name, kind, n, datacenters, generation, properties, .. } = &entry.definition;
     let active = registry.live_entries(name.as_str());
     let owns_name = active.first().is_some_and(|(first, _)| *first == id);
     let qualified_name =

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::{RegisterRecord, TransactionStatus};
-use atoll_ring::{NodeId, Partition, PartitionOwners, Token};
+use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{
     BucketId, RESERVED_KEY_PREFIX, Shard,
     bucket::{Definition, Registry, ResolveBucketError},
@@ -250,7 +250,7 @@ impl BackupBucket {
 
     /// Looks up the newest record of a strong key. Returns `None` if it is corrupt.
     fn strong_record(&self, key: &[u8]) -> Result<Option<RegisterRecord>, BackupFileError> {
-        let partition = self.set.view().partition(Token::for_key(&self.id.0, key));
+        let partition = self.set.view().partition(self.id.token(key));
         let (row, watermarks) = (rows::data(partition, self.id, key), self.watermarks(partition)?);
         let mut copies = Vec::new();
         for &node in watermarks.keys() {

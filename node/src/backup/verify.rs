@@ -12,7 +12,7 @@ use std::{
 
 use atoll_antientropy::Kind;
 use atoll_paxos::RegisterRecord;
-use atoll_ring::{Epoch, NodeId, Partition, Token, View};
+use atoll_ring::{Epoch, NodeId, Partition, View};
 use atoll_wire::{BucketId, bucket::Registry};
 use bytes::Bytes;
 
@@ -307,7 +307,7 @@ impl<'a> BackupContents<'a> {
     }
 
     fn row_of(&self, bucket: BucketId, key: &[u8]) -> Bytes {
-        let token = Token::for_key(&bucket.0, key);
+        let token = bucket.token(key);
         rows::data(self.view.partition(token), bucket, key)
     }
 }

@@ -11,23 +11,23 @@
 //! a round trip for each would take most of the time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
-    time::Duration,
 };
 
 use atoll_ring::{NodeId, Partition, Quorum};
 use atoll_wire::{
     Channel, ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, RecoveryStatus,
-    Reply, Request, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX,
+    Reply, Request, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::future::join_all;
 
 use super::{
     Coordinator,
     get::{ReadOptions, read_state},
     is_distant,
+    scan_quorum::{ScanResponse, all_owners_responded, is_counted, scan_quorum},
 };
 use crate::{
     replica::{LocalReplica, listing::scan, route::KeyRoute},
@@ -40,10 +40,6 @@ const PAGE_ROWS_MAX: u32 = 20_000;
 
 /// Minimum number of rows requested from an owner, so that tombstones cost few round trips.
 const SCAN_ROWS_MIN: u16 = 64;
-
-/// Time after which another owner is scanned in addition to one that has not responded. The failure
-/// detector takes several seconds to notice a crash.
-const SCAN_HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Maximum number of concurrent scans or reads that cross the WAN.
 const DISTANT_CONCURRENCY: usize = 32;
@@ -65,9 +61,13 @@ async fn try_list(
     list: &ListRequest,
     ctx: RequestContext,
 ) -> Result<ListReply, Failure> {
+    let is_sorted = ctx.bucket.is_sorted();
+    let prefix = if is_sorted { row_key::escape(&list.prefix) } else { list.prefix.clone() };
+    let list = &ListRequest { prefix, ..list.clone() };
     let scope = PageToken::scope(coordinator.cluster.view().cluster(), ctx.bucket);
     let page = PageToken::decode(&list.page, scope, &list.prefix)
         .map_err(|error| Failure::refused(ErrorCode::BadPage, error.to_string()))?;
+    let groups_rows = is_sorted && !list.rows && !page.by_token;
     let count = coordinator.cluster.view().partitions().count();
     let limit = usize::from(list.limit).clamp(1, LIST_KEYS_MAX);
     let started = coordinator.clock.now();
@@ -96,11 +96,17 @@ async fn try_list(
             window = (2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
         }
         scanned += partition_page.rows_scanned;
-        let mut last_row = None;
+        // In a sorted bucket, the listing skips the remaining rows of a key that it has found.
+        let (mut last_row, mut skip_to) = (None, Bytes::new());
         for (row, alive) in partition_page.rows {
-            let (_, key) =
+            let (_, mut key) =
                 rows::bucket_and_key(&data_row(&row, &cursor)).expect("the row key was validated");
-            if alive && key.starts_with(&list.prefix) {
+            if alive && key.starts_with(&list.prefix) && row > skip_to {
+                if groups_rows {
+                    let partition = Partition(cursor.partition);
+                    skip_to = rows::data(partition, ctx.bucket, &row_key::batch_of(&key));
+                    key = row_key::decode(&key).map_or(key, |(key, _)| key);
+                }
                 keys.push(key);
             }
             if keys.len() == limit {
@@ -109,7 +115,9 @@ async fn try_list(
             }
         }
         cursor = match (last_row, partition_page.complete_to) {
-            (Some(last), _) | (None, Some(last)) => PageToken { after: last, ..cursor },
+            (Some(last), _) | (None, Some(last)) => {
+                PageToken { after: last.max(skip_to), ..cursor }
+            }
             (None, None) if u32::from(cursor.partition) + 1 == count => {
                 let (page, partitions) = (Bytes::new(), (count, count));
                 return Ok(ListReply {
@@ -165,7 +173,8 @@ async fn list_partition(
         prefix: list.prefix.clone(),
         by_token: cursor.by_token,
     };
-    let responses = scan_quorum(&coordinator.replica, &route, &quorum, &request, ctx).await?;
+    let query = |owner| scan_owner(&coordinator.replica, &route, owner, &request, ctx);
+    let responses = scan_quorum(&coordinator.replica, &route, &quorum, query).await?;
     let rows_scanned = responses.values().map(|response| response.examined).sum();
     let is_distant = responses.keys().any(|owner| is_distant(&route, *owner));
     let ends = responses.values().filter(|response| !response.last.is_empty());
@@ -233,113 +242,10 @@ async fn has_value(
     Ok(state.has_value(coordinator.clock.wall_ms()))
 }
 
-/// Scans enough owners to meet every clause of r. The result also includes the responses of
-/// unverified owners, which do not count.
-async fn scan_quorum(
-    replica: &LocalReplica,
-    route: &KeyRoute,
-    quorum: &Quorum,
-    request: &ScanRequest,
-    ctx: RequestContext,
-) -> Result<BTreeMap<NodeId, ScanReply>, Failure> {
-    let owners = route.owners_to_read(quorum.n());
-    let (mut order, clauses) = (owners.all(), quorum.read_requirements().clauses(owners));
-    order.sort_by_key(|owner| {
-        let (state, round_trip) = replica.cluster.failure_detector.rank(*owner);
-        (*owner != replica.cluster.id, state, round_trip)
-    });
-    let mut responses: BTreeMap<NodeId, ScanReply> = BTreeMap::new();
-    let mut tried: BTreeSet<NodeId> = BTreeSet::new();
-    let mut pending = FuturesUnordered::new();
-    loop {
-        let (mut to_query, mut has_quorum) = (BTreeSet::new(), true);
-        for clause in &clauses {
-            let set = &clause.owners;
-            let has_counted_response = |owner: &&NodeId| {
-                responses.get(owner).is_some_and(|response| is_counted(route, quorum, response))
-            };
-            let missing = usize::from(clause.acks)
-                .saturating_sub(set.iter().filter(has_counted_response).count());
-            let next = order.iter().filter(|owner| set.contains(owner) && !tried.contains(*owner));
-            to_query.extend(next.take(missing).copied());
-            has_quorum &= missing == 0;
-            if missing > 0
-                && pending.is_empty()
-                && order.iter().all(|owner| !set.contains(owner) || tried.contains(owner))
-            {
-                if all_owners_responded(route, &responses) {
-                    return Ok(responses);
-                }
-                // The remaining owners can still complete the responses of unverified ones.
-                let untried = || order.iter().filter(|owner| !tried.contains(*owner));
-                if set.iter().all(|owner| responses.contains_key(owner)) && untried().count() > 0 {
-                    to_query.extend(untried().copied());
-                    continue;
-                }
-                let is_corrupt = |owner: &NodeId| {
-                    responses
-                        .get(owner)
-                        .is_some_and(|response| response.recovery_status == RecoveryStatus::Corrupt)
-                };
-                if set.iter().all(is_corrupt) {
-                    let detail = format!(
-                        "cannot list partition {0}: a key range is corrupt on every replica. If \
-                         this persists, accept the loss with `atoll repair run {0} --accept-loss`",
-                        route.partition
-                    );
-                    return Err(Failure::refused(ErrorCode::Corrupt, detail));
-                }
-                let view = &route.view;
-                let datacenter = clause.datacenter.filter(|_| view.has_several_datacenters());
-                let datacenter = datacenter.and_then(|id| view.datacenter_name(id));
-                let place = datacenter.map(|name| format!(" in datacenter {name}"));
-                let detail = format!(
-                    "only {} of {} required owners of partition {} responded{}; try again or lower \
-                     -r (`atoll status` shows which nodes are down)",
-                    set.iter().filter(has_counted_response).count(),
-                    clause.acks,
-                    route.partition,
-                    place.unwrap_or_default()
-                );
-                return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
-            }
-        }
-        if has_quorum {
-            return Ok(responses);
-        }
-        tried.extend(&to_query);
-        pending
-            .extend(to_query.iter().map(|owner| scan_owner(replica, route, *owner, request, ctx)));
-        let receive = async {
-            for _ in 0..to_query.len().max(1) {
-                responses.extend(pending.next().await.flatten());
-            }
-        };
-        // After the delay, the pending scans continue and the next iteration adds owners.
-        let round_trip = |owner: &NodeId| replica.cluster.failure_detector.round_trip(*owner);
-        let delay =
-            tried.iter().map(|owner| 2 * round_trip(owner)).fold(SCAN_HEDGE_DELAY, Duration::max);
-        let _ = tokio::time::timeout(delay, receive).await;
+impl ScanResponse for ScanReply {
+    fn recovery_status(&self) -> RecoveryStatus {
+        self.recovery_status
     }
-}
-
-/// Returns true if an owner's response counts toward the quorum, by the same rules as in a read.
-fn is_counted(route: &KeyRoute, quorum: &Quorum, response: &ScanReply) -> bool {
-    match route.status_for(quorum, response.recovery_status) {
-        RecoveryStatus::Verified => true,
-        status => status == RecoveryStatus::Unconfirmed && quorum.pr() == 0,
-    }
-}
-
-/// Returns true if every owner responded and none reported corruption, so that no more data can
-/// exist. See [`super::get`].
-fn all_owners_responded(route: &KeyRoute, responses: &BTreeMap<NodeId, ScanReply>) -> bool {
-    let has_responded = |owner: NodeId| {
-        responses
-            .get(&owner)
-            .is_some_and(|response| response.recovery_status != RecoveryStatus::Corrupt)
-    };
-    route.owners(route.bucket_n()).all().into_iter().all(has_responded)
 }
 
 /// Scans one owner. Returns `None` if it does not respond or the scan fails.
@@ -349,7 +255,7 @@ async fn scan_owner(
     owner: NodeId,
     request: &ScanRequest,
     ctx: RequestContext,
-) -> Option<(NodeId, ScanReply)> {
+) -> Option<ScanReply> {
     let envelope = route.envelope(&replica.cluster, ctx);
     let reply = match owner == replica.cluster.id {
         true => scan(replica, &envelope, request).await,
@@ -367,7 +273,7 @@ async fn scan_owner(
         }
     };
     match reply {
-        Reply::Scanned(scanned) => Some((owner, scanned)),
+        Reply::Scanned(scanned) => Some(scanned),
         _ => None,
     }
 }

@@ -5,13 +5,13 @@
 //! record, or the hint on a coordinating fallback.
 
 use atoll_antientropy::{
-    CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, Kind, ReadValue,
-    SESSIONS_FREE, WatermarkedState, WriteStamp,
+    CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, GcWatermark,
+    Kind, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
     AckLevel, ErrorCode, Failure, ReturnedValue,
-    limits::{SIBLINGS_MAX, STATE_BYTES_MAX},
+    limits::{SIBLINGS_MAX, SORT_KEY_BYTES_MAX, STATE_BYTES_MAX},
 };
 
 use super::{
@@ -23,7 +23,9 @@ use crate::{
     membership::startup,
     mutation::{self, Mutation},
     replica::{
-        self, PriorCopy, change_log, fence,
+        self, PriorCopy, change_log,
+        deltas::Deltas,
+        fence,
         watermarks::{self, KeyWatermark},
     },
     storage::{commit::CommitTicket, record::LocalNote, summary::RecordSummary},
@@ -54,9 +56,25 @@ impl ReplicaSlot {
 pub(super) struct LocalWrite {
     pub(super) event: DotEvent,
     /// The state sent to the other owners: the change alone, or the full local state.
-    pub(super) delta: WatermarkedState,
+    pub(super) deltas: Deltas,
     pub(super) on_disk: CommitTicket,
     pub(super) returned: ReturnedValue,
+}
+
+/// A change that has passed all checks and has not been queued yet.
+pub(super) struct PreparedWrite {
+    /// The local copy after the change.
+    pub(super) state: CrdtState,
+    watermark: GcWatermark,
+    delta: CrdtState,
+    event: DotEvent,
+    note: DotNote,
+    /// The summary of the record that the change replaces.
+    summary: Option<RecordSummary>,
+    returned: Option<ReturnedValue>,
+    /// True if the other owners need only the delta.
+    is_enough: bool,
+    has_joined_others: bool,
 }
 
 /// The size of the local copy before the change. A key that already exceeds a limit may shrink or
@@ -119,7 +137,7 @@ impl PlannedWrite<'_> {
 
     /// Returns the local copy before the change. Reads the full record only if `from_causal_part`
     /// cannot build a state from its causal part.
-    fn read_local_copy(
+    pub(super) fn read_local_copy(
         &self,
         from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
     ) -> Result<Option<PriorCopy>, Failure> {
@@ -153,6 +171,16 @@ impl PlannedWrite<'_> {
         local: Option<PriorCopy>,
     ) -> Result<LocalWrite, Failure> {
         self.check_preconditions()?;
+        self.commit(self.prepare(prior, local, None)?)
+    }
+
+    /// Computes and checks the change. `counter` is the counter of its batch, if it has one.
+    pub(super) fn prepare(
+        &self,
+        prior: PriorRead,
+        local: Option<PriorCopy>,
+        counter: Option<u64>,
+    ) -> Result<PreparedWrite, Failure> {
         let (note, summary, bytes, state) = match local {
             None => (None, None, 0, CrdtState::unknown(self.route.kind)),
             Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
@@ -183,6 +211,7 @@ impl PlannedWrite<'_> {
             cluster.hybrid_clock.check(cluster.id, clock)?;
         }
         let (event, note) = self.next_event(
+            counter.map_or_else(|| self.take_counter(), Ok)?,
             note.as_ref().and_then(LocalNote::dot),
             &state,
             prior.observed.as_ref(),
@@ -198,19 +227,36 @@ impl PlannedWrite<'_> {
         // before it. An expiry also covers the values that live siblings replaced, so those
         // siblings must be included.
         let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
+        Ok(PreparedWrite {
+            state,
+            watermark,
+            delta,
+            event,
+            note,
+            summary,
+            returned,
+            is_enough,
+            has_joined_others,
+        })
+    }
+
+    /// Queues a change that was prepared in the same step.
+    pub(super) fn commit(&self, write: PreparedWrite) -> Result<LocalWrite, Failure> {
+        let PreparedWrite { state, watermark, delta, event, returned, is_enough, .. } = write;
         let digest = self.coordinator.replica.changes.digest_of(&delta);
-        let only_change = digest.filter(|_| is_enough && !has_joined_others);
-        let on_disk = self.queue(&note, summary, &state, only_change)?;
+        let only_change = digest.filter(|_| is_enough && !write.has_joined_others);
+        let on_disk = self.queue(&write.note, write.summary, &state, only_change)?;
         if self.slot == ReplicaSlot::Owner && only_change.is_none() {
             change_log::note_covered(&self.coordinator.replica, &self.route.row, digest);
         }
         let delta = if is_enough { delta.into() } else { WatermarkedState { state, watermark } };
-        Ok(LocalWrite { event, delta, on_disk, returned: returned.unwrap_or_default() })
+        let deltas = Deltas::single(self.route.row.clone(), delta);
+        Ok(LocalWrite { event, deltas, on_disk, returned: returned.unwrap_or_default() })
     }
 
     /// Rechecks that the change may be applied here, as the state may have changed while waiting
     /// for counters.
-    fn check_preconditions(&self) -> Result<(), Failure> {
+    pub(super) fn check_preconditions(&self) -> Result<(), Failure> {
         // Do not create an event for a partition that this node no longer owns.
         fence::check_local_plan(
             &self.coordinator.cluster,
@@ -242,6 +288,12 @@ impl PlannedWrite<'_> {
         Err(Failure::refused(ErrorCode::TooManySessions, detail))
     }
 
+    /// Takes the next counter. Fails if other writes have used all 65,536 since the reservation.
+    pub(super) fn take_counter(&self) -> Result<u64, Failure> {
+        let incarnation = self.coordinator.replica.lifecycle.incarnation_state();
+        incarnation.reservations.take(self.route.partition).ok_or_else(replica::overloaded)
+    }
+
     /// Returns the event for the change and the dot note to store with it.
     ///
     /// If the dot is already known, the data directory was rolled back within its incarnation. A
@@ -249,17 +301,12 @@ impl PlannedWrite<'_> {
     /// starts a new incarnation.
     fn next_event(
         &self,
+        counter: u64,
         note: Option<&DotNote>,
         state: &CrdtState,
         observed: Option<&CausalContext>,
     ) -> Result<(DotEvent, DotNote), Failure> {
         let (coordinator, partition) = (self.coordinator, self.route.partition);
-        let Some(counter) =
-            coordinator.replica.lifecycle.incarnation_state().reservations.take(partition)
-        else {
-            // Other writes used up all 65,536 reserved counters since the check.
-            return Err(replica::overloaded());
-        };
         let (mut event, note) =
             coordinator.replica.lifecycle.actor_state(partition).event(note, counter);
         if mutation::is_on(Mutation::ExtendFromRecord) {
@@ -345,6 +392,18 @@ impl PlannedWrite<'_> {
                 elements, definition.name
             );
             return Err(Failure::refused(ErrorCode::TooManyElements, detail));
+        }
+        let indexed = self
+            .route
+            .bucket
+            .is_indexed()
+            .then(|| definition.layout.indexed_values(&after.read(0)));
+        if let Some(long) = indexed.iter().flatten().find(|it| it.len() > SORT_KEY_BYTES_MAX) {
+            let detail = format!(
+                "an indexed value may have at most {SORT_KEY_BYTES_MAX} bytes, but this one has {}",
+                long.len()
+            );
+            return Err(Failure::refused(ErrorCode::ValueTooLarge, detail));
         }
         check_size(after, before.bytes, self.change)
     }

@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, DotEvent, WatermarkedState};
+use atoll_antientropy::{CausalContext, DotEvent};
 use atoll_ring::{
     NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumRequest,
     ReplicaVote,
@@ -44,7 +44,7 @@ use super::{
 use crate::{
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
-    replica::{self, fence, route::KeyRoute},
+    replica::{self, deltas::Deltas, fence, route::KeyRoute},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
@@ -84,7 +84,7 @@ pub(super) struct Replication {
     tracker: ResponseTracker,
     /// The remaining fallbacks.
     fallbacks: Fallbacks,
-    delta: WatermarkedState,
+    deltas: Deltas,
     state: Bytes,
     steps: FuturesUnordered<BoxFuture<ReplicaResponse>>,
     /// `None` if all owners are in this node's datacenter.
@@ -139,7 +139,7 @@ impl Replication {
     ) -> Box<Self> {
         let requested_quorum = write.change.request.quorum;
         let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
-        let LocalWrite { event, delta, on_disk, returned } = local_write;
+        let LocalWrite { event, deltas, on_disk, returned } = local_write;
         let now = coordinator.clock.now();
         let response_timeout =
             ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
@@ -166,8 +166,8 @@ impl Replication {
             queued: Some(now),
             tracker,
             fallbacks,
-            state: Bytes::from(delta.state.encode()),
-            delta,
+            state: deltas.encode(),
+            deltas,
             steps: FuturesUnordered::new(),
             remote: None,
             fsyncs: OwnerSet::new(),
@@ -283,15 +283,14 @@ impl Replication {
     /// if it was a fallback. A former owner's copy does not count; it is handed off with the rest
     /// of the partition.
     fn store_locally(&mut self) -> Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)> {
-        let (coordinator, row) = (&self.coordinator, &self.route.row);
+        let coordinator = &self.coordinator;
         let (slot, commit) = if self.tracker.owners().contains(&coordinator.cluster.id) {
-            let joined =
-                replica::join(&coordinator.replica, row, self.delta.clone(), AckLevel::Durable);
+            let joined = self.deltas.clone().join(&coordinator.replica, AckLevel::Durable);
             (ReplicaSlot::Owner, joined.ok())
         } else {
             let ReplicaSlot::FallbackFor(_) = self.slot else { return None };
             let owner = self.route.first_owner_near(coordinator.cluster.id)?;
-            let commit = coordinator.replica.hints.merge(owner, row, &self.delta.state);
+            let commit = self.deltas.hint(&coordinator.replica, owner);
             (ReplicaSlot::FallbackFor(owner), commit.ok().flatten())
         };
         self.slot = slot;
@@ -347,7 +346,7 @@ impl Replication {
             ack,
             hint_for: hint_for.map(|owner| owner.0),
             event: Some(self.dot()),
-            watermark: self.delta.watermark.clone(),
+            watermark: self.deltas.watermark.clone(),
             state: self.state.clone(),
         }
     }
@@ -383,7 +382,7 @@ impl Replication {
                 break;
             }
             plan += usize::from(self.is_stale());
-            Box::pin(self.coordinator.replica.disk.prefetch([self.route.row.clone()])).await;
+            Box::pin(self.coordinator.replica.disk.prefetch(self.deltas.row_keys())).await;
             if let Err(failure) = self.replan() {
                 invalid_quorum = Some(failure.detail);
                 break;

@@ -4,7 +4,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::CrdtState;
 use atoll_ring::NodeId;
 use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{
@@ -194,13 +193,12 @@ pub(super) fn store_uncached_hint(
     coordinator: &Coordinator,
     owner: NodeId,
     route: &KeyRoute,
-    state: CrdtState,
+    deltas: crate::replica::deltas::Deltas,
 ) -> BoxFuture<ReplicaResponse> {
     let (replica, row) = (coordinator.replica.clone(), route.row.clone());
     let (sender, stored) = oneshot::channel();
     coordinator.tasks.spawn_in(route.scope(), async move {
-        let merged =
-            replica.disk.in_partition(&row, || replica.hints.merge(owner, &row, &state)).await;
+        let merged = deltas.load_and_hint(&replica, owner, &row, || true).await;
         let outcome = match merged {
             Ok(Some(commit)) => commit.done().await.map_err(|_| ReplicaRefusal::Unreachable),
             Ok(None) => Err(ReplicaRefusal::HintsFull),

@@ -26,19 +26,23 @@ use atoll_antientropy::{CausalContext, ExpiryRule, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
-    limits::TTL_MS_MAX,
+    limits::{OPERATION_TAIL_BYTES_MAX, TTL_MS_MAX},
 };
 use bytes::Bytes;
 
 use super::{
-    Coordinator, PLANS_MAX, fallbacks::Fallbacks, forward::ForwardOutcome,
-    local_write::ReplicaSlot, replanning_exhausted, replicate::Replication,
+    Coordinator, PLANS_MAX,
+    fallbacks::Fallbacks,
+    forward::ForwardOutcome,
+    local_write::{LocalWrite, ReplicaSlot},
+    replanning_exhausted,
+    replicate::Replication,
     response_tracker::ResponseTracker,
 };
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica,
+        self, LocalReplica, deltas,
         route::{KeyRoute, check_value},
         strong::is_strong,
     },
@@ -46,6 +50,8 @@ use crate::{
     storage::commit::DiskTimeout,
     strong,
 };
+
+mod batch;
 
 /// A write request with its decoded operation.
 pub(crate) struct PendingWrite {
@@ -55,6 +61,8 @@ pub(crate) struct PendingWrite {
     pub(crate) expiry: ExpiryRule,
     /// Set for an internal delete that removes only the values that expired by this time.
     pub(crate) expired_by_ms: Option<u64>,
+    /// The rows of a batch, whose own `operation` shows only whether it adds data; otherwise empty.
+    rows: Vec<PendingWrite>,
 }
 
 impl PendingWrite {
@@ -63,6 +71,13 @@ impl PendingWrite {
         replica: &LocalReplica,
         ctx: RequestContext,
     ) -> Result<Self, Failure> {
+        if request.operation.len() > OPERATION_TAIL_BYTES_MAX {
+            let detail = format!(
+                "the operation has {} bytes (limit {OPERATION_TAIL_BYTES_MAX}); split it",
+                request.operation.len()
+            );
+            return Err(Failure::refused(ErrorCode::ValueTooLarge, detail));
+        }
         let mut operation = Operation::decode(&request.operation).map_err(|error| {
             let detail = format!("cannot decode the operation: {error}");
             Failure::refused(ErrorCode::BadOperation, detail)
@@ -96,7 +111,7 @@ impl PendingWrite {
             ExpiryRule::Set(None) if request.keep_ttl => ExpiryRule::Keep,
             expiry => expiry,
         };
-        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None })
+        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None, rows: Vec::new() })
     }
 
     /// Returns the approximate size of a state that contains only this change.
@@ -114,11 +129,13 @@ pub(crate) async fn write(
     ctx: RequestContext,
 ) -> Reply {
     let started_at = coordinator.clock.now();
-    if is_strong(&coordinator.replica, ctx.bucket) {
+    let is_batch = deltas::is_batch(ctx.bucket, &request.key);
+    if !is_batch && is_strong(&coordinator.replica, ctx.bucket) {
         return Box::pin(strong::write::handle_write(&coordinator.strong, request.into(), ctx))
             .await;
     }
-    let outcome = match PendingWrite::from_request(request, &coordinator.replica, ctx) {
+    let decode = if is_batch { PendingWrite::from_batch } else { PendingWrite::from_request };
+    let outcome = match decode(request, &coordinator.replica, ctx) {
         Ok(change) => try_write(&coordinator, change, ctx).await,
         Err(failure) => Err(failure),
     };
@@ -153,6 +170,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
         operation: Operation::Clear,
         expiry: ExpiryRule::Keep,
         expired_by_ms,
+        rows: Vec::new(),
     };
     let deadline = coordinator.clock.now() + HOP_TIMEOUT;
     let ctx = RequestContext { deadline, operation: 0, bucket, traced: TraceHandle::Off };
@@ -220,18 +238,10 @@ async fn try_planned(
     }
     let fallbacks = Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
     let tracker = ResponseTracker::open(&write, &fallbacks)?;
-    let prior = write.read_before().await?;
-    if coordinator.replica.disk.is_full() {
-        return Err(replica::overloaded());
-    }
-    write.reserve_counters().await?;
-    coordinator.traces.record(ctx, TraceEvent::CounterReserved);
-    let local = write.read_in_order(|| write.read_for_change(&prior)).await??;
-    if mutation::is_on(Mutation::DotOutsideCriticalSection) {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-    coordinator.traces.record(ctx, TraceEvent::LocalWriteStarted);
-    let local_write = write.apply_locally(prior, local)?;
+    let local_write = match change.rows.is_empty() {
+        true => write.apply_single().await?,
+        false => Box::pin(write.apply_batch()).await?,
+    };
     coordinator.traces.record(ctx, TraceEvent::Queued);
     if change.expired_by_ms.is_none() {
         coordinator.request_stats.count_write();
@@ -248,8 +258,12 @@ impl<'a> PlannedWrite<'a> {
         change: &'a PendingWrite,
         ctx: RequestContext,
     ) -> Result<Self, Failure> {
-        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
-        check(&route, &change.operation)?;
+        let route =
+            KeyRoute::unchecked(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
+        if change.rows.is_empty() {
+            atoll_wire::row_key::check(&route.key, route.definition())?;
+            check(&route, &change.operation)?;
+        }
         let quorum = super::quorum(&change.request.quorum, &route)?;
         let context = route.open_context(&coordinator.cluster, change.request.context.clone())?;
         let session = match change.request.session.clone() {
@@ -270,6 +284,23 @@ impl<'a> PlannedWrite<'a> {
         })
     }
 
+    /// Applies the write of one record locally.
+    async fn apply_single(&self) -> Result<LocalWrite, Failure> {
+        let (coordinator, ctx) = (self.coordinator, self.ctx);
+        let prior = self.read_before().await?;
+        if coordinator.replica.disk.is_full() {
+            return Err(replica::overloaded());
+        }
+        self.reserve_counters().await?;
+        coordinator.traces.record(ctx, TraceEvent::CounterReserved);
+        let local = self.read_in_order(|| self.read_for_change(&prior)).await??;
+        if mutation::is_on(Mutation::DotOutsideCriticalSection) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        coordinator.traces.record(ctx, TraceEvent::LocalWriteStarted);
+        self.apply_locally(prior, local)
+    }
+
     /// Reads the local copy in a repeatable step, after the earlier writes to the key.
     pub(super) fn read_in_order<T>(
         &self,
@@ -288,8 +319,9 @@ impl<'a> PlannedWrite<'a> {
     fn check_local_acceptance(&self) -> Result<(), Failure> {
         let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
-        let uses_clock =
-            operation.depends_on_clock(self.route.kind) || self.change.expiry != ExpiryRule::Keep;
+        let uses_clock = self.change.rows.iter().chain([self.change]).any(|change| {
+            change.operation.depends_on_clock(self.route.kind) || change.expiry != ExpiryRule::Keep
+        });
         let clock_check = match uses_clock && !is_expiry {
             true => {
                 coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)

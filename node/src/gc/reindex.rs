@@ -1,4 +1,5 @@
-//! Rebuilds the [lifetime index](crate::replica::lifetimes) from the digest rows after corruption.
+//! Rebuilds the [lifetime index](crate::replica::lifetimes) and the
+//! [value index](crate::replica::value_index) after corruption.
 //!
 //! The storage guard records the affected partitions in a metadata row, which is deleted when they
 //! are done. A rebuild only adds the missing index rows. The sweeps delete stale ones.
@@ -11,7 +12,7 @@ use bytes::Bytes;
 
 use super::{GarbageCollector, yield_to_clients};
 use crate::{
-    replica::lifetimes,
+    replica::{self, lifetimes, value_index},
     storage::{
         Keyspace, RowScan, RowWrite, StoreError, lifetime_rows, rows, summary::RecordSummary,
     },
@@ -39,10 +40,11 @@ async fn rebuild_requested(collector: &GarbageCollector) -> Result<(), StoreErro
     let disk = &collector.replica.disk;
     for (row, _) in disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)? {
         let Some(range) = rows::partitions_of_reindex(&row) else { continue };
-        tracing::warn!(?range, "rebuilding the index of expiry times and tombstones");
+        tracing::warn!(?range, "rebuilding the indexes of expiry times, tombstones and values");
         for partition in collector.cluster.view().partitions().all() {
             if range.contains(&partition.0) {
                 rebuild(collector, partition).await?;
+                rebuild_values(collector, partition).await?;
             }
         }
         let done = RowWrite { space: Keyspace::Meta, row, value: None };
@@ -73,4 +75,33 @@ async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(
             return Ok(());
         }
     }
+}
+
+async fn rebuild_values(
+    collector: &GarbageCollector,
+    partition: Partition,
+) -> Result<(), StoreError> {
+    let replica = &collector.replica;
+    for bucket in replica.buckets.indexed() {
+        let scan = RowScan::new(Keyspace::Data, &rows::data(partition, bucket, b""), None);
+        let mut scan = RowScan { rows_max: PAGE_ROWS, ..scan };
+        loop {
+            let page = replica.disk.read_page(scan.clone()).await?;
+            for (row, _) in &page.rows {
+                let rewrite = || {
+                    let record = replica::read(replica, row)?;
+                    record.inspect(|it| value_index::rewrite_entries(replica, row, &it.state));
+                    Ok::<_, StoreError>(())
+                };
+                replica.disk.in_partition(row, rewrite).await?;
+            }
+            replica.disk.all_queued(AckLevel::Written).done().await?;
+            yield_to_clients(collector).await;
+            scan.after = page.next;
+            if scan.after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(())
 }

@@ -33,7 +33,7 @@ enum RequiredPermission {
 impl RequiredPermission {
     fn for_request(request: &Request) -> RequiredPermission {
         match request {
-            Request::Get(_) | Request::List(_) | Request::Explain(_) => {
+            Request::Get(_) | Request::List(_) | Request::Range(_) | Request::Explain(_) => {
                 RequiredPermission::Right(Right::Read)
             }
             Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {

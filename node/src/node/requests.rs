@@ -19,7 +19,7 @@ use crate::{
         authorization::{self, AuthorizationDecision},
         catch_up,
     },
-    coordinate::{explain::explain, get::get, list::list, many::many, write::write},
+    coordinate::{explain::explain, get::get, list::list, many::many, range::range, write::write},
     fast_paths,
     gc::{member, residual},
     membership::{self, duplicate, startup},
@@ -218,6 +218,7 @@ impl Node {
             | Request::Get(_)
             | Request::Many(_)
             | Request::Transact(_)
+            | Request::Range(_)
             | Request::List(_) => {
                 if envelope.role == Role::Node {
                     return self.admit_and_serve(None, caller, envelope, request, ctx);
@@ -260,6 +261,14 @@ impl Node {
                 let key = args.key.clone();
                 self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
                     replica::handle_fetch(&node.replica, envelope, args, ctx)
+                })
+            }
+            Request::RangeScan(args) => {
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, _| {
+                    HandlerReply::Deferred(Box::pin(async move {
+                        replica::range_scan::handle_scan(&node.replica, &envelope, &args).await
+                    }))
                 })
             }
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
@@ -555,6 +564,17 @@ impl Node {
                         }
                         Ok(()) => {
                             hold_until_reply(permit, get(node.coordinator.clone(), args, ctx))
+                        }
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
+                    }
+                })
+            }
+            Request::Range(args) => {
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Read, ctx) {
+                        Ok(()) => {
+                            hold_until_reply(permit, range(node.coordinator.clone(), args, ctx))
                         }
                         Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }

@@ -1,8 +1,7 @@
 //! Joins a copied page into the local replica, writing all its rows in one batch.
 
 use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
-use atoll_ring::Token;
-use atoll_wire::{AckLevel, DumpedRow, limits::KEY_BYTES_MAX};
+use atoll_wire::{AckLevel, DumpedRow, limits::RECORD_KEY_BYTES_MAX};
 use bytes::Bytes;
 
 use super::job::CopyJob;
@@ -122,9 +121,9 @@ fn join_row(
 /// Returns true if `row` is a valid row key in the job's partition.
 fn belongs_to_job(cluster: &Cluster, job: &CopyJob, row: &Bytes) -> bool {
     let Some((bucket, key)) = rows::bucket_and_key(row) else { return false };
-    let token = Token::for_key(&bucket.0, &key);
+    let token = bucket.token(&key);
     !key.is_empty()
-        && key.len() <= KEY_BYTES_MAX
+        && key.len() <= RECORD_KEY_BYTES_MAX
         && cluster.view().partition(token) == job.partition
         && rows::data(job.partition, bucket, &key) == *row
 }

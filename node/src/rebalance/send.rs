@@ -14,7 +14,7 @@ use atoll_ring::{NodeId, Partition, PartitionOwners, Replication};
 use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
     BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
-    limits::{DUMP_ROWS_MAX, KEY_BYTES_MAX},
+    limits::{DUMP_ROWS_MAX, RECORD_KEY_BYTES_MAX},
 };
 use bytes::Bytes;
 
@@ -88,7 +88,7 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
     let replica = &*rebalance.replica;
     let (view, partition) = (replica.cluster.view(), Partition(request.partition));
     let malformed = |detail: String| Failure::refused(ErrorCode::Malformed, detail);
-    if !view.partitions().contains(partition) || request.after.len() > 2 * KEY_BYTES_MAX {
+    if !view.partitions().contains(partition) || request.after.len() > 2 * RECORD_KEY_BYTES_MAX {
         return Err(malformed("copy request names an invalid partition or row".into()));
     }
     if request.session == CopyRequest::REBUILD_SESSION {

@@ -14,10 +14,10 @@ use atoll_antientropy::merkle::{
     CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
     UnmatchedKeys as Keys,
 };
-use atoll_ring::{Partition, Token};
+use atoll_ring::Partition;
 use atoll_wire::{
     BucketId, CompareRequest, EntriesRequest, Reply, Request,
-    limits::{COMPARE_TAIL_BYTES_MAX, KEY_BYTES_MAX},
+    limits::{COMPARE_TAIL_BYTES_MAX, RECORD_KEY_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -280,8 +280,8 @@ impl MerkleExchange<'_> {
         bucket: BucketId,
         key: &Bytes,
     ) -> Result<Bytes, ExchangeError> {
-        let token = Token::for_key(&bucket.0, key);
-        let fits = !key.is_empty() && key.len() <= KEY_BYTES_MAX;
+        let token = bucket.token(key);
+        let fits = !key.is_empty() && key.len() <= RECORD_KEY_BYTES_MAX;
         if !fits || self.repair.cluster.view().partition(token) != partition {
             return Err(invalid_response());
         }

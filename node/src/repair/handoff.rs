@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId, Token};
+use atoll_ring::{Epoch, NodeId};
 use atoll_transport::CallError;
 use atoll_wire::{
     AckLevel, BucketId, Channel, ErrorCode, ReplicateRequest, Reply, Request,
@@ -307,7 +307,7 @@ async fn deliver_one(
     else {
         return Delivery::Corrupt;
     };
-    let partition = replica.cluster.view().partition(Token::for_key(&bucket.0, &key));
+    let partition = replica.cluster.view().partition(bucket.token(&key));
     let hint = Hint { bucket, key, data_row, state };
     match (to, hinted_datacenter(target)) {
         (HintDestination::Undecided, _) => Delivery::Unreachable,
@@ -333,7 +333,7 @@ async fn send_to_others(
     timeout: Duration,
 ) -> Delivery {
     let view = replica.cluster.view();
-    let owners = view.owners(view.partition(Token::for_key(&hint.bucket.0, &hint.key)));
+    let owners = view.owners(view.partition(hint.bucket.token(&hint.key)));
     let mut owners = owners.of(replica.buckets.replication(hint.bucket)).all();
     owners.sort_by_key(|owner| replica.cluster.remote_datacenter(*owner).is_some());
     for owner in owners.into_iter().filter(|owner| *owner != target) {

@@ -261,6 +261,13 @@ impl BucketCatalog {
         })
     }
 
+    /// Returns the buckets that have a value index.
+    pub(crate) fn indexed(&self) -> Vec<BucketId> {
+        self.read(|state| {
+            state.registry.entries().map(|(id, _)| id).filter(|id| id.is_indexed()).collect()
+        })
+    }
+
     /// Returns true if any bucket, including dropped ones, is strong.
     pub(crate) fn any_strong(&self) -> bool {
         self.any_strong.load(Ordering::Relaxed)

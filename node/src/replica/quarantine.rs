@@ -328,8 +328,16 @@ pub(crate) fn verify(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreE
         }
         (LocalCopy::Missing, Some(_)) if trusts_record => super::remove(replica, row)?,
         (LocalCopy::Present(record), _) => {
-            let writes =
-                || super::record_writes::index_writes(replica, row, digest, Some(record.summary()));
+            let writes = || {
+                let mut writes = super::record_writes::index_writes(
+                    replica,
+                    row,
+                    digest,
+                    Some(record.summary()),
+                );
+                super::value_index::update(replica, row, None, Some(&record.state), &mut writes);
+                writes
+            };
             if trusts_digest && !trusts_record {
                 replica.count_corrupt();
                 replica.quarantine.add(row, Bytes::new(), writes)?;

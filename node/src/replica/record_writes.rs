@@ -7,7 +7,7 @@ use atoll_antientropy::{CrdtState, Digest, Kind};
 use atoll_wire::bucket::Compression;
 use bytes::Bytes;
 
-use super::{LocalReplica, buckets::bucket_of_row, change_log};
+use super::{LocalReplica, buckets::bucket_of_row, change_log, value_index};
 use crate::mutation::{self, Mutation};
 use crate::storage::{
     Keyspace, RowWrite,
@@ -43,6 +43,7 @@ pub(crate) fn record_writes(
     let EncodedRecord { value, summary, bytes } =
         StoredRecord::build(row, note, state, may_compress);
     let mut writes = index_writes(replica, row, before, Some(summary));
+    value_index::update(replica, row, before, Some(state), &mut writes);
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) });
     let is_omitted = mutation::is_on(Mutation::LogOwnWritesOnly) && note.is_none();
     // The record of a strong key may hold a value that is never chosen.
@@ -59,6 +60,7 @@ pub(crate) fn removal_writes(
     before: Option<RecordSummary>,
 ) -> Vec<RowWrite> {
     let mut writes = index_writes(replica, row, before, None);
+    value_index::update(replica, row, before, None, &mut writes);
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: None });
     writes
 }

@@ -174,16 +174,17 @@ impl RelayedWrite {
             watermarks::is_fenced(&replica, &row, &dot)
         };
         for owner in missing {
-            let Some(state) = replica.decode_state(bucket, &write.state) else { return };
-            let store = || {
-                let is_allowed = fence::node_stores_bucket(&replica, owner, partition, bucket)
+            let Some(deltas) = super::deltas::Deltas::decode(&replica, bucket, &row, &write) else {
+                return;
+            };
+            let is_allowed = || {
+                fence::node_stores_bucket(&replica, owner, partition, bucket)
                     && !write.event.is_some_and(is_collected)
                     && !replica.disk.is_half_full()
-                    && replica.check_change_allowed(state.is_tombstone()).is_ok();
-                // Without the hint, anti-entropy repairs the owner.
-                is_allowed.then(|| replica.hints.merge(owner, &row, &state).is_ok())
+                    && replica.check_change_allowed(deltas.only_removes()).is_ok()
             };
-            replica.disk.in_partition(&row, store).await;
+            // Without the hint, anti-entropy repairs the owner.
+            drop(deltas.load_and_hint(&replica, owner, &row, is_allowed).await);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Handles replicate requests: joins a state on an owner, or stores it as a hint on a fallback.
 
-use atoll_antientropy::{Actor, CrdtState, Dot, Kind, WatermarkedState};
+use atoll_antientropy::{Actor, Dot, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId, Partition};
 use atoll_wire::{
@@ -9,8 +9,12 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, buckets, check_still_valid, failures::disk_timeout, fence, hints_full, join,
-    overloaded, read, row_of, storage_failure, strong::owner, watermarks,
+    LocalReplica, buckets, check_still_valid,
+    deltas::{self, Deltas},
+    failures::disk_timeout,
+    fence, hints_full, overloaded, read, row_of, storage_failure,
+    strong::owner,
+    watermarks,
 };
 use crate::{
     request::{RequestContext, failed},
@@ -24,6 +28,12 @@ pub(crate) async fn replicate(
     replicate: &ReplicateRequest,
     ctx: RequestContext,
 ) -> Reply {
+    if deltas::is_batch(envelope.bucket, &replicate.key) {
+        let (_, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
+        let rows = deltas::batch_rows(envelope.bucket, &row, replicate).into_iter().flatten();
+        let rows = rows.map(|(row, _)| row).collect();
+        Box::pin(deltas::load_copies(replica, rows, replicate.hint_for.map(NodeId))).await;
+    }
     let accept = || accept_write(replica, envelope, replicate, ctx);
     match replica
         .disk
@@ -61,19 +71,24 @@ pub(super) fn accept_write(
     if replica.disk.is_full() {
         return Err(overloaded());
     }
-    let incoming = replica.decode_state(envelope.bucket, &replicate.state).ok_or_else(|| {
-        let detail = "the replicated state is not valid for this bucket";
-        Failure::refused(ErrorCode::Malformed, detail)
-    })?;
     let (partition, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
+    let mut incoming =
+        Deltas::decode(replica, envelope.bucket, &row, replicate).ok_or_else(|| {
+            let detail = "the replicated state is not valid for this bucket";
+            Failure::refused(ErrorCode::Malformed, detail)
+        })?;
     let planned = envelope.epoch;
     fence::check_remote_plan(&replica.cluster, partition, planned)?;
-    let is_strong = incoming.kind() == Kind::Strong;
+    let is_strong = incoming.rows.first().is_some_and(|(_, state)| state.kind() == Kind::Strong);
+    if is_strong && incoming.is_batch {
+        return Err(Failure::refused(ErrorCode::Malformed, "strong rows cannot be in a batch"));
+    }
     if is_strong {
         fence::check_not_ahead(&replica.cluster, planned)?;
     }
     if let Some((node, incarnation, counter)) = replicate.event {
-        refuse_fenced(replica, &row, &Dot { actor: Actor::new(node, incarnation), counter })?;
+        let event = Dot { actor: Actor::new(node, incarnation), counter };
+        incoming.rows.iter().try_for_each(|(row, _)| refuse_fenced(replica, row, &event))?;
     }
     let (mut outbid, mut may_vote) = (None, None);
     let ticket = match replicate.hint_for.map(NodeId) {
@@ -82,8 +97,10 @@ pub(super) fn accept_write(
             return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
         None if is_strong => {
-            let incoming =
-                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
+            let incoming = WatermarkedState {
+                state: incoming.rows.remove(0).1,
+                watermark: incoming.watermark,
+            };
             let outcome = owner::accept(replica, &row, incoming, replicate.ack)?;
             // Check only now, because reading the record may reveal corruption.
             may_vote = Some(owner::may_vote(replica, &row));
@@ -95,14 +112,13 @@ pub(super) fn accept_write(
                 }
             }
         }
-        None => {
-            let incoming =
-                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
-            join(replica, &row, incoming, replicate.ack)?
-        }
+        None => incoming.join(replica, replicate.ack)?,
         Some(owner) => {
             fence::require_hint_target(replica, owner, partition, envelope.bucket, planned)?;
             fence::require_not_leaving(&replica.cluster)?;
+            if incoming.is_batch && !replica.hints.has_capacity(owner, replicate.state.len()) {
+                return Err(hints_full(&replica.cluster, owner));
+            }
             store_hint(replica, &row, &incoming, owner)?
         }
     };
@@ -178,13 +194,13 @@ pub(crate) fn ack_trace_event(ack: AckLevel) -> TraceEvent {
 fn store_hint(
     replica: &LocalReplica,
     row: &Bytes,
-    incoming: &CrdtState,
+    incoming: &Deltas,
     owner: NodeId,
 ) -> Result<CommitTicket, Failure> {
     replica.buckets.active(buckets::bucket_of_row(row))?;
     // A hint needs disk space like any other write.
-    replica.check_change_allowed(incoming.is_tombstone())?;
-    let commit = replica.hints.merge(owner, row, incoming);
+    replica.check_change_allowed(incoming.only_removes())?;
+    let commit = incoming.hint(replica, owner);
     commit
         .map_err(|error| storage_failure(&error))?
         .ok_or_else(|| hints_full(&replica.cluster, owner))

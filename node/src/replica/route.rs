@@ -7,7 +7,8 @@ use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Replication, Token, 
 use atoll_wire::{
     BucketId, Envelope, ErrorCode, Failure, RESERVED_KEY_PREFIX,
     bucket::{Definition, RegistryEntry},
-    limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
+    limits::VALUE_BYTES_MAX,
+    row_key,
 };
 use bytes::Bytes;
 
@@ -43,17 +44,41 @@ impl KeyRoute {
         bucket: BucketId,
         key: Bytes,
     ) -> Result<Self, Failure> {
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            let detail = format!(
-                "a key must have 1 to {KEY_BYTES_MAX} bytes, but this one has {}",
-                key.len()
-            );
-            return Err(Failure::refused(ErrorCode::KeyLength, detail));
+        let route = KeyRoute::unchecked(replica, bucket, key)?;
+        row_key::check(&route.key, route.definition())?;
+        Ok(route)
+    }
+
+    /// Resolves the placement of a range, whose key is that of the row with the empty sort key.
+    pub(crate) fn for_range(
+        replica: &LocalReplica,
+        bucket: BucketId,
+        key: Bytes,
+    ) -> Result<Self, Failure> {
+        replica.buckets.active(bucket)?.definition.require_sorted()?;
+        let route = KeyRoute::new(replica, bucket, key)?;
+        if route.key != row_key::with_sort_key(&route.key, b"") {
+            return Err(Failure::refused(ErrorCode::BadRange, "the key of a range has a sort key"));
         }
+        Ok(route)
+    }
+
+    /// Returns the route of another row of the same key.
+    pub(crate) fn for_row(&self, key: Bytes) -> Self {
+        let (view, entry) = (self.view.clone(), self.entry.clone());
+        KeyRoute { row: rows::data(self.partition, self.bucket, &key), key, view, entry, ..*self }
+    }
+
+    /// Like [`KeyRoute::new`], for a key that names no record, such as the address of a batch.
+    pub(crate) fn unchecked(
+        replica: &LocalReplica,
+        bucket: BucketId,
+        key: Bytes,
+    ) -> Result<Self, Failure> {
         let view = replica.cluster.view();
         let entry = replica.buckets.active(bucket)?;
         let kind = entry.definition.kind;
-        let token = Token::for_key(&bucket.0, &key);
+        let token = bucket.token(&key);
         let partition = view.partition(token);
         let row = rows::data(partition, bucket, &key);
         Ok(KeyRoute {
@@ -74,8 +99,8 @@ impl KeyRoute {
         bucket: BucketId,
         partition: Partition,
     ) -> Result<Self, Failure> {
-        let route = KeyRoute::new(replica, bucket, Bytes::from_static(b"any"))?;
-        Ok(KeyRoute { partition, key: Bytes::new(), row: Bytes::new(), ..route })
+        let route = KeyRoute::unchecked(replica, bucket, Bytes::new())?;
+        Ok(KeyRoute { partition, row: Bytes::new(), ..route })
     }
 
     /// Returns the same key's placement under the node's current view.
@@ -115,7 +140,7 @@ impl KeyRoute {
 
     /// Returns the key's position on the ring.
     pub(crate) fn token(&self) -> Token {
-        Token::for_key(&self.bucket.0, &self.key)
+        self.bucket.token(&self.key)
     }
 
     /// Returns the bucket's replication factor.

@@ -77,6 +77,12 @@ impl KeyWatermark {
         watermark
     }
 
+    /// Returns the watermark for all keys in the shard of a row, except the quarantined ones.
+    pub(crate) fn of_intact_rows(replica: &LocalReplica, row: &Bytes) -> GcWatermark {
+        let current = |shard| replica.watermarks.tables.lock().current.get(&shard).cloned();
+        shard_of(replica, row).and_then(current).unwrap_or_default()
+    }
+
     /// Returns true if watermarks cannot affect a join with `incoming`, whatever the record
     /// contains. This holds for every new change.
     pub(crate) fn is_irrelevant_to(&self, incoming: &WatermarkedState) -> bool {

@@ -15,8 +15,8 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
 /// The values of the label `op`, in the order of [`ClientOperation`].
-const OPERATIONS: [&str; 7] =
-    ["read", "write", "strong_write", "transaction", "list", "batch", "watch"];
+const OPERATIONS: [&str; 8] =
+    ["read", "write", "strong_write", "transaction", "list", "range", "batch", "watch"];
 
 #[derive(Clone, Copy)]
 enum ClientOperation {
@@ -25,6 +25,7 @@ enum ClientOperation {
     StrongWrite,
     Transaction,
     List,
+    Range,
     Batch,
     Watch,
 }
@@ -94,6 +95,7 @@ impl RequestOutcomes {
             Request::StrongWrite(_) => ClientOperation::StrongWrite,
             Request::Transact(_) => ClientOperation::Transaction,
             Request::List(_) => ClientOperation::List,
+            Request::Range(_) => ClientOperation::Range,
             Request::Many(_) => ClientOperation::Batch,
             _ => return None,
         };

@@ -159,6 +159,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
     match reply {
         Reply::Written(stored) => Some(&mut stored.receipt.trace),
         Reply::Found(found) => Some(&mut found.receipt.trace),
+        Reply::Range(page) => Some(&mut page.receipt.trace),
         Reply::Replicated(replicated) => Some(&mut replicated.trace),
         Reply::Fetched(fetched) => Some(&mut fetched.trace),
         Reply::Failed(failure) => failure.receipt.as_mut().map(|receipt| &mut receipt.trace),
@@ -168,6 +169,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Status(_)
         | Reply::Many(_)
         | Reply::Listed(_)
+        | Reply::RangeScanned(_)
         | Reply::Explained(_)
         | Reply::HopLatencies(_)
         | Reply::History(_)

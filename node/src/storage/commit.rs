@@ -51,10 +51,12 @@ mod io_pool;
 mod pages;
 mod pause;
 mod queued;
+mod sender;
 mod steps;
 
 use io_pool::IoPool;
 pub use io_pool::{ColdReads, ReadCounts};
+use sender::BatchSender;
 use steps::RowTurns;
 pub(crate) use steps::{DiskTimeout, begin_changes};
 
@@ -79,7 +81,7 @@ pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// A node's store, with the queue and writer that commit to it.
 pub struct CommitQueue {
     shared: Arc<CommitState>,
-    queue: Mutex<Option<mpsc::UnboundedSender<QueuedBatch>>>,
+    queue: Mutex<Option<BatchSender>>,
     lost: Option<String>,
     causal_cache: CausalCache,
     turns: RowTurns,
@@ -121,6 +123,8 @@ struct QueuedBatch {
     writes: Vec<RowWrite>,
     written: Option<Waiter>,
     durable: Option<Waiter>,
+    /// The next batches, if they must be in the same commit.
+    followers: Vec<QueuedBatch>,
 }
 
 /// The sender that wakes a task waiting for a write.
@@ -254,7 +258,8 @@ impl CommitQueue {
             gate: Arc::default(),
             applied_groups: AtomicU64::new(0),
         });
-        let (queue, causal_cache) = (Mutex::new(Some(sender)), CausalCache::default());
+        let (queue, causal_cache) =
+            (Mutex::new(Some(BatchSender::new(sender))), CausalCache::default());
         Ok((
             CommitQueue { shared, queue, lost, causal_cache, turns: RowTurns::default() },
             receiver,
@@ -325,7 +330,7 @@ impl CommitQueue {
             self.causal_cache.remove(&record.row);
         }
         // Hold the lock from here on, so that batches reach the writer in sequence order.
-        let queue = self.queue.lock();
+        let mut queue = self.queue.lock();
         let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
         {
             let mut pending = shared.pending.lock();
@@ -338,11 +343,11 @@ impl CommitQueue {
             AckLevel::Written => (Some(sender), None),
             AckLevel::Durable => (None, Some(sender)),
         };
-        let queued = QueuedBatch { number, writes, written, durable };
+        let queued = QueuedBatch { number, writes, written, durable, followers: Vec::new() };
         if shared.failure.get().is_none()
-            && let Some(queue) = &*queue
+            && let Some(queue) = &mut *queue
         {
-            let _ = queue.send(queued); // If the writer has exited, the ticket reports the error.
+            queue.send(queued);
         }
         CommitTicket { state: TicketState::Pending(receiver), shared: shared.clone() }
     }
@@ -610,7 +615,7 @@ impl CommitState {
 pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
     let partition = match space {
         Keyspace::Data | Keyspace::Digests | Keyspace::Quarantine => rows::partition_of_data(row),
-        Keyspace::Lifetimes => rows::partition_of_data(row),
+        Keyspace::Lifetimes | Keyspace::ValueIndex => rows::partition_of_data(row),
         Keyspace::Hints => rows::partition_of_hint(row),
         Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
         Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
@@ -632,11 +637,12 @@ fn gather(
     first: QueuedBatch,
     queue: &mut mpsc::UnboundedReceiver<QueuedBatch>,
 ) -> Vec<QueuedBatch> {
-    let mut group = vec![first];
-    while group.len() < GROUP_MAX
-        && let Ok(next) = queue.try_recv()
-    {
-        group.push(next);
+    let (mut group, mut next) = (Vec::new(), Some(first));
+    while let Some(mut batch) = next {
+        let followers = std::mem::take(&mut batch.followers);
+        group.push(batch);
+        group.extend(followers);
+        next = if group.len() < GROUP_MAX { queue.try_recv().ok() } else { None };
     }
     group
 }

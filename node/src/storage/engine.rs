@@ -145,6 +145,10 @@ impl Store for EngineStore {
             examined_max: Some(scan.examined_max),
         };
         let mut rows = self.entries(scan.space, &scan.prefix, scan.after.as_deref(), options);
+        if scan.within != Default::default() {
+            let to = scan.within.to.as_ref().map(|to| engine_key(scan.space, to));
+            rows = rows.within(&engine_key(scan.space, &scan.within.from), to.as_deref());
+        }
         let mut page = scan.fill_page(rows.by_ref().map(strip_keyspace))?;
         page.next = page.next.or_else(|| Some(rows.stopped_at()?.slice(1..)));
         Ok(page)

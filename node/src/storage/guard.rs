@@ -208,7 +208,7 @@ impl GuardedStore {
         for range in digests {
             writes.extend(state.add_damage(&range, RangeLoss::Digests));
         }
-        let unindexed = damaged_in(Keyspace::Lifetimes);
+        let unindexed = [Keyspace::Lifetimes, Keyspace::ValueIndex].map(damaged_in).concat();
         let reindex = |range| rows::reindex(range, self.count.load(Ordering::SeqCst));
         writes.extend(unindexed.iter().map(|range| meta::write(reindex(range), b"")));
         if !reconciled.lost.is_empty() {

@@ -230,9 +230,10 @@ impl Store for MemoryStore {
             _ => &scan.prefix,
         };
         let state = self.state.lock();
-        let rows = state.visible.range((scan.space, first.clone())..);
+        let rows = state.visible.range((scan.space, first.max(&scan.within.from).clone())..);
         let rows = rows
             .take_while(|((space, row), _)| *space == scan.space && row.starts_with(&scan.prefix))
+            .take_while(|((_, row), _)| scan.within.contains(row))
             .filter(|((_, row), _)| scan.includes(row))
             .map(|((_, row), value)| {
                 match scan.heads_only && value.len() > WHOLE_VALUE_BYTES_MAX {

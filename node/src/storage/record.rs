@@ -257,13 +257,7 @@ impl StoredRecord {
     /// # Errors
     /// Returns [`CorruptRecord`] for any problem; no partial recovery is attempted.
     pub fn decode(row: &[u8], value: &Bytes) -> Result<StoredRecord, CorruptRecord> {
-        let (_, rest) = RecordHead::take(value).ok_or(CorruptRecord)?;
-        let body = verify(row, value, rest)?;
-        let (note, state) = LocalNote::take(value[0] & TWO_BITS, body).ok_or(CorruptRecord)?;
-        let bytes = match value[0] & COMPRESSED {
-            0 => value.slice_ref(state),
-            _ => lz4_flex::decompress_size_prepended(state).map_err(|_| CorruptRecord)?.into(),
-        };
+        let (_, note, bytes) = unpack(row, value)?;
         // A valid checksum with an invalid state indicates a bug. Treat it as corruption too.
         let state = CrdtState::decode(&bytes).map_err(|_| CorruptRecord)?;
         Ok(StoredRecord { note, state, bytes })
@@ -273,6 +267,34 @@ impl StoredRecord {
     pub fn summary(&self) -> RecordSummary {
         RecordSummary::from_encoded(&self.state, &self.bytes)
     }
+}
+
+/// Verifies a record and returns its head and its encoded state, without decoding the state.
+pub(crate) fn head_and_state(
+    row: &[u8],
+    value: &Bytes,
+) -> Result<(RecordHead, Bytes), CorruptRecord> {
+    unpack(row, value).map(|(head, _, state)| (head, state))
+}
+
+/// Returns true if a record, or its head, has the note [`LocalNote::Copied`].
+pub(crate) fn is_recovery_copy(value: &[u8]) -> bool {
+    let copied = LocalNote::flag(Some(&LocalNote::Copied(Ballot::NONE)));
+    value.first().is_some_and(|flags| flags & TWO_BITS == copied)
+}
+
+fn unpack(
+    row: &[u8],
+    value: &Bytes,
+) -> Result<(RecordHead, Option<LocalNote>, Bytes), CorruptRecord> {
+    let (head, rest) = RecordHead::take(value).ok_or(CorruptRecord)?;
+    let body = verify(row, value, rest)?;
+    let (note, state) = LocalNote::take(value[0] & TWO_BITS, body).ok_or(CorruptRecord)?;
+    let bytes = match value[0] & COMPRESSED {
+        0 => value.slice_ref(state),
+        _ => lz4_flex::decompress_size_prepended(state).map_err(|_| CorruptRecord)?.into(),
+    };
+    Ok((head, note, bytes))
 }
 
 /// Concatenates the fields of a record and fills in its checksum.

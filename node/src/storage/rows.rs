@@ -151,9 +151,10 @@ pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(*row.first_chunk()?)))
 }
 
-/// Computes the token of the key in a data row key.
+/// Computes the position in the Merkle tree for a data row key.
 pub fn token_of_data(row: &[u8]) -> Option<Token> {
-    Some(Token::for_key(row.get(BUCKET_AT..KEY_AT)?, &row[KEY_AT..]))
+    let bucket = BucketId(row.get(BUCKET_AT..KEY_AT)?.try_into().ok()?);
+    Some(bucket.tree_token(partition_of_data(row)?, &row[KEY_AT..]))
 }
 
 /// Returns the token in a digest row key.

@@ -1,5 +1,6 @@
 //! Bounded scans of a range of rows.
 
+use atoll_wire::range::Interval;
 use bytes::Bytes;
 
 use super::{Keyspace, StoreDamage, StoreError, StoreReadError};
@@ -22,6 +23,8 @@ pub struct RowScan {
     pub prefix: Bytes,
     /// The position at which to resume, exclusive. A reverse scan returns the rows before it.
     pub after: Option<Bytes>,
+    /// The bounds of the row keys, in addition to the prefix.
+    pub within: Interval,
     /// The maximum number of rows; at least 1.
     pub rows_max: usize,
     /// The size of row keys and values in bytes. The last row may exceed it.
@@ -42,6 +45,7 @@ impl RowScan {
             space,
             prefix: Bytes::copy_from_slice(prefix),
             after,
+            within: Interval::default(),
             rows_max: 1024,
             bytes_max: 1 << 20,
             examined_max: 16_384,
@@ -64,9 +68,10 @@ impl RowScan {
         }
     }
 
-    /// Returns true if the row has the prefix and lies beyond the resume position.
+    /// Returns true if the row is within the bounds and lies beyond the resume position.
     pub fn includes(&self, row: &[u8]) -> bool {
         row.starts_with(&self.prefix)
+            && self.within.contains(row)
             && self.after.as_ref().is_none_or(|after| self.follows(row, after))
     }
 

@@ -297,6 +297,7 @@ async fn backup_is_refused_if_too_few_owners_are_included() {
         kind: Kind::Register,
         n: Some(1),
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties,
     });
     let create = BucketChange { change, requested_ms: 0, registry: Bytes::new() };

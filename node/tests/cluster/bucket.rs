@@ -73,6 +73,7 @@ impl TestBucket {
             kind,
             n: None,
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties,
         });
         let request =
@@ -97,7 +98,7 @@ impl TestBucket {
     }
 
     fn token(&self, key: &str) -> Token {
-        Token::for_key(&self.id.0, key.as_bytes())
+        self.id.token(key.as_bytes())
     }
 
     pub fn owners(&self, key: &str) -> Vec<NodeId> {

@@ -50,6 +50,7 @@ fn creation(name: &str, kind: Kind, n: u8) -> RegistryChange {
         kind,
         n: Some(n),
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: Properties::default(),
     })
 }
@@ -377,8 +378,14 @@ async fn strong_bucket_created_on_both_sides_of_a_partition_has_one_id() {
     let mut created = Vec::new();
     for via in [NodeId(1), NodeId(3)] {
         let (name, properties) = ("locks".to_owned(), Properties::default());
-        let creation =
-            BucketSpec { name, kind: Kind::Strong, n: None, datacenters: Vec::new(), properties };
+        let creation = BucketSpec {
+            name,
+            kind: Kind::Strong,
+            n: None,
+            datacenters: Vec::new(),
+            layout: Default::default(),
+            properties,
+        };
         created.push(
             change(&cluster, via, RegistryChange::Create(creation))
                 .await

@@ -169,6 +169,7 @@ impl MeasuredCluster {
             kind,
             n: None,
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties,
         });
         let request =

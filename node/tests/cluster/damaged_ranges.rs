@@ -61,8 +61,13 @@ async fn count_keys(
 ) -> Result<usize, Failure> {
     let (mut page, mut count) = (Bytes::new(), 0);
     loop {
-        let list =
-            ListRequest { prefix: Bytes::new(), page, limit: 1000, quorum: options.quorum() };
+        let list = ListRequest {
+            prefix: Bytes::new(),
+            page,
+            limit: 1000,
+            quorum: options.quorum(),
+            rows: false,
+        };
         let reply = client.call(via, Request::List(list), 2000).await?;
         let Reply::Listed(listed) = reply else {
             panic!("unexpected reply to a listing: {reply:?}")

@@ -125,6 +125,7 @@ async fn create_pinned(cluster: &TestCluster, datacenter: &str) -> BucketId {
         kind: Kind::Register,
         n: None,
         datacenters: vec![datacenter.parse().expect("a datacenter name")],
+        layout: Default::default(),
         properties: Properties::default(),
     });
     let request =

@@ -209,6 +209,7 @@ async fn explain_applies_the_bucket_defaults() {
         kind: atoll_antientropy::Kind::Register,
         n: Some(2),
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties,
     };
     let change = RegistryChange::Create(creation);

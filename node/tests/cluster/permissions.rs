@@ -132,7 +132,8 @@ async fn user_can_do_only_what_was_granted() {
 
     change_access(&cluster, N1, AccessChange::Grant(grant("ann read default"))).await;
     let (quorum, key) = (DEFAULT.quorum(), Bytes::from_static(b"k"));
-    let list = ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum };
+    let list =
+        ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum, rows: false };
     for request in [
         get("k"),
         Request::List(list),
@@ -234,6 +235,7 @@ async fn one_user_cannot_exhaust_the_bucket_limit() {
             kind,
             n: None,
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties,
         }))
     };

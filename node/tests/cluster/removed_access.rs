@@ -74,8 +74,13 @@ async fn waiting_watch_fails_only_if_its_user_loses_access() {
 async fn lowered_grant_fails_waiting_writes_and_spares_waiting_reads() {
     let many = |item| Request::Many(ManyRequest::new(&[ManyItem { operation: 7, request: item }]));
     let quorum = DEFAULT.quorum();
-    let list =
-        Request::List(ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum });
+    let list = Request::List(ListRequest {
+        prefix: Bytes::new(),
+        page: Bytes::new(),
+        limit: 9,
+        quorum,
+        rows: false,
+    });
     for (request, writes) in [
         (Request::Write(write_request("new")), true),
         (many(KeyRequest::Write(write_request("new"))), true),

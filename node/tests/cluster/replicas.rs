@@ -61,6 +61,7 @@ impl ReplicaCountFixture {
             kind: Kind::Register,
             n: Some(n),
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties,
         };
         let change = BucketChange {

@@ -30,6 +30,7 @@ async fn create_pinned(cluster: &TestCluster, name: &str) -> Result<BucketId, Fa
         kind: Kind::Register,
         n: None,
         datacenters: vec![datacenter(name)],
+        layout: Default::default(),
         properties: Properties::default(),
     });
     let request = BucketChange { change, requested_ms: 0, registry: Bytes::new() };

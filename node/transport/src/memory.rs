@@ -359,6 +359,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::Changes(_)
             | Request::Collect(_)
             | Request::StrongWrite(_)
+            | Request::RangeScan(_)
             | Request::Scan(_) => true,
             Request::Hello(_)
             | Request::View(_)
@@ -368,6 +369,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::Many(_)
             | Request::Transact(_)
             | Request::List(_)
+            | Request::Range(_)
             | Request::Explain(_)
             | Request::HopLatencies(_)
             | Request::History(_)

@@ -547,6 +547,8 @@ impl InboundConnection {
             | MessageKind::Changes
             | MessageKind::Residual
             | MessageKind::List
+            | MessageKind::Range
+            | MessageKind::RangeScan
             | MessageKind::Explain
             | MessageKind::HopLatencies
             | MessageKind::History

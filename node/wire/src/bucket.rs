@@ -10,9 +10,11 @@
 
 use std::fmt;
 
+use atoll_ring::{Partition, Token};
 use serde::{Deserialize, Serialize};
 
 pub mod definition;
+mod layout;
 pub mod min_revision;
 pub mod properties;
 pub mod registry;
@@ -21,6 +23,7 @@ mod stranded;
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
 pub use definition::{BucketName, BucketSpec, Definition, DefinitionError, PinnedDatacenters};
+pub use layout::Layout;
 pub use min_revision::MinRevision;
 pub use properties::{BucketProperty, Compression, Properties, PropertyUpdate};
 pub use registry::{
@@ -30,8 +33,17 @@ pub use registry::{
 
 /// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N, generation and, if it is
 /// pinned, its datacenters.
+///
+/// If the bucket has a [`Layout`], the last four bytes are a tag and the layout's flags, so that a
+/// node can place and index a record without its bucket's definition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 16]);
+
+const LAYOUT_TAG: [u8; 3] = *b"row";
+const LAYOUT_TAG_AT: usize = 12;
+const FLAGS_AT: usize = 15;
+const SORTED: u8 = 1;
+const INDEXED: u8 = 2;
 
 impl BucketId {
     /// Computes the ID of a definition. `kind` is the name of the kind, `n` is the replication
@@ -59,6 +71,53 @@ impl BucketId {
             hash.update(&[id.0]).update(name.as_str().as_bytes()).update(&[0]);
         }
         BucketId(*hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+
+    /// Returns the ID of the same definition with this layout.
+    #[must_use]
+    pub fn with_layout(mut self, layout: &Layout) -> Self {
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        let flags = flag(layout.sorted, SORTED) | flag(layout.index.is_some(), INDEXED);
+        if flags != 0 {
+            let mut hash = blake3::Hasher::new_derive_key("atoll 2026 bucket layout");
+            hash.update(&self.0).update(layout.to_string().as_bytes());
+            self.0 = *hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes");
+            self.0[LAYOUT_TAG_AT..FLAGS_AT].copy_from_slice(&LAYOUT_TAG);
+        }
+        // The hash of a plain bucket may contain the tag by chance.
+        if self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG {
+            self.0[FLAGS_AT] = flags;
+        }
+        self
+    }
+
+    fn has_flag(self, flag: u8) -> bool {
+        self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG && self.0[FLAGS_AT] & flag != 0
+    }
+
+    /// Returns true if the bucket has sort keys.
+    pub fn is_sorted(self) -> bool {
+        self.has_flag(SORTED)
+    }
+
+    /// Returns true if the bucket has a value index.
+    pub fn is_indexed(self) -> bool {
+        self.has_flag(INDEXED)
+    }
+
+    /// Returns the position of a record on the ring. All rows of a key have the same one.
+    pub fn token(self, record_key: &[u8]) -> Token {
+        match self.is_sorted() {
+            true => Token::for_key(&self.0, crate::row_key::escaped_key(record_key)),
+            false => Token::for_key(&self.0, record_key),
+        }
+    }
+
+    /// Returns the position of a record in the Merkle tree of its partition. The rows of a key are
+    /// spread over the whole tree, so that no leaf grows with the key.
+    pub fn tree_token(self, partition: Partition, record_key: &[u8]) -> Token {
+        let hash = Token::for_key(&self.0, record_key);
+        if self.is_sorted() { self.token(record_key).scatter(partition, hash) } else { hash }
     }
 
     /// Returns the ID of the default bucket, which holds registers and has the cluster's

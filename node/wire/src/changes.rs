@@ -12,7 +12,7 @@ use atoll_ring::Partition;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::{BucketId, limits::KEY_BYTES_MAX};
+use crate::{BucketId, limits::RECORD_KEY_BYTES_MAX};
 
 /// The maximum number of changes in one reply.
 pub const CHANGES_MAX: usize = 8192;
@@ -94,11 +94,11 @@ pub struct KeyChange {
 /// Encodes changes as the tail of a [`ChangesReply`].
 ///
 /// # Panics
-/// Panics if a key is longer than [`KEY_BYTES_MAX`].
+/// Panics if a key is longer than [`RECORD_KEY_BYTES_MAX`].
 pub fn encode_changes(changes: impl IntoIterator<Item = KeyChange>) -> Bytes {
     let (mut out, mut previous) = (Vec::new(), None);
     for KeyChange { bucket, key, fingerprint } in changes {
-        assert!(key.len() <= KEY_BYTES_MAX, "a stored key is within the limit");
+        assert!(key.len() <= RECORD_KEY_BYTES_MAX, "a stored key is within the limit");
         let length = u16::try_from(key.len()).expect("the key limit fits in u16");
         if previous.replace(bucket) == Some(bucket) {
             out.put_u16(length);
@@ -124,7 +124,7 @@ impl ChangesReply {
             }
             let fingerprint = remaining.try_get_u64().ok()?;
             let length = usize::from(header & !HAS_BUCKET);
-            if !(1..=KEY_BYTES_MAX.min(remaining.len())).contains(&length)
+            if !(1..=RECORD_KEY_BYTES_MAX.min(remaining.len())).contains(&length)
                 || changes.len() == CHANGES_MAX
             {
                 return None;

@@ -53,7 +53,7 @@ impl ErrorCode {
 codes! {
     /// The quorum settings contradict each other. No replica was contacted.
     BadQuorum = 1, "bad quorum";
-    /// The key is empty or over its limit.
+    /// The key is empty, or the key or the sort key is over its limit.
     KeyLength = 2, "key length";
     /// The value is over its limit.
     ValueTooLarge = 3, "value too large";
@@ -79,9 +79,10 @@ codes! {
     RingRejected = 13, "ring change refused";
     /// The caller was removed from the ring and cannot rejoin with the same ID.
     Removed = 14, "removed from the ring";
-    /// The operation does not apply to the bucket's kind.
+    /// The operation does not apply to the bucket's kind or layout.
     WrongKind = 15, "wrong kind";
-    /// The operation is empty, is nested too deeply, or contains a name that is too long.
+    /// The operation is empty, is nested too deeply, or contains a name that is too long; or a batch
+    /// is empty, is too large or changes a row twice.
     BadOperation = 18, "bad operation";
     /// The set or map has the maximum number of elements.
     TooManyElements = 19, "too many elements";
@@ -94,7 +95,7 @@ codes! {
     CounterSessionEnded = 22, "counter session ended";
     /// A delete without a context found no value to delete.
     NothingToDelete = 23, "nothing to delete";
-    /// The page token is not valid for this listing.
+    /// The page token is not valid for this listing or range.
     BadPage = 24, "bad page";
     /// Fault injection is disabled, because the node was started without `--allow-faults`.
     FaultsNotAllowed = 25, "faults not allowed";
@@ -131,6 +132,8 @@ codes! {
     BadDatacenter = 42, "bad datacenter";
     /// The staleness bound is out of range or cannot be used with this bucket or quorum.
     BadStaleness = 43, "bad staleness bound";
+    /// The bounds or the limit of a range are invalid, or a snapshot does not fit in one page.
+    BadRange = 44, "bad range";
     /// Fewer owners than needed stored the write in time.
     WriteQuorumNotMet = 100, "write quorum not met";
     /// Fewer owners than needed answered the read in time.

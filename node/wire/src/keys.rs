@@ -14,7 +14,7 @@ use atoll_ring::QuorumRequest;
 
 use crate::{
     BucketId, RecoveryStatus,
-    limits::{KEY_BYTES_MAX, LIST_KEYS_MAX, SCAN_ROWS_MAX},
+    limits::{LIST_KEYS_MAX, RECORD_KEY_BYTES_MAX, SCAN_ROWS_MAX},
     parts,
     tails::take_bytes,
 };
@@ -30,6 +30,9 @@ pub struct ListRequest {
     pub limit: u16,
     /// n and r, which determine how many owners of each partition are scanned.
     pub quorum: QuorumRequest,
+    /// If true, a sorted bucket lists the record key of each row instead of each key once. A listing
+    /// by token always does.
+    pub rows: bool,
 }
 
 /// A page of keys.
@@ -64,7 +67,7 @@ impl ListReply {
         let mut keys = Vec::new();
         while !remaining.is_empty() {
             let length: u32 = parts::take(&mut remaining)?;
-            if keys.len() == LIST_KEYS_MAX || length as usize > KEY_BYTES_MAX {
+            if keys.len() == LIST_KEYS_MAX || length as usize > RECORD_KEY_BYTES_MAX {
                 return None;
             }
             keys.push(take_bytes(&mut remaining, length)?);

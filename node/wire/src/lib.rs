@@ -9,6 +9,7 @@
 //! - [`role`]: which role may send which request
 //! - [`limits`]: size limits
 //! - [`bucket`]: bucket definitions and their registry
+//! - [`row_key`], [`range`], [`row_batch`]: the rows of sorted buckets
 //! - [`membership`]: ring changes
 //! - [`changes`]: polls of a change log, for reads with a staleness bound
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
@@ -41,11 +42,14 @@ pub mod many;
 pub mod membership;
 pub mod messages;
 mod parts;
+pub mod range;
 mod receipt;
 pub mod relay;
 pub mod reply;
 pub mod request;
 pub mod role;
+pub mod row_batch;
+pub mod row_key;
 pub mod strong;
 pub mod tails;
 pub mod trace;
@@ -108,4 +112,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.
-pub const ALPN: &[u8] = b"atoll/8";
+pub const ALPN: &[u8] = b"atoll/9";

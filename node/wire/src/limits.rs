@@ -4,6 +4,28 @@
 /// row.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 
+/// Maximum length in bytes of a sort key, and of a value in a bucket's index.
+pub const SORT_KEY_BYTES_MAX: usize = 1 << 10;
+
+/// Maximum length of a [record key](crate::row_key) in any bucket: an escaped key of zeros, the
+/// separator and a sort key.
+pub const RECORD_KEY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 2 + SORT_KEY_BYTES_MAX;
+
+/// Maximum number of rows in a page or a batch, and of intervals in a range read.
+pub const ROWS_MAX: usize = 1000;
+
+/// Maximum total size of the sort keys, contexts and operations of a batch.
+pub const ROW_BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum tail size of a write: a batch plus encoding overhead.
+pub const WRITE_TAIL_BYTES_MAX: usize = ROW_BATCH_BYTES_MAX + (64 << 10);
+
+/// Maximum number of rows, including tombstones, in an owner's reply to a range scan.
+pub const RANGE_SCAN_ROWS_MAX: usize = 10_000;
+
+/// The size after which a page of rows or an owner's reply ends. Its last row may exceed it.
+pub const RANGE_PAGE_BYTES: usize = 1 << 20;
+
 /// Maximum value size in bytes, unless the bucket sets its own limit.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 
@@ -63,8 +85,8 @@ pub const LIST_KEYS_MAX: usize = 1000;
 pub const SCAN_ROWS_MAX: usize = 1000;
 
 /// Maximum tail size of a page of keys or scanned rows: the maximum number of maximum-length keys,
-/// with their digests.
-pub const KEYS_TAIL_BYTES_MAX: usize = 2 << 20;
+/// with their digests. The intervals of a range read have the same limit.
+pub const KEYS_TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum size of a key's state after a write, including all siblings, elements or fields and
 /// their causal metadata. A write that exceeds it is rejected unless it shrinks the state. The

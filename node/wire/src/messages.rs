@@ -20,8 +20,9 @@ use crate::{
         COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX,
         OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
         STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
-        WATERMARKS_TAIL_BYTES_MAX,
+        WATERMARKS_TAIL_BYTES_MAX, WRITE_TAIL_BYTES_MAX,
     },
+    range::{RangeRequest, RangeScan},
     relay::RelayRequest,
 };
 
@@ -216,13 +217,15 @@ messages! {
     /// Requests the residual records of deleted data.
     Residual = 14, OPERATORS: ResidualQuery => Residual;
     /// Writes a key. A node that is not an owner forwards the request to one.
-    Write = 16, ALL_ROLES: WriteRequest { operation <= OPERATION_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
+    Write = 16, ALL_ROLES: WriteRequest { operation <= WRITE_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
     /// Reads a key.
     Get = 17, ALL_ROLES: GetRequest => Found { reading <= STATE_TAIL_BYTES_MAX };
     /// Performs several independent reads and writes.
     Many = 19, USERS: ManyRequest { requests <= MANY_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
     /// Lists the keys that have a value.
     List = 20, USERS: ListRequest => Listed { keys <= KEYS_TAIL_BYTES_MAX };
+    /// Reads a page of the rows of a key.
+    Range = 25, USERS: RangeRequest { intervals <= KEYS_TAIL_BYTES_MAX } => Range { rows <= DUMP_TAIL_BYTES_MAX };
     /// Requests the execution plan for a key.
     Explain = 21, USERS: ExplainRequest => Explained;
     /// Requests the response latencies of the node's peers.
@@ -259,6 +262,8 @@ messages! {
     Changes = 47, NODES: ChangesRequest => Changes { changes <= COMPARE_TAIL_BYTES_MAX };
     /// Scans the receiver's rows of a bucket.
     Scan = 42, NODES: ScanRequest => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
+    /// Scans the receiver's rows of a key.
+    RangeScan = 51, NODES: RangeScan { intervals <= KEYS_TAIL_BYTES_MAX } => RangeScanned { rows <= DUMP_TAIL_BYTES_MAX };
     /// Performs one step of tombstone garbage collection.
     Collect = 44, NODES: GcRequest { watermarks <= WATERMARKS_TAIL_BYTES_MAX } => Collected { watermarks <= WATERMARKS_TAIL_BYTES_MAX };
 }

@@ -66,6 +66,26 @@ pub(crate) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
+/// Returns the first part without decoding or copying it, and advances the buffer past it.
+pub(crate) fn take_raw(remaining: &mut Bytes) -> Option<Bytes> {
+    let length = split(remaining)?.0.len();
+    remaining.advance(LENGTH_BYTES);
+    Some(remaining.split_to(length))
+}
+
+/// Decodes a tail as a list. Returns `None` if an item is malformed or there are too many.
+pub(crate) fn take_all<T>(
+    tail: &Bytes,
+    items_max: usize,
+    take_item: impl Fn(&mut Bytes) -> Option<T>,
+) -> Option<Vec<T>> {
+    let (mut remaining, mut items) = (tail.clone(), Vec::new());
+    while !remaining.is_empty() && items.len() < items_max {
+        items.push(take_item(&mut remaining)?);
+    }
+    remaining.is_empty().then_some(items)
+}
+
 /// Decodes the first part and advances the buffer past it.
 pub(crate) fn take<T: DeserializeOwned>(remaining: &mut Bytes) -> Option<T> {
     let (part, rest) = split(remaining)?;

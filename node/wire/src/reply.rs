@@ -39,6 +39,8 @@ pub enum Reply {
     Many(ManyReply),
     /// Reply to a list request.
     Listed(ListReply),
+    /// Reply to a range read.
+    Range(crate::range::RangeReply),
     /// Reply to an explain request.
     Explained(Box<ExplainReply>),
     /// Reply to a hop latency query.
@@ -85,6 +87,8 @@ pub enum Reply {
     Residual(ResidualReport),
     /// Reply to a scan.
     Scanned(ScanReply),
+    /// Reply to a range scan.
+    RangeScanned(crate::range::RangeScanReply),
     /// Reply to a start announcement.
     Recalled(RecallReply),
     /// Reply to a comparison of Merkle roots or cells.

@@ -177,7 +177,8 @@ pub struct BucketsQuery {
 /// Writes a key: a put, a delete or any other operation that its kind supports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// The key, 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
+    /// The key, 1 to [`crate::limits::KEY_BYTES_MAX`] bytes. In a sorted bucket, it is the
+    /// [record key](crate::row_key) of a row or the address of a [batch](crate::row_batch).
     pub key: Bytes,
     /// The context token of the versions that the writer has seen. If it is empty, a new value
     /// becomes a sibling of the existing ones, and a removal is preceded by a strict read.

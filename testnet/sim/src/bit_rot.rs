@@ -341,8 +341,13 @@ impl BitRotScenario {
         let prefixes: BTreeSet<String> = keys.iter().map(|key| prefix_of(key)).collect();
         'buckets: for prefix in prefixes {
             let quorum = read_quorum(&prefix, 1);
-            let mut list =
-                ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 1000, quorum };
+            let mut list = ListRequest {
+                prefix: Bytes::new(),
+                page: Bytes::new(),
+                limit: 1000,
+                quorum,
+                rows: false,
+            };
             let mut listed = BTreeSet::new();
             loop {
                 let id = self.world.get_mut().next_op();

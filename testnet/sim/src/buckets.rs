@@ -70,6 +70,7 @@ async fn create(
         kind,
         n: Some(n),
         datacenters,
+        layout: Default::default(),
         properties,
     });
     let request =

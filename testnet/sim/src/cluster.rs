@@ -528,7 +528,7 @@ impl SimCluster {
 
     fn token(&self, key: &str) -> Token {
         let (bucket, key) = self.locate(key);
-        Token::for_key(&bucket.0, key.as_bytes())
+        bucket.token(key.as_bytes())
     }
 
     /// Returns the partition of a key.

@@ -149,6 +149,18 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::DamagedRangeIsAbsent => "damaged-range-is-absent",
         Mutation::DamagedMetadataIsAbsent => "damaged-metadata-is-absent",
         Mutation::ListingSkipsDamage => "listing-skips-damage",
+        Mutation::RangeShortPageEnds => "range-short-page-ends",
+        Mutation::RangeCountsFallback => "range-counts-fallback",
+        Mutation::RangeWithoutFrontier => "range-without-frontier",
+        Mutation::ScanPoolsOwnerSets => "scan-pools-owner-sets",
+        Mutation::RangeCountsUnverified => "range-counts-unverified",
+        Mutation::RangeWatermarkReadLater => "range-watermark-read-later",
+        Mutation::RangeWithoutWatermarks => "range-without-watermarks",
+        Mutation::RangeSkipsDamage => "range-skips-damage",
+        Mutation::RangeTrustsIndex => "range-trusts-index",
+        Mutation::RangeWithoutWriteBack => "range-without-write-back",
+        Mutation::RangeSkipsDeletedRows => "range-skips-deleted-rows",
+        Mutation::SnapshotIgnoresDeleted => "snapshot-ignores-deleted",
         Mutation::ExpireAll => "expire-all",
         Mutation::ExpireLocally => "expire-locally",
         Mutation::CollectWithoutFence => "collect-without-fence",
@@ -318,6 +330,18 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::DamagedRangeIsAbsent
         | Mutation::DamagedMetadataIsAbsent
         | Mutation::ListingSkipsDamage
+        | Mutation::RangeShortPageEnds
+        | Mutation::RangeCountsFallback
+        | Mutation::RangeWithoutFrontier
+        | Mutation::ScanPoolsOwnerSets
+        | Mutation::RangeCountsUnverified
+        | Mutation::RangeWatermarkReadLater
+        | Mutation::RangeWithoutWatermarks
+        | Mutation::RangeSkipsDamage
+        | Mutation::RangeTrustsIndex
+        | Mutation::RangeWithoutWriteBack
+        | Mutation::RangeSkipsDeletedRows
+        | Mutation::SnapshotIgnoresDeleted
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
         | Mutation::CollectWithoutPromise

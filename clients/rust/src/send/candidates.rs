@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Datacenter, NodeId, Partition, Replication, Token, View};
+use atoll_ring::{Datacenter, NodeId, Partition, Replication, View};
 use atoll_transport::{CallError, Link, tls::DIAL_TIMEOUT};
 use atoll_wire::{Channel, Request};
 use bytes::Bytes;
@@ -71,7 +71,7 @@ impl Client {
             }
             return vec![node];
         }
-        let partition = view.partition(Token::for_key(&bucket.id.0, key));
+        let partition = view.partition(bucket.id.token(key));
         let (mut first, is_away) = self.preferred_owners(&view, bucket, partition, options);
         let mut rest: Vec<NodeId> = members().filter(|node| !first.contains(node)).collect();
         let datacenter = self.request_datacenter(options);

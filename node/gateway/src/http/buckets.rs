@@ -140,7 +140,14 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
     let datacenters = datacenters.iter().flatten().map(|name| parse(name));
     let datacenters = datacenters.collect::<Result<_, _>>()?;
     let properties = parse_update(properties)?.set;
-    Ok(BucketSpec { name: name.to_owned(), kind, n, datacenters, properties })
+    Ok(BucketSpec {
+        name: name.to_owned(),
+        kind,
+        n,
+        datacenters,
+        layout: Default::default(),
+        properties,
+    })
 }
 
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {

@@ -229,6 +229,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::ContextNeeded
         | E::BadOperation
         | E::BadPage
+        | E::BadRange
         | E::BadBucket => StatusCode::BAD_REQUEST,
         E::NotPermitted | E::FaultsNotAllowed => StatusCode::FORBIDDEN,
         E::UnknownBucket | E::NothingToDelete => StatusCode::NOT_FOUND,

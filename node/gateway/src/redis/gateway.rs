@@ -162,6 +162,7 @@ async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError
                 kind: Kind::Strong,
                 n: None,
                 datacenters: Vec::new(),
+                layout: Default::default(),
                 properties,
             };
             client.create_bucket(creation, &Options::default()).await.map(|_| Kind::Strong)

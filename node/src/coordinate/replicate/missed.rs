@@ -60,7 +60,7 @@ impl Replication {
             return;
         }
         if let Err(failure) =
-            self.coordinator.replica.check_change_allowed(self.delta.state.is_tombstone())
+            self.coordinator.replica.check_change_allowed(self.deltas.only_removes())
         {
             if failure.code == ErrorCode::ReadOnly {
                 self.record_hint(owner, false); // A hint needs disk space like any other write.
@@ -76,9 +76,11 @@ impl Replication {
             replica.hints.count_refused();
             return self.record_hint(owner, false);
         }
-        let merge = || replica.hints.merge(owner, &self.route.row, &self.delta.state);
-        match replica.disk.try_step(merge) {
-            Ok(Ok(Some(commit))) => {
+        let merge = || self.deltas.hint(replica, owner);
+        // The hints of a batch are always loaded first.
+        let merged = (!self.deltas.is_batch).then(|| replica.disk.try_step(merge).ok()).flatten();
+        match merged {
+            Some(Ok(Some(commit))) => {
                 self.steps.push(await_local_commit(
                     &self.coordinator,
                     WriteTarget::Hint(owner),
@@ -86,13 +88,13 @@ impl Replication {
                     commit,
                 ));
             }
-            Ok(Ok(None)) => self.record_hint(owner, false),
-            Ok(Err(_)) => {} // The local disk failed; the node is stopping.
-            Err(_) => self.steps.push(store_uncached_hint(
+            Some(Ok(None)) => self.record_hint(owner, false),
+            Some(Err(_)) => {} // The local disk failed; the node is stopping.
+            None => self.steps.push(store_uncached_hint(
                 &self.coordinator,
                 owner,
                 &self.route,
-                self.delta.state.clone(),
+                self.deltas.clone(),
             )),
         }
     }

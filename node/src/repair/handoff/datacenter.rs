@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_ring::{DatacenterId, NodeId, OwnerList, OwnerSet, Token};
+use atoll_ring::{DatacenterId, NodeId, OwnerList, OwnerSet};
 use atoll_wire::{
     Channel, Envelope, RelayRequest, RelayedVote, ReplicateRequest, Reply, Request,
     relay::{hint_target, hinted_datacenter},
@@ -65,7 +65,7 @@ pub(super) async fn send(
     timeout: Duration,
 ) -> Delivery {
     let (cluster, view) = (&replica.cluster, replica.cluster.view());
-    let partition = view.partition(Token::for_key(&hint.bucket.0, &hint.key));
+    let partition = view.partition(hint.bucket.token(&hint.key));
     let owners = view.owners(partition).of(replica.buckets.replication(hint.bucket));
     let owners = owners.in_datacenter(datacenter);
     let all = owners.all();

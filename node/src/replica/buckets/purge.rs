@@ -12,7 +12,7 @@ use atoll_wire::{AckLevel, BucketId};
 
 use super::{CatalogState, bucket_of_row};
 use crate::{
-    replica::{self, LocalReplica},
+    replica::{self, LocalReplica, value_index},
     request::activity::Activity,
     storage::{Keyspace, RowScan, StoreError, meta, rows},
     threads::Scope,
@@ -46,6 +46,9 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     let mut removed = 0;
     for bucket in &buckets {
         removed += purge_records(replica, activity, *bucket).await?;
+        if bucket.is_indexed() {
+            purge_value_index(replica, activity, *bucket).await?;
+        }
     }
     for (row, corruption_id) in replica.quarantine.keys() {
         if buckets.contains(&bucket_of_row(&row)) {
@@ -115,6 +118,31 @@ async fn purge_records(
         }
     }
     Ok(removed)
+}
+
+async fn purge_value_index(
+    replica: &LocalReplica,
+    activity: &Activity,
+    bucket: BucketId,
+) -> Result<(), StoreError> {
+    for partition in replica.cluster.view().partitions().all() {
+        let (prefix, mut after) = (rows::data(partition, bucket, b""), Some(bytes::Bytes::new()));
+        while after.is_some() {
+            let page =
+                replica.disk.read_page(RowScan::new(Keyspace::ValueIndex, &prefix, after)).await?;
+            if !page.rows.is_empty() {
+                let removals =
+                    page.rows.into_iter().map(|(row, _)| value_index::removal(row)).collect();
+                drop(
+                    Scope::Partition(partition)
+                        .run(|| replica.disk.write(removals, AckLevel::Written)),
+                );
+                throttle(replica, activity).await?;
+            }
+            after = page.next;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the hints of the buckets and returns their number.

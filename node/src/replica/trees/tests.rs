@@ -85,7 +85,7 @@ impl TreeFixture {
     fn write_to(&self, bucket: BucketId, step: u64, keys: u64) {
         let random = partition_hash(0, step);
         let key = (random % keys).to_be_bytes();
-        let token = Token::for_key(&bucket.0, &key);
+        let token = bucket.token(&key);
         let row = rows::data(Partition((token.0 >> 63) as u16), bucket, &key);
         let lifetimes = [Lifetime::Alive, Lifetime::Tombstone, Lifetime::PermanentTombstone];
         let digest = Digest(u128::from(step).to_be_bytes());
@@ -225,7 +225,8 @@ async fn variants_for_pinned_buckets_survive_crashes_and_builds() {
     let buckets = ["", "a", "ab", "ac", "bc"].map(|pin| {
         let (datacenters, properties) = (pin.chars().map(name).collect(), Properties::default());
         let (name, kind) = (format!("in {pin}"), Kind::Register);
-        let spec = BucketSpec { name, kind, n: None, datacenters, properties };
+        let spec =
+            BucketSpec { name, kind, n: None, datacenters, layout: Default::default(), properties };
         registry.create(&spec, &table, 1).expect("a valid pin").0
     });
     drop(fixture.trees.buckets.join(&registry));

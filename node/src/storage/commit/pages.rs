@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use atoll_wire::range::Intervals;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{CommitQueue, io_pool::IoClass};
-use crate::storage::{Keyspace, RowPage, RowScan, ScanDirection, Store as _, StoreError, rows};
+use crate::storage::{
+    Keyspace, RowPage, RowScan, ScanDirection, Store, StoreError, StorePage, rows,
+};
 
 /// The maximum number of concurrent jobs of one prefetch, and the minimum number of rows per job.
 const PREFETCH_JOBS_MAX: usize = 16;
@@ -20,16 +23,31 @@ impl CommitQueue {
     /// # Errors
     /// The engine failed; the node stops.
     pub async fn read_page(&self, scan: RowScan) -> Result<RowPage, StoreError> {
+        let (list, reverse) = (vec![scan.within.clone()], scan.direction == ScanDirection::Reverse);
+        self.read_intervals(scan, Intervals { list, reverse }).await
+    }
+
+    /// Like [`CommitQueue::read_page`], for the rows in several intervals, which share the limits.
+    ///
+    /// # Errors
+    /// The engine failed; the node stops.
+    pub async fn read_intervals(
+        &self,
+        scan: RowScan,
+        intervals: Intervals,
+    ) -> Result<RowPage, StoreError> {
         // Read the queue first: a row that leaves it afterwards is already in the store.
         let mut queued: Vec<(Bytes, Option<Bytes>)> = {
             let pending = self.shared.pending.lock();
-            let included = pending
-                .iter()
-                .filter(|((space, row), _)| *space == scan.space && scan.includes(row));
+            let included = pending.iter().filter(|((space, row), _)| {
+                *space == scan.space && scan.includes(row) && intervals.contains(row)
+            });
             included.map(|((_, row), (_, value))| (row.clone(), value.clone())).collect()
         };
         let shared = self.shared.clone();
-        let (page, scan) = self.run_blocking(move || (shared.store.read_page(&scan), scan)).await;
+        let (page, scan) = self
+            .run_blocking(move || (read_applied(&shared.store, scan.clone(), intervals), scan))
+            .await;
         let page = page.inspect_err(|error| self.shared.fail(error.clone()))?;
         page.rows.iter().for_each(|(row, _)| self.shared.pool.simulate_caching(scan.space, row));
         queued.retain(|(row, _)| page.next.as_ref().is_none_or(|next| !scan.follows(row, next)));
@@ -62,6 +80,15 @@ impl CommitQueue {
         self.prefetch_rows(rows).await;
     }
 
+    /// Loads those of the rows that are not cached. It uses no other thread if all of them are.
+    pub(crate) async fn prefetch_uncached(&self, mut rows: Vec<(Keyspace, Bytes)>) {
+        rows.retain(|(space, row)| {
+            self.shared.pool.is_simulated_miss(*space, row)
+                || self.shared.store.get_cached(*space, row).is_none()
+        });
+        self.prefetch_rows(rows).await;
+    }
+
     async fn prefetch_rows(&self, rows: Vec<(Keyspace, Bytes)>) {
         let job = |rows: &[(Keyspace, Bytes)]| {
             let rows = rows.to_vec();
@@ -88,4 +115,29 @@ impl CommitQueue {
             false => Ok(()),
         }
     }
+}
+
+/// Reads the stored rows of one interval after another, until the scan reaches a limit.
+fn read_applied(
+    store: &impl Store,
+    mut scan: RowScan,
+    Intervals { mut list, reverse }: Intervals,
+) -> Result<StorePage, StoreError> {
+    if reverse {
+        list.reverse();
+    }
+    scan.examined_max = scan.examined_max.div_ceil(list.len().max(1));
+    let mut page = StorePage::default();
+    for interval in list.into_iter().filter(|interval| interval.contains(&interval.from)) {
+        scan.within = interval;
+        let StorePage { rows, next, .. } = store.read_page(&scan)?;
+        let bytes = rows.iter().map(|(row, value)| row.len() + value.len()).sum();
+        scan.bytes_max = scan.bytes_max.saturating_sub(bytes);
+        scan.rows_max = scan.rows_max.saturating_sub(rows.len());
+        page.rows.extend(rows);
+        if next.is_some() {
+            return Ok(StorePage { next, ..page });
+        }
+    }
+    Ok(page)
 }

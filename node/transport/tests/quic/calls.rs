@@ -52,6 +52,8 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::Get => matches!(reply, Reply::Found(_)),
                 MessageKind::Many | MessageKind::Transact => matches!(reply, Reply::Many(_)),
                 MessageKind::List => matches!(reply, Reply::Listed(_)),
+                MessageKind::Range => matches!(reply, Reply::Range(_)),
+                MessageKind::RangeScan => matches!(reply, Reply::RangeScanned(_)),
                 MessageKind::Explain => matches!(reply, Reply::Explained(_)),
                 MessageKind::HopLatencies => matches!(reply, Reply::HopLatencies(_)),
                 MessageKind::History => matches!(reply, Reply::History(_)),

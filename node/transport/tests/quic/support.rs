@@ -16,6 +16,7 @@ use atoll_transport::{
     Authority, CallError, Caller, CertificateHolder, ExpectedPeer, Handler, HandlerReply, Identity,
     Link, Quic,
 };
+use atoll_wire::range::{RangeReply, RangeScanReply};
 use atoll_wire::{
     AccessControl, AckLevel, BackupPage, BackupRequest, BatchReply, BucketChange,
     BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply, CompareRequest,
@@ -183,6 +184,21 @@ impl StubNode {
                 scanned: 0,
                 partitions: (0, 0),
                 keys: Bytes::new(),
+            }),
+            Request::Range(_) => Reply::Range(RangeReply {
+                next: Bytes::new(),
+                count: 0,
+                scanned: 0,
+                receipt: receipt(),
+                rows: Bytes::new(),
+            }),
+            Request::RangeScan(_) => Reply::RangeScanned(RangeScanReply {
+                end: None,
+                hash_matches: false,
+                recovery_status: RecoveryStatus::Verified,
+                watermark: Default::default(),
+                fence: 0,
+                rows: Bytes::new(),
             }),
             Request::Explain(_) => Reply::Explained(Box::new(ExplainReply {
                 node: self.id.0,
@@ -478,9 +494,11 @@ pub fn sample_request(kind: MessageKind) -> Request {
             let (key, quorum) = (Bytes::from_static(b"key"), QuorumRequest::default());
             Request::Explain(ExplainRequest { key, quorum, max_staleness_ms: None })
         }
+        MessageKind::Range => Request::Range(Default::default()),
+        MessageKind::RangeScan => Request::RangeScan(Default::default()),
         MessageKind::List => {
             let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), QuorumRequest::default());
-            Request::List(ListRequest { prefix, page, limit: 1, quorum })
+            Request::List(ListRequest { prefix, page, limit: 1, quorum, rows: false })
         }
         MessageKind::Scan => Request::Scan(ScanRequest {
             partition: 0,
@@ -530,6 +548,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
                 kind: atoll_wire::bucket::Kind::Register,
                 n: None,
                 datacenters: Vec::new(),
+                layout: Default::default(),
                 properties: Properties::default(),
             };
             let change = RegistryChange::Create(creation);

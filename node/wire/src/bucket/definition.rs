@@ -10,10 +10,10 @@ use atoll_ring::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BucketId, DEFAULT_BUCKET, Properties};
+use super::{BucketId, DEFAULT_BUCKET, Layout, Properties};
 use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 
-/// The definition of a bucket. The first five fields determine its ID and never change.
+/// The definition of a bucket. The first six fields determine its ID and never change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Definition {
     /// The bucket name.
@@ -27,6 +27,8 @@ pub struct Definition {
     pub datacenters: PinnedDatacenters,
     /// The number of earlier, dropped buckets with this name.
     pub generation: u32,
+    /// The naming and indexing of its records.
+    pub layout: Layout,
     /// Request defaults and limits.
     pub properties: Properties,
 }
@@ -44,6 +46,7 @@ impl Definition {
             n: replicas,
             datacenters: PinnedDatacenters::default(),
             generation: 0,
+            layout: Layout::default(),
             properties: Properties::default(),
         }
     }
@@ -52,6 +55,7 @@ impl Definition {
     pub fn id(&self) -> BucketId {
         BucketId::new(self.name.as_str(), self.kind.as_str(), self.n, self.generation)
             .pinned_to(&self.datacenters)
+            .with_layout(&self.layout)
     }
 
     /// Returns which owners of a partition store the bucket's keys.
@@ -81,6 +85,7 @@ impl Definition {
         if self.is_default() && (self.kind != Kind::Register || self.generation != 0) {
             return Err(DefinitionError::Default);
         }
+        self.layout.check(self.kind)?;
         self.properties.check(self.kind)
     }
 
@@ -162,6 +167,8 @@ pub struct BucketSpec {
     /// The only datacenters that may store the bucket. If there are none, it is stored in every
     /// datacenter, including those that are added later.
     pub datacenters: Vec<Datacenter>,
+    /// The naming and indexing of its records.
+    pub layout: Layout,
     /// Request defaults and limits.
     pub properties: Properties,
 }
@@ -343,6 +350,18 @@ pub enum DefinitionError {
          majority of the owners"
     )]
     LevelsOnStrongBucket,
+    /// A bucket without sort keys has an index.
+    #[error("an index orders the rows of one key, so --index requires --sorted")]
+    IndexNotSorted,
+    /// The index does not match the bucket's kind.
+    #[error(
+        "invalid index for a bucket of kind {kind}: use `--index value` with register and lww, or \
+         `--index FIELD` (1 to {NAME_BYTES_MAX} bytes) with map; other kinds cannot be indexed"
+    )]
+    IndexUnsupported {
+        /// The kind.
+        kind: Kind,
+    },
     /// The timeout is out of range.
     #[error("invalid timeout of {ms} ms: must be 1 to {TIMEOUT_MS_MAX} ms")]
     Timeout {

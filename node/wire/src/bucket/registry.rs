@@ -282,16 +282,17 @@ impl Registry {
             return Err(DefinitionError::Default.into());
         }
         let (n, datacenters) = spec.placement(table)?;
-        let (kind, properties) = (spec.kind, spec.properties);
+        let (kind, layout, properties) = (spec.kind, spec.layout.clone(), spec.properties);
         if let Some((id, entry)) = self.live_entries(name.as_str()).first() {
             let existing = &entry.definition;
             if (kind, n, &datacenters, properties)
                 == (existing.kind, existing.n, &existing.datacenters, existing.properties)
+                && layout == existing.layout
             {
                 return Ok((*id, false));
             }
-            let Definition { kind, n, datacenters, .. } = existing.clone();
-            return Err(BucketChangeError::Exists { name, kind, n, datacenters });
+            let Definition { kind, n, datacenters, layout, .. } = existing.clone();
+            return Err(BucketChangeError::Exists { name, kind, layout, n, datacenters });
         }
         let same_name = self.entries.values().filter(|entry| entry.definition.name == name);
         let last = same_name.map(|entry| entry.definition.generation).max();
@@ -299,7 +300,8 @@ impl Registry {
             None => 0,
             Some(last) => last.checked_add(1).ok_or(BucketChangeError::TooMany)?,
         };
-        let mut definition = Definition { name, kind, n, datacenters, generation, properties };
+        let mut definition =
+            Definition { name, kind, n, datacenters, generation, layout, properties };
         definition.check()?;
         while self.retired.contains_key(&definition.id()) {
             definition.generation =
@@ -537,8 +539,8 @@ pub enum BucketChangeError {
     Invalid(#[from] DefinitionError),
     /// A bucket with this name and a different definition exists.
     #[error(
-        "the bucket `{name}` already exists, as {kind} with N={n}{}{datacenters}; drop it first, \
-         alter its properties, or choose another name",
+        "the bucket `{name}` already exists, as {kind}{layout} with N={n}{}{datacenters}; drop it \
+         first, alter its properties, or choose another name",
         if .datacenters.0.is_empty() { "" } else { " in " }
     )]
     Exists {
@@ -546,6 +548,8 @@ pub enum BucketChangeError {
         name: BucketName,
         /// The kind of the existing bucket.
         kind: Kind,
+        /// The layout of the existing bucket.
+        layout: super::Layout,
         /// The replication factor of the existing bucket.
         n: u8,
         /// The datacenters to which the existing bucket is pinned.

@@ -51,6 +51,7 @@ fn error_code_numbers_are_stable() {
         (41, "position trimmed"),
         (42, "bad datacenter"),
         (43, "bad staleness bound"),
+        (44, "bad range"),
         (100, "write quorum not met"),
         (101, "read quorum not met"),
         (102, "no owner reachable"),

@@ -4,6 +4,7 @@ use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_wire::changes::{ChangesReply, ChangesRequest};
+use atoll_wire::range::{RangeReply, RangeRequest, RangeScan, RangeScanReply};
 use atoll_wire::{
     AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply,
     BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply,
@@ -385,7 +386,9 @@ fn varint(number: u64) -> Vec<u8> {
 
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     match (kind, flags) {
-        (MessageKind::Write, 0) => OPERATION_TAIL_BYTES_MAX,
+        (MessageKind::Write, 0) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
+        (MessageKind::Range | MessageKind::RangeScan, 0) => KEYS_TAIL_BYTES_MAX,
+        (MessageKind::Range | MessageKind::RangeScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
         (MessageKind::StrongWrite, 0) => OPERATION_TAIL_BYTES_MAX,
         (MessageKind::Transact, 0) => TRANSACTION_TAIL_BYTES_MAX,
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
@@ -434,6 +437,27 @@ fn write_with_tail(
         }
         (MessageKind::Batch, 0) => request(Request::Batch(InternodeBatch { requests: tail })),
         (MessageKind::Batch, FLAG_REPLY) => reply(Reply::Batched(BatchReply { replies: tail })),
+        (MessageKind::Range, 0) => {
+            request(Request::Range(RangeRequest { intervals: tail, ..Default::default() }))
+        }
+        (MessageKind::RangeScan, 0) => {
+            request(Request::RangeScan(RangeScan { intervals: tail, ..Default::default() }))
+        }
+        (MessageKind::Range, FLAG_REPLY) => reply(Reply::Range(RangeReply {
+            next: key,
+            count: 0,
+            scanned: 0,
+            receipt: crate::golden::receipt(),
+            rows: tail,
+        })),
+        (MessageKind::RangeScan, FLAG_REPLY) => reply(Reply::RangeScanned(RangeScanReply {
+            end: None,
+            hash_matches: false,
+            recovery_status: RecoveryStatus::Verified,
+            watermark: Default::default(),
+            fence: 0,
+            rows: tail,
+        })),
         (MessageKind::List, FLAG_REPLY) => {
             let page = Bytes::new();
             reply(Reply::Listed(ListReply { page, scanned: 0, partitions: (0, 0), keys: tail }))
@@ -667,7 +691,22 @@ fn request() -> impl Strategy<Value = Request> {
             Request::Ping(Ping { node, start, roots, buckets, needs_gc: node % 2 == 0, news })
         }),
         (bytes(), bytes(), any::<u16>(), quorum()).prop_map(|(prefix, page, limit, quorum)| {
-            Request::List(ListRequest { prefix, page, limit, quorum })
+            Request::List(ListRequest { prefix, page, limit, quorum, rows: false })
+        }),
+        (bytes(), bytes(), any::<u16>(), quorum(), bytes()).prop_map(
+            |(key, page, limit, quorum, intervals)| {
+                Request::Range(RangeRequest {
+                    key,
+                    page,
+                    limit,
+                    quorum,
+                    intervals,
+                    ..Default::default()
+                })
+            }
+        ),
+        (bytes(), any::<Option<[u8; 16]>>(), bytes()).prop_map(|(key, known_hash, intervals)| {
+            Request::RangeScan(RangeScan { key, known_hash, intervals, ..Default::default() })
         }),
         (bytes(), quorum()).prop_map(|(key, quorum)| Request::Explain(ExplainRequest {
             key,
@@ -784,6 +823,7 @@ fn bucket_requests() -> BoxedStrategy<Request> {
                 kind,
                 n,
                 datacenters: Vec::new(),
+                layout: Default::default(),
                 properties
             })
         ),
@@ -1220,6 +1260,27 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
                 )
             }
         ),
+        (bytes(), any::<(u64, u64)>(), receipt(), bytes()).prop_map(
+            |(next, (count, scanned), receipt, rows)| {
+                (
+                    MessageKind::Range,
+                    Reply::Range(RangeReply { next, count, scanned, receipt, rows }),
+                )
+            }
+        ),
+        (bytes(), any::<(bool, u64)>(), bytes()).prop_map(|(end, (matches, token), tail)| {
+            (
+                MessageKind::RangeScan,
+                Reply::RangeScanned(RangeScanReply {
+                    end: Some(end),
+                    hash_matches: matches,
+                    recovery_status: RecoveryStatus::Verified,
+                    watermark: Default::default(),
+                    fence: token,
+                    rows: tail,
+                }),
+            )
+        }),
         bytes().prop_map(|replies| (MessageKind::Many, Reply::Many(ManyReply { replies }))),
         bytes().prop_map(|replies| (MessageKind::Transact, Reply::Many(ManyReply { replies }))),
         write_response().prop_map(|stored| (MessageKind::StrongWrite, Reply::Written(stored))),

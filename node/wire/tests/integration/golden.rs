@@ -42,6 +42,11 @@ use atoll_wire::{
     frame::{encode_reply, encode_request},
     gc::encode_watermarks,
     histogram::HISTOGRAM_BUCKETS,
+    range::{
+        Interval, Intervals, OwnerRow, RangeContent, RangeReply, RangeRequest, RangeRow, RangeScan,
+        RangeScanReply,
+    },
+    row_key,
 };
 use bytes::Bytes;
 
@@ -271,6 +276,27 @@ fn requests() -> Vec<Request> {
             page: Bytes::from_static(b"a page"),
             limit: 999,
             quorum,
+            rows: true,
+        }),
+        Request::Range(RangeRequest {
+            key: row_key::encode(b"room\x007", b""),
+            page: "a page".into(),
+            limit: 20,
+            content: RangeContent::Count,
+            by_value: true,
+            snapshot: false,
+            quorum,
+            repair: ReadRepairMode::Blocking,
+            intervals: Intervals { list: vec![Interval::prefix(b"2026")], reverse: true }.encode(),
+        }),
+        Request::RangeScan(RangeScan {
+            key: row_key::encode(b"room:7", b""),
+            limit: 400,
+            by_value: false,
+            with_states: true,
+            durable: false,
+            known_hash: Some([9; 16]),
+            intervals: Intervals { list: vec![Interval::default()], reverse: false }.encode(),
         }),
         Request::Scan(ScanRequest {
             partition: 1017,
@@ -468,6 +494,39 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 scanned: 70_000,
                 partitions: (300, 1024),
                 keys: ListReply::encode_keys(&["cart:7".into(), "cart:8".into()]),
+            }),
+        ),
+        (
+            MessageKind::Range,
+            Reply::Range(RangeReply {
+                next: "the next page".into(),
+                count: 1,
+                scanned: 300,
+                receipt: receipt(),
+                rows: RangeRow {
+                    sort_key: "a".into(),
+                    context: "a context".into(),
+                    expires_ms: Some(7),
+                    reading: "a value".into(),
+                }
+                .encode_into(Vec::new())
+                .into(),
+            }),
+        ),
+        (
+            MessageKind::RangeScan,
+            Reply::RangeScanned(RangeScanReply {
+                end: Some("b".into()),
+                hash_matches: false,
+                recovery_status: RecoveryStatus::Recovering,
+                watermark: watermark(),
+                fence: 77,
+                rows: OwnerRow::encode_all(&[OwnerRow {
+                    position: "a".into(),
+                    digest: Some(Digest([5; 16])),
+                    has_value: Some(true),
+                    state: "a state".into(),
+                }]),
             }),
         ),
         (
@@ -691,6 +750,7 @@ fn bucket_spec() -> BucketSpec {
         kind: atoll_antientropy::Kind::Lww,
         n: Some(3),
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: Properties {
             r: Some(ConsistencyLevel::Count(2)),
             w: Some(ConsistencyLevel::Quorum),
@@ -786,7 +846,7 @@ const OUTCOMES: [ReplicaOutcome; 13] = [
 ];
 
 /// Returns a receipt with one replica report for each outcome.
-fn receipt() -> Receipt {
+pub(crate) fn receipt() -> Receipt {
     let report = |(node, outcome)| {
         let fallback_for = (node > 10).then_some(10);
         ReplicaReport { node, fallback_for, outcome, micros: 1000 + node }

@@ -17,6 +17,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::StrongWrite, [true, true, true]),
         (MessageKind::Transact, [false, true, true]),
         (MessageKind::List, [false, true, true]),
+        (MessageKind::Range, [false, true, true]),
         (MessageKind::Explain, [false, true, true]),
         (MessageKind::HopLatencies, [false, true, true]),
         (MessageKind::History, [false, true, true]),
@@ -41,6 +42,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Collect, [true, false, false]),
         (MessageKind::Residual, [false, false, true]),
         (MessageKind::Scan, [true, false, false]),
+        (MessageKind::RangeScan, [true, false, false]),
         (MessageKind::Batch, [true, false, false]),
         (MessageKind::BucketChange, [true, true, true]),
         (MessageKind::Buckets, [true, true, true]),
@@ -61,6 +63,7 @@ fn bucket_changes_are_permitted_by_role() {
         kind: atoll_antientropy::Kind::Register,
         n: None,
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: atoll_wire::bucket::Properties::default(),
     };
     let revocation = atoll_wire::AccessChange::Revoke(atoll_wire::Revocation {

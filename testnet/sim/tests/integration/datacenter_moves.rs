@@ -133,6 +133,7 @@ async fn create_pinned_to_eu(cluster: &TestCluster) -> BucketId {
         kind: Kind::Register,
         n: None,
         datacenters: vec![datacenter("eu")],
+        layout: Default::default(),
         properties: Properties::default(),
     });
     let request =

@@ -123,6 +123,7 @@ async fn create_bucket(
         kind: Kind::Register,
         n: None,
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties,
     };
     node.client.client().create_bucket(spec, &options("default")).await.map_err(failed)?;

@@ -47,6 +47,7 @@ impl Freshness {
             kind: Kind::Register,
             n: None,
             datacenters: Vec::new(),
+            layout: Default::default(),
             properties: Properties::default(),
         };
         client.create_bucket(bucket, &Options::default()).await.map_err(failed)?;

@@ -22,6 +22,7 @@ fn bucket_spec(name: &str, kind: Kind, n: u8) -> BucketSpec {
         kind,
         n: Some(n),
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: Properties::default(),
     }
 }
@@ -347,6 +348,7 @@ fn retiring_dropped_buckets_frees_capacity() {
         kind: Kind::Set,
         n: None,
         datacenters: Vec::new(),
+        layout: Default::default(),
         properties: Default::default(),
     };
     offline.create(&spec, &table("dc1=3"), 1).expect("the registry is not full");

@@ -1,0 +1,86 @@
+//! The rows of sorted buckets: their names, range reads, batches and range deletes.
+
+use std::ops::Deref;
+
+use atoll_wire::row_key;
+use bytes::Bytes;
+
+use crate::{Client, Options, RequestError};
+
+mod batch;
+mod range;
+mod read;
+
+pub use batch::{BatchReply, DeletedPage, RowChange};
+pub use range::Range;
+pub use read::{RangePage, RowValue};
+
+/// The name of a record: a key and, in a sorted bucket, a sort key.
+///
+/// A reference to a plain key converts to a `Row`. A `Row` dereferences to its
+/// [record key](row_key), which every method that takes a key as bytes accepts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Row {
+    record_key: Bytes,
+    has_sort_key: bool,
+}
+
+impl Row {
+    /// Names a row of a sorted bucket. The key has 1 to 1,024 bytes and the sort key 0 to 1,024.
+    pub fn new(key: impl AsRef<[u8]>, sort_key: impl AsRef<[u8]>) -> Row {
+        Row { record_key: row_key::encode(key.as_ref(), sort_key.as_ref()), has_sort_key: true }
+    }
+}
+
+impl<T: AsRef<[u8]> + ?Sized> From<&T> for Row {
+    fn from(key: &T) -> Row {
+        Row { record_key: Bytes::copy_from_slice(key.as_ref()), has_sort_key: false }
+    }
+}
+
+impl From<&Row> for Row {
+    fn from(row: &Row) -> Row {
+        row.clone()
+    }
+}
+
+impl From<Row> for Bytes {
+    fn from(row: Row) -> Bytes {
+        row.record_key
+    }
+}
+
+impl Deref for Row {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.record_key
+    }
+}
+
+impl Client {
+    /// Returns the record key of a row in the bucket that `options` names.
+    ///
+    /// # Errors
+    /// `wrong kind` if the row has a sort key and the bucket is not sorted.
+    pub async fn record_key(&self, row: Row, options: &Options) -> Result<Bytes, RequestError> {
+        if row.has_sort_key {
+            Box::pin(self.sorted_bucket(options)).await?;
+        }
+        Ok(row.record_key)
+    }
+
+    /// Resolves a bucket that must be sorted. The cached definition may be that of a dropped bucket
+    /// with the same name, so it is refreshed before a request is refused.
+    async fn sorted_bucket(
+        &self,
+        options: &Options,
+    ) -> Result<crate::buckets::ResolvedBucket, RequestError> {
+        let mut bucket = self.bucket(options).await?;
+        if !bucket.id.is_sorted() {
+            bucket = self.refresh_bucket(options).await?;
+        }
+        bucket.definition().require_sorted()?;
+        Ok(bucket)
+    }
+}

@@ -1,0 +1,292 @@
+//! The owner's side of a range read: returns its rows of one key, tombstones included.
+//!
+//! The rows are read without a lock. The scan is repeated if the GC watermark changed or corruption
+//! was found meanwhile, so each row and each absence is one that a fetch could have reported
+//! together with the returned watermark and recovery status.
+
+use atoll_antientropy::Kind;
+use atoll_ring::Epoch;
+use atoll_wire::{
+    AckLevel, Envelope, ErrorCode, Failure, RecoveryStatus, Reply,
+    limits::{RANGE_PAGE_BYTES, RANGE_SCAN_ROWS_MAX},
+    range::{Interval, Intervals, OwnerRow, RangeScan, RangeScanReply},
+    row_key,
+};
+use bytes::Bytes;
+
+use super::{
+    LocalReplica, deltas, fence, recovery_status, route::KeyRoute, storage_failure, strong,
+    value_index, watermarks::KeyWatermark,
+};
+use crate::{
+    mutation::{self, Mutation},
+    request::failed,
+    storage::{
+        Keyspace, RowPage, RowScan, ScanDirection, StoreError,
+        guard::RowRange,
+        record::{self, RecordHead},
+    },
+};
+
+/// Maximum number of times that one scan reads its rows.
+const ATTEMPTS_MAX: usize = 4;
+/// Maximum number of rows in a scan by value, each of which needs a lookup.
+const INDEX_ROWS_MAX: usize = 1024;
+/// The number of these rows that are loaded at once.
+const INDEX_LOAD_ROWS: usize = 32;
+
+/// An owner's response to a scan.
+#[derive(Clone)]
+pub(crate) struct OwnerPage {
+    /// The reply, whose tail is not used.
+    pub(crate) header: RangeScanReply,
+    pub(crate) rows: Vec<OwnerRow>,
+}
+
+/// Handles the scan request of another node.
+pub(crate) async fn handle_scan(
+    replica: &LocalReplica,
+    envelope: &Envelope,
+    request: &RangeScan,
+) -> Reply {
+    let page = async {
+        let route = KeyRoute::for_range(replica, envelope.bucket, request.key.clone())?;
+        let intervals = Intervals::decode(&request.intervals)
+            .ok_or_else(|| Failure::refused(ErrorCode::Malformed, "the intervals are malformed"))?;
+        OwnerScan { replica, route: &route, request, intervals: &intervals }
+            .run(envelope.epoch)
+            .await
+    };
+    match page.await {
+        Ok(OwnerPage { header, rows }) => {
+            Reply::RangeScanned(RangeScanReply { rows: OwnerRow::encode_all(&rows), ..header })
+        }
+        Err(failure) => failed(failure),
+    }
+}
+
+/// A scan of the local rows of a key.
+pub(crate) struct OwnerScan<'a> {
+    pub(crate) replica: &'a LocalReplica,
+    /// The route of the row with the empty sort key, whose row key is a prefix of all others.
+    pub(crate) route: &'a KeyRoute,
+    pub(crate) request: &'a RangeScan,
+    pub(crate) intervals: &'a Intervals,
+}
+
+/// Rows in the order of the scan, and the boundary up to which they are complete.
+type ScannedRows = (Vec<OwnerRow>, Option<Bytes>);
+
+impl OwnerScan<'_> {
+    /// Executes a scan that was planned in the given epoch.
+    pub(crate) async fn run(self, planned: Epoch) -> Result<OwnerPage, Failure> {
+        let replica = self.replica;
+        let watermark = || KeyWatermark::of_intact_rows(replica, &self.route.row);
+        for _ in 0..ATTEMPTS_MAX {
+            self.check_plan(planned)?;
+            let (corruption, before) = (replica.corruption_generation(), watermark());
+            let mut page = self.read().await.map_err(|error| storage_failure(&error))?;
+            if corruption != replica.corruption_generation() || before != watermark() {
+                continue;
+            }
+            if mutation::is_on(Mutation::RangeWatermarkReadLater) {
+                tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+                page.header.watermark = watermark();
+            } else {
+                page.header.watermark = before;
+            }
+            if self.request.durable {
+                replica.disk.synced().done().await.map_err(|error| storage_failure(&error))?;
+            }
+            self.check_plan(planned)?;
+            return Ok(page);
+        }
+        Err(super::verifying(&replica.cluster))
+    }
+
+    fn check_plan(&self, planned: Epoch) -> Result<(), Failure> {
+        let (replica, route) = (self.replica, self.route);
+        fence::check_remote_plan(&replica.cluster, route.partition, planned)?;
+        if route.kind == Kind::Strong {
+            fence::check_not_ahead(&replica.cluster, planned)?;
+        }
+        replica.buckets.active(route.bucket)?; // A purge may have removed some of the rows.
+        fence::require_ownership(replica, route.partition, route.bucket)
+    }
+
+    /// Reads the page. Repairs only improve the node's condition, so it is sampled first.
+    async fn read(&self) -> Result<OwnerPage, StoreError> {
+        let OwnerScan { replica, route, request, .. } = *self;
+        let mut damaged = replica.quarantine.keys_of(route.partition, &Bytes::new(), usize::MAX);
+        damaged.retain(|row| row.starts_with(&route.row));
+        let recovery_status = self.recovery_status(&damaged)?;
+        let matches = |(rows, end): &ScannedRows| {
+            end.is_none() && request.known_hash.is_some_and(|hash| hash == OwnerRow::hash_all(rows))
+        };
+        let mut scanned = match request.by_value {
+            true => self.read_index().await?,
+            false => {
+                self.read_records(&damaged, request.with_states && request.known_hash.is_none())
+                    .await?
+            }
+        };
+        let hash_matches = matches(&scanned);
+        if hash_matches {
+            scanned.0.clear();
+        } else if !request.by_value && request.with_states && request.known_hash.is_some() {
+            scanned = self.read_records(&damaged, true).await?;
+        }
+        let header = RangeScanReply {
+            end: scanned.1,
+            hash_matches,
+            recovery_status,
+            watermark: Default::default(),
+            fence: replica.cluster.restart_fence.token(),
+            rows: Bytes::new(),
+        };
+        Ok(OwnerPage { header, rows: scanned.0 })
+    }
+
+    fn recovery_status(&self, damaged: &[Bytes]) -> Result<RecoveryStatus, StoreError> {
+        let OwnerScan { replica, route, .. } = *self;
+        let has_damaged_range = |interval: &Interval| {
+            let Interval { from, to } = self.stored_interval(interval);
+            let last = to.or_else(|| Interval::prefix(&route.row).to).expect("a row key ends in 1");
+            let rows = RowRange { after: from.slice(..from.len() - 1), last };
+            replica.quarantine.has_range(&rows, route.bucket_n())
+        };
+        let is_key_damaged = has_damaged_range(&Interval::default());
+        let hides_rows = match self.request.by_value {
+            // The position of a damaged row in the index is unknown.
+            true => is_key_damaged || !damaged.is_empty(),
+            false => is_key_damaged && self.intervals.list.iter().any(has_damaged_range),
+        };
+        let lacks_entries =
+            self.request.by_value && value_index::is_being_rebuilt(replica, route.partition)?;
+        Ok(if (hides_rows || lacks_entries) && !mutation::is_on(Mutation::RangeSkipsDamage) {
+            RecoveryStatus::Corrupt
+        } else if strong::is_barred_from_voting(replica, &route.row) {
+            RecoveryStatus::Recovering
+        } else {
+            recovery_status::for_bucket(replica, route.partition, route.bucket)
+        })
+    }
+
+    fn stored_key(&self, position: &[u8]) -> Bytes {
+        [&self.route.row, position].concat().into()
+    }
+
+    fn stored_interval(&self, Interval { from, to }: &Interval) -> Interval {
+        Interval { from: self.stored_key(from), to: to.as_ref().map(|to| self.stored_key(to)) }
+    }
+
+    fn position(&self, stored_key: &Bytes) -> Bytes {
+        stored_key.slice(self.route.row.len()..)
+    }
+
+    /// Returns the boundary after a position, or `None` if nothing remains beyond it.
+    fn end_after(&self, position: &Bytes) -> Option<Bytes> {
+        let end = self.intervals.boundary_after(position);
+        (!self.intervals.after(&end).list.is_empty()).then_some(end)
+    }
+
+    async fn read_page(
+        &self,
+        space: Keyspace,
+        rows_max: usize,
+        heads_only: bool,
+    ) -> Result<RowPage, StoreError> {
+        let list = self.intervals.list.iter().map(|each| self.stored_interval(each)).collect();
+        let reverse = self.intervals.reverse;
+        // A comparison must reach the end of the caller's page, whose rows may be a little smaller.
+        let is_comparison = heads_only && self.request.known_hash.is_some();
+        let scan = RowScan {
+            rows_max: usize::from(self.request.limit).clamp(1, rows_max)
+                + usize::from(is_comparison),
+            bytes_max: RANGE_PAGE_BYTES << u8::from(is_comparison),
+            direction: if reverse { ScanDirection::Reverse } else { ScanDirection::Forward },
+            heads_only,
+            ..RowScan::new(space, &self.route.row, None)
+        };
+        self.replica.disk.read_intervals(scan, Intervals { list, reverse }).await
+    }
+
+    /// Reads rows by sort key. `damaged` holds the row keys of the quarantined ones.
+    async fn read_records(
+        &self,
+        damaged: &[Bytes],
+        with_states: bool,
+    ) -> Result<ScannedRows, StoreError> {
+        let page = self.read_page(Keyspace::Data, RANGE_SCAN_ROWS_MAX, !with_states).await?;
+        let mut end = page.next.and_then(|last| self.end_after(&self.position(&last)));
+        let mut records = page.rows;
+        if !damaged.is_empty() {
+            let covered = self.intervals.before(end.as_ref());
+            let damaged = damaged.iter().filter(|row| covered.contains(&self.position(row)));
+            // An empty value reads as corrupt, and the stable sort lets it replace the record.
+            records.splice(..0, damaged.map(|row| (row.clone(), Bytes::new())));
+            records.sort_by(|(a, _), (b, _)| if covered.reverse { b.cmp(a) } else { a.cmp(b) });
+            records.dedup_by(|(a, _), (b, _)| a == b);
+        }
+        let now_ms = self.replica.clock.wall_ms();
+        let describe = |row: &Bytes, value: &Bytes| {
+            let (head, state) = match with_states {
+                true => record::head_and_state(row, value).ok()?,
+                false => (RecordHead::read(row, value).ok()?, Bytes::new()),
+            };
+            (!record::is_recovery_copy(value))
+                .then(|| (Some(head.digest), head.has_value(now_ms), state))
+        };
+        let (mut rows, mut bytes) = (Vec::<OwnerRow>::with_capacity(records.len()), 0);
+        for (row, value) in &records {
+            // Compressed and queued records can exceed the limits of the scan.
+            if bytes >= RANGE_PAGE_BYTES || rows.len() == RANGE_SCAN_ROWS_MAX {
+                end = rows.last().and_then(|last| self.end_after(&last.position));
+                break;
+            }
+            let (digest, has_value, state) = describe(row, value).unwrap_or_default();
+            bytes += state.len();
+            if digest.is_some() || !mutation::is_on(Mutation::RangeSkipsDamage) {
+                rows.push(OwnerRow { position: self.position(row), digest, has_value, state });
+            }
+        }
+        Ok((rows, end))
+    }
+
+    /// Reads rows by value, with their states.
+    async fn read_index(&self) -> Result<ScannedRows, StoreError> {
+        let page = self.read_page(Keyspace::ValueIndex, INDEX_ROWS_MAX, true).await?;
+        let data_row = |(entry, _): &(Bytes, Bytes)| {
+            self.stored_key(&row_key::decode(&self.position(entry)).unwrap_or_default().1)
+        };
+        let (mut rows, mut bytes) = (Vec::with_capacity(page.rows.len()), 0);
+        for entries in page.rows.chunks(INDEX_LOAD_ROWS) {
+            let data_rows: Vec<Bytes> = entries.iter().map(data_row).collect();
+            deltas::load_copies(self.replica, data_rows.clone(), None).await;
+            for ((entry, _), row) in entries.iter().zip(data_rows) {
+                let row =
+                    self.replica.disk.in_partition(&row, || self.read_entry(entry, &row)).await?;
+                bytes += row.state.len();
+                rows.push(row);
+                if bytes >= RANGE_PAGE_BYTES || rows.len() > INDEX_ROWS_MAX {
+                    return Ok((rows, self.end_after(&self.position(entry))));
+                }
+            }
+        }
+        Ok((rows, page.next.and_then(|last| self.end_after(&self.position(&last)))))
+    }
+
+    /// Reads the record of an index entry, and deletes the entry if it is stale.
+    fn read_entry(&self, entry: &Bytes, row: &Bytes) -> Result<OwnerRow, StoreError> {
+        let record = super::read(self.replica, row)?.filter(|record| {
+            value_index::entries(self.replica, row, &record.state).contains(entry)
+        });
+        if record.is_none() {
+            let removal = value_index::removal(entry.clone());
+            drop(self.replica.disk.write(vec![removal], AckLevel::Written));
+        }
+        let digest = record.as_ref().map(|record| record.summary().digest);
+        let state = record.map(|record| record.bytes).unwrap_or_default();
+        Ok(OwnerRow { position: self.position(entry), digest, has_value: None, state })
+    }
+}

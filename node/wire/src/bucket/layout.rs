@@ -1,0 +1,88 @@
+//! The layout of a bucket: how its records are named and indexed.
+
+use std::fmt;
+
+use atoll_antientropy::{Kind, ReadValue};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Definition, DefinitionError};
+use crate::{ErrorCode, Failure, limits::NAME_BYTES_MAX};
+
+/// The layout options of a bucket. They are fixed at its creation and are part of its ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Layout {
+    /// If true, a key holds any number of rows, which are ordered by their sort keys.
+    pub sorted: bool,
+    /// A second order of the rows of each key, by value. It is [`Layout::WHOLE_VALUE`] in a
+    /// `register` or `lww` bucket, and the name of such a field in a `map` bucket.
+    pub index: Option<String>,
+}
+
+impl Layout {
+    /// The name of the index of a `register` or `lww` bucket.
+    pub const WHOLE_VALUE: &str = "value";
+
+    /// Returns the layout of a sorted bucket without further options.
+    pub fn sorted() -> Layout {
+        Layout { sorted: true, ..Layout::default() }
+    }
+
+    pub(super) fn check(&self, kind: Kind) -> Result<(), DefinitionError> {
+        match (self.index.as_deref(), kind) {
+            (None, _) => Ok(()),
+            _ if !self.sorted => Err(DefinitionError::IndexNotSorted),
+            (Some(Layout::WHOLE_VALUE), Kind::Register | Kind::Lww) => Ok(()),
+            (Some(field), Kind::Map) if (1..=NAME_BYTES_MAX).contains(&field.len()) => Ok(()),
+            (Some(_), _) => Err(DefinitionError::IndexUnsupported { kind }),
+        }
+    }
+
+    /// Returns the values under which the index lists a row, in ascending order. A row with
+    /// siblings has several, and a row without the indexed field has none.
+    pub fn indexed_values(&self, value: &ReadValue) -> Vec<Bytes> {
+        let Some(name) = &self.index else { return Vec::new() };
+        let siblings = |value: &ReadValue| match value {
+            ReadValue::Register(all) => all.iter().map(|sibling| sibling.value.clone()).collect(),
+            ReadValue::Lww(Some(latest)) => vec![latest.value.clone()],
+            _ => Vec::new(),
+        };
+        let mut values: Vec<Bytes> = match value {
+            ReadValue::Map(fields) => {
+                let named = fields.iter().filter(|(field, _)| field.name == name.as_bytes());
+                named.flat_map(|(_, value)| siblings(value)).collect()
+            }
+            value => siblings(value),
+        };
+        values.sort_unstable();
+        values.dedup();
+        values
+    }
+}
+
+/// Formats the options as flags of `atoll bucket create`, each preceded by a space.
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.sorted {
+            f.write_str(" --sorted")?;
+        }
+        self.index.iter().try_for_each(|index| write!(f, " --index {index}"))
+    }
+}
+
+impl Definition {
+    /// Checks that the bucket has sort keys.
+    ///
+    /// # Errors
+    /// `WrongKind`.
+    pub fn require_sorted(&self) -> Result<(), Failure> {
+        if self.layout.sorted {
+            return Ok(());
+        }
+        let detail = format!(
+            "bucket `{}` has no sort keys; create a bucket with --sorted to store rows",
+            self.name
+        );
+        Err(Failure::refused(ErrorCode::WrongKind, detail))
+    }
+}
