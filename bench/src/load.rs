@@ -26,6 +26,7 @@ pub(crate) mod operation;
 pub(crate) mod probe;
 pub(crate) mod progress;
 pub(crate) mod record;
+mod scans;
 pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod site_stats;
@@ -262,13 +263,14 @@ pub(crate) async fn connect(
 pub(crate) async fn create_bucket(
     client: &Client,
     (name, kind, n): (&'static str, Kind, Option<u8>),
+    layout: atoll_client::bucket::Layout,
 ) -> Result<(), BenchError> {
     let creation = BucketSpec {
         name: name.into(),
         kind,
         n,
         datacenters: Vec::new(),
-        layout: Default::default(),
+        layout,
         properties: Properties::default(),
     };
     let created = client.create_bucket(creation, &Options::default()).await;

@@ -127,7 +127,7 @@ impl TortureLoad {
             }
         }
         for bucket in BUCKETS {
-            load::create_bucket(&clients[0], bucket).await?;
+            load::create_bucket(&clients[0], bucket, Default::default()).await?;
         }
         let failed = |error| BenchError::History { file: run.history.clone(), error };
         let (history_writer, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;

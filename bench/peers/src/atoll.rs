@@ -8,11 +8,13 @@
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use atoll_client::{Client, ConsistencyLevel, ContextToken, Options, Profile, QuorumRequest};
+use atoll_client::{
+    Client, ConsistencyLevel, ContextToken, Options, Profile, QuorumRequest, Range, Row,
+};
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
+use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of an Atoll cluster. Levels that are not set have the bucket's default.
 #[derive(Debug, Deserialize)]
@@ -72,9 +74,12 @@ impl PeerStore for Atoll {
     /// Reads the effective quorums, including the bucket's defaults, from the receipts of a get and
     /// a put.
     async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError> {
-        let read = self.client.get(PROBE, &self.options).await?;
+        let bucket =
+            self.client.bucket_named(self.options.bucket.as_deref().unwrap_or("default")).await?.0;
+        let probe = if bucket.is_sorted() { Row::new(PROBE, "") } else { Row::from(PROBE) };
+        let read = self.client.get(&probe, &self.options).await?;
         let context = read.context.as_ref().filter(|_| !self.is_strong);
-        let put = self.client.put(PROBE, Bytes::new(), context, &self.options).await?;
+        let put = self.client.put(probe, Bytes::new(), context, &self.options).await?;
         let first = self.client.view().members()[0].id;
         let timeout = self.options.timeout.expect("set when connecting");
         let status = self.client.status(first, timeout).await?;
@@ -99,6 +104,16 @@ impl PeerStore for Atoll {
             self.contexts.insert(key.into(), stored.context);
         }
         Ok(())
+    }
+
+    async fn put_row(&mut self, key: &[u8], row: u8, value: Bytes) -> Result<(), PeerError> {
+        self.client.put(Row::new(key, [row]), value, None, &self.options).await?;
+        Ok(())
+    }
+
+    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
+        let range = Range::all().limit(PAGE_ROWS.into());
+        Ok(self.client.range(key, &range, &self.options).await?.rows.len())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use atoll_bench::{LoadPace, RunSettings, parse};
+use atoll_bench::{LoadPace, Requests, RunSettings, parse};
 use atoll_client::ConsistencyLevel;
 use humantime::parse_duration;
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -103,6 +103,8 @@ impl Config {
             "keys" => run.keys = parse::count(value)?,
             "value" => run.value_bytes = parse::bytes(value)?,
             "reads" => run.read_ratio = value.parse()?,
+            "pages" if value.parse()? => run.requests = Requests::Scans,
+            "pages" => run.requests = Requests::GetPut,
             "dist" => run.distribution = parse::distribution(value)?,
             "concurrency" => run.pace = LoadPace::Closed(Some(value.parse()?)),
             "for" => run.length = parse_duration(value)?,

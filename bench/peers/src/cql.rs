@@ -16,7 +16,7 @@ use scylla::{
 };
 use serde::Deserialize;
 
-use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
+use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of a Cassandra or Scylla cluster. Both levels default to quorum.
 #[derive(Clone, Debug, Deserialize)]
@@ -38,6 +38,8 @@ pub(crate) struct Cql {
     session: Arc<Session>,
     put: PreparedStatement,
     get: PreparedStatement,
+    put_row: PreparedStatement,
+    page: PreparedStatement,
     settings: CqlStore,
 }
 
@@ -65,7 +67,19 @@ impl Cql {
         let mut get = session.prepare(format!("SELECT v FROM {keyspace}.kv WHERE k = ?")).await?;
         put.set_consistency(consistency(settings.w)?);
         get.set_consistency(consistency(settings.r)?);
-        Ok(Cql { session: Arc::new(session), put, get, settings: settings.clone() })
+        let table = format!("{keyspace}.pages");
+        let create = format!(
+            "CREATE TABLE IF NOT EXISTS {table} (k blob, s int, v blob, PRIMARY KEY (k, s))"
+        );
+        session.query_unpaged(create, ()).await?;
+        let mut put_row =
+            session.prepare(format!("INSERT INTO {table} (k, s, v) VALUES (?, ?, ?)")).await?;
+        let mut page = session
+            .prepare(format!("SELECT s, v FROM {table} WHERE k = ? LIMIT {PAGE_ROWS}"))
+            .await?;
+        put_row.set_consistency(consistency(settings.w)?);
+        page.set_consistency(consistency(settings.r)?);
+        Ok(Cql { session: Arc::new(session), put, get, put_row, page, settings: settings.clone() })
     }
 
     /// Returns the single text value of a query, or `None` if there is none or the table does not
@@ -115,6 +129,15 @@ impl PeerStore for Cql {
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
         self.session.execute_unpaged(&self.put, (key, &value[..])).await?;
         Ok(())
+    }
+
+    async fn put_row(&mut self, key: &[u8], row: u8, value: Bytes) -> Result<(), PeerError> {
+        self.session.execute_unpaged(&self.put_row, (key, i32::from(row), &value[..])).await?;
+        Ok(())
+    }
+
+    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
+        Ok(self.session.execute_unpaged(&self.page, (key,)).await?.into_rows_result()?.rows_num())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use serde::Deserialize;
 
-use crate::{PeerError, PeerStore, StoreGuarantee};
+use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee};
 
 /// The settings of an etcd cluster.
 #[derive(Debug, Deserialize)]
@@ -61,6 +61,19 @@ impl PeerStore for Etcd {
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
         self.client.put(key, value, None).await?;
         Ok(())
+    }
+
+    async fn put_row(&mut self, key: &[u8], row: u8, value: Bytes) -> Result<(), PeerError> {
+        self.client.put([key, &[b'/', row]].concat(), value, None).await?;
+        Ok(())
+    }
+
+    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
+        let mut options = GetOptions::new().with_prefix().with_limit(PAGE_ROWS.into());
+        if self.serializable {
+            options = options.with_serializable();
+        }
+        Ok(self.client.get([key, b"/"].concat(), Some(options)).await?.kvs().len())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {

@@ -28,6 +28,9 @@ use bytes::Bytes;
 use crate::config::StoreConfig;
 pub use crate::guarantee::StoreGuarantee;
 
+/// The number of rows per key in a run that reads pages.
+pub const PAGE_ROWS: u8 = 100;
+
 /// One worker's connection to a store.
 #[async_trait(?Send)]
 pub trait PeerStore {
@@ -42,6 +45,16 @@ pub trait PeerStore {
 
     /// Returns the length of a key's value, or `None` if the key does not exist.
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError>;
+
+    /// Replaces the value of a row, whose sort key is its number.
+    async fn put_row(&mut self, _key: &[u8], _row: u8, _value: Bytes) -> Result<(), PeerError> {
+        Err(PeerError("this store does not support `pages`".into()))
+    }
+
+    /// Reads the first [`PAGE_ROWS`] rows of a key in order, and returns their number.
+    async fn page(&mut self, _key: &[u8]) -> Result<usize, PeerError> {
+        Err(PeerError("this store does not support `pages`".into()))
+    }
 
     /// Closes the handle. Needed only if dropping it does not close the connection.
     async fn close(self: Box<Self>) {}

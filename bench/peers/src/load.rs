@@ -6,7 +6,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use atoll_bench::{
-    RunSettings,
+    Requests, RunSettings,
     generator::{KeyChooser, KeyName, MeasurementWindow, ValuePool, cpu_time, micros, record},
 };
 use hdrhistogram::Histogram;
@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::{PeerError, PeerStore};
+use crate::{PAGE_ROWS, PeerError, PeerStore};
 
 const PRELOAD_ATTEMPTS: u32 = 10;
 const PRELOAD_BACKOFF: Duration = Duration::from_millis(200);
@@ -150,12 +150,33 @@ impl SharedLoad {
         SmallRng::seed_from_u64(self.run.seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
+    fn has_pages(&self) -> bool {
+        self.run.requests == Requests::Scans
+    }
+
+    async fn put(
+        &self,
+        peer: &mut dyn PeerStore,
+        key: &[u8],
+        row: u8,
+        value: bytes::Bytes,
+    ) -> Result<(), PeerError> {
+        if self.has_pages() {
+            peer.put_row(key, row, value).await
+        } else {
+            peer.put(key, value).await
+        }
+    }
+
     async fn preload(&self, peer: &mut dyn PeerStore, worker: u32) -> Result<(), PeerError> {
         let (mut name, mut rng) = (KeyName::new(), self.rng(u32::MAX, worker));
-        for key in self.keys.owned_by(worker) {
+        let rows = if self.has_pages() { PAGE_ROWS } else { 1 };
+        for (key, row) in
+            self.keys.owned_by(worker).flat_map(|key| (0..rows).map(move |row| (key, row)))
+        {
             let value = self.noise.value(self.run.value_bytes, &mut rng);
             let mut attempts = 1;
-            while let Err(error) = peer.put(name.get(key), value.clone()).await {
+            while let Err(error) = self.put(peer, name.get(key), row, value.clone()).await {
                 if attempts == PRELOAD_ATTEMPTS {
                     return Err(error);
                 }
@@ -182,10 +203,14 @@ impl SharedLoad {
                 let key = self.keys.own(worker, &mut rng);
                 (key, Some(self.noise.value(self.run.value_bytes, &mut rng)))
             };
+            let row = if self.has_pages() { rng.random_range(0..PAGE_ROWS) } else { 0 };
             let request = async {
                 match value {
+                    None if self.has_pages() => {
+                        peer.page(name.get(key)).await.map(|rows| rows < PAGE_ROWS.into())
+                    }
                     None => peer.get(name.get(key)).await.map(|found| found.is_none()),
-                    Some(value) => peer.put(name.get(key), value).await.map(|()| false),
+                    Some(value) => self.put(peer, name.get(key), row, value).await.map(|()| false),
                 }
             };
             let sent = Instant::now();

@@ -7,12 +7,12 @@
 
 use atoll_client::{
     Client, ConsistencyLevel, ErrorCode, Kind, QuorumRequest, RequestError,
-    bucket::{BucketId, Definition},
+    bucket::{BucketId, Definition, Layout},
 };
 use atoll_ring::{Quorum, Replication, View};
 
 use crate::{
-    BenchError, RunSettings, SettingsError,
+    BenchError, Requests, RunSettings, SettingsError,
     load::sites::{overlaps, strict},
 };
 
@@ -38,7 +38,8 @@ impl BenchBucket {
     ) -> Result<(BenchBucket, RunSettings), BenchError> {
         let mut run = run.clone();
         if let (None, Some((name, kind))) = (&run.bucket, run.requests.bucket()) {
-            super::create_bucket(client, (name, kind, None)).await?;
+            let layout = Layout { sorted: run.requests == Requests::Scans, ..Layout::default() };
+            super::create_bucket(client, (name, kind, None), layout).await?;
             run.bucket = Some(name.into());
         }
         let view = client.view();
@@ -83,7 +84,15 @@ fn default_bounded_level(
 impl RunSettings {
     /// Returns the effective settings in this bucket.
     fn for_bucket(&self, bucket: &Definition) -> Result<RunSettings, SettingsError> {
+        let scans = self.requests == Requests::Scans;
+        if scans != bucket.layout.sorted {
+            return Err(SettingsError::Workload(match scans {
+                true => "needs a bucket that was created with --sorted",
+                false => "does not support a sorted bucket; use --workload e",
+            }));
+        }
         let needed = self.requests.bucket().map(|(_, kind)| kind);
+        let needed = needed.filter(|_| !scans || bucket.kind != Kind::Strong);
         let is_plain = matches!(bucket.kind, Kind::Register | Kind::Strong);
         if !needed.map_or(is_plain, |needed| needed == bucket.kind) {
             let needed = needed.map_or("register or strong".into(), |kind| kind.to_string());

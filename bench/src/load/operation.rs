@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::{
     KEYS_MAX, ReadCoordinator, Requests,
-    load::{shared::LoadState, typed::WorkloadRequest},
+    load::{scans::SCAN_ROWS_MAX, shared::LoadState, typed::WorkloadRequest},
 };
 
 /// The operation generator of one session.
@@ -34,7 +34,7 @@ pub(crate) enum LoadAction {
     Insert(Bytes),
     /// A read, and then a write that replaces what was found.
     ReadModifyWrite(u32, Option<NodeId>, Bytes),
-    /// A request of the counter, set, mget or transfers workload.
+    /// A request of the scan, counter, set, mget or transfers workload.
     Typed(WorkloadRequest),
 }
 
@@ -67,7 +67,7 @@ impl OperationGenerator {
                 LoadAction::Update(key, self.value(load))
             }
         };
-        LoadOperation { session: self.session, action }
+        self.operation(action, load)
     }
 
     /// Returns the operation that preloads a key.
@@ -75,6 +75,23 @@ impl OperationGenerator {
         let action = match WorkloadRequest::preload(load.run.requests, key) {
             Some(request) => LoadAction::Typed(request),
             None => LoadAction::Update(key, self.value(load)),
+        };
+        self.operation(action, load)
+    }
+
+    /// Returns an action as an operation. In a run of scans, it applies to rows instead of keys.
+    fn operation(&mut self, action: LoadAction, load: &LoadState) -> LoadOperation {
+        let action = match action {
+            action if load.run.requests != Requests::Scans => action,
+            LoadAction::Read(first, _) => {
+                let count = self.rng.random_range(1..=SCAN_ROWS_MAX);
+                LoadAction::Typed(WorkloadRequest::Scan { first, count })
+            }
+            LoadAction::Insert(value) => LoadAction::Typed(WorkloadRequest::PutRow(None, value)),
+            LoadAction::Update(key, value) => {
+                LoadAction::Typed(WorkloadRequest::PutRow(Some(key), value))
+            }
+            other => other,
         };
         LoadOperation { session: self.session, action }
     }

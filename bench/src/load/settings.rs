@@ -268,6 +268,7 @@ impl RunSettings {
             Requests::GetPut => return Ok(()),
             _ if checks_versions => "does not support --history, --verify or probes",
             _ if self.max_staleness.is_some() => "does not support --max-staleness",
+            Requests::Scans if self.rmw_ratio > 0.0 => "does not support read-modify-writes",
             Requests::Transfers { .. } if !self.read_from.is_empty() => {
                 "does not support --read-from"
             }

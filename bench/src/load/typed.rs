@@ -1,4 +1,4 @@
-//! Workloads other than single gets and puts: counters, sets, multi-key reads and transfers.
+//! Workloads other than single gets and puts: scans, counters, sets, multi-key reads and transfers.
 //!
 //! They run in the same loops and are timed like gets and puts, but staleness is not measured.
 
@@ -10,6 +10,7 @@ use rand::{Rng as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use super::{
+    scans,
     shared::LoadState,
     transfers::{self, Transfer},
     window::ScheduledStart,
@@ -28,6 +29,8 @@ pub enum Requests {
     /// Gets and puts of single keys.
     #[default]
     GetPut,
+    /// Range scans and puts of rows in a sorted bucket.
+    Scans,
     /// Counter increments.
     Increment,
     /// Additions to sets of 100 elements.
@@ -46,6 +49,7 @@ impl Requests {
     pub(crate) fn bucket(self) -> Option<(&'static str, Kind)> {
         match self {
             Requests::GetPut | Requests::MultiGet => None,
+            Requests::Scans => Some(("bench-scans", Kind::Lww)),
             Requests::Increment => Some(("bench-counter", Kind::Counter)),
             Requests::SetAdd => Some(("bench-set", Kind::Set)),
             Requests::Transfers { .. } => Some(("bench-transfers", Kind::Strong)),
@@ -55,6 +59,13 @@ impl Requests {
 
 /// One request, with the indexes of its keys.
 pub(crate) enum WorkloadRequest {
+    /// Reads this number of records, beginning with the first.
+    Scan {
+        first: u32,
+        count: u32,
+    },
+    /// Writes the row of a record, or of a new one.
+    PutRow(Option<u32>, Bytes),
     Increment(u32),
     /// Adds a range of elements to a set.
     SetAdd(u32, Range<u32>),
@@ -67,7 +78,7 @@ pub(crate) enum WorkloadRequest {
 }
 
 impl WorkloadRequest {
-    /// Draws the next request of a session. Returns `None` if the run sends gets and puts.
+    /// Draws the next request of a session. Returns `None` if the run has a mix of operations.
     pub fn draw(load: &LoadState, session: u32, rng: &mut SmallRng) -> Option<WorkloadRequest> {
         let keys = load.keys.borrow();
         let written = |rng: &mut SmallRng| match load.run.shared_keys {
@@ -75,7 +86,7 @@ impl WorkloadRequest {
             false => keys.own(session, rng),
         };
         Some(match load.run.requests {
-            Requests::GetPut => return None,
+            Requests::GetPut | Requests::Scans => return None,
             Requests::Increment => WorkloadRequest::Increment(written(rng)),
             Requests::SetAdd => {
                 let element = rng.random_range(0..SET_ELEMENTS);
@@ -94,7 +105,7 @@ impl WorkloadRequest {
     /// Returns the request that preloads a key, or `None` if a plain put does.
     pub fn preload(requests: Requests, key: u32) -> Option<WorkloadRequest> {
         match requests {
-            Requests::GetPut | Requests::MultiGet => None,
+            Requests::GetPut | Requests::MultiGet | Requests::Scans => None,
             Requests::Increment => Some(WorkloadRequest::Increment(key)),
             Requests::SetAdd => Some(WorkloadRequest::SetAdd(key, 0..SET_ELEMENTS)),
             Requests::Transfers { .. } => Some(WorkloadRequest::Reset(key)),
@@ -122,8 +133,12 @@ impl LoadWorker {
         scheduled: ScheduledStart,
         measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
-        let is_read =
-            matches!(request, WorkloadRequest::MultiGet(_) | WorkloadRequest::Snapshot(_));
+        let is_read = matches!(
+            request,
+            WorkloadRequest::Scan { .. }
+                | WorkloadRequest::MultiGet(_)
+                | WorkloadRequest::Snapshot(_)
+        );
         let started_at = Instant::now();
         let outcome = self.execute(session, request, client_session).await;
         let elapsed = started_at.elapsed();
@@ -169,6 +184,18 @@ impl LoadWorker {
                 let keys: Vec<Bytes> = keys.into_iter().map(|key| self.key_name(key)).collect();
                 let replies = load.read_client(session).read_many(&keys, &self.read_options).await;
                 return replies.into_iter().try_for_each(|reply| reply.map(drop));
+            }
+            WorkloadRequest::Scan { first, count } => {
+                return scans::scan(load.read_client(session), first, count, &self.read_options)
+                    .await;
+            }
+            WorkloadRequest::PutRow(existing, value) => {
+                let record = existing.unwrap_or_else(|| load.new_key().1);
+                let stored = client.put(scans::row(record), value, None, &self.options).await;
+                if existing.is_none() {
+                    load.keys.borrow_mut().inserted(record);
+                }
+                return stored.map(drop);
             }
             WorkloadRequest::Reset(key) => {
                 return transfers::reset(&load, key, &self.options).await;

@@ -9,7 +9,7 @@
 //!   B   95 %    5 %                                  scrambled  photo tags
 //!   C  100 %                                         scrambled  a profile cache
 //!   D   95 %             5 %                         latest     status updates
-//!   E          95 % scans and 5 % inserts                       conversations (not supported)
+//!   E   95 % scans       5 %                         scrambled  threaded conversations
 //!   F   50 %                      50 %               scrambled  user records
 //! ```
 //!
@@ -34,6 +34,8 @@ pub enum Workload {
     C,
     /// Mostly reads of recently inserted keys.
     D,
+    /// Mostly scans of up to 100 rows, some inserts.
+    E,
     /// Half reads, half read-modify-writes.
     F,
     /// Counter increments.
@@ -49,22 +51,17 @@ pub enum Workload {
 /// An unsupported workload name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WorkloadParseError {
-    /// Workload E.
+    /// The name is unknown.
     #[error(
-        "workload e is not supported because it needs range scans, and keys are hashed onto the \
-         ring; use d for the same insert ratio or b for the same read ratio"
-    )]
-    Scans,
-    /// Any other unknown name.
-    #[error(
-        "unknown workload {0:?}; expected a, b, c, d or f (YCSB), counter, set, mget, \
+        "unknown workload {0:?}; expected a to f (YCSB), counter, set, mget, \
          transfers or large-data"
     )]
     Unknown(String),
 }
 
 impl Workload {
-    const YCSB: [Workload; 5] = [Workload::A, Workload::B, Workload::C, Workload::D, Workload::F];
+    const YCSB: [Workload; 6] =
+        [Workload::A, Workload::B, Workload::C, Workload::D, Workload::E, Workload::F];
 
     /// Applies this workload's operation mix, key distribution and value size to the settings.
     pub fn apply(self, run: &mut RunSettings) {
@@ -72,19 +69,20 @@ impl Workload {
             Workload::A => (0.5, 0.0, 0.0),
             Workload::B => (0.95, 0.0, 0.0),
             Workload::C | Workload::Mget => (1.0, 0.0, 0.0),
-            Workload::D => (0.95, 0.05, 0.0),
+            Workload::D | Workload::E => (0.95, 0.05, 0.0),
             Workload::F => (0.5, 0.0, 0.5),
             Workload::Counter | Workload::Set => (0.0, 0.0, 0.0),
             Workload::Transfers => (0.1, 0.0, 0.0),
         };
         run.requests = match self {
+            Workload::E => Requests::Scans,
             Workload::Counter => Requests::Increment,
             Workload::Set => Requests::SetAdd,
             Workload::Mget => Requests::MultiGet,
             Workload::Transfers => Requests::Transfers { accounts: 2 },
             _ => Requests::GetPut,
         };
-        if run.requests != Requests::GetPut {
+        if !Workload::YCSB.contains(&self) {
             (run.keys, run.value_bytes) = (1000, 100);
             run.shared_keys |= self == Workload::Transfers;
             return;
@@ -100,6 +98,7 @@ impl Workload {
     pub fn detect(run: &RunSettings) -> Option<Workload> {
         match run.requests {
             Requests::GetPut => {}
+            Requests::Scans => return Some(Workload::E),
             Requests::Increment => return Some(Workload::Counter),
             Requests::SetAdd => return Some(Workload::Set),
             Requests::MultiGet => return Some(Workload::Mget),
@@ -107,7 +106,7 @@ impl Workload {
         }
         let load = |run: &RunSettings| {
             let mix = (run.read_ratio, run.insert_ratio, run.rmw_ratio);
-            (mix, run.distribution, run.value_bytes, run.value_bytes_max)
+            (run.requests, mix, run.distribution, run.value_bytes, run.value_bytes_max)
         };
         Workload::YCSB.into_iter().find(|workload| {
             let mut same = run.clone();
@@ -128,7 +127,7 @@ impl FromStr for Workload {
             "b" => Ok(Workload::B),
             "c" => Ok(Workload::C),
             "d" => Ok(Workload::D),
-            "e" => Err(WorkloadParseError::Scans),
+            "e" => Ok(Workload::E),
             "f" => Ok(Workload::F),
             "counter" => Ok(Workload::Counter),
             "set" => Ok(Workload::Set),
@@ -150,7 +149,8 @@ mod tests {
     #[test]
     fn workload_is_detected_from_its_settings() {
         assert_eq!(Workload::detect(&RunSettings::default()), None);
-        for (name, workload) in ["a", "B", "ycsb-c", "YCSB-D", "f"].into_iter().zip(Workload::YCSB)
+        for (name, workload) in
+            ["a", "B", "ycsb-c", "YCSB-D", "e", "f"].into_iter().zip(Workload::YCSB)
         {
             assert_eq!(name.parse(), Ok(workload));
             let mut run = RunSettings::default();
@@ -158,9 +158,9 @@ mod tests {
             run.check().unwrap();
             assert_eq!(Workload::detect(&run), Some(workload));
             run.distribution = Distribution::Uniform;
-            assert_eq!(Workload::detect(&run), None);
+            // No other setting selects scans, so they keep their name.
+            assert_eq!(Workload::detect(&run), (workload == Workload::E).then_some(workload));
         }
-        assert_eq!("e".parse::<Workload>(), Err(WorkloadParseError::Scans));
         assert_eq!("g".parse::<Workload>(), Err(WorkloadParseError::Unknown("g".into())));
     }
 }

@@ -182,7 +182,7 @@ fn load_type(report: &BenchReport) -> String {
 fn mix(run: &Configuration) -> String {
     let update_ratio = 1.0 - run.read_ratio - run.insert_ratio - run.rmw_ratio;
     let parts = [
-        (run.read_ratio, "reads"),
+        (run.read_ratio, if run.workload == Some(Workload::E) { "scans" } else { "reads" }),
         (update_ratio, "updates"),
         (run.insert_ratio, "inserts"),
         (run.rmw_ratio, "read-modify-writes"),
@@ -332,8 +332,10 @@ fn list(counts: &BTreeMap<String, u64>) -> String {
 
 fn consistency(report: &BenchReport) -> Vec<SummaryBlock> {
     let mut lines: Vec<String> = report.transfers.iter().flat_map(transfers).collect();
-    let is_measured =
-        !matches!(report.configuration.workload, Some(Workload::Mget | Workload::Transfers));
+    let is_measured = !matches!(
+        report.configuration.workload,
+        Some(Workload::E | Workload::Mget | Workload::Transfers)
+    );
     if report.reads.count > 0 && is_measured {
         lines.push(stale_reads(&report.staleness));
         lines.extend(report.bounded.iter().flat_map(datacenters::bounded));

@@ -166,8 +166,8 @@ understate the stall (coordinated omission). With --rate the load is an open loo
 sent on schedule, and latency is measured from the scheduled time.
 
 YCSB workloads: a 50 % reads, 50 % updates; b 95 % reads, 5 % updates; c only reads; d 95 % reads of
-recent inserts, 5 % inserts; f 50 % reads, 50 % read-modify-writes. Workload e needs range scans,
-which Atoll does not support.
+recent inserts, 5 % inserts; e 95 % scans of 1 to 100 rows, 5 % inserts; f 50 % reads, 50 %
+read-modify-writes.
 
 Key distributions: zipf selects the k-th most popular key in proportion to 1/k^0.99; scrambled is
 YCSB's scrambled Zipfian, whose most popular key gets 3.8 %; latest favors the newest keys.
@@ -466,7 +466,7 @@ mod tests {
         let custom = run("--mix read=70,update=20,rmw=5,insert=5 --dist hotspot").unwrap();
         assert_eq!(shares(&custom), [0.7, 0.05, 0.05]);
         for (invalid_options, reason) in [
-            ("--workload e", "needs range scans"),
+            ("--workload g", "expected a to f"),
             ("--workload g", "expected a, b, c, d or f"),
             ("--workload a --read-ratio 1", "cannot be used with"),
             ("--mix read=70", "must add up to 100"),

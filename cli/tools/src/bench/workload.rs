@@ -14,7 +14,7 @@ use crate::exit::CliError;
 /// The requests to send, and the keys and values to use.
 #[derive(Debug, Args)]
 pub struct WorkloadArgs {
-    /// A named workload: a, b, c, d or f (YCSB), counter, set, mget, transfers or large-data
+    /// A named workload: a to f (YCSB), counter, set, mget, transfers or large-data
     #[arg(long, value_name = "NAME", value_parser = parse_workload)]
     workload: Option<WorkloadName>,
     /// Share of reads, the rest are updates: 0 only writes, 1 only reads [default: 0.5]

@@ -1,0 +1,174 @@
+//! Measures the CPU time that all nodes spend on one operation with rows, beside a plain get and
+//! put.
+//!
+//! ```text
+//!   atoll testnet up --nodes 3; eval "$(atoll testnet env)"
+//!   cargo run --release -p atoll-bench --example rows -- 1000000
+//! ```
+//!
+//! The argument is the number of elements of the large set. The operations take turns in five
+//! rounds, with 32 in flight and values of 1 KiB, and the output shows the median of each.
+
+use std::{cell::Cell, env, error::Error, time::Duration};
+
+use atoll_client::{
+    Client, Kind, Operation, Options, Profile, Range, RequestError, Row, RowChange,
+    bucket::{BucketSpec, Layout},
+};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use rand::random_range;
+use tokio::time::Instant;
+
+const ROUNDS: usize = 5;
+const ROUND_TIME: Duration = Duration::from_secs(1);
+const IN_FLIGHT: u32 = 32;
+const KEYS: u32 = 64;
+const ROWS: u32 = 100;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    Get,
+    Put,
+    SortedPut,
+    Page,
+    ReversePage,
+    StrongPage,
+    CountOf1000Rows,
+    BatchOf100Rows,
+    /// An operation on a set with this number of elements.
+    SetAdd(u32),
+    SetContains(u32),
+}
+
+struct Fixture {
+    client: Client,
+    value: Bytes,
+}
+
+fn options(bucket: &str) -> Options {
+    Options {
+        bucket: Some(format!("bench-rows-{bucket}")),
+        timeout: Some(TIMEOUT),
+        ..Options::default()
+    }
+}
+
+fn name(number: u32) -> String {
+    format!("{number:010}")
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let elements: u32 = env::args().nth(1).ok_or("usage: rows ELEMENTS")?.parse()?;
+    let client = Client::connect(&Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?).await?;
+    let fixture = Fixture { client, value: rand::random_iter::<u8>().take(1024).collect() };
+    fixture.load(elements).await?;
+    use Work::*;
+    let mut all =
+        vec![Get, Put, SortedPut, Page, ReversePage, StrongPage, CountOf1000Rows, BatchOf100Rows];
+    all.extend([SetAdd, SetContains].into_iter().flat_map(|work| [work(100), work(elements)]));
+    let mut samples = vec![Vec::new(); all.len()];
+    for round in 1..=ROUNDS {
+        eprintln!("round {round} of {ROUNDS}");
+        for (work, samples) in all.iter().zip(&mut samples) {
+            samples.push(fixture.measure(*work).await?);
+        }
+    }
+    samples.iter_mut().for_each(|samples| samples.sort_by(f64::total_cmp));
+    let medians: Vec<f64> = samples.iter().map(|samples| samples[ROUNDS / 2]).collect();
+    for (work, micros) in all.iter().zip(&medians) {
+        let (work, gets, puts) = (format!("{work:?}"), micros / medians[0], micros / medians[1]);
+        println!("{work:24} {micros:8.1} µs {gets:7.2} gets {puts:7.2} puts");
+    }
+    Ok(())
+}
+
+impl Fixture {
+    async fn load(&self, elements: u32) -> Result<(), RequestError> {
+        for (bucket, kind, layout) in [
+            ("plain", Kind::Lww, Layout::default()),
+            ("sorted", Kind::Lww, Layout::sorted()),
+            ("strong", Kind::Strong, Layout::sorted()),
+            ("set", Kind::Flag, Layout::sorted()),
+        ] {
+            let (name, (n, datacenters, properties)) =
+                (format!("bench-rows-{bucket}"), Default::default());
+            let spec = BucketSpec { name, kind, n, datacenters, layout, properties };
+            self.client.create_bucket(spec, &Options::default()).await?;
+            for key in (0..KEYS).filter(|_| kind != Kind::Flag) {
+                try_join_all((0..ROWS).map(|row| self.put(bucket, key, row))).await?;
+            }
+        }
+        for size in [100, 1000, elements] {
+            eprintln!("loading a set of {size} elements");
+            for first in (0..size).step_by(1000) {
+                let add = |element| RowChange::new(name(element), Operation::Enable);
+                let changes: Vec<_> = (first..size.min(first + 1000)).map(add).collect();
+                self.client.batch(name(size), &changes, &options("set")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn put(&self, bucket: &str, key: u32, row: u32) -> Result<(), RequestError> {
+        let row = match bucket {
+            "plain" => Row::from(&name(key * ROWS + row)),
+            _ => Row::new(name(key), name(row)),
+        };
+        self.client.put(row, self.value.clone(), None, &options(bucket)).await.map(drop)
+    }
+
+    async fn perform(&self, work: Work) -> Result<(), RequestError> {
+        let (client, key, row) = (&self.client, random_range(0..KEYS), random_range(0..ROWS));
+        let page = async |bucket, range: Range| {
+            let page = client.range(name(key), &range, &options(bucket)).await?;
+            assert_eq!(page.rows.len(), ROWS as usize, "every key fills a page");
+            Ok(())
+        };
+        let element = |size| Row::new(name(size), name(random_range(0..size)));
+        match work {
+            Work::Get => client.get(&name(key * ROWS + row), &options("plain")).await.map(drop),
+            Work::Put => self.put("plain", key, row).await,
+            Work::SortedPut => self.put("sorted", key, row).await,
+            Work::Page => page("sorted", Range::all()).await,
+            Work::ReversePage => page("sorted", Range::all().reverse()).await,
+            Work::StrongPage => page("strong", Range::all()).await,
+            Work::CountOf1000Rows => {
+                client.count(name(1000), &Range::all(), &options("set")).await.map(drop)
+            }
+            Work::BatchOf100Rows => {
+                let changes: Vec<_> =
+                    (0..ROWS).map(|row| RowChange::put(name(row), "a small value")).collect();
+                client.batch(name(KEYS + key), &changes, &options("sorted")).await.map(drop)
+            }
+            Work::SetAdd(size) => client
+                .change(element(size), &Operation::Enable, None, &options("set"))
+                .await
+                .map(drop),
+            Work::SetContains(size) => client.read(element(size), &options("set")).await.map(drop),
+        }
+    }
+
+    /// Returns the CPU time of all nodes per operation, in microseconds.
+    async fn measure(&self, work: Work) -> Result<f64, RequestError> {
+        let (before, count) = (self.cpu_micros().await?, Cell::new(0_u32));
+        let until = Instant::now() + ROUND_TIME;
+        let worker = async || {
+            while Instant::now() < until {
+                self.perform(work).await?;
+                count.set(count.get() + 1);
+            }
+            Ok::<_, RequestError>(())
+        };
+        try_join_all((0..IN_FLIGHT).map(|_| worker())).await?;
+        Ok((self.cpu_micros().await? - before) as f64 / f64::from(count.get()))
+    }
+
+    async fn cpu_micros(&self) -> Result<u64, RequestError> {
+        let view = self.client.view();
+        let statuses = view.members().iter().map(|member| self.client.status(member.id, TIMEOUT));
+        Ok(try_join_all(statuses).await?.iter().map(|status| status.cpu_micros).sum())
+    }
+}
