@@ -251,7 +251,7 @@ pub enum Mutation {
     ScanPoolsOwnerSets,
     /// An owner with unverified data counts toward the quorum of a range read.
     RangeCountsUnverified,
-    /// An owner reads its GC watermark some time after the rows of a range.
+    /// An owner that has no rows in a range reads its GC watermark some time after the scan.
     RangeWatermarkReadLater,
     /// A range read joins rows without the owners' GC watermarks.
     RangeWithoutWatermarks,

@@ -89,8 +89,8 @@ impl OwnerScan<'_> {
             if corruption != replica.corruption_generation() || before != watermark() {
                 continue;
             }
-            if mutation::is_on(Mutation::RangeWatermarkReadLater) {
-                tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+            if mutation::is_on(Mutation::RangeWatermarkReadLater) && page.rows.is_empty() {
+                tokio::time::sleep(std::time::Duration::from_secs(40)).await;
                 page.header.watermark = watermark();
             } else {
                 page.header.watermark = before;

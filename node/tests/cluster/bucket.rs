@@ -15,7 +15,7 @@ use atoll_ring::{NodeId, Token, View};
 use atoll_wire::{
     BucketChange, BucketId, Failure, GetRequest, ReadResponse, RegistryChange, Reply, Request,
     WriteRequest, WriteResponse,
-    bucket::{BucketSpec, Properties},
+    bucket::{BucketSpec, Layout, Properties},
 };
 use bytes::Bytes;
 
@@ -67,13 +67,22 @@ impl TestBucket {
         kind: Kind,
         properties: Properties,
     ) -> TestBucket {
+        TestBucket::create_with_layout(cluster, kind, Layout::default(), properties).await
+    }
+
+    pub async fn create_with_layout(
+        cluster: &TestCluster,
+        kind: Kind,
+        layout: Layout,
+        properties: Properties,
+    ) -> TestBucket {
         let name = format!("of {kind}");
         let change = RegistryChange::Create(BucketSpec {
             name,
             kind,
             n: None,
             datacenters: Vec::new(),
-            layout: Default::default(),
+            layout,
             properties,
         });
         let request =

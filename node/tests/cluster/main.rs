@@ -62,6 +62,7 @@ mod replicas;
 mod request_stats;
 mod retire;
 mod rollback;
+mod rows;
 mod scrub;
 mod sessions;
 mod siblings;

@@ -243,7 +243,7 @@ fn resolve(
     let resolve_key = |key: &String| {
         let mut record = newest(key);
         if let Some(intent) = record.intent() {
-            let anchor = newest(&format!("strong/{}", String::from_utf8_lossy(&intent.anchor)));
+            let anchor = newest(&format!("strong/{}", crate::cluster::key_text(&intent.anchor)));
             if anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed {
                 record = record.with_intent_applied();
             }

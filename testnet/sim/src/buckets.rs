@@ -46,6 +46,13 @@ pub async fn create_typed(world: &RefCell<SimWorld>, client_id: NodeId) {
     world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
 }
 
+/// Creates the sorted register bucket.
+pub async fn create_sorted(world: &RefCell<SimWorld>, client_id: NodeId) {
+    let created =
+        create(world, client_id, crate::rows::BUCKET, Kind::Register, REPLICATION_FACTOR).await;
+    assert_eq!(created, crate::rows::register_bucket());
+}
+
 /// Creates the strong bucket.
 pub async fn create_strong(world: &RefCell<SimWorld>, client_id: NodeId) {
     let kind = Kind::Strong;
@@ -70,7 +77,11 @@ async fn create(
         kind,
         n: Some(n),
         datacenters,
-        layout: Default::default(),
+        layout: if world.borrow().cluster.has_rows() {
+            crate::rows::layout(name)
+        } else {
+            Default::default()
+        },
         properties,
     });
     let request =

@@ -82,6 +82,8 @@ pub struct SimCluster {
     pub keys: Vec<String>,
     /// The bucket of each kind, whether or not it exists yet. IDs are derived from the definition.
     buckets: Vec<(Kind, BucketId)>,
+    /// The bucket of most registers.
+    register_bucket: BucketId,
     /// True if the run has the bucket [`WIDE_BUCKET`].
     pub is_wide: bool,
     /// Notified when a node starts serving.
@@ -167,6 +169,7 @@ impl SimCluster {
             unverified_start: UnverifiedStart::Serve,
             keys: Vec::new(),
             buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_for_kind(kind))).collect(),
+            register_bucket: BucketId::default_bucket(REPLICATION_FACTOR),
             is_wide: false,
             node_ready: Arc::new(Notify::new()),
             machines: (1..=nodes).map(machine).collect(),
@@ -193,6 +196,19 @@ impl SimCluster {
         self.machines.values_mut().for_each(|machine| machine.initial_view = initial_view.clone());
         self.log = SeededLog::new(view, rng.next_u64());
         self.is_wide = true;
+    }
+
+    /// Stores most registers and all strong keys as rows; see [`crate::rows`].
+    pub fn use_rows(&mut self) {
+        self.register_bucket = crate::rows::register_bucket();
+        for (kind, id) in &mut self.buckets {
+            *id = id.with_layout(&crate::rows::layout(kind.as_str()));
+        }
+    }
+
+    /// Returns true after [`SimCluster::use_rows`].
+    pub fn has_rows(&self) -> bool {
+        self.register_bucket.is_sorted()
     }
 
     /// Makes all nodes use the real storage engine. Must be called before the first start.
@@ -469,14 +485,21 @@ impl SimCluster {
     /// Maps a key name to its bucket and key. A prefix before a slash names the kind of the bucket.
     /// A few names belong to [`NARROW_BUCKET`] and [`WIDE_BUCKET`], and all others to the default
     /// bucket.
-    pub fn locate<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
+    pub fn locate(&self, name: &str) -> (BucketId, Bytes) {
+        match self.split_name(name) {
+            (bucket, sort_key) if bucket.is_sorted() => (bucket, crate::rows::record_key(sort_key)),
+            (bucket, key) => (bucket, Bytes::copy_from_slice(key.as_bytes())),
+        }
+    }
+
+    fn split_name<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
         let Some((kind_name, key)) = name.split_once('/') else {
             let registers =
                 |bucket, replicas| BucketId::new(bucket, Kind::Register.as_str(), replicas, 0);
             let bucket = match name {
                 _ if NARROW_KEYS.contains(&name) => self.narrow_bucket().id(),
                 _ if WIDE_KEYS.contains(&name) => registers(WIDE_BUCKET, WIDE_REPLICAS),
-                _ => BucketId::default_bucket(REPLICATION_FACTOR),
+                _ => self.register_bucket,
             };
             return (bucket, name);
         };
@@ -488,7 +511,7 @@ impl SimCluster {
 
     /// Returns the bucket of a key.
     pub fn bucket(&self, name: &str) -> BucketId {
-        self.locate(name).0
+        self.split_name(name).0
     }
 
     /// Returns the replication factor of a key, assuming partitions have enough owners.
@@ -518,7 +541,7 @@ impl SimCluster {
         let (bucket, key) = self.locate(name);
         let token = ContextToken::from(token.clone());
         let cluster = self.head().cluster().0;
-        Some(token.open(&SECRET, &cluster, &bucket.0, key.as_bytes()).expect("valid context token"))
+        Some(token.open(&SECRET, &cluster, &bucket.0, &key).expect("valid context token"))
     }
 
     /// Returns the owners of a key, including future owners while its partition is moving.
@@ -528,7 +551,7 @@ impl SimCluster {
 
     fn token(&self, key: &str) -> Token {
         let (bucket, key) = self.locate(key);
-        bucket.token(key.as_bytes())
+        bucket.token(&key)
     }
 
     /// Returns the partition of a key.
@@ -540,7 +563,7 @@ impl SimCluster {
     pub fn row(&self, key: &str) -> Bytes {
         let token = self.token(key);
         let (bucket, key) = self.locate(key);
-        rows::data(partitions().for_token(token), bucket, key.as_bytes())
+        rows::data(partitions().for_token(token), bucket, &key)
     }
 }
 
@@ -714,5 +737,11 @@ pub fn decode_row(space: Keyspace, row: &Bytes, value: &Bytes) -> (Bytes, RowCon
 /// Returns the key of a data row as text.
 pub fn row_key(data_row: &Bytes) -> String {
     let key = rows::bucket_and_key(data_row).map(|(_, key)| key).unwrap_or_default();
-    String::from_utf8_lossy(&key).into_owned()
+    key_text(&key)
+}
+
+/// Returns a plain key, or the sort key of a row, as text.
+pub fn key_text(key: &Bytes) -> String {
+    let sort_key = atoll_wire::row_key::decode(key).map(|(_, sort_key)| sort_key);
+    String::from_utf8_lossy(sort_key.as_ref().unwrap_or(key)).into_owned()
 }

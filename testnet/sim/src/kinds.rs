@@ -229,7 +229,6 @@ impl TypedClient {
             let world = &mut world.borrow_mut();
             let via = profile::draw_coordinator(&mut self.rng, &world.cluster, &planned.quorum);
             let (bucket, key) = world.cluster.locate(&planned.key);
-            let key = Bytes::copy_from_slice(key.as_bytes());
             let kind = key_kind(&planned.key);
             let updates = planned.change.as_ref().map(|change| to_updates(change, kind));
             let context = world.cluster.decode_context(&planned.key, &planned.context);

@@ -41,6 +41,7 @@ pub mod nemesis;
 pub mod operator;
 pub mod profile;
 pub mod recorder;
+pub mod rows;
 pub mod run;
 pub mod session;
 pub mod stats;

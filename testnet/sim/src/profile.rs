@@ -19,6 +19,8 @@ pub enum SimProfile {
     /// One or several datacenters, drifting monotonic clocks, and additional clients that send
     /// reads with a staleness bound at a high rate.
     Staleness,
+    /// One or several datacenters, with sorted buckets, range reads and batches.
+    Rows,
 }
 
 impl SimProfile {
@@ -28,6 +30,7 @@ impl SimProfile {
             SimProfile::Basic => "basic",
             SimProfile::Datacenters => "datacenters",
             SimProfile::Staleness => "staleness",
+            SimProfile::Rows => "rows",
         }
     }
 }
@@ -71,7 +74,8 @@ impl Layout {
         match profile {
             SimProfile::Basic => Layout::single(nodes),
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
-            SimProfile::Staleness | SimProfile::Datacenters => Layout {
+            SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
+            SimProfile::Rows | SimProfile::Staleness | SimProfile::Datacenters => Layout {
                 wan_delay: Duration::from_millis(rng.choose(&[2, 30, 30, 75])),
                 pins_narrow_bucket: rng.happens(500),
                 ..Layout::new(rng.choose(&DATACENTER_LAYOUTS))

@@ -164,6 +164,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         downtime_max: Duration::from_secs(rng.choose(&[100_000, 100_000, 6])),
     };
     let mut cluster = SimCluster::with_layout(layout, limits, &mut rng);
+    if settings.profile == SimProfile::Rows {
+        cluster.use_rows();
+    }
     let keys = ["a", "b", "c", "d"][..rng.between(2, 4) as usize].iter();
     let mut keys: Vec<String> =
         keys.chain(&COLD_KEYS).chain(&NARROW_KEYS).map(|key| (*key).to_owned()).collect();
@@ -295,6 +298,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
 
     nemesis.begin(&world).await;
     buckets::create_narrow(&world, NodeId(FIRST_CLIENT_ID)).await;
+    if settings.profile == SimProfile::Rows {
+        buckets::create_sorted(&world, NodeId(FIRST_CLIENT_ID)).await;
+    }
     if is_wide {
         buckets::create_wide(&world, NodeId(FIRST_CLIENT_ID)).await;
     }
@@ -539,6 +545,7 @@ async fn await_convergence(
     for key in &keys {
         final_reader.read_from_all_owners(world, key).await;
     }
+    final_reader.check_value_indexes(world).await;
     kinds::read_all(world, FINAL_READER).await;
     strong::read_all(world, FINAL_READER).await;
     settle().await; // A strong read may run a Paxos round. The checker reports any difference.

@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod bounded;
+mod rows;
 
 use bounded::BoundedReader;
 
@@ -133,7 +134,9 @@ impl RegisterClient {
                 return;
             }
             let planned = self.next_request(&world.borrow());
-            if let Some(planned) = planned {
+            if let Some(planned) = planned
+                && !self.send_for_rows(world, &planned).await
+            {
                 let mut next = self.send(world, &planned).await;
                 for _ in 0..2 {
                     if matches!(next, RetryDecision::Retry) && self.rng.happens(400) {
@@ -357,12 +360,15 @@ impl RegisterClient {
             let padding = if self.rng.happens(30) { 2000 } else { 0 };
             let session = self.session_tokens.as_ref();
             let session = session.map(|all| all.get(&planned.key).cloned().unwrap_or_default());
-            let request = planned.request(op, padding, session);
+            let (bucket, key) = world.cluster.locate(&planned.key);
+            // An indexed value has at most 1,024 bytes.
+            let padding = if bucket.is_indexed() { padding / 2 } else { padding };
+            let request = planned.request(key, op, padding, session);
             let envelope = Envelope {
                 epoch,
                 remaining_ms: planned.timeout_ms,
                 operation: op.into(),
-                bucket: world.cluster.bucket(&planned.key),
+                bucket,
                 trace: false,
                 role: Role::Client,
             };
@@ -472,8 +478,7 @@ impl RegisterClient {
 }
 
 impl RegisterRequest {
-    fn request(&self, op: Op, padding: usize, session: Option<Bytes>) -> Request {
-        let key = Bytes::copy_from_slice(self.key.as_bytes());
+    fn request(&self, key: Bytes, op: Op, padding: usize, session: Option<Bytes>) -> Request {
         let context =
             self.context_source.as_ref().map(|(_, context)| context.clone()).unwrap_or_default();
         let quorum = self.quorum;

@@ -39,6 +39,10 @@ pub struct SimStats {
     pub quorum_overlap_reads: u64,
     /// Successful reads with a staleness bound.
     pub bounded_reads: u64,
+    /// Pages of range reads.
+    pub pages: u64,
+    /// Acknowledged batches of rows.
+    pub batches: u64,
     /// Bounded reads that one replica answered alone.
     pub from_one_replica: u64,
     /// Bounded reads that had to return an earlier write.
@@ -103,6 +107,8 @@ impl SimStats {
         self.reads += other.reads;
         self.quorum_overlap_reads += other.quorum_overlap_reads;
         self.bounded_reads += other.bounded_reads;
+        self.pages += other.pages;
+        self.batches += other.batches;
         self.from_one_replica += other.from_one_replica;
         self.bounded_overlap_reads += other.bounded_overlap_reads;
         self.typed_writes += other.typed_writes;
@@ -165,6 +171,10 @@ impl fmt::Display for SimStats {
                 "      with a bound      {} ({} from one replica, {} had to return a write)",
                 self.bounded_reads, self.from_one_replica, self.bounded_overlap_reads
             )?;
+        }
+        if self.pages > 0 {
+            writeln!(f, "    pages of rows       {}", self.pages)?;
+            writeln!(f, "    batches of rows     {}", self.batches)?;
         }
         writeln!(f, "    no response         {}", self.unanswered)?;
         writeln!(f, "    exempt              {}", self.exempt)?;

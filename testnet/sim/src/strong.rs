@@ -22,6 +22,8 @@ use bytes::Bytes;
 
 use crate::{session::FIRST_CLIENT_ID, world::SimWorld};
 
+mod rows;
+
 /// The number of strong-key clients in a run.
 pub const CLIENTS: u32 = 3;
 
@@ -91,6 +93,10 @@ impl StrongClient {
             tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
             if world.borrow().is_finished {
                 return;
+            }
+            if world.borrow().cluster.has_rows() && self.rng.happens(300) {
+                self.read_page(world).await;
+                continue;
             }
             if cycles_key && self.rng.happens(400) {
                 self.cycle_collected_key(world, &mut was_written).await;
@@ -186,7 +192,7 @@ impl StrongClient {
         progress_token: &Bytes,
         is_retry: bool,
     ) -> AttemptOutcome {
-        let key = Bytes::copy_from_slice(world.borrow().cluster.locate(name).1.as_bytes());
+        let key = world.borrow().cluster.locate(name).1;
         let request = request(op, key, strong_op, self.token, progress_token, is_retry);
         match self.call(world, op, name, request).await {
             Some(Ok((epoch, reply))) => {
@@ -234,7 +240,7 @@ impl StrongClient {
             world.recorder.event(HistoryEvent::StrongBegin(invocation));
             let operation = generator::to_operation(op.cast_signed(), strong_op);
             parts.push(TransactionPart {
-                key: Bytes::copy_from_slice(world.cluster.locate(key).1.as_bytes()),
+                key: world.cluster.locate(key).1,
                 condition: generator::to_condition(strong_op),
                 token: 0,
                 ttl_ms: None,

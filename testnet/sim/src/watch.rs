@@ -15,7 +15,6 @@ use atoll_check::{
 use atoll_ring::{Epoch, NodeId, QuorumRequest};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{Channel, Envelope, GetRequest, ReadRepairMode, Reply, Request, Role};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -107,7 +106,7 @@ impl Watcher {
             let cluster = &world.borrow().cluster;
             let (bucket, key) = cluster.locate(KEY);
             let get = GetRequest {
-                key: Bytes::copy_from_slice(key.as_bytes()),
+                key,
                 session: None,
                 quorum: QuorumRequest::default(),
                 repair: ReadRepairMode::Async,

@@ -8,4 +8,5 @@ mod frames;
 mod golden;
 mod receipt;
 mod role;
+mod rows;
 mod trace;

@@ -15,6 +15,7 @@ mod gc;
 mod kv679;
 mod moving;
 mod relays;
+mod rows;
 mod same_seed;
 mod simulated_cluster;
 mod staleness;
