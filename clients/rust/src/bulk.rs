@@ -86,14 +86,14 @@ impl BulkClient {
         self.batch_keys.load(Relaxed).min(self.read_keys_max.load(Relaxed))
     }
 
-    /// Returns a page of the bucket's keys, as [`Client::keys`] does.
+    /// Returns a page of the bucket's record keys, as [`Client::record_keys`] does.
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn keys(&self, page: Option<&Bytes>) -> Result<KeysPage, RequestError> {
         let mut backoff = Backoff::new();
         loop {
-            match self.client.keys(b"", page, usize::MAX, &self.options).await {
+            match self.client.record_keys(b"", page, usize::MAX, &self.options).await {
                 Err(error) if backoff.allows(&error) => backoff.wait().await,
                 outcome => return outcome,
             }

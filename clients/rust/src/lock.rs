@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 use tokio::time::Instant;
 
-use crate::{ChangeCondition, Client, NodeId, Options, ReadValue, RequestError, Ttl};
+use crate::{ChangeCondition, Client, NodeId, Options, ReadValue, RequestError, Row, Ttl};
 use lease::{LockLease, Uptimes};
 
 /// The holder of a lock.
@@ -304,8 +304,14 @@ impl<'a> LockKey<'a> {
         }
     }
 
+    /// Returns the record of the lock or its queue. In a sorted bucket, it has the empty sort key.
+    async fn row(&self, key: &[u8]) -> Result<Row, RequestError> {
+        let is_sorted = self.client.bucket(&self.options).await?.id.is_sorted();
+        Ok(if is_sorted { Row::new(key, b"") } else { key.into() })
+    }
+
     async fn read(&self) -> Result<LockRecord, LockError> {
-        let reply = self.client.read(&self.key, &self.options).await?;
+        let reply = self.client.read(self.row(&self.key).await?, &self.options).await?;
         let ReadValue::Strong { revision, value, .. } = reply.value else {
             return Err(LockError::NotALock { revision: 0 });
         };
@@ -355,7 +361,7 @@ impl<'a> LockKey<'a> {
         };
         let only_if = ChangeCondition::Revision(revision);
         let options = Options { only_if, ..self.options.clone() };
-        match self.client.change(key, &operation, None, &options).await {
+        match self.client.change(self.row(key).await?, &operation, None, &options).await {
             Ok(reply) => Ok(Some(reply.receipt.consensus.map_or(0, |result| result.revision))),
             Err(error) if error.revision().is_some() => Ok(None),
             Err(error) => Err(error),

@@ -85,7 +85,7 @@ impl PrewriteRead {
 }
 
 /// Returns true if too few owners responded in time.
-fn is_quorum_error(error: &RequestError) -> bool {
+pub(crate) fn is_quorum_error(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure)
         if matches!(failure.code, ErrorCode::ReadQuorumNotMet | ErrorCode::DeadlinePassed))
 }

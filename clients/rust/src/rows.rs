@@ -2,12 +2,13 @@
 
 use std::ops::Deref;
 
-use atoll_wire::row_key;
+use atoll_wire::{ErrorCode, row_key};
 use bytes::Bytes;
 
 use crate::{Client, Options, RequestError};
 
 mod batch;
+mod contexts;
 mod range;
 mod read;
 
@@ -68,6 +69,30 @@ impl Client {
             Box::pin(self.sorted_bucket(options)).await?;
         }
         Ok(row.record_key)
+    }
+
+    /// Checks that a name from a user has a sort key exactly if its bucket is sorted. Without this
+    /// check, a binary key could be mistaken for a record key.
+    ///
+    /// # Errors
+    /// `wrong kind` if the sort key is missing or superfluous.
+    pub async fn check_row(&self, row: &Row, options: &Options) -> Result<(), RequestError> {
+        if row.has_sort_key {
+            return Box::pin(self.sorted_bucket(options)).await.map(drop);
+        }
+        let needs_sort_key = |bucket: &crate::buckets::ResolvedBucket| bucket.id.is_sorted();
+        if !needs_sort_key(&self.bucket(options).await?) {
+            return Ok(());
+        }
+        let bucket = Box::pin(self.refresh_bucket(options)).await?;
+        if !needs_sort_key(&bucket) {
+            return Ok(());
+        }
+        let detail = format!(
+            "bucket `{}` is sorted, so the request needs a sort key (--sort), which may be empty",
+            bucket.definition().name
+        );
+        Err(RequestError::refused(ErrorCode::WrongKind, detail))
     }
 
     /// Resolves a bucket that must be sorted. The cached definition may be that of a dropped bucket

@@ -33,6 +33,7 @@
 
 pub(crate) mod counting;
 pub(crate) mod file;
+mod rows;
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -44,7 +45,8 @@ use serde::{Deserialize, Serialize};
 use counting::{RunningTotals, SendTime, is_increment_only};
 
 use crate::{
-    Client, GetReply, Options, ReadReply, RequestError, SessionFile, SessionFileError, WriteReply,
+    Client, GetReply, Options, ReadReply, RequestError, Row, SessionFile, SessionFileError,
+    WriteReply,
 };
 
 /// The maximum number of keys that a session tracks. Evicting a key would break the session
@@ -55,6 +57,9 @@ pub const SESSION_KEYS_MAX: usize = 10_000;
 
 /// A sequence of reads and writes with session guarantees. The guarantees refer to the order of its
 /// operations, so it runs one at a time.
+///
+/// A session tracks each row of a sorted bucket like a key. It has no batches, because the reply to
+/// a batch lacks the contexts of its rows.
 pub struct Session<'a> {
     client: &'a Client,
     state: SessionState,
@@ -181,7 +186,20 @@ impl Session<'_> {
     ///
     /// # Errors
     /// See [`RequestError`]. A `session not satisfied` error describes what is missing.
-    pub async fn read(&mut self, key: &[u8], options: &Options) -> Result<ReadReply, RequestError> {
+    pub async fn read(
+        &mut self,
+        key: impl Into<Row>,
+        options: &Options,
+    ) -> Result<ReadReply, RequestError> {
+        let key = self.client.record_key(key.into(), options).await?;
+        self.read_record(&key, options).await
+    }
+
+    async fn read_record(
+        &mut self,
+        key: &[u8],
+        options: &Options,
+    ) -> Result<ReadReply, RequestError> {
         let session_key = self.resolve_key(key, options).await?;
         let session_context = match self.tracks_contexts {
             true => self.state.required_context(&session_key, None)?,
@@ -198,7 +216,11 @@ impl Session<'_> {
     ///
     /// # Errors
     /// See [`Session::read`].
-    pub async fn get(&mut self, key: &[u8], options: &Options) -> Result<GetReply, RequestError> {
+    pub async fn get(
+        &mut self,
+        key: impl Into<Row>,
+        options: &Options,
+    ) -> Result<GetReply, RequestError> {
         self.read(key, options).await?.into_values()
     }
 
@@ -208,12 +230,13 @@ impl Session<'_> {
     /// See [`RequestError`].
     pub async fn put(
         &mut self,
-        key: &[u8],
+        key: impl Into<Row>,
         value: impl Into<Bytes>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
         let put = Operation::Put { value: value.into(), expires_ms: None };
-        let context = self.context(key, options).await?;
+        let key = key.into();
+        let context = self.context(&key, options).await?;
         self.change(key, &put, context.as_ref(), options).await
     }
 
@@ -227,7 +250,7 @@ impl Session<'_> {
     /// ([`Options::operation`]), in which case it may be retried with the same ID.
     pub async fn increment(
         &mut self,
-        key: &[u8],
+        key: impl Into<Row>,
         by: i64,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
@@ -260,6 +283,17 @@ impl Session<'_> {
     /// # Errors
     /// See [`RequestError`].
     pub async fn change(
+        &mut self,
+        key: impl Into<Row>,
+        operation: &Operation,
+        context: Option<&ContextToken>,
+        options: &Options,
+    ) -> Result<WriteReply, RequestError> {
+        let key = self.client.record_key(key.into(), options).await?;
+        self.change_record(&key, operation, context, options).await
+    }
+
+    async fn change_record(
         &mut self,
         key: &[u8],
         operation: &Operation,

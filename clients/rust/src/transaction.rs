@@ -185,7 +185,11 @@ impl Transaction<'_> {
             parts.sort_by(|(_, left), (_, right)| left.key.cmp(&right.key));
         }
         let (positions, parts): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
-        let replies = client.change_strong(ChangeTarget::Transaction(&parts), options).await?;
+        let replies = client.change_strong(ChangeTarget::Transaction(&parts), options).await;
+        let replies = replies.map_err(|error| match bucket.id.is_sorted() {
+            true => name_rows(error, &parts),
+            false => error,
+        })?;
         let mut replies: Vec<_> = positions.into_iter().zip(replies).collect();
         replies.sort_by_key(|(position, _)| *position);
         let result = |(_, reply)| match reply {
@@ -194,6 +198,18 @@ impl Transaction<'_> {
         };
         Ok(replies.into_iter().map(result).collect())
     }
+}
+
+/// Replaces the record keys that a node quotes in an error by their keys and sort keys.
+fn name_rows(mut error: RequestError, parts: &[TransactionPart]) -> RequestError {
+    let RequestError::Failed(failure) = &mut error else { return error };
+    for part in parts {
+        let Some((key, sort_key)) = atoll_wire::row_key::decode(&part.key) else { continue };
+        let quoted = format!("key `{}`", String::from_utf8_lossy(&part.key));
+        let [key, sort_key] = [&key[..], &sort_key].map(String::from_utf8_lossy);
+        failure.detail = failure.detail.replace(&quoted, &format!("row `{key}[{sort_key}]`"));
+    }
+    error
 }
 
 /// Adds an expiry time to an encoded put that has none.

@@ -254,6 +254,8 @@ impl<'a> Acquisition<'a, '_> {
     /// Waits until the lock has probably changed. The caller cancels this after `delay`.
     async fn await_change(&self, mut revision: u64, position: u32, delay: Duration) {
         let LockKey { client, key, options, .. } = &self.key;
+        let Ok(row) = self.key.row(key).await else { return sleep(delay).await };
+        let key = &row.into();
         let timeout = Some(delay + Duration::from_secs(1));
         let options = Options { timeout, bypass_throttle: true, ..options.clone() };
         let holder = match &self.refusal {

@@ -65,7 +65,8 @@ impl LockKey<'_> {
     }
 
     pub(super) async fn read_queue(&self) -> Result<LockQueue, RequestError> {
-        let reply = self.client.read(self.queue_key().as_bytes(), &self.options).await?;
+        let row = self.row(self.queue_key().as_bytes()).await?;
+        let reply = self.client.read(row, &self.options).await?;
         let ReadValue::Strong { revision, value, .. } = reply.value else {
             return Ok(LockQueue::default());
         };

@@ -91,6 +91,22 @@ impl Range {
         }
     }
 
+    /// Checks that a range delete has either a bound or the option `all`. An empty prefix or lower
+    /// bound, such as an unset variable produces, does not count as a bound.
+    ///
+    /// # Errors
+    /// `bad range`.
+    pub fn check_for_delete(&self, all: bool) -> Result<(), RequestError> {
+        let detail = match (self.intervals.list == [Interval::default()], all) {
+            (true, false) => {
+                "a range delete needs `from`, `to` or `prefix`; pass `all` to delete every row"
+            }
+            (false, true) => "`all` deletes every row; omit either it or the bounds",
+            _ => return Ok(()),
+        };
+        Err(RequestError::refused(ErrorCode::BadRange, detail.to_owned()))
+    }
+
     /// Returns the rows in descending order. The bounds keep their meaning.
     pub fn reverse(mut self) -> Range {
         self.intervals.reverse = true;
