@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use atoll_client::{
     BucketChangeReply, BucketId, Client, ConsistencyLevel, NodeId, Options, ReadRepairMode,
     bucket::{
-        BucketProperty, BucketSpec, Definition, Kind, Properties, PropertyUpdate, RegistryEntry,
-        ResolveBucketError,
+        BucketProperty, BucketSpec, Definition, Kind, Layout, Properties, PropertyUpdate,
+        RegistryEntry, ResolveBucketError,
     },
 };
 use atoll_output::buckets::{self, BucketDocument, document, short_id};
@@ -42,10 +42,13 @@ Examples:
   atoll bucket create sessions --kind lww --ttl 1h -w one      values expire after an hour
   atoll bucket create orders --kind map -w all --strict        every write waits for all owners
   atoll bucket create patients --kind map --datacenters eu     stored only in the datacenter eu
+  atoll bucket create chat --kind lww --sorted                 rows with sort keys
+  atoll bucket create scores --kind lww --sorted --index value rows that are also ordered by value
   atoll put cart:7 'two apples' --bucket carts
 
-The kind, N and datacenters cannot be changed later; the other properties can. The command succeeds
-if an identical bucket already exists, and exits with 8 if a different bucket has the name.")]
+The kind, N, datacenters, --sorted and --index cannot be changed later; the other properties can.
+The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
+has the name.")]
     Create(BucketCreateArgs),
     /// List the buckets, or show one in detail
     #[command(after_help = "\
@@ -102,6 +105,13 @@ pub struct BucketCreateArgs {
     /// Data type: register, lww, counter, set, flag, max, map or strong (linearizable)
     #[arg(long)]
     kind: Kind,
+    /// Store any number of rows under each key, ordered by a sort key
+    #[arg(long)]
+    sorted: bool,
+    /// Also order the rows of each key by value: `value` for register and lww, or the name of such
+    /// a field for map; requires --sorted
+    #[arg(long, value_name = "value|FIELD")]
+    index: Option<String>,
 
     /// Replication factor per datacenter [default: the cluster's number of replicas]
     #[arg(short, long)]
@@ -132,6 +142,12 @@ pub struct BucketAlterArgs {
     /// Accepted only to report that it cannot be altered
     #[arg(long, hide = true)]
     datacenters: Option<String>,
+    /// Accepted only to report that it cannot be altered
+    #[arg(long, hide = true)]
+    sorted: bool,
+    /// Accepted only to report that it cannot be altered
+    #[arg(long, hide = true)]
+    index: Option<String>,
 
     /// Reset a property to its default; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = property_names())]
@@ -261,7 +277,7 @@ async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -
         kind,
         n,
         datacenters,
-        layout: Default::default(),
+        layout: Layout { sorted: args.sorted, index: args.index },
         properties,
     };
     let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;
@@ -285,6 +301,9 @@ impl BucketAlterArgs {
         }
         if self.n.is_some() {
             return Err(immutable("N"));
+        }
+        if self.sorted || self.index.is_some() {
+            return Err(immutable("layout"));
         }
         if self.datacenters.is_some() {
             return Err(immutable("datacenters"));
@@ -418,6 +437,13 @@ fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
     property_text.join(" ")
 }
 
+/// Formats the kind and the layout, e.g. `lww, sorted, index value`.
+fn format_kind(bucket: &BucketDocument) -> String {
+    let sorted = if bucket.sorted { ", sorted" } else { "" };
+    let index = bucket.index.as_ref().map(|index| format!(", index {index}"));
+    format!("{}{sorted}{}", bucket.kind, index.unwrap_or_default())
+}
+
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
@@ -430,7 +456,8 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
     let has_pinned = buckets.iter().any(|bucket| !bucket.datacenters.is_empty());
     let column = has_pinned.then_some(if format == OutputFormat::Plain { 6 } else { 4 });
     let rows = buckets.iter().map(|bucket| {
-        let BucketDocument { qualified_name, id, kind, n, datacenters, properties, .. } = bucket;
+        let BucketDocument { qualified_name, id, n, datacenters, properties, .. } = bucket;
+        let kind = format_kind(bucket);
         let mut row =
             cells![qualified_name, id, kind, n, format_properties(properties), state(bucket)];
         if let Some(column) = column {
@@ -489,7 +516,7 @@ async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()
         nodes: &nodes,
     };
     let property_text = format_properties(&bucket.properties);
-    let plain = format!("{}\t{}\t{}\t{property_text}", bucket.id, bucket.kind, bucket.n);
+    let plain = format!("{}\t{}\t{}\t{property_text}", bucket.id, format_kind(bucket), bucket.n);
     let deleted = deleted.iter().map(|deleted| format!("\ndeleted     {}", deleted.summary()));
     let has_several = client.view().has_several_datacenters();
     let summary =
@@ -504,9 +531,10 @@ fn describe_bucket(
     others: &[String],
     nodes: &BTreeMap<String, String>,
 ) -> String {
-    let BucketDocument { qualified_name, id, kind, n, generation, properties, .. } = bucket;
+    let BucketDocument { qualified_name, id, n, generation, properties, .. } = bucket;
+    let kind = format_kind(bucket);
     let description = match properties.is_empty() {
-        true if kind == Kind::Strong.as_str() => {
+        true if bucket.kind == Kind::Strong.as_str() => {
             "none (every request uses a majority of the owners)".into()
         }
         true => "none (the defaults apply)".into(),

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use atoll_antientropy::CrdtState;
-use atoll_client::{DumpedRow, ErrorCode, NodeId, RequestError};
+use atoll_client::{BucketId, DumpedRow, ErrorCode, NodeId, RequestError};
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use serde::Serialize;
 
 use crate::{
     exit::{CliError, CliResult},
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, cells, object},
     receipt::{self, RequestClass},
     request::connect,
@@ -118,6 +118,12 @@ pub fn no_such_partition(partition: u32, partitions: u32) -> CliError {
     CliError::refused(message).hint("run `atoll ring lookup KEY` to find the partition of a key")
 }
 
+/// Returns the name of a row. Its storage key ends with its bucket's ID and its record key.
+fn name_of(row: &DumpedRow) -> RowName {
+    let bucket = row.row.strip_suffix(&row.key[..]).and_then(|start| start.last_chunk());
+    RowName::from_record_key(&row.key, bucket.is_some_and(|id| BucketId(*id).is_sorted()))
+}
+
 /// Decodes the state of a row. Returns `None` if it is corrupt.
 fn state(row: &DumpedRow) -> Option<CrdtState> {
     row.state.as_ref().and_then(|state| CrdtState::decode(state).ok())
@@ -142,9 +148,11 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
             last: interval.hi,
         }
     });
+    let RowName { key, sort } = name_of(row);
     object! {
-        key: ByteName::from(&row.key),
-        key_base64: BASE64.encode(&row.key),
+        key: key.clone(),
+        ?sort: sort,
+        key_base64: BASE64.encode(key.as_bytes()),
         ?hint_for: row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target),
         damaged: decoded.is_none(),
         unverified: row.unverified,
@@ -167,7 +175,7 @@ fn table_row(row: &DumpedRow) -> Vec<String> {
     let values: Vec<String> =
         values.map(|(dot, value)| format!("{dot}={}", preview(value))).collect();
     cells![
-        ByteName::from(&row.key),
+        name_of(row),
         row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target).unwrap_or_default(),
         labels.join(", "),
         values.join("  "),

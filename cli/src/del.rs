@@ -1,17 +1,23 @@
-//! `atoll del`: deletes the observed versions of a key.
+//! `atoll del`: deletes the observed versions of a key, a row or a range of rows.
 
-use atoll_client::{ContextToken, Operation};
-use atoll_output::options::parse_context;
+use atoll_client::{ContextToken, Operation, Range, WriteEffect};
+use atoll_output::{options::parse_context, rows};
+use atoll_wire::limits::ROWS_MAX;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::CliResult,
-    name::ByteName,
+    exit::{CliResult, Exit},
+    failure::read_error,
+    name::{ByteName, RowName},
     only_if::{ConditionFlags, FencingFlags},
-    output::OutputFormat,
+    output::{self, OutputFormat},
     put,
+    range::BoundFlags,
+    receipt::{self, RequestClass},
     request::RequestFlags,
     session_client::SessionClient,
+    stdio,
+    transfer::TransferProgress,
 };
 
 /// Delete a key.
@@ -24,10 +30,27 @@ use crate::{
 Examples:
   atoll del cart:7
   atoll del 12A --bucket rooms --if-value ann      conditional delete in a strong bucket
-  atoll del cart:7 --context \"$(atoll get cart:7 -o json | jq -r .context)\"")]
+  atoll del cart:7 --context \"$(atoll get cart:7 -o json | jq -r .context)\"
+  atoll del room:7 --sort 0001 --bucket chat       delete one row
+  atoll del room:7 --to 2026-01 --bucket chat      delete the rows before 2026-01
+  atoll del room:7 --all --bucket chat             delete all rows of the key
+
+A range is deleted page by page, not atomically, and the command prints the number of deleted rows.
+After a failure, repeat it to delete the rest.")]
+#[command(group(
+    clap::ArgGroup::new("range")
+        .args(["from", "to", "prefix", "all"])
+        .multiple(true)
+        .conflicts_with_all(["sort", "context", "ConditionFlags", "session", "operation"])
+))]
 pub struct DelArgs {
-    /// Key to delete
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
+    #[command(flatten)]
+    bounds: BoundFlags,
+    /// Delete all rows of the key in a sorted bucket
+    #[arg(long)]
+    all: bool,
 
     /// Delete only the versions in this causal context, from an earlier get or put
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
@@ -47,6 +70,13 @@ pub struct DelArgs {
 pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
     args.only_if.apply(args.fencing, &mut session.options);
+    if args.all || args.bounds.is_present() {
+        let range = args.bounds.range()?;
+        range.check_for_delete(args.all).map_err(read_error)?;
+        let deleted = delete_range(&session, &args.key.key, range).await;
+        session.close().await;
+        return print_deleted(&args.key.key, deleted?, format);
+    }
     let deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
     session.close().await;
     put::print_write_result(
@@ -56,4 +86,43 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
         &deleted?,
         &session.output_options(format),
     )
+}
+
+/// Deletes a range, shows the progress and returns the number of deleted rows.
+async fn delete_range(session: &SessionClient, key: &ByteName, range: Range) -> CliResult<u64> {
+    let SessionClient { client, options, .. } = session;
+    let (mut range, mut total) = (range.limit(ROWS_MAX), 0);
+    let mut progress = TransferProgress::for_rows("deleted");
+    let is_strong = session.is_strong().await?;
+    loop {
+        let delete = async || client.delete_page(key.as_bytes(), &range, options).await;
+        let page = session.retry_while_overloaded(delete).await.map_err(|error| {
+            // The effect of the last request does not describe the whole command.
+            let class = if is_strong { RequestClass::StrongRead } else { RequestClass::Read };
+            let mut failed = receipt::failure(class, &error);
+            if total > 0
+                || failed.exit != Exit::Refused
+                || error.effect() != WriteEffect::NotApplied
+            {
+                failed.message += &format!("\n  at least {total} rows were deleted");
+                failed.exit = if failed.exit == Exit::Refused { Exit::Other } else { failed.exit };
+                failed =
+                    failed.hint("correct the cause, then repeat the command to delete the rest");
+            }
+            failed
+        })?;
+        total += page.deleted;
+        if page.next.is_none() {
+            progress.finish();
+            return Ok(total);
+        }
+        progress.update(total, None);
+        range = range.page(page.next);
+    }
+}
+
+fn print_deleted(key: &ByteName, count: u64, format: OutputFormat) -> CliResult<()> {
+    let summary = format!("deleted {count} row{} of `{key}`", if count == 1 { "" } else { "s" });
+    output::print_result(format, &rows::deleted(key, count, None), count, format!("OK: {summary}"));
+    stdio::check_output(summary)
 }

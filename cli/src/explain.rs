@@ -15,7 +15,7 @@ use clap::Args as ClapArgs;
 use crate::{
     exit::{CliError, CliResult},
     failure::read_error,
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, cells},
     request::{QuorumFlags, connect_in},
 };
@@ -40,8 +40,8 @@ recently coordinated, so choose an owner that has had traffic. FETCH is the roun
 read. FSYNC is the time from sending a write to its durable acknowledgement; for the responding node
 it is the local commit time.")]
 pub struct ExplainArgs {
-    /// Key to explain; it need not exist
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     #[command(flatten)]
     quorum: QuorumFlags,
@@ -68,15 +68,23 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
     let quorum = args.quorum.request();
     Quorum::check(&quorum).map_err(CliError::refused)?;
     let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
-    let mut options =
-        Options { bucket: Some(bucket), quorum, timeout: Some(timeout), via, ..Options::default() };
+    let mut options = Options {
+        bucket: Some(bucket.clone()),
+        quorum,
+        timeout: Some(timeout),
+        via,
+        ..Options::default()
+    };
     options.max_staleness = args.max_staleness;
     let client = connect_in(cluster, quorum.datacenter).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;
     }
-    let explanation = client.explain(args.key.as_bytes(), &options).await;
+    let (id, _) = client.bucket_named(&bucket).await.map_err(read_error)?;
+    let row = args.key.row_for_placement(id.is_sorted());
+    client.check_row(&row, &options).await.map_err(read_error)?;
+    let explanation = client.explain(&row, &options).await;
     let read_only = match &explanation {
         Ok(explanation) => read_only_nodes(&client, &explanation.details).await,
         Err(_) => BTreeSet::new(),
@@ -95,7 +103,7 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
 }
 
 fn show(
-    key: &ByteName,
+    key: &RowName,
     explanation: &Explanation,
     read_only: &BTreeSet<u32>,
     is_strong: bool,

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress, now_ms},
@@ -115,6 +115,8 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         bucket: definition.name.to_string(),
         bucket_id: id.to_string(),
         kind: definition.kind,
+        sorted: definition.layout.sorted,
+        index: definition.layout.index.clone(),
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: now_ms(),
     };
@@ -204,6 +206,7 @@ async fn read_batch(bulk: Arc<BulkClient>, items: Vec<ListedItem>) -> EncodedBat
     });
     let mut reads = bulk.read(&keys.collect::<Vec<_>>()).await.into_iter();
     let mut batch = EncodedBatch::default();
+    let is_sorted = bulk.bucket().0.is_sorted();
     for item in items {
         match item {
             ListedItem::PageEnd(page, share) => {
@@ -213,13 +216,14 @@ async fn read_batch(bulk: Arc<BulkClient>, items: Vec<ListedItem>) -> EncodedBat
             ListedItem::Key(key) => match reads.next().expect("one outcome per key") {
                 Ok(read) => match ExportEntry::from_read(key, &read.value, read.expires_ms) {
                     Some(entry) => {
-                        ExportLine::Entry(entry).encode(&mut batch.lines);
+                        entry_line(entry, is_sorted).encode(&mut batch.lines);
                         batch.keys += 1;
                     }
                     None => batch.vanished += 1,
                 },
                 Err(error) => {
-                    let (failed, key) = (read_error(error), ByteName::from(&key));
+                    let (failed, key) =
+                        (read_error(error), RowName::from_record_key(&key, is_sorted));
                     let message = format!("cannot read `{key}`: {}", failed.message);
                     batch.error = Some(CliError { message, ..failed });
                     break;
@@ -228,6 +232,15 @@ async fn read_batch(bulk: Arc<BulkClient>, items: Vec<ListedItem>) -> EncodedBat
         }
     }
     batch
+}
+
+/// Returns the line for an entry whose key is a record key.
+pub fn entry_line(entry: ExportEntry, is_sorted: bool) -> ExportLine {
+    let RowName { key, sort } = RowName::from_record_key(&entry.key, is_sorted);
+    match sort {
+        Some(sort) => ExportLine::Row(ExportEntry { key: key.bytes(), ..entry }, sort.bytes()),
+        None => ExportLine::Entry(entry),
+    }
 }
 
 /// Adds to an error how far the export came and how to continue it.
@@ -334,7 +347,7 @@ fn last_checkpoint(file: File, path: &Path, expected: &ExportHeader) -> CliResul
                 progress.update(parser.entries(), None);
             }
             Some(Some(ExportLine::End { .. })) => position.is_complete = true,
-            Some(Some(ExportLine::Entry(_)) | None) => continue,
+            Some(Some(ExportLine::Entry(_) | ExportLine::Row(..)) | None) => continue,
             None if position.bytes > 0 || is_start_of_header(&lines) => break,
             None => return Err(refuse("it does not begin with the header of an export".into())),
         }

@@ -275,6 +275,13 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::ContextNeeded => {
             (Exit::Refused, "pass --context with the value from `atoll get KEY -o json`")
         }
+        E::WrongKind
+            if ["--sort", "--index", "`atoll "]
+                .iter()
+                .any(|step| failure.detail.contains(step)) =>
+        {
+            (Exit::Refused, "")
+        }
         E::WrongKind if request_class.writes() => (
             Exit::Refused,
             "use the command for this kind (`atoll put`, `counter`, `set`, `flag`, `max` or \

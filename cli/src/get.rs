@@ -9,7 +9,7 @@ use clap::{
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    name::ByteName,
+    name::RowName,
     only_if::FencingFlags,
     output::OutputFormat,
     reading,
@@ -33,8 +33,8 @@ Examples:
   atoll get page --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
                                         also reject later writes with an older fencing token")]
 pub struct GetArgs {
-    /// Key to read
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     /// Print only the raw bytes of the value; exit with 8 if there are siblings
     #[arg(long)]
@@ -88,9 +88,8 @@ pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> 
     if count > 1 {
         let message =
             format!("`{}` has {count} siblings, but a single value was requested", args.key);
-        return Err(
-            CliError::new(Exit::Conflict, message).hint(format!("atoll siblings {}", args.key))
-        );
+        return Err(CliError::new(Exit::Conflict, message)
+            .hint(format!("atoll siblings {}", args.key.arguments())));
     }
     match args.raw {
         true => raw(&args.key, read),
@@ -98,7 +97,7 @@ pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> 
     }
 }
 
-fn raw(key: &ByteName, read: ReadReply) -> CliResult<()> {
+fn raw(key: &RowName, read: ReadReply) -> CliResult<()> {
     let read = read.into_values().map_err(read_error)?;
     let Some(value) = read.values.first() else {
         return Err(CliError::new(Exit::NotFound, format!("`{key}` has no value")));

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use atoll_client::{BulkClient, Client, ReadRepairMode, RequestError};
+use atoll_client::{BulkClient, Client, ReadRepairMode, RequestError, Row, bucket::Layout};
 use atoll_export::{ExportEntry, ExportHeader, ExportLine, ExportParser};
 use clap::Args as ClapArgs;
 use futures_util::FutureExt as _;
@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
     stdio,
@@ -101,6 +101,7 @@ struct ImportCounts {
 /// The result of an import, complete or not.
 #[derive(Default)]
 struct ImportResult {
+    is_sorted: bool,
     counts: ImportCounts,
     /// The point up to which every entry has been imported.
     imported: InputPosition,
@@ -151,7 +152,8 @@ impl ImportJob {
             position_file.remove(); // it belongs to an earlier attempt
         }
         let mut progress = TransferProgress::start("imported");
-        let mut result = ImportResult { imported: start, ..ImportResult::default() };
+        let mut result =
+            ImportResult { imported: start, is_sorted: header.sorted, ..ImportResult::default() };
         let input = lines.into_input(entry_parser(parser, start));
         let mut pipeline =
             Pipeline::new(&bulk, input, Box::new(|bulk, lines| import_batch(bulk, lines).boxed()));
@@ -207,7 +209,16 @@ impl ImportJob {
     ) -> CliResult<Arc<BulkClient>> {
         let (name, kind) = (self.bucket.as_deref().unwrap_or(&header.bucket), header.kind);
         let pinned = header.datacenters.join(",");
+        let layout = Layout { sorted: header.sorted, index: header.index.clone() };
         match client.bucket_named(name).await {
+            Ok((id, _)) if id.is_sorted() != header.sorted => {
+                let message = match header.sorted {
+                    true => format!("line 1: the export has sort keys, but `{name}` is not sorted"),
+                    false => format!("line 1: the export has no sort keys, but `{name}` is sorted"),
+                };
+                Err(untouched(CliError::refused(message))
+                    .hint("select another bucket with --bucket"))
+            }
             Ok((_, definition)) if definition.kind != kind => {
                 let message = format!(
                     "line 1: the export is of kind `{kind}`, but the bucket `{name}` is of \
@@ -219,7 +230,8 @@ impl ImportJob {
             }
             Err(RequestError::Bucket(error)) => {
                 let pin = if pinned.is_empty() { "" } else { " --datacenters " };
-                let command = format!("atoll bucket create {name} --kind {kind}{pin}{pinned}");
+                let command =
+                    format!("atoll bucket create {name} --kind {kind}{layout}{pin}{pinned}");
                 Err(untouched(CliError::refused(error)).hint(format!("create it with `{command}`")))
             }
             Err(error) => Err(read_error(error)),
@@ -280,6 +292,9 @@ fn entry_parser(
         }
         let entry = match parser.parse(lines.line()) {
             Ok(Some(ExportLine::Entry(entry))) if line > start.line => entry,
+            Ok(Some(ExportLine::Row(entry, sort))) if line > start.line => {
+                ExportEntry { key: Row::new(&entry.key, sort).into(), ..entry }
+            }
             Ok(_) => return Ok(None),
             Err(cause) if cause.starts_with("EOF") && !lines.is_terminated() => {
                 return Err(truncated("in the middle of line"));
@@ -335,7 +350,8 @@ impl ImportResult {
             EntryOutcome::Failed(error) => {
                 self.counts.failed += 1;
                 self.error.get_or_insert_with(|| {
-                    let (line, key) = (position.line, ByteName::from(&entry.key));
+                    let line = position.line;
+                    let key = RowName::from_record_key(&entry.key, self.is_sorted);
                     let message = format!("line {line}: cannot import `{key}`: {error}");
                     CliError::new(read_error(error).exit, message)
                 });

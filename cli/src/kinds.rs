@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 
 use crate::{
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::{ByteName, RowName},
     output::OutputFormat,
     put, reading,
     request::{RequestFlags, StalenessFlag},
@@ -102,8 +102,8 @@ pub enum MaxCommand {
 /// The arguments of a command that reads a key.
 #[derive(Args)]
 pub struct KeyArgs {
-    /// Key name
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     #[command(flatten)]
     staleness: StalenessFlag,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub struct KeyArgs {
 /// The options of a write that change the expiry time of its key.
 #[derive(Args)]
 pub struct ExpiryFlags {
-    /// Time to live of the whole key from now, e.g. 1h; "forever" disables expiry [default: the
+    /// Time to live of the key or row from now, e.g. 1h; "forever" disables expiry [default: the
     /// bucket's TTL, or else the key's current expiry time]
     #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl)]
     ttl: Option<Ttl>,
@@ -131,8 +131,8 @@ impl ExpiryFlags {
 /// The arguments of `flag on` and `flag off`.
 #[derive(Args)]
 pub struct SwitchArgs {
-    /// Key of the flag
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     #[command(flatten)]
     expiry: ExpiryFlags,
     #[command(flatten)]
@@ -142,8 +142,8 @@ pub struct SwitchArgs {
 /// The arguments of `counter incr` and `counter decr`.
 #[derive(Args)]
 pub struct IncrementArgs {
-    /// Key of the counter
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     /// Amount, at least 0
     #[arg(default_value_t = 1, allow_negative_numbers = true, value_parser = parse_amount)]
     by: i64,
@@ -160,8 +160,8 @@ pub struct IncrementArgs {
 /// The arguments of `max put`.
 #[derive(Args)]
 pub struct NumberArgs {
-    /// Key of the max register
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     /// Signed 64-bit integer
     #[arg(allow_negative_numbers = true)]
     number: i64,
@@ -174,8 +174,8 @@ pub struct NumberArgs {
 /// The arguments of `set add` and `set rem`.
 #[derive(Args)]
 pub struct ElementsArgs {
-    /// Key of the set
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     /// One or more elements
     #[arg(required = true)]
     elements: Vec<ByteName>,
@@ -188,8 +188,8 @@ pub struct ElementsArgs {
 /// The arguments of `set has`.
 #[derive(Args)]
 pub struct HasArgs {
-    /// Key of the set
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
     /// Element to test
     element: ByteName,
     #[command(flatten)]
@@ -277,7 +277,7 @@ pub async fn max(
 }
 
 async fn change(
-    key: &ByteName,
+    key: &RowName,
     operation: Operation,
     expiry: &ExpiryFlags,
     request_flags: &RequestFlags,

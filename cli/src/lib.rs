@@ -17,6 +17,7 @@ use futures_util::FutureExt as _;
 #[macro_use]
 pub mod stdio; // must come first: its macros replace the panicking ones from std
 
+mod batch;
 mod bucket;
 mod causality;
 pub mod change;
@@ -41,6 +42,7 @@ pub mod output;
 mod pipeline;
 pub mod program;
 mod put;
+mod range;
 mod reading;
 pub mod receipt;
 mod repair;
@@ -51,6 +53,7 @@ mod serve;
 mod session_client;
 pub mod shell;
 mod siblings;
+mod statements;
 mod status;
 mod steps;
 mod supervisor;
@@ -108,8 +111,12 @@ pub enum AtollCommand {
     Put(put::PutArgs),
     /// Read the current values of a key
     Get(get::GetArgs),
-    /// Delete a key
+    /// Delete a key, a row or a range of rows
     Del(del::DelArgs),
+    /// Read or count the rows of a key in order
+    Range(range::RangeArgs),
+    /// Change several rows of one key (not atomically)
+    Batch(batch::BatchArgs),
     /// Read several keys (not atomically)
     Mget(many::MgetArgs),
     /// Write several keys (not atomically)
@@ -222,6 +229,8 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Put(args) => put::run(args, cluster, output).boxed_local().await,
         AtollCommand::Get(args) => get::run(args, cluster, output).boxed_local().await,
         AtollCommand::Del(args) => del::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Range(args) => range::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Batch(args) => batch::run(args, cluster, output).boxed_local().await,
         AtollCommand::Mget(args) => many::mget(args, cluster, output).boxed_local().await,
         AtollCommand::Mput(args) => many::mput(args, cluster, output).boxed_local().await,
         AtollCommand::Keys(args) => keys::run(args, cluster, output).boxed_local().await,

@@ -18,8 +18,8 @@ use futures_util::FutureExt as _;
 use crate::{
     exit::{CliError, CliResult, Exit},
     failure::read_error,
-    name::ByteName,
-    output::{OutputFormat, cells, object},
+    name::{ByteName, RowName},
+    output::{OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
     reading,
     receipt::{self, RequestClass},
@@ -51,11 +51,16 @@ Examples:
 With -o plain, each line is KEY<TAB>VALUE, the input format of `mput -`. A value that expires is
 followed by <TAB>expires=TIME. A value that is binary, contains control characters or starts with
 `base64:` is printed as `base64:` followed by its encoding. Each sibling has its own line, and keys
-without a value are omitted. To copy a bucket, use `atoll export` and `atoll import`.")]
+without a value are omitted. To copy a bucket, use `atoll export` and `atoll import`.
+In a sorted bucket, each line is KEY<TAB>SORT<TAB>VALUE.")]
 pub struct MgetArgs {
     /// Keys to read, or - to read one key per line from stdin
     #[arg(required = true)]
     keys: Vec<ByteName>,
+    /// Sort key of the row to read under each key, in a sorted bucket. Without it, each line of
+    /// stdin is KEY, a tab and SORT
+    #[arg(long, allow_negative_numbers = true)]
+    sort: Option<ByteName>,
 
     /// Read a consistent snapshot of all keys (strong buckets only)
     #[arg(long, conflicts_with = "max_staleness")]
@@ -87,11 +92,15 @@ Examples:
   atoll mput visits=5 --bucket counters       set a counter or a maximum
   atoll mput tags=new,sale --bucket sets      replace the elements of a set
 
+In a sorted bucket, each line is KEY<TAB>SORT<TAB>VALUE.
 A line may end with an expiry time: <TAB>expires=2030-01-01T00:00:00Z")]
 pub struct MputArgs {
     /// Pairs to write, or - to read lines of KEY, a tab and VALUE from stdin
     #[arg(required = true, value_name = "KEY=VALUE")]
     pairs: Vec<OsString>,
+    /// Sort key of the row to write under each key in the arguments, in a sorted bucket
+    #[arg(long, allow_negative_numbers = true)]
+    sort: Option<ByteName>,
 
     /// Write without reading first; existing values become siblings
     #[arg(long)]
@@ -119,16 +128,18 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
         let hint = "omit it, or use a bucket of kind register, lww, counter, set, flag, max or map";
         return Err(CliError::refused(message).hint(hint));
     }
-    let item = |key: ByteName| PipelineItem {
-        exclusive_key: None,
-        bytes: key.as_bytes().len(),
-        data: key.bytes(),
+    let from_stdin = matches!(args.keys.as_slice(), [only] if only.as_bytes() == b"-");
+    let has_sort_keys = has_sort_keys(&bulk, args.sort.as_ref(), from_stdin, &options).await?;
+    let has_sort_column = has_sort_keys && args.sort.is_none();
+    let name = move |key| RowName { key, sort: args.sort.clone() };
+    let item = |name: RowName| {
+        let data = Bytes::from(name.row());
+        PipelineItem { exclusive_key: None, bytes: data.len(), data }
     };
-    let input = match args.keys.as_slice() {
-        [only] if only.as_bytes() == b"-" => {
-            stdin_input(move |line| ByteName::parse(line).map(item))
-        }
-        _ => input_from(args.keys.into_iter().map(item).collect()),
+    let input = match from_stdin {
+        true if has_sort_column => stdin_input(move |line| lines::parse_row_name(line).map(item)),
+        true => stdin_input(move |line| ByteName::parse(line).map(&name).map(item)),
+        false => input_from(args.keys.into_iter().map(name).map(item).collect()),
     };
     let output_options = args.request_flags.output_options(format, bulk.client());
     let mut report = KeyReport::new(output_options, RequestClass::Read, "atoll.mget/v1", "VALUE");
@@ -136,7 +147,7 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
     let mut add = |report: &mut KeyReport, (keys, outcomes): (Vec<Bytes>, Vec<ReadOutcome>)| {
         for (key, outcome) in keys.iter().zip(&outcomes) {
             missing += u64::from(outcome.as_ref().is_ok_and(|read| read.value.is_absent()));
-            report_read(report, &key.into(), outcome, format);
+            report_read(report, &RowName::from_record_key(key, has_sort_keys), outcome, format);
         }
     };
     let ended = if args.snapshot {
@@ -197,16 +208,24 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     let options = args.request_flags.options()?;
     args.request_flags.reject_session()?;
     let from_stdin = matches!(args.pairs.as_slice(), [only] if only == "-");
-    let pairs = if from_stdin { Vec::new() } else { parse_arguments(args.pairs)? };
+    if from_stdin && args.sort.is_some() {
+        return Err(CliError::unchanged("--sort cannot be used with lines from stdin")
+            .hint("write each line as KEY<TAB>SORT<TAB>VALUE"));
+    }
+    let mut pairs = if from_stdin { Vec::new() } else { parse_arguments(args.pairs)? };
+    pairs.iter_mut().for_each(|pair| pair.key.sort.clone_from(&args.sort));
     let bulk = open_bucket(cluster, &options).await?;
+    let has_sort_keys = has_sort_keys(&bulk, args.sort.as_ref(), from_stdin, &options).await?;
     let (kind, is_blind) = (bulk.bucket().1.kind, args.blind);
     check_kind(kind, is_blind)?;
     let item = move |pair: InputPair| {
-        let (exclusive_key, bytes) = (Some(pair.key.bytes()), pair.value.len());
+        let (exclusive_key, bytes) = (Some(pair.key.row().into()), pair.value.len());
         pair.into_entry(kind).map(|data| PipelineItem { exclusive_key, bytes, data })
     };
     let input = match from_stdin {
-        true => stdin_input(move |line| InputPair::from_line(line, kind).and_then(item)),
+        true => {
+            stdin_input(move |line| InputPair::from_line(line, kind, has_sort_keys).and_then(item))
+        }
         false => {
             let items = pairs.into_iter().map(item).collect::<Result<_, _>>();
             input_from(items.map_err(CliError::unchanged)?)
@@ -232,7 +251,8 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     );
     while let Some((entries, outcomes)) = pipeline.next().await {
         for (entry, outcome) in entries.iter().zip(&outcomes) {
-            report_write(&mut report, &(&entry.key).into(), outcome, format);
+            let name = RowName::from_record_key(&entry.key, has_sort_keys);
+            report_write(&mut report, &name, outcome, format);
         }
         report.flush().await;
         if report.has_given_up {
@@ -260,6 +280,21 @@ async fn open_bucket(cluster: Option<&str>, options: &Options) -> CliResult<Arc<
         BulkClient::new(connect_in(cluster, options.quorum.datacenter).await?, options.clone())
             .await;
     bulk.map(Arc::new).map_err(read_error)
+}
+
+/// Checks `--sort` against the bucket, and returns true if the input names rows.
+async fn has_sort_keys(
+    bulk: &BulkClient,
+    sort: Option<&ByteName>,
+    from_stdin: bool,
+    options: &Options,
+) -> CliResult<bool> {
+    if from_stdin && bulk.bucket().0.is_sorted() {
+        return Ok(true);
+    }
+    let name = RowName { key: ByteName::from(&Bytes::new()), sort: sort.cloned() };
+    bulk.client().check_row(&name.row(), options).await.map_err(read_error)?;
+    Ok(sort.is_some())
 }
 
 /// Returns an input with one item for each line of stdin.
@@ -325,17 +360,12 @@ fn unwritten(error: RequestError) -> RequestError {
 
 /// Reports one read. A table has one row per key. Plain output has one row per value and none for
 /// an error, which a script could mistake for a value.
-fn report_read(
-    report: &mut KeyReport,
-    key: &ByteName,
-    outcome: &ReadOutcome,
-    format: OutputFormat,
-) {
+fn report_read(report: &mut KeyReport, key: &RowName, outcome: &ReadOutcome, format: OutputFormat) {
     let read = outcome.as_ref().ok();
     let document = || {
         let fields = read.map(|read| value_fields(&read.value)).unwrap_or_default();
         object! {
-            key,
+            ..key,
             ..fields,
             ?context: read.and_then(|read| read.context.as_ref()).map(context_text),
             ?receipt: read.map(|read| receipt::for_read(&read.receipt)),
@@ -344,27 +374,27 @@ fn report_read(
     };
     let rows = || match outcome {
         Ok(read) if format == OutputFormat::Plain => lines::format(key, read),
-        Ok(read) if read.value.is_absent() => vec![cells![key, "(no value)"]],
-        Ok(read) => vec![cells![key, reading::single_line(&read.value)]],
+        Ok(read) if read.value.is_absent() => vec![key.columns(["(no value)".into()])],
+        Ok(read) => vec![key.columns([reading::single_line(&read.value)])],
         Err(error) if format == OutputFormat::Plain => {
             eprintln!("{key}: error: {error}");
             Vec::new()
         }
-        Err(error) => vec![cells![key, format!("error: {error}")]],
+        Err(error) => vec![key.columns([format!("error: {error}")])],
     };
     report.add(key, outcome.as_ref().map(|read| Some(&read.receipt)), document, rows);
 }
 
 fn report_write(
     report: &mut KeyReport,
-    key: &ByteName,
+    key: &RowName,
     outcome: &WriteOutcome,
     format: OutputFormat,
 ) {
     let written = outcome.as_ref().ok().and_then(Option::as_ref);
     let document = || {
         object! {
-            key,
+            ..key,
             ?dot: written
                 .filter(|written| written.receipt.consensus.is_none())
                 .map(|written| written.dot.to_string()),
@@ -383,7 +413,7 @@ fn report_write(
         Err(error) => format!("error: {error} ({})", error.effect()),
     };
     let receipt = outcome.as_ref().map(|_| written.map(|written| &written.receipt));
-    report.add(key, receipt, document, || vec![cells![key, result()]]);
+    report.add(key, receipt, document, || vec![key.columns([result()])]);
 }
 
 /// Parses the pairs on the command line, where a repeated key is a mistake.

@@ -13,7 +13,7 @@ use clap::Args as ClapArgs;
 
 use crate::{
     exit::{CliError, CliResult},
-    name::ByteName,
+    name::RowName,
     only_if::{ConditionFlags, FencingFlags},
     output::{self, OutputFormat},
     receipt::{self, OutputOptions, RequestClass},
@@ -35,14 +35,15 @@ Examples:
   atoll put flags -- -value                        a value that starts with - must follow --
   atoll put cart:7 'three pears' -w all --timeout 200ms
   atoll put cart:7 'four figs' --strict            fail instead of writing to fallbacks
+  atoll put room:7 hi --sort 0001 --bucket chat    write a row of a sorted bucket
   atoll put otp:ann 4711 --ttl 5m                  expire after five minutes
   atoll put 12A ann --bucket rooms --if-absent     create a strong key; exits with 8 if it exists
   atoll put page new --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
                                                    fail if a later lock holder has used the key
   atoll put cart:7 x --context \"$(atoll get cart:7 -o json | jq -r .context)\"")]
 pub struct PutArgs {
-    /// Key to write
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     /// Value to write, or - to read it from stdin
     #[arg(allow_negative_numbers = true)]
@@ -96,7 +97,7 @@ pub async fn run(args: PutArgs, cluster: Option<&str>, format: OutputFormat) -> 
             (Some(context), _) => Some(context),
             (None, true) => None,
             (None, false) if session.is_strong().await? => None,
-            (None, false) => read_context(&session, args.key.as_bytes()).await?,
+            (None, false) => read_context(&session, &args.key).await?,
         };
         let put = Operation::Put { value: value.into(), expires_ms: None };
         session.change(&args.key, &put, context.as_ref()).await
@@ -113,7 +114,7 @@ pub async fn run(args: PutArgs, cluster: Option<&str>, format: OutputFormat) -> 
 }
 
 /// Reads the causal context of a key before it is overwritten.
-async fn read_context(session: &SessionClient, key: &[u8]) -> CliResult<Option<ContextToken>> {
+async fn read_context(session: &SessionClient, key: &RowName) -> CliResult<Option<ContextToken>> {
     let read = |options: Options| async move { session.try_read_with(key, &options).await };
     let pre_read = PrewriteRead::perform(&session.options, read).await;
     let pre_read = pre_read.map_err(|error| receipt::failure(RequestClass::Read, &error))?;
@@ -130,7 +131,7 @@ async fn read_context(session: &SessionClient, key: &[u8]) -> CliResult<Option<C
 pub fn print_write_result(
     schema: &'static str,
     action: &str,
-    key: &ByteName,
+    key: &RowName,
     written: &WriteReply,
     output_options: &OutputOptions,
 ) -> CliResult<()> {

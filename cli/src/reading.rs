@@ -7,7 +7,7 @@ use data_encoding::{BASE64, DecodeError};
 use crate::{
     causality,
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::{ByteName, RowName},
     output::{self, OutputFormat, cells},
     receipt::{self, OutputOptions, RequestClass},
     stdio::is_terminal_control,
@@ -16,7 +16,7 @@ use crate::{
 /// Prints the result of a read. Fails with exit code 3 if the key has no value.
 pub fn print_read_result(
     schema: &'static str,
-    name: &ByteName,
+    name: &RowName,
     read: &ReadReply,
     output_options: &OutputOptions,
 ) -> CliResult<()> {

@@ -181,7 +181,8 @@ impl RequestFlags {
         match &self.session {
             None => Ok(()),
             Some(_) => {
-                let message = "--session cannot be used with commands that access several keys";
+                let message =
+                    "--session cannot be used with commands that access several keys or rows";
                 Err(CliError::refused(message)
                     .hint("use put and get for each key, or omit --session"))
             }

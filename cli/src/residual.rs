@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::{
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, cells, object},
     receipt::{self, RequestClass},
 };
@@ -34,8 +34,8 @@ none, 8 if there are some, and 5 if a node is unreachable. Also lists the partit
 garbage collection is blocked. Backups and obsolete data in files that have not been compacted yet
 are not checked. Requires an operator certificate, which testnet profiles include.")]
 pub struct ResidualsArgs {
-    /// Key to look for
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     /// Bucket name [default: default]
     #[arg(long, value_name = "NAME")]
@@ -52,18 +52,15 @@ struct ResidualRow {
 /// Shows every row of a key on every member.
 pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat) -> CliResult<()> {
     let ResidualsArgs { key, bucket } = args;
-    if key.bytes().is_empty() {
+    if key.key.as_bytes().is_empty() {
         return Err(CliError::refused("the key must not be empty"));
     }
-    if let Some(name) = &bucket {
-        client
-            .bucket_named(name)
-            .await
-            .map_err(|error| receipt::failure(RequestClass::Read, &error))?;
-    }
+    let options = Options { bucket: bucket.clone(), ..Options::default() };
+    let refused = |error| receipt::failure(RequestClass::Read, &error);
+    client.check_row(&key.row(), &options).await.map_err(refused)?;
     let (mut rows, mut responding, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     let mut partition = None;
-    for (node, response) in query_all_nodes(client, bucket, key.bytes()).await {
+    for (node, response) in query_all_nodes(client, bucket, key.row().into()).await {
         let row =
             |(kind, bytes)| ResidualRow { node: node.to_string(), record: row_label(kind), bytes };
         match response {

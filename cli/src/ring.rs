@@ -13,7 +13,7 @@ use clap::Subcommand;
 use crate::{
     exit::CliResult,
     failure::read_error,
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, cells, object},
     request::connect,
 };
@@ -33,8 +33,8 @@ Examples:
   atoll ring lookup cart:7
   atoll ring lookup cart:7 --bucket carts      use the bucket's replication factor")]
     Lookup {
-        /// Key to look up
-        key: ByteName,
+        #[command(flatten)]
+        key: RowName,
 
         /// Bucket name, or NAME@ID
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -124,11 +124,14 @@ pub struct KeyPlacement {
 ///
 /// # Errors
 /// Fails if the bucket does not exist or no node responds.
-pub async fn locate_key(client: &Client, key: &ByteName, bucket: &str) -> CliResult<KeyPlacement> {
+pub async fn locate_key(client: &Client, key: &RowName, bucket: &str) -> CliResult<KeyPlacement> {
     let bucket_lookup = client.bucket_named(bucket).await;
     let (id, definition) = bucket_lookup.map_err(read_error)?;
     let view = client.view();
-    let token = id.token(key.as_bytes());
+    if key.sort.is_some() {
+        definition.require_sorted().map_err(|failure| read_error(failure.into()))?;
+    }
+    let token = id.token(&key.row_for_placement(id.is_sorted()));
     let partition = view.partition(token);
     let owners = view.owners(partition).of(definition.replication()).all();
     Ok(KeyPlacement { view, token, partition, owners })
@@ -136,7 +139,7 @@ pub async fn locate_key(client: &Client, key: &ByteName, bucket: &str) -> CliRes
 
 async fn lookup(
     cluster: Option<&str>,
-    key: ByteName,
+    key: RowName,
     bucket: &str,
     format: OutputFormat,
 ) -> CliResult<()> {
@@ -154,7 +157,8 @@ async fn lookup(
     let (token, partition) = (format!("{:016x}", token.0), partition.0);
     let document = object! {
         schema: "atoll.ring-lookup/v1",
-        key: &key,
+        key: &key.key,
+        ?sort: key.sort.as_ref(),
         token: &token,
         partition,
         epoch: view.epoch().0,

@@ -6,14 +6,15 @@ use std::{
 };
 
 use atoll_client::{
-    Client, ContextToken, ErrorCode, Operation, Options, ReadReply, RequestError, Session,
-    SessionFileError, TIMEOUT, WriteEffect, WriteReply,
+    Client, ContextToken, ErrorCode, Operation, Options, Range, RangePage, ReadReply, RequestError,
+    Session, SessionFileError, TIMEOUT, WriteEffect, WriteReply,
+    bucket::{DEFAULT_BUCKET, Definition},
 };
 
 use crate::{
     exit::CliResult,
     failure::read_error,
-    name::ByteName,
+    name::{ByteName, RowName},
     output::{self, OutputFormat},
     receipt::{self, OutputOptions, RequestClass},
     request::{RequestFlags, connect_in},
@@ -48,9 +49,11 @@ impl SessionClient {
     /// Reads with these options instead of the command's.
     pub async fn try_read_with(
         &self,
-        key: &[u8],
+        key: &RowName,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
+        let key = &key.row();
+        self.client.check_row(key, options).await?;
         if options.token != 0 {
             let read = async || self.client.read_under_lock(key, options).await;
             return self.retry_while_overloaded(read).await;
@@ -72,10 +75,34 @@ impl SessionClient {
     }
 
     /// Reads a key.
-    pub async fn read(&self, key: &ByteName) -> CliResult<ReadReply> {
-        let read = self.try_read_with(key.as_bytes(), &self.options).await;
+    pub async fn read(&self, key: &RowName) -> CliResult<ReadReply> {
+        let read = self.try_read_with(key, &self.options).await;
         match read {
             Ok(read) => Ok(read),
+            Err(error) => Err(receipt::failure(self.read_class().await, &error)),
+        }
+    }
+
+    /// Returns the definition of the command's bucket.
+    pub async fn bucket(&self) -> CliResult<Definition> {
+        let name = self.options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+        Ok(self.client.bucket_named(name).await.map_err(read_error)?.1)
+    }
+
+    /// Reads one page of the rows of a key.
+    pub async fn range(&self, key: &ByteName, range: &Range) -> CliResult<RangePage> {
+        let (key, options) = (key.as_bytes(), &self.options);
+        let read = async || {
+            let Some(path) = &self.session else {
+                return self.client.range(key, range, options).await;
+            };
+            let mut session = self.open_session(path).await?;
+            let page = session.range(key, range, options).await;
+            warn_if_unsaved(&session);
+            page
+        };
+        match self.retry_while_overloaded(read).await {
+            Ok(page) => Ok(page),
             Err(error) => Err(receipt::failure(self.read_class().await, &error)),
         }
     }
@@ -84,11 +111,13 @@ impl SessionClient {
     /// operation ID.
     pub async fn change(
         &self,
-        key: &ByteName,
+        key: &RowName,
         operation: &Operation,
         context: Option<&ContextToken>,
     ) -> CliResult<WriteReply> {
-        let (key, options) = (key.as_bytes(), &self.options);
+        let (key, options) = (&key.row(), &self.options);
+        let checked = self.client.check_row(key, options).await;
+        checked.map_err(|error| receipt::failure(RequestClass::Write, &error))?;
         let reply = match &self.session {
             None => {
                 let change = async || self.client.change(key, operation, context, options).await;
@@ -124,7 +153,7 @@ impl SessionClient {
 
     /// Retries a request that the nodes reject as overloaded, until the request timeout. A command
     /// sends only one request at a time, so retrying adds little load.
-    async fn retry_while_overloaded<T>(
+    pub async fn retry_while_overloaded<T>(
         &self,
         send: impl AsyncFn() -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {

@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 use crate::{
     causality,
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::RowName,
     output::OutputFormat,
     put, reading,
     receipt::{self, RequestClass},
@@ -25,8 +25,8 @@ Examples:
 --keep and --replace read the key and supersede exactly the siblings that were read. A sibling that
 is written concurrently is preserved.")]
 pub struct SiblingsArgs {
-    /// Key to inspect
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     /// Resolve the siblings by keeping one: its number in the list, from 1, or its dot
     #[arg(long, value_name = "NUMBER|DOT")]
@@ -109,7 +109,7 @@ fn siblings_of(read: &ReadReply) -> CliResult<&[Sibling]> {
 fn select_sibling<'a>(
     siblings: &'a [Sibling],
     keep: &str,
-    key: &ByteName,
+    key: &RowName,
 ) -> CliResult<&'a Sibling> {
     if siblings.is_empty() {
         return Err(CliError::new(Exit::NotFound, format!("`{key}` has no value")));
@@ -120,6 +120,6 @@ fn select_sibling<'a>(
     by_number.or_else(by_dot).ok_or_else(|| {
         let message =
             format!("`{key}` has no sibling `{keep}`; it has {} siblings", siblings.len());
-        CliError::refused(message).hint(format!("atoll siblings {key}"))
+        CliError::refused(message).hint(format!("atoll siblings {}", key.arguments()))
     })
 }

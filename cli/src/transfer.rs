@@ -88,6 +88,7 @@ impl TransferFlags {
 /// The progress on stderr: one redrawn line on a terminal, otherwise a line every few seconds.
 pub struct TransferProgress {
     verb: &'static str,
+    unit: &'static str,
     bar: Option<ProgressBar>,
     started_at: Instant,
     next_log_at: Instant,
@@ -99,14 +100,25 @@ impl TransferProgress {
         let style = ProgressStyle::with_template("{msg}").expect("valid template");
         let bar = io::stderr().is_terminal().then(|| ProgressBar::no_length().with_style(style));
         let started_at = Instant::now();
-        TransferProgress { verb, bar, started_at, next_log_at: started_at + Duration::from_secs(1) }
+        TransferProgress {
+            verb,
+            unit: "keys",
+            bar,
+            started_at,
+            next_log_at: started_at + Duration::from_secs(1),
+        }
+    }
+
+    /// Like [`TransferProgress::start`], for work on the rows of one key.
+    pub fn for_rows(verb: &'static str) -> TransferProgress {
+        TransferProgress { unit: "rows", ..TransferProgress::start(verb) }
     }
 
     /// Shows the keys that this process has handled, and the completed share if it is known.
     pub fn update(&mut self, keys: u64, share: Option<f64>) {
         let rate = keys as f64 / self.seconds().max(0.001);
         let share = share.map(|share| format!(", {:.0}% done", share * 100.0)).unwrap_or_default();
-        let text = format!("{} {keys} keys, {rate:.0} per second{share}", self.verb);
+        let text = format!("{} {keys} {}, {rate:.0} per second{share}", self.verb, self.unit);
         match &self.bar {
             Some(bar) => bar.set_message(text),
             None if Instant::now() >= self.next_log_at => {

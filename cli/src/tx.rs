@@ -7,17 +7,16 @@ use atoll_output::{
     key,
     options::{parse_fencing_token, parse_operation, parse_ttl},
 };
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Args as ClapArgs, Subcommand};
 
 use crate::{
     exit::{CliError, CliResult},
-    name::ByteName,
+    name::RowName,
     only_if::ConditionFlags,
-    output::{self, OutputFormat, cells},
-    reading,
+    output::{self, OutputFormat},
     receipt::{self, RequestClass},
     request::connect,
-    stdio,
+    statements, stdio,
 };
 
 /// Update several strong keys atomically.
@@ -33,7 +32,8 @@ Statements (one per line; lines that start with # are ignored):
   incr KEY [BY]     add to a number; BY may be negative
   check KEY         only check a condition
 Each statement may have one condition: --if-revision REVISION, --if-absent, --if-value VALUE or
---if-at-least NUMBER. A put or an incr may have its own --ttl.
+--if-at-least NUMBER. A put or an incr may have its own --ttl. In a sorted bucket, each statement
+names its row with --sort.
 
 Examples:
   atoll tx --bucket accounts -e 'incr ann -30 --if-at-least 30' -e 'incr ben 30'
@@ -81,18 +81,11 @@ pub struct TxArgs {
     timeout: std::time::Duration,
 }
 
-/// One line of a transaction, parsed with clap.
-#[derive(Parser)]
-#[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
-struct TxLine {
-    #[command(subcommand)]
-    change: TxStatement,
-}
-
 #[derive(Subcommand)]
 enum TxStatement {
     Put {
-        key: ByteName,
+        #[command(flatten)]
+        key: RowName,
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[arg(long, value_parser = parse_ttl)]
@@ -101,12 +94,14 @@ enum TxStatement {
         only_if: ConditionFlags,
     },
     Del {
-        key: ByteName,
+        #[command(flatten)]
+        key: RowName,
         #[command(flatten)]
         only_if: ConditionFlags,
     },
     Incr {
-        key: ByteName,
+        #[command(flatten)]
+        key: RowName,
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
         #[arg(long, value_parser = parse_ttl)]
@@ -115,7 +110,8 @@ enum TxStatement {
         only_if: ConditionFlags,
     },
     Check {
-        key: ByteName,
+        #[command(flatten)]
+        key: RowName,
         #[command(flatten)]
         only_if: ConditionFlags,
     },
@@ -123,14 +119,7 @@ enum TxStatement {
 
 /// Runs the command.
 pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let text = match &args.file {
-        None => args.line.join("\n"),
-        Some(file) if file.as_os_str() == "-" => std::io::read_to_string(std::io::stdin())
-            .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?,
-        Some(file) => std::fs::read_to_string(file).map_err(|error| {
-            CliError::refused(format!("cannot read {}: {error}", file.display()))
-        })?,
-    };
+    let text = statements::read(args.file.as_deref(), &args.line)?;
     let statements = parse_statements(&text)?;
     let client = connect(cluster).await?;
     let options = Options {
@@ -141,6 +130,10 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
         ttl: args.ttl.unwrap_or_default(),
         ..Options::default()
     };
+    for statement in &statements {
+        let checked = client.check_row(&statement.key().row(), &options).await;
+        checked.map_err(|error| receipt::failure(RequestClass::Transact, &error))?;
+    }
     let transaction = statements.iter().try_fold(client.transaction(), add_statement)?;
     let committed = transaction.commit(&options).await;
     client.close().await;
@@ -150,23 +143,8 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
 
 /// Parses the statements of a transaction.
 fn parse_statements(text: &str) -> CliResult<Vec<TxStatement>> {
-    let lines = text.lines().zip(1..).filter(|(line, _)| {
-        let line = line.trim();
-        !line.is_empty() && !line.starts_with('#')
-    });
-    let parse_line = |(line, number): (&str, usize)| {
-        let refused =
-            |reason: &str| CliError::unchanged(format!("line {number}, `{line}`: {reason}"));
-        let arguments = shell_words::split(line).map_err(|_| refused("unterminated quote"))?;
-        TxLine::try_parse_from(arguments).map(|line| line.change).map_err(|error| {
-            let rendered = error.render().to_string();
-            let reason = rendered.lines().take_while(|line| !line.is_empty()).map(str::trim);
-            let reason: Vec<&str> = reason.collect();
-            refused(reason.join(" ").trim_start_matches("error: "))
-                .hint("use put KEY VALUE, del KEY, incr KEY BY or check KEY; see `atoll tx --help`")
-        })
-    };
-    let statements: Vec<TxStatement> = lines.map(parse_line).collect::<CliResult<_>>()?;
+    let hint = "use put KEY VALUE, del KEY, incr KEY BY or check KEY; see `atoll tx --help`";
+    let statements = statements::parse(text, hint)?;
     match statements.is_empty() {
         true => Err(CliError::refused("the transaction has no statements")),
         false => Ok(statements),
@@ -179,27 +157,20 @@ fn add_statement<'a>(
 ) -> CliResult<Transaction<'a>> {
     Ok(match statement {
         TxStatement::Put { key, value, ttl, only_if } => {
-            let value = reading::decode_line(value.as_bytes()).map_err(|error| {
-                let message = format!(
-                    "the value of `{key}` starts with base64: but is not valid base64: {error}"
-                );
-                CliError::unchanged(message)
-            })?;
+            let value = statements::decode_value(key, value)?;
             transaction
-                .put(key.as_bytes(), value)
+                .put(&key.row(), value)
                 .ttl(ttl.unwrap_or_default())
                 .only_if(only_if.condition())
         }
         TxStatement::Del { key, only_if } => {
-            transaction.delete(key.as_bytes()).only_if(only_if.condition())
+            transaction.delete(&key.row()).only_if(only_if.condition())
         }
         TxStatement::Incr { key, by, ttl, only_if } => transaction
-            .add(key.as_bytes(), *by)
+            .add(&key.row(), *by)
             .ttl(ttl.unwrap_or_default())
             .only_if(only_if.condition()),
-        TxStatement::Check { key, only_if } => {
-            transaction.check(key.as_bytes(), only_if.condition())
-        }
+        TxStatement::Check { key, only_if } => transaction.check(&key.row(), only_if.condition()),
     })
 }
 
@@ -214,14 +185,16 @@ fn show(
         let text = |number: Option<String>| number.unwrap_or_default();
         let revision = text(consensus.map(|consensus| consensus.revision.to_string()));
         let sum = text(consensus.and_then(|consensus| consensus.sum).map(|sum| sum.to_string()));
-        cells![key, revision, sum]
+        key.columns([revision, sum])
     });
-    output::table(format, &document, &["KEY", "REVISION", "SUM"], rows, "");
+    let sort = statements[0].key().sort.as_ref().map(|_| "SORT");
+    let headings = [&["KEY"], sort.as_slice(), &["REVISION", "SUM"]].concat();
+    output::table(format, &document, &headings, rows, "");
     stdio::check_output("the transaction was committed")
 }
 
 impl TxStatement {
-    fn key(&self) -> &ByteName {
+    fn key(&self) -> &RowName {
         match self {
             TxStatement::Put { key, .. }
             | TxStatement::Del { key, .. }

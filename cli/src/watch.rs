@@ -1,6 +1,6 @@
 //! `atoll watch`: streams the changes of strong keys.
 
-use std::{collections::BTreeSet, future::pending, process::Stdio};
+use std::{collections::HashSet, future::pending, process::Stdio};
 
 use atoll_client::{Options, ReadReply, ReadValue, Watch};
 use atoll_output::key;
@@ -10,7 +10,7 @@ use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
 use crate::{
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::{ByteName, RowName},
     output::{self, OutputFormat},
     reading,
     receipt::{self, RequestClass},
@@ -36,11 +36,15 @@ Examples:
 
 The --exec command receives the value on stdin, and ATOLL_KEY, ATOLL_REVISION and ATOLL_DELETED
 (1 or 0) in its environment. The next change is processed when the command's whole process group has
-exited. A signal is forwarded to that group and ends the watch, with exit code 128 + N.")]
+exited. A signal is forwarded to that group and ends the watch, with exit code 128 + N. With
+--sort, the command also receives ATOLL_SORT.")]
 pub struct WatchKeysArgs {
     /// Keys to watch, at most 100
     #[arg(required = true, num_args = 1..=100, value_name = "KEY")]
     keys: Vec<ByteName>,
+    /// Sort key of the row to watch under each key, in a sorted bucket
+    #[arg(long, allow_negative_numbers = true)]
+    sort: Option<ByteName>,
 
     /// Strong bucket that contains the keys
     #[arg(long, value_name = "NAME")]
@@ -77,14 +81,16 @@ pub async fn run(
              the kinds",
         ));
     }
+    let name = |key| RowName { key, sort: args.sort.clone() };
+    let keys: Vec<RowName> = args.keys.into_iter().map(name).collect();
+    client.check_row(&keys[0].row(), &options).await.map_err(read_error)?;
     // The keys that have had a value. For them, revision 0 is a deletion that was collected.
-    let resumed = args.keys.iter().zip(&positions).filter(|(_, since)| **since > Some(0));
-    let mut written: BTreeSet<&[u8]> = resumed.map(|(key, _)| key.as_bytes()).collect();
-    let mut pending_watches: FuturesUnordered<_> = args
-        .keys
+    let resumed = keys.iter().zip(&positions).filter(|(_, since)| **since > Some(0));
+    let mut written: HashSet<&RowName> = resumed.map(|(key, _)| key).collect();
+    let mut pending_watches: FuturesUnordered<_> = keys
         .iter()
         .zip(positions)
-        .map(|(key, since)| next_update(key, client.watch(key.as_bytes(), since, &options), true))
+        .map(|(key, since)| next_update(key, client.watch(&key.row(), since, &options), true))
         .collect();
     let mut exec = match &args.exec {
         Some(command) => Some((command, Supervisor::install()?.exit_on_signal_between_jobs()?)),
@@ -104,11 +110,11 @@ pub async fn run(
                 }
                 show(key, read_reply, format);
                 if revisions(read_reply).0 > 0 {
-                    written.insert(key.as_bytes());
+                    written.insert(key);
                 }
                 // do not run the command for a key that was never written
                 if let Some((command, supervisor)) = &mut exec
-                    && written.contains(key.as_bytes())
+                    && written.contains(key)
                 {
                     execute(supervisor, command, cluster, key, read_reply).await?;
                 }
@@ -171,20 +177,21 @@ fn start_positions(
 
 /// Waits for the next state of a key, and returns it with the arguments for the next call.
 async fn next_update<'a>(
-    key: &'a ByteName,
+    key: &'a RowName,
     mut watch: Watch<'a>,
     was_live: bool,
-) -> (&'a ByteName, Watch<'a>, bool, Result<ReadReply, atoll_client::RequestError>) {
+) -> (&'a RowName, Watch<'a>, bool, Result<ReadReply, atoll_client::RequestError>) {
     let read_reply = watch.next().await;
     (key, watch, was_live, read_reply)
 }
 
-fn show(key: &ByteName, read_reply: &ReadReply, format: OutputFormat) {
+fn show(key: &RowName, read_reply: &ReadReply, format: OutputFormat) {
     let (revision, before) = revisions(read_reply);
     let ReadValue::Strong { value, .. } = &read_reply.value else { return };
     match format {
         OutputFormat::Json => output::json_line(&key::watch_event(key, read_reply)),
         OutputFormat::Plain => {
+            let key = key.columns([]).join("\t");
             println!("{key}\t{revision}\t{before}\t{}", reading::single_line(&read_reply.value))
         }
         OutputFormat::Table => {
@@ -209,14 +216,15 @@ async fn execute(
     supervisor: &mut Supervisor,
     command: &str,
     cluster: Option<&str>,
-    key: &ByteName,
+    key: &RowName,
     read_reply: &ReadReply,
 ) -> CliResult<()> {
     let ReadValue::Strong { revision, value, .. } = &read_reply.value else { return Ok(()) };
     let mut job = supervisor.start(&["sh", "-c", command], |command| {
         command
             .envs(shell::child_env(cluster))
-            .env("ATOLL_KEY", key.to_string())
+            .env("ATOLL_KEY", key.key.to_string())
+            .envs(key.sort.iter().map(|sort| ("ATOLL_SORT", sort.to_string())))
             .env("ATOLL_REVISION", revision.to_string())
             .env("ATOLL_DELETED", if value.is_none() { "1" } else { "0" })
             .stdin(Stdio::piped())

@@ -21,9 +21,10 @@ use clap::Args;
 use super::restore::refused;
 use crate::{
     exit::{CliError, CliResult, Exit},
+    export::entry_line,
     failure::read_error,
     import::import_from,
-    name::ByteName,
+    name::RowName,
     output::OutputFormat,
     request::connect,
 };
@@ -150,6 +151,10 @@ async fn prepare_target(
             );
             Err(refused(message).hint("restore it under another name with --as NAME"))
         }
+        Ok((id, _)) if id.is_sorted() != source.layout.sorted => {
+            let message = format!("only one of `{target}` and the bucket in the backup is sorted");
+            Err(refused(message).hint("restore it under another name with --as NAME"))
+        }
         Ok(_) if args.overwrite => Ok(()),
         Ok(_) => Err(refused(format!("the bucket `{target}` exists")).hint(
             "restore it under another name with --as NAME, or pass --overwrite to replace the \
@@ -163,7 +168,7 @@ async fn prepare_target(
                 kind,
                 n: None,
                 datacenters,
-                layout: Default::default(),
+                layout: source.layout.clone(),
                 properties,
             };
             // If a datacenter is missing, the node reports it with the valid choices.
@@ -186,10 +191,13 @@ fn export(
     output: &mut impl Write,
 ) -> Result<(u64, BucketLosses), BucketExportError> {
     let definition = bucket.definition();
+    let is_sorted = definition.layout.sorted;
     let header = ExportHeader {
         bucket: definition.name.as_str().into(),
         bucket_id: definition.id().to_string(),
         kind: definition.kind,
+        sorted: is_sorted,
+        index: definition.layout.index.clone(),
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: set.manifest().taken_ms,
     };
@@ -205,9 +213,11 @@ fn export(
                         return Ok(());
                     };
                     keys += 1;
-                    return write_line(output, ExportLine::Entry(entry));
+                    return write_line(output, entry_line(entry, is_sorted));
                 }
-                BackupEntry::CorruptKey(key) => format!("key `{}`", ByteName::from(&key)),
+                BackupEntry::CorruptKey(key) => {
+                    format!("key `{}`", RowName::from_record_key(&key, is_sorted))
+                }
                 BackupEntry::CorruptPartition(partition) => format!("partition {}", partition.0),
             };
             losses.count += 1;

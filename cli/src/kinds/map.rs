@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use super::{ExpiryFlags, KeyArgs};
 use crate::{
     exit::{CliError, CliResult},
-    name::ByteName,
+    name::{ByteName, RowName},
     output::OutputFormat,
     request::RequestFlags,
 };
@@ -37,8 +37,8 @@ pub enum MapCommand {
 /// The arguments of `map update`.
 #[derive(Args)]
 pub struct UpdateArgs {
-    /// Key of the map
-    key: ByteName,
+    #[command(flatten)]
+    key: RowName,
 
     /// Field updates, e.g. visits:counter+=5, tags:set-=sea, name:register=Ann, dark:flag=on,
     /// best:max=7
@@ -82,7 +82,10 @@ pub async fn run(
 }
 
 /// Combines the updates and removals into one operation.
-fn operation(changes: Vec<FieldUpdate>, remove: Vec<FieldPath>) -> Result<Operation, String> {
+pub(crate) fn operation(
+    changes: Vec<FieldUpdate>,
+    remove: Vec<FieldPath>,
+) -> Result<Operation, String> {
     let mut root = Vec::new();
     for FieldUpdate { path, operation } in changes {
         insert(&mut root, &path.0, FieldChange::Change(operation))?;
@@ -152,7 +155,7 @@ fn parse_path(text: &str) -> Result<FieldPath, String> {
     }
 }
 
-fn parse_change(text: &str) -> Result<FieldUpdate, String> {
+pub(crate) fn parse_change(text: &str) -> Result<FieldUpdate, String> {
     let (path, rest) = split_path(text)?;
     let kind = path.0.last().expect("a path has a field").kind;
     let operation = match (split_operator(rest), kind) {

@@ -1,4 +1,5 @@
 //! The lines that `mget -o plain` prints and `mput -` reads: `KEY<TAB>VALUE[<TAB>expires=TIME]`.
+//! In a sorted bucket, a column with the sort key follows the key.
 
 use std::time::UNIX_EPOCH;
 
@@ -6,22 +7,25 @@ use atoll_client::{ExportEntry, ExportSibling, ExportValue, Kind, ReadReply, Rea
 use atoll_output::reading::format_timestamp;
 use bytes::Bytes;
 
-use crate::{name::ByteName, output::cells, reading};
+use crate::{
+    name::{ByteName, RowName},
+    reading,
+};
 
 const EXPIRES_PREFIX: &str = "expires=";
 
 /// A key with the value to write, in the syntax of the bucket's kind.
 #[derive(Debug, PartialEq, Eq)]
 pub struct InputPair {
-    pub key: ByteName,
+    pub key: RowName,
     pub value: Bytes,
     pub expires_ms: Option<u64>,
 }
 
 /// Returns the cells of one line per sibling.
-pub fn format(key: &ByteName, read: &ReadReply) -> Vec<Vec<String>> {
+pub fn format(key: &RowName, read: &ReadReply) -> Vec<Vec<String>> {
     let line = |value: String, expires_ms: Option<u64>| {
-        let mut line = cells![key, value];
+        let mut line = key.columns([value]);
         line.extend(expires_ms.map(|ms| format!("{EXPIRES_PREFIX}{}", format_timestamp(ms))));
         line
     };
@@ -32,7 +36,7 @@ pub fn format(key: &ByteName, read: &ReadReply) -> Vec<Vec<String>> {
             .collect(),
         other if other.is_absent() => Vec::new(),
         other => {
-            let entry = ExportEntry::from_read(key.bytes(), other, read.expires_ms);
+            let entry = ExportEntry::from_read(key.row().into(), other, read.expires_ms);
             vec![line(reading::single_line(other), entry.and_then(|entry| entry.expires_ms))]
         }
     }
@@ -42,12 +46,20 @@ impl InputPair {
     /// Parses an argument of the form `KEY=VALUE`.
     pub fn from_argument(argument: &[u8]) -> Result<InputPair, String> {
         let (key, value) = split(argument, b'=', "=")?;
-        Ok(InputPair { key, value: Bytes::copy_from_slice(value), expires_ms: None })
+        Ok(InputPair { key: key.into(), value: Bytes::copy_from_slice(value), expires_ms: None })
     }
 
     /// Parses a line of input for a bucket of this kind.
-    pub fn from_line(line: &[u8], kind: Kind) -> Result<InputPair, String> {
-        let (key, rest) = split(line, b'\t', "a tab")?;
+    pub fn from_line(line: &[u8], kind: Kind, has_sort_key: bool) -> Result<InputPair, String> {
+        let (key, mut rest) = split(line, b'\t', "a tab")?;
+        let mut key = RowName::from(key);
+        if has_sort_key {
+            if !rest.contains(&b'\t') {
+                return Err("expected KEY<TAB>SORT<TAB>VALUE, because the bucket is sorted".into());
+            }
+            let (sort, value) = split(rest, b'\t', "a tab")?;
+            (key.sort, rest) = (Some(sort), value);
+        }
         let (value, expires_ms) = split_expiry(rest).unwrap_or((rest, None));
         let value = match kind {
             Kind::Set => value.to_vec(),
@@ -85,8 +97,17 @@ impl InputPair {
             }
             Kind::Flag | Kind::Map => unreachable!("mput rejects these buckets"),
         };
-        Ok(ExportEntry { key: key.bytes(), value, expires_ms })
+        Ok(ExportEntry { key: key.row().into(), value, expires_ms })
     }
+}
+
+/// Parses a line of the form `KEY<TAB>SORT`.
+pub fn parse_row_name(line: &[u8]) -> Result<RowName, String> {
+    if !line.contains(&b'\t') {
+        return Err("expected KEY<TAB>SORT or --sort, because the bucket is sorted".into());
+    }
+    let (key, sort) = split(line, b'\t', "a tab")?;
+    Ok(RowName { key, sort: Some(ByteName::parse(sort)?) })
 }
 
 fn split<'a>(text: &'a [u8], separator: u8, name: &str) -> Result<(ByteName, &'a [u8]), String> {
@@ -115,7 +136,7 @@ mod tests {
     fn pair_is_split_at_the_first_unescaped_equals_sign() {
         let check = |arg: &str, key: &[u8], value: &'static str| {
             let pair = InputPair::from_argument(arg.as_bytes()).expect(arg);
-            assert_eq!((pair.key.as_bytes(), &pair.value), (key, &Bytes::from(value)), "{arg}");
+            assert_eq!((pair.key.key.as_bytes(), &pair.value), (key, &Bytes::from(value)), "{arg}");
         };
         check("a=b=c", b"a", "b=c");
         check("%%a%3Db=c", b"a=b", "c");
@@ -126,7 +147,7 @@ mod tests {
     #[test]
     fn only_a_valid_last_column_is_an_expiry_time() {
         let check = |line: &str, value: &'static str, expires_ms| {
-            let pair = InputPair::from_line(line.as_bytes(), Kind::Lww).expect(line);
+            let pair = InputPair::from_line(line.as_bytes(), Kind::Lww, false).expect(line);
             assert_eq!((pair.value, pair.expires_ms), (Bytes::from(value), expires_ms));
         };
         check("k\ta\tb\texpires=1970-01-01T00:00:01.250Z", "a\tb", Some(1250));

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat},
     pipeline::unblocked,
     receipt::{self, OutputOptions, RequestClass},
@@ -30,11 +30,12 @@ pub struct KeyReport {
     class: RequestClass,
     schema: &'static str,
     heading: &'static str,
+    has_sort_keys: bool,
     rows: Vec<Vec<String>>,
     /// JSON text that is not yet printed.
     json: String,
     /// Receipts that follow the buffered rows.
-    receipts: Vec<(ByteName, Receipt)>,
+    receipts: Vec<(RowName, Receipt)>,
     has_printed: bool,
     pub keys: u64,
     pub failed: u64,
@@ -58,6 +59,7 @@ impl KeyReport {
             class,
             schema,
             heading,
+            has_sort_keys: false,
             rows: Vec::new(),
             json: String::new(),
             receipts: Vec::new(),
@@ -73,7 +75,7 @@ impl KeyReport {
     /// Adds the outcome of one key, calling only the function that the output format needs.
     pub fn add<D: Serialize>(
         &mut self,
-        key: &ByteName,
+        key: &RowName,
         outcome: Result<Option<&Receipt>, &RequestError>,
         document: impl FnOnce() -> D,
         rows: impl FnOnce() -> Vec<Vec<String>>,
@@ -91,6 +93,7 @@ impl KeyReport {
             self.rows.extend(rows());
         }
         self.keys += 1;
+        self.has_sort_keys = key.sort.is_some();
         self.consecutive_failures = if outcome.is_ok() { 0 } else { self.consecutive_failures + 1 };
         self.has_given_up |= self.consecutive_failures >= CONSECUTIVE_FAILURES_MAX;
         match outcome {
@@ -134,7 +137,8 @@ impl KeyReport {
     }
 
     async fn print(&mut self) {
-        let (format, heading) = (self.options.format, self.heading);
+        let (format, sort) = (self.options.format, self.has_sort_keys.then_some("SORT"));
+        let headings = [&["KEY"], sort.as_slice(), &[self.heading]].concat();
         let (json, rows) = (take(&mut self.json), take(&mut self.rows));
         let omits_heading = format == OutputFormat::Table && self.has_printed;
         self.has_printed = true;
@@ -142,7 +146,7 @@ impl KeyReport {
             if !rows.is_empty() {
                 let cells = |row: Vec<String>| row.into_iter().map(Into::into).collect();
                 let rows = rows.into_iter().map(cells).collect();
-                let text = output::render_colored(format, &["KEY", heading], rows);
+                let text = output::render_colored(format, &headings, rows);
                 let body = text.split_once('\n').filter(|_| omits_heading);
                 stdio::out(format_args!("{}", body.map_or(&text[..], |(_, body)| body)));
             }

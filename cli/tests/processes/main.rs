@@ -41,6 +41,7 @@ mod removed_access;
 mod repair;
 mod reports;
 mod residuals;
+mod rows;
 mod scenarios;
 mod selectors;
 mod simulated_wan;

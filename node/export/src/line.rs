@@ -1,6 +1,7 @@
 //! Encodes and parses single lines of an export.
 
 use atoll_antientropy::{DEPTH_MAX, Kind};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -21,6 +22,8 @@ pub enum ExportLine {
     Header(ExportHeader),
     /// A key with its value.
     Entry(ExportEntry),
+    /// A row of a sorted bucket: its key with its value, and its sort key.
+    Row(ExportEntry, Bytes),
     /// The page token of the listing at which an interrupted export continues.
     Checkpoint(String),
     /// The last line, without which an export is incomplete.
@@ -40,6 +43,12 @@ pub struct ExportHeader {
     pub bucket_id: String,
     /// The kind of all entries.
     pub kind: Kind,
+    /// True if every entry has a sort key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sorted: bool,
+    /// The bucket's value index. The target of an import may have another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<String>,
     /// The datacenters to which the bucket is pinned; empty if it is stored in all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<String>,
@@ -62,6 +71,8 @@ struct HeaderFields {
 struct LineFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<JsonBytes>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort: Option<JsonBytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
     register: Option<Vec<SiblingFields>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +116,9 @@ impl ExportLine {
                 return append(out, &HeaderFields { schema: SCHEMA.into(), header });
             }
             ExportLine::Entry(entry) => LineFields::from_entry(entry),
+            ExportLine::Row(entry, sort) => {
+                LineFields { sort: Some(JsonBytes(sort)), ..LineFields::from_entry(entry) }
+            }
             ExportLine::Checkpoint(token) => LineFields { checkpoint: Some(token), ..empty },
             ExportLine::End { keys } => LineFields { end: Some(true), keys, ..empty },
         };
@@ -128,7 +142,10 @@ impl ExportLine {
         match (&fields.key, fields.end, &mut fields.checkpoint) {
             (None, Some(true), None) => Ok(ExportLine::End { keys: fields.keys }),
             (None, None, Some(token)) => Ok(ExportLine::Checkpoint(std::mem::take(token))),
-            _ => fields.into_entry(1).map(ExportLine::Entry),
+            _ => Ok(match fields.sort.take() {
+                Some(JsonBytes(sort)) => ExportLine::Row(fields.into_entry(1)?, sort),
+                None => ExportLine::Entry(fields.into_entry(1)?),
+            }),
         }
     }
 }
@@ -172,6 +189,9 @@ impl LineFields {
     /// Validates and sorts an entry. A key of the bucket has depth 1.
     fn into_entry(self, depth: usize) -> Result<ExportEntry, String> {
         let Some(JsonBytes(key)) = self.key else { return Err("missing field `key`".into()) };
+        if self.sort.is_some() {
+            return Err("a map field cannot have the field `sort`".into());
+        }
         if self.checkpoint.is_some() || self.end.is_some() || self.keys.is_some() {
             return Err("an entry cannot have the fields `checkpoint`, `end` and `keys`".into());
         }

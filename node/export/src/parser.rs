@@ -9,6 +9,7 @@ use crate::ExportLine;
 pub struct ExportParser {
     /// The kind in the header, once it has been parsed.
     kind: Option<Kind>,
+    is_sorted: bool,
     entries: u64,
     is_complete: bool,
 }
@@ -27,16 +28,22 @@ impl ExportParser {
         }
         let Some(kind) = self.kind else {
             let header = ExportLine::parse_header(line)?;
-            self.kind = Some(header.kind);
+            (self.kind, self.is_sorted) = (Some(header.kind), header.sorted);
             return Ok(Some(ExportLine::Header(header)));
         };
         let parsed = ExportLine::parse_body(line)?;
         match &parsed {
-            ExportLine::Entry(entry) if entry.value.kind() != kind => {
+            ExportLine::Entry(_) if self.is_sorted => {
+                return Err("missing field `sort`, which each row of a sorted bucket needs".into());
+            }
+            ExportLine::Row(..) if !self.is_sorted => {
+                return Err("the entry has a `sort` key, but the header is not `sorted`".into());
+            }
+            ExportLine::Entry(entry) | ExportLine::Row(entry, _) if entry.value.kind() != kind => {
                 let actual = entry.value.kind();
                 return Err(format!("the value is of kind `{actual}`, but the export is `{kind}`"));
             }
-            ExportLine::Entry(_) => self.entries += 1,
+            ExportLine::Entry(_) | ExportLine::Row(..) => self.entries += 1,
             ExportLine::End { keys: Some(keys) } if *keys != self.entries => {
                 return Err(format!(
                     "the last line counts {keys} keys, but {} precede it; if lines were added or \

@@ -23,6 +23,15 @@ HTTP_REQUESTS = [
     ("POST", "default/many", "", '{"change":[{"key":"a","put":"b"}],"get":["a","k"]}'),
     ("POST", "strong/tx", "", '{"changes":[{"key":"a","increment":1,"if-at-least":0},'
                               '{"key":"b","put":"c","if-revision":0}]}'),
+    ("PUT", "rows/keys/k?sort=a", "", "value"),
+    ("GET", "rows/keys/k?sort64=AAE", "Atoll-Session: new", ""),
+    ("GET", "rows/rows/k?from=a&to=%ff&reverse&limit=2&by=value&keys-only", "", ""),
+    ("GET", "rows/rows/k?prefix=a&count=true&snapshot=false&page=AAAAAAAAAABh", "", ""),
+    ("DELETE", "rows/rows/k?to=b&all=false", "", ""),
+    ("POST", "rows/rows/k?ttl=1h", "", '{"change":[{"sort":"a","put":"b","context":"none"},'
+                                       '{"sort":{"base64":"AA=="},"delete":true}]}'),
+    ("POST", "rows/many", "", '{"change":[{"key":"k","sort":"","put":"b"}],'
+                              '"get":[{"key":"k","sort":"a"}]}'),
     ("GET", "strong/watch/k?since=1", "Last-Event-ID: 1", ""),
     ("POST", "strong/locks/k?ttl=1s&wait=0s&holder=me", "", ""),
     ("PUT", "strong/locks/k?token=1000000000000001001", "", ""),

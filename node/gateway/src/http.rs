@@ -31,6 +31,7 @@ mod query;
 mod request;
 mod resources;
 mod response;
+mod rows;
 mod serve;
 mod starting;
 mod token_lookup;

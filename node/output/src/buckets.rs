@@ -22,6 +22,11 @@ pub struct BucketDocument {
     pub qualified_name: String,
     /// The data type of the bucket's values.
     pub kind: String,
+    /// True if the bucket has sort keys.
+    pub sorted: bool,
+    /// The value index: `value` or the name of a map field. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index: Option<String>,
     /// The replication factor per datacenter.
     pub n: u8,
     /// The datacenters to which the bucket is pinned. Omitted if it is stored in all of them.
@@ -51,6 +56,8 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         id: id.to_string(),
         qualified_name,
         kind: kind.to_string(),
+        sorted: entry.definition.layout.sorted,
+        index: entry.definition.layout.index.clone(),
         n: *n,
         datacenters: datacenters.names().iter().map(ToString::to_string).collect(),
         generation: *generation,

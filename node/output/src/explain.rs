@@ -10,7 +10,7 @@ use atoll_client::{
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::{name::ByteName, object};
+use crate::{name::RowName, object};
 
 mod datacenters;
 
@@ -37,7 +37,7 @@ pub fn state(replica: &ReplicaInfo, read_only: &BTreeSet<u32>) -> &'static str {
 
 /// Builds the `atoll.explain/v1` document.
 pub fn document(
-    key: &ByteName,
+    key: &RowName,
     explanation: &Explanation,
     read_only: &BTreeSet<u32>,
     is_strong: bool,
@@ -80,7 +80,7 @@ pub fn document(
     let summary = summary.map(|[label, text]| object! { label: label, text: text });
     object! {
         schema: "atoll.explain/v1",
-        key,
+        ..key,
         node: NodeId(details.node).to_string(),
         epoch: explanation.epoch.0,
         token: format!("{:016x}", details.token),

@@ -6,23 +6,28 @@ use data_encoding::{BASE64, BASE64URL_NOPAD};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::{name::ByteName, object, options::context_text, reading, receipt};
+use crate::{
+    name::{ByteName, RowName},
+    object,
+    options::context_text,
+    reading, receipt,
+};
 
 /// Builds the document for a read: `atoll.get/v1`, or the schema of a type-specific command.
-pub fn read(schema: &'static str, key: &ByteName, read: &ReadReply) -> impl Serialize {
+pub fn read(schema: &'static str, key: &RowName, read: &ReadReply) -> impl Serialize {
     read_with(schema, key, read, reading::document(&read.value))
 }
 
 /// Builds the document for a read, using the given fields for the value.
 pub fn read_with(
     schema: &'static str,
-    key: &ByteName,
+    key: &RowName,
     read: &ReadReply,
     found: Map<String, Value>,
 ) -> impl Serialize {
     object! {
         schema,
-        key,
+        ..key,
         kind: read.value.kind().as_str(),
         ..found,
         ?expires: read.expires_ms.map(reading::format_timestamp),
@@ -36,10 +41,11 @@ pub fn read_with(
 /// includes the new revision and the sum.
 pub fn written(
     schema: &'static str,
-    key: &ByteName,
+    key: &RowName,
     written: &WriteReply,
 ) -> impl Serialize + use<> {
     let consensus = written.receipt.consensus.as_ref();
+    let key = key.clone();
     let is_merged = consensus.is_none();
     let after = written.after.as_ref().map(|after| {
         let found = reading::document(&after.value);
@@ -53,7 +59,7 @@ pub fn written(
     });
     object! {
         schema,
-        key: key.clone(),
+        ..key,
         ?revision: consensus.map(|consensus| consensus.revision),
         ?before: consensus.and_then(|consensus| consensus.previous_revision),
         ?sum: consensus.and_then(|consensus| consensus.sum),
@@ -65,12 +71,12 @@ pub fn written(
 }
 
 /// Builds the `atoll.watch/v1` document for one revision of a watched strong key.
-pub fn watch_event(key: &ByteName, read: &ReadReply) -> impl Serialize {
+pub fn watch_event(key: &RowName, read: &ReadReply) -> impl Serialize {
     let fields = reading::document(&read.value);
     let before = read.receipt.consensus.as_ref().and_then(|consensus| consensus.previous_revision);
     object! {
         schema: "atoll.watch/v1",
-        key,
+        ..key,
         ..fields,
         after: before.unwrap_or(0),
         deleted: matches!(read.value, ReadValue::Strong { value: None, .. }),
@@ -79,12 +85,12 @@ pub fn watch_event(key: &ByteName, read: &ReadReply) -> impl Serialize {
 
 /// Builds the `atoll.tx/v1` document with the outcome for each key of a transaction.
 pub fn transaction_result<'a>(
-    keys: impl Iterator<Item = (&'a ByteName, &'a Option<ConsensusResult>)>,
+    keys: impl Iterator<Item = (&'a RowName, &'a Option<ConsensusResult>)>,
 ) -> impl Serialize {
     let documents = keys.map(|(key, consensus)| {
         let consensus = consensus.as_ref();
         object! {
-            key,
+            ..key,
             ?revision: consensus.map(|consensus| consensus.revision),
             ?sum: consensus.and_then(|consensus| consensus.sum),
         }

@@ -7,6 +7,7 @@
 //! | module | documents |
 //! |---|---|
 //! | [`key`] | `atoll.get/v1`, `put`, `del` and so on, `watch`, `tx`, and a page of keys |
+//! | [`rows`] | `atoll.range/v1`, `count`, `range-delete` and `batch` |
 //! | [`reading`], [`vector_clock`], [`receipt`] | parts of those documents |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
 //!
@@ -26,6 +27,7 @@ pub mod options;
 pub mod reading;
 pub mod receipt;
 pub mod ring;
+pub mod rows;
 pub mod status;
 pub mod vector_clock;
 

@@ -19,6 +19,10 @@ use serde::{Serialize, Serializer};
 
 use crate::is_terminal_control;
 
+mod row;
+
+pub use row::RowName;
+
 /// A key, set element or map field name. It holds raw bytes and escapes them for display.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ByteName(Bytes);

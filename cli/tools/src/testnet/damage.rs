@@ -8,7 +8,7 @@ use atoll_node::testing::damage::{self, DamageError};
 use super::selection::SelectedNodes;
 use crate::{
     exit::{CliError, CliResult, Exit},
-    name::ByteName,
+    name::RowName,
     output::{self, OutputFormat, cells, object},
 };
 
@@ -30,13 +30,18 @@ pub fn corrupt(
     }
     let Some(format) = format else { return Ok(()) };
     let next = next_command(selection);
+    let name_of = |record: &damage::DamagedRecord| {
+        RowName::from_record_key(&record.key, record.bucket.is_sorted())
+    };
     let documents = records.iter().map(|(node, record)| {
+        let RowName { key, sort } = name_of(record);
         object! {
             node: node.to_string(),
             partition: record.partition.0,
             bucket: record.bucket.to_string(),
-            key: ByteName::from(&record.key),
-            key_base64: data_encoding::BASE64.encode(&record.key),
+            key: key.clone(),
+            ?sort: sort,
+            key_base64: data_encoding::BASE64.encode(key.as_bytes()),
             byte: record.byte_index,
             bytes: record.bytes,
         }
@@ -51,7 +56,7 @@ pub fn corrupt(
     };
     let rows = records.iter().map(|(node, record)| {
         let byte = format!("{} of {}", record.byte_index, record.bytes);
-        cells![node, record.partition.0, record.bucket, byte, ByteName::from(&record.key)]
+        cells![node, record.partition.0, record.bucket, byte, name_of(record)]
     });
     output::table(format, &document, &["NODE", "PARTITION", "BUCKET", "BYTE", "KEY"], rows, "");
     if format != OutputFormat::Json {

@@ -161,7 +161,7 @@ async fn owners(
     })?;
     for key in selection.keys() {
         let lookup = match ByteName::parse(key.as_bytes()) {
-            Ok(key) => ring::locate_key(&client, &key, bucket.unwrap_or("default")).await,
+            Ok(key) => ring::locate_key(&client, &key.into(), bucket.unwrap_or("default")).await,
             Err(message) => Err(CliError::refused(message)),
         };
         match lookup {

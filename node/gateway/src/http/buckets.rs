@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 
 use atoll_client::{
     BucketChangeReply, BucketId, Kind, NodeId, Options, ReadRepairMode, RequestError,
-    bucket::{BucketProperty, BucketSpec, Properties, PropertyUpdate},
+    bucket::{BucketProperty, BucketSpec, Layout, Properties, PropertyUpdate},
 };
 use atoll_output::{
     buckets::{self, BucketDocument},
@@ -41,6 +41,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 struct BucketSettings {
     kind: Option<String>,
+    sorted: Option<bool>,
+    index: Option<String>,
     n: Option<u8>,
     datacenters: Option<Vec<String>>,
     #[serde(default)]
@@ -132,7 +134,7 @@ fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {
 }
 
 fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
-    let BucketSettings { kind, n, datacenters, properties } = parse_settings(json)?;
+    let BucketSettings { kind, sorted, index, n, datacenters, properties } = parse_settings(json)?;
     let kind = parse(&kind.ok_or("a new bucket requires a `kind`")?)?;
     if datacenters.as_ref().is_some_and(Vec::is_empty) {
         return Err("`datacenters` is empty; omit it to store the bucket in all of them".into());
@@ -145,17 +147,24 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
         kind,
         n,
         datacenters,
-        layout: Default::default(),
+        layout: Layout { sorted: sorted.unwrap_or(false), index },
         properties,
     })
 }
 
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
-    let BucketSettings { kind, n, datacenters, properties } = parse_settings(json)?;
+    let BucketSettings { kind, sorted, index, n, datacenters, properties } = parse_settings(json)?;
     if kind.is_some() || n.is_some() {
         return Err("cannot change the kind or N of a bucket after it has been created; create a \
                     new bucket and copy the data"
             .into());
+    }
+    if sorted.is_some() || index.is_some() {
+        return Err(
+            "cannot change the layout of a bucket after it has been created; create a new \
+                    bucket and copy the data"
+                .into(),
+        );
     }
     if datacenters.is_some() {
         return Err("cannot change the datacenters of a bucket after it has been created; create \
@@ -229,6 +238,8 @@ pub(crate) fn settings_schema() -> Value {
         "additionalProperties": false,
         "properties": {
             "kind": {"type": "string", "enum": Kind::ALL.map(Kind::as_str)},
+            "sorted": {"type": "boolean", "description": "Whether the bucket has sort keys"},
+            "index": {"type": "string", "description": "`value`, or the name of a map field"},
             "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
             "properties": {
                 "type": "object",

@@ -95,11 +95,13 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
     if is_strong {
         explain_output::apply_strong_quorum(&mut options).map_err(HttpProblem::bad_request)?;
     }
-    let explanation = client.explain(&request.target.key, &options).await;
+    let row = request.name().row_for_placement(request.bucket().layout.sorted);
+    request.check_row(&row, RequestKind::Read).await?;
+    let explanation = client.explain(&row, &options).await;
     let explanation =
         explanation.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let read_only = explain_output::read_only_nodes(client, &explanation.details).await;
-    Ok(document(&explain_output::document(&request.key(), &explanation, &read_only, is_strong)))
+    Ok(document(&explain_output::document(&request.name(), &explanation, &read_only, is_strong)))
 }
 
 /// Returns the status of all nodes.

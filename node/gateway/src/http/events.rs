@@ -48,6 +48,11 @@ pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProbl
             "the key must be 1 to {KEY_BYTES_MAX} bytes long"
         )));
     }
+    request.check_row(&request.row(), RequestKind::Read).await?;
+    if request.query.sort.is_some() {
+        let checked = atoll_wire::row_key::check(&request.row(), request.bucket());
+        checked.map_err(|failure| HttpProblem::from_error(RequestKind::Read, &failure.into()))?;
+    }
     let since = last_event_id(&request)?.or(request.query.since);
     let permit = request.usage.begin_stream()?;
     // a slow client skips to the latest revision
@@ -63,7 +68,7 @@ async fn follow(
     _permit: Reservation,
 ) {
     let (gateway, mut closing) = (&request.gateway, request.gateway.closing.subscribe());
-    let mut watch = gateway.client.watch(&request.target.key, since, &request.query.options);
+    let mut watch = gateway.client.watch(&request.row(), since, &request.query.options);
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
     let mut event = RECONNECT_DELAY_EVENT.to_owned();
     loop {
@@ -85,7 +90,7 @@ fn format_event(request: &GatewayRequest, found: Result<ReadReply, RequestError>
         Ok(found) => {
             let revision =
                 found.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
-            format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.key(), &found)))
+            format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.name(), &found)))
         }
         Err(error) => problem_event(&HttpProblem::from_error(RequestKind::Read, &error)),
     }

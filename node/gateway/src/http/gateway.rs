@@ -33,7 +33,7 @@ use crate::http::{
     request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
     resources::{BodyKind, Endpoint, Method, RESOURCES, Resource},
     response::too_many_unread,
-    token_lookup, transaction,
+    rows, token_lookup, transaction,
 };
 
 /// The HTTP gateway: the state shared by all requests.
@@ -191,7 +191,10 @@ impl HttpGateway {
         };
         let query = parts.uri.query().unwrap_or_default();
         let mut query =
-            Query::parse(query, &resource.parameters()).map_err(HttpProblem::bad_request)?;
+            Query::parse(query, &resource.parameters()).map_err(match resource.endpoint {
+                Endpoint::RangeRead | Endpoint::RangeDelete => rows::query_problem,
+                _ => HttpProblem::bad_request,
+            })?;
         if let Some(key) = query.key.take() {
             if !target.key.is_empty() {
                 return Err(HttpProblem::bad_request(
@@ -239,6 +242,9 @@ impl HttpGateway {
             Endpoint::Change => keys::change(&request).await,
             Endpoint::Delete => keys::delete(&request).await,
             Endpoint::Keys => listing::keys(request).await,
+            Endpoint::RangeRead => Box::pin(rows::read(&request)).await,
+            Endpoint::RangeDelete => Box::pin(rows::delete(&request)).await,
+            Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,
             Endpoint::Many => many::handle(request).await,
             Endpoint::Watch => events::watch(request).await,
             Endpoint::LockAcquire => locks::acquire(request).await,

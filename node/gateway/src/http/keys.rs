@@ -36,7 +36,7 @@ use crate::quota::Pool;
 
 const GUARANTEE: HeaderName = HeaderName::from_static("atoll-guarantee");
 const STALENESS: HeaderName = HeaderName::from_static("atoll-staleness");
-const WARNING: HeaderName = HeaderName::from_static("atoll-warning");
+pub(crate) const WARNING: HeaderName = HeaderName::from_static("atoll-warning");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// Returns a JSON document as the response.
@@ -46,6 +46,7 @@ pub(crate) fn document(document: &impl Serialize) -> Response {
 
 /// Handles GET: reads the key.
 pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    request.check_row(&request.row(), RequestKind::Read).await?;
     let session = request.session()?;
     let options = request.options()?;
     let read = match options.token {
@@ -53,7 +54,7 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
         _ => {
             // the key records the fencing token and rejects older writers
             request.check_right(Right::Write)?;
-            request.gateway.client.read_under_lock(&request.target.key, &options).await
+            request.gateway.client.read_under_lock(&request.row(), &options).await
         }
     };
     let read = read.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
@@ -82,7 +83,7 @@ async fn read_key(
     session: Option<&ContextToken>,
     options: &Options,
 ) -> Result<ReadReply, RequestError> {
-    let (client, key) = (&request.gateway.client, &request.target.key);
+    let (client, key) = (&request.gateway.client, &request.row());
     match session {
         None => client.read(key, options).await,
         Some(session_token) => client.read_in_session(key, session_token, options).await,
@@ -116,7 +117,7 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
             ReadValue::Strong { revision, .. } => EntityTag::from_revision(*revision),
             other => EntityTag::from_text(&Value::Object(reading::document(other)).to_string()),
         };
-        let mut response = document(&key::read("atoll.get/v1", &request.key(), read));
+        let mut response = document(&key::read("atoll.get/v1", &request.name(), read));
         // the receipt differs between responses, so the ETag is weak
         response.headers_mut().insert(header::ETAG, tag.weak());
         return Ok(response);
@@ -132,7 +133,7 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
                 _ => read.context.is_some(),
             };
             let reason = if existed { "was deleted or has expired" } else { "has no value" };
-            not_found(format!("`{}` {reason}", request.key()))
+            not_found(format!("`{}` {reason}", request.name()))
         }
         (_, several) => siblings_response(request, read, several),
     })
@@ -153,13 +154,15 @@ fn not_found(detail: String) -> Response {
 /// Builds the 300 response that lists the siblings, each with the URL of its value.
 fn siblings_response(request: &GatewayRequest, read: &ReadReply, siblings: &[Sibling]) -> Response {
     let (path, query) = request.target.url();
-    let query = query.map_or(String::new(), |query| query + "&");
+    let sort = request.query.sort.as_ref();
+    let sort = sort.map(|sort| format!("sort64={}", data_encoding::BASE64URL_NOPAD.encode(sort)));
+    let query: String = query.into_iter().chain(sort).map(|parameter| parameter + "&").collect();
     let mut fields = reading::document(&read.value);
     let values = fields.get_mut("values").and_then(Value::as_array_mut).into_iter().flatten();
     for (value, sibling) in values.zip(siblings) {
         value["url"] = json!(format!("{path}?{query}dot={}", sibling.dot));
     }
-    let name = request.key();
+    let name = request.name();
     let several = key::read_with("atoll.get/v1", &name, read, fields);
     (StatusCode::MULTIPLE_CHOICES, document(&several)).into_response()
 }
@@ -177,6 +180,7 @@ pub(crate) async fn put(request: &GatewayRequest) -> Result<Response, HttpProble
         );
         return Err(HttpProblem::new(StatusCode::PAYLOAD_TOO_LARGE, "value too large", detail));
     }
+    request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let options = write_options(request)?;
     let session = request.session()?;
     let (mut context, mut missed) = (None, None);
@@ -223,6 +227,7 @@ pub(crate) async fn write_with_context(
     schema: &'static str,
     operation: &Operation,
 ) -> Result<Response, HttpProblem> {
+    request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let options = write_options(request)?;
     let context = match request.context()? {
         ContextHeader::Token(context) => Some(context),
@@ -240,13 +245,13 @@ async fn write(
     session: Option<&ContextToken>,
     options: &Options,
 ) -> Result<Response, HttpProblem> {
-    let owned = (request.target.key.clone(), operation.clone(), session.cloned(), options.clone());
+    let owned = (request.row(), operation.clone(), session.cloned(), options.clone());
     let gateway = request.gateway.clone();
     let change = async move {
         let (key, operation, session, options) = owned;
         let (client, context) = (&gateway.client, context.as_ref());
         match &session {
-            None => client.change(&key, &operation, context, &options).await,
+            None => client.change(key, &operation, context, &options).await,
             Some(session_token) => {
                 client.change_in_session(&key, &operation, context, session_token, &options).await
             }
@@ -265,12 +270,12 @@ async fn write(
             None => problem,
         }
     })?;
-    let mut response = document(&key::written(schema, &request.key(), &written));
+    let mut response = document(&key::written(schema, &request.name(), &written));
     let bytes = response.body().size_hint().lower() as usize;
     if request.usage.account.reserve(Pool::ResponseBytes, bytes).is_err() {
         // the write has been applied, but a preference may be ignored (RFC 7240, section 2)
         written.after = None;
-        response = document(&key::written(schema, &request.key(), &written));
+        response = document(&key::written(schema, &request.name(), &written));
     }
     let headers = response.headers_mut();
     add_receipt_headers(headers, &written.receipt);
@@ -304,7 +309,7 @@ fn write_options(request: &GatewayRequest) -> Result<Options, HttpProblem> {
 
 /// Adds the guarantee, the proven age and the replica response times, which browsers show in their
 /// network panel.
-fn add_receipt_headers(headers: &mut HeaderMap, receipt: &Receipt) {
+pub(crate) fn add_receipt_headers(headers: &mut HeaderMap, receipt: &Receipt) {
     headers.insert(GUARANTEE, HeaderValue::from_static(receipt.guarantee().as_str()));
     if let Some(staleness) = receipt.staleness {
         headers.insert(STALENESS, HeaderValue::from(staleness.age_micros.div_ceil(1000)));
@@ -330,6 +335,6 @@ fn add_receipt_headers(headers: &mut HeaderMap, receipt: &Receipt) {
 }
 
 /// Converts text into a header value. Control characters, e.g. in a node's message, become spaces.
-fn header_value(text: &str) -> HeaderValue {
+pub(crate) fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(&text.replace(char::is_control, " ")).expect("no control characters")
 }

@@ -11,10 +11,10 @@
 //! complete before the response starts. Reads proceed as fast as the client consumes them and as
 //! its share of memory allows, so the gateway never holds all values in memory.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
 use atoll_client::Operation;
-use atoll_output::name::ByteName;
+use atoll_output::name::{ByteName, RowName};
 use atoll_wire::Right;
 use axum::{
     Extension,
@@ -33,6 +33,7 @@ use crate::http::{
     operation::{self, JsonBytes},
     path::PathTarget,
     problem::HttpProblem,
+    query::Query,
     request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, RequestBody, SESSION},
     response::{AlreadyCharged, PartSender, attach, generate, too_many_unread},
 };
@@ -61,13 +62,20 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 #[serde(default, deny_unknown_fields)]
 struct BatchRequest {
     change: Vec<BatchWrite>,
-    get: Vec<JsonBytes>,
+    get: Vec<BatchRead>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a key, or `key` and `sort`")]
+enum BatchRead {
+    Key(JsonBytes),
+    Row { key: JsonBytes, sort: JsonBytes },
 }
 
 #[derive(Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
 struct BatchWrite {
-    key: Bytes,
+    key: RowName,
     context: Option<HeaderValue>,
     operation: Operation,
 }
@@ -92,7 +100,11 @@ pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProb
     drop(estimate);
     let body = generate(|sender| async move {
         sender.send(start).await;
-        let keys: Vec<Bytes> = get.into_iter().map(|JsonBytes(key)| key).collect();
+        let name = |read| match read {
+            BatchRead::Key(key) => RowName::new(&key.0, None),
+            BatchRead::Row { key, sort } => RowName::new(&key.0, Some(&sort.0)),
+        };
+        let keys: Vec<RowName> = get.into_iter().map(name).collect();
         send_reads(&request, &keys, &sender).await;
         sender.send("]}\n").await;
     });
@@ -102,7 +114,7 @@ pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProb
 
 /// Sends the outcomes of reading `keys`, separated by commas. Every value is charged as soon as it
 /// arrives, and no read is in progress while the client is being waited for.
-async fn send_reads(request: &GatewayRequest, keys: &[Bytes], sender: &PartSender) {
+async fn send_reads(request: &GatewayRequest, keys: &[RowName], sender: &PartSender) {
     let account = &request.usage.account;
     let (mut sent, mut concurrency) = (0, READ_CONCURRENCY);
     while sent < keys.len() {
@@ -135,7 +147,7 @@ async fn send_reads(request: &GatewayRequest, keys: &[Bytes], sender: &PartSende
 }
 
 /// Waits until the client's share has room for an outcome of `bytes`, then reads the key.
-async fn read_when_room(request: &GatewayRequest, key: &Bytes, bytes: usize) -> Bytes {
+async fn read_when_room(request: &GatewayRequest, key: &RowName, bytes: usize) -> Bytes {
     // the receipt makes the size vary slightly
     let room = request.usage.account.acquire(Pool::ResponseBytes, bytes + WRITE_OUTCOME_BYTES);
     if let Ok(mut memory) = timeout(MEMORY_TIMEOUT, room).await {
@@ -147,7 +159,7 @@ async fn read_when_room(request: &GatewayRequest, key: &Bytes, bytes: usize) -> 
     too_many_unread().document().into()
 }
 
-async fn read(request: &GatewayRequest, key: &Bytes) -> Bytes {
+async fn read(request: &GatewayRequest, key: &RowName) -> Bytes {
     let _slot = request.usage.account.acquire_request().await;
     let key_request = single_key_request(request, key.clone());
     let found = keys::read(&key_request).await;
@@ -191,11 +203,11 @@ impl BatchRequest {
                 "a batch must have 1 to {KEYS_MAX} keys, but this one has {count}"
             ));
         }
-        let mut keys = BTreeSet::new();
+        let mut keys = HashSet::new();
         match many.change.iter().find(|change| !keys.insert(change.key.clone())) {
             Some(duplicate) => Err(format!(
                 "key `{}` is changed twice, but the changes in a batch are unordered",
-                ByteName::from(&duplicate.key)
+                duplicate.key
             )),
             None => Ok(many),
         }
@@ -227,31 +239,28 @@ impl TryFrom<Map<String, Value>> for BatchWrite {
     type Error = String;
 
     fn try_from(mut fields: Map<String, Value>) -> Result<BatchWrite, String> {
-        let key = fields.remove("key").ok_or("each change requires a `key`")?;
-        let JsonBytes(key) =
-            serde_json::from_value(key).map_err(|reason| format!("`key`: {reason}"))?;
+        let key =
+            operation::take_bytes(&mut fields, "key")?.ok_or("each change requires a `key`")?;
+        let key = RowName::new(&key, operation::take_bytes(&mut fields, "sort")?.as_ref());
         let context = fields.remove("context").map(|context| {
             context
                 .as_str()
                 .and_then(|text| text.parse().ok())
                 .ok_or("`context` must be a context returned by an earlier response")
         });
-        let operation = match fields.get("delete") {
-            Some(Value::Bool(true)) if fields.len() == 1 => Operation::Clear,
-            _ => operation::from_object(fields, 0)?,
-        };
+        let operation = operation::from_change(fields)?;
         Ok(BatchWrite { key, context: context.transpose()?, operation })
     }
 }
 
 /// Builds a single-key request with the bucket and options of the batch.
-fn single_key_request(request: &GatewayRequest, key: Bytes) -> GatewayRequest {
+fn single_key_request(request: &GatewayRequest, key: RowName) -> GatewayRequest {
     let json = (header::ACCEPT, HeaderValue::from_static("application/json"));
     GatewayRequest {
         gateway: request.gateway.clone(),
-        target: PathTarget { bucket: request.target.bucket.clone(), key },
+        target: PathTarget { bucket: request.target.bucket.clone(), key: key.key.bytes() },
         bucket: request.bucket.clone(),
-        query: request.query.clone(),
+        query: Query { sort: key.sort.as_ref().map(ByteName::bytes), ..request.query.clone() },
         headers: HeaderMap::from_iter([json]),
         grant: request.grant.clone(),
         body: RequestBody::default(),

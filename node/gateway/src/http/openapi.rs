@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use atoll_client::{ErrorCode, Kind};
-use atoll_wire::limits::TRANSACTION_KEYS_MAX;
+use atoll_wire::limits::{ROWS_MAX, TRANSACTION_KEYS_MAX};
 use axum::{
     http::header,
     response::{IntoResponse as _, Response},
@@ -165,6 +165,7 @@ fn request_body(body: BodyKind) -> Value {
         BodyKind::Value => return json!({BYTES: {"schema": any_bytes()}}),
         BodyKind::Operation => "#/components/schemas/Operation",
         BodyKind::Bucket => "#/components/schemas/BucketSettings",
+        BodyKind::Rows => "#/components/schemas/RowBatch",
         BodyKind::Many => "#/components/schemas/Batch",
         BodyKind::Transaction => "#/components/schemas/Transaction",
     };
@@ -198,6 +199,7 @@ fn schemas() -> Value {
         "Field": exactly_one_of(field_operations(), &["field", "kind"]),
         "BucketSettings": buckets::settings_schema(),
         "Batch": batch(&bytes),
+        "RowBatch": row_batch(&bytes),
         "Transaction": {
             "type": "object",
             "required": ["changes"],
@@ -261,20 +263,41 @@ fn field_operations() -> Value {
     properties
 }
 
-/// Returns the schema of a batch: changes (a key, one operation and an optional context) and keys
-/// to read.
-fn batch(bytes: &Value) -> Value {
+/// Returns the schema of a change in a batch: its `name`, one operation and an optional context.
+fn batch_change(name: &str, bytes: &Value) -> Value {
     let mut properties = operations();
     properties["delete"] = json!({"const": true});
-    properties["key"] = bytes.clone();
+    properties[name] = bytes.clone();
     properties["context"] = json!({"type": "string"});
-    let mut change = exactly_one_of(properties, &["key"]);
+    let mut change = exactly_one_of(properties, &[name]);
     change["maxProperties"] = json!(3);
+    change
+}
+
+/// Returns the schema of a batch of changes to the rows of one key.
+fn row_batch(bytes: &Value) -> Value {
+    let change = batch_change("sort", bytes);
+    let changes = json!({"type": "array", "items": change, "minItems": 1, "maxItems": ROWS_MAX});
+    json!({
+        "type": "object", "required": ["change"], "additionalProperties": false,
+        "properties": {"change": changes},
+    })
+}
+
+/// Returns the schema of a batch of independent changes and reads.
+fn batch(bytes: &Value) -> Value {
+    let mut change = batch_change("key", bytes);
+    change["properties"]["sort"] = bytes.clone();
+    change["maxProperties"] = json!(4);
+    let row = json!({
+        "type": "object", "required": ["key", "sort"], "additionalProperties": false,
+        "properties": {"key": bytes, "sort": bytes},
+    });
     let list = |items: &Value| json!({"type": "array", "items": items, "maxItems": KEYS_MAX});
     json!({
         "type": "object",
         "additionalProperties": false,
-        "properties": {"change": list(&change), "get": list(bytes)},
+        "properties": {"change": list(&change), "get": list(&json!({"oneOf": [bytes, row]}))},
     })
 }
 
@@ -298,7 +321,8 @@ fn change(bytes: &Value) -> Value {
         "minProperties": 2,
         "additionalProperties": false,
         "properties": {
-            "key": bytes, "put": bytes, "increment": number, "delete": {"const": true},
+            "key": bytes, "sort": bytes,
+            "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
             "ttl": {"type": "string"},

@@ -97,6 +97,22 @@ pub(crate) fn parse(json: &[u8]) -> Result<Operation, String> {
     from_object(document, 0)
 }
 
+/// Removes a field with bytes from an object, and returns them if the field was present.
+pub(crate) fn take_bytes(
+    fields: &mut Map<String, Value>,
+    name: &str,
+) -> Result<Option<Bytes>, String> {
+    fields.remove(name).map(|value| Ok(read::<JsonBytes>(name, value)?.0)).transpose()
+}
+
+/// Parses the operation of one change in a batch, which may also be `{"delete": true}`.
+pub(crate) fn from_change(fields: Map<String, Value>) -> Result<Operation, String> {
+    match fields.get("delete") {
+        Some(Value::Bool(true)) if fields.len() == 1 => Ok(Operation::Clear),
+        _ => from_object(fields, 0),
+    }
+}
+
 /// Parses an object whose only field is an operation.
 pub(crate) fn from_object(document: Map<String, Value>, depth: usize) -> Result<Operation, String> {
     let mut all = document.into_iter();

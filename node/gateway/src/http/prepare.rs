@@ -113,6 +113,7 @@ impl CounterSessionPool {
 
 /// Handles POST: returns the operation with a lent session in place of each plain increment.
 pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let body = &request.body.bytes;
     let parsed = operation::parse(body).map_err(HttpProblem::bad_request)?;
     let mut operation: Value = serde_json::from_slice(body)
@@ -121,7 +122,7 @@ pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpPro
     let (id, definition) =
         bucket.map_err(|error| HttpProblem::from_error(RequestKind::BeforeWrite, &error))?;
     if matches!(definition.kind, Kind::Counter | Kind::Map) {
-        let increments = increments(id, &request.target.key, &parsed);
+        let increments = increments(id, &request.row(), &parsed);
         for (field, (counter, increment)) in
             increment_fields(&mut operation).into_iter().zip(increments)
         {
@@ -156,7 +157,7 @@ pub(crate) async fn release(
         return;
     }
     let Ok((id, _)) = gateway.client.bucket_named(&target.bucket).await else { return };
-    for (counter, increment) in increments(id, &target.key, operation) {
+    for (counter, increment) in increments(id, &request.row(), operation) {
         if gateway.counter_sessions.release(counter, increment) {
             response.headers_mut().insert(PREPARED, HeaderValue::from_static("released"));
         }
@@ -167,7 +168,7 @@ pub(crate) async fn release(
 pub(crate) async fn forget(request: &GatewayRequest, operation: &Operation) {
     let (gateway, target) = (&request.gateway, &request.target);
     let Ok((id, _)) = gateway.client.bucket_named(&target.bucket).await else { return };
-    for (counter, _) in increments(id, &target.key, operation) {
+    for (counter, _) in increments(id, &request.row(), operation) {
         gateway.counter_sessions.forget(counter);
     }
 }

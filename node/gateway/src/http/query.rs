@@ -73,6 +73,9 @@ pub(crate) struct Query {
     pub(crate) options: Options,
     /// A key that cannot appear in the path.
     pub(crate) key: Option<Bytes>,
+    /// The sort key of a row.
+    pub(crate) sort: Option<Bytes>,
+    pub(crate) range: RangeQuery,
     /// The dot of the sibling to return.
     pub(crate) dot: Option<String>,
     pub(crate) prefix: Bytes,
@@ -91,6 +94,19 @@ pub(crate) struct Query {
     pub(crate) keep_place: bool,
     /// The node to report on.
     pub(crate) node: Option<NodeId>,
+}
+
+/// The parameters that only range reads and range deletes have.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RangeQuery {
+    pub(crate) from: Option<Bytes>,
+    pub(crate) to: Option<Bytes>,
+    pub(crate) reverse: bool,
+    pub(crate) count: bool,
+    pub(crate) keys_only: bool,
+    pub(crate) by_value: bool,
+    pub(crate) snapshot: bool,
+    pub(crate) all: bool,
 }
 
 pub(crate) const PARAMETERS: &[QueryParameter] = &[
@@ -173,12 +189,34 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         ParameterFormat::Text,
         "Return the sibling with this dot, as listed in a 300 response.",
     ),
-    parameter("prefix", ParameterFormat::Text, "List only keys with this prefix."),
+    parameter(
+        "sort",
+        ParameterFormat::Text,
+        "Sort key of the row in a sorted bucket; may be empty.",
+    ),
+    parameter("sort64", BASE64URL, "The sort key in base64url, instead of `sort`."),
+    parameter("from", ParameterFormat::Text, "Lower bound of the range, inclusive."),
+    parameter("to", ParameterFormat::Text, "Upper bound of the range, exclusive."),
+    parameter("reverse", ParameterFormat::Flag, "Return the rows in descending order."),
+    parameter("count", ParameterFormat::Flag, "Count the rows instead of returning them."),
+    parameter("keys-only", ParameterFormat::Flag, "Return only the sort keys."),
+    parameter(
+        "by",
+        ParameterFormat::OneOf(&["sort", "value"]),
+        "Apply the bounds and the order to the sort key (default) or to the indexed value.",
+    ),
+    parameter(
+        "snapshot",
+        ParameterFormat::Flag,
+        "Read all rows at one instant. The range must fit in one page. Strong buckets only.",
+    ),
+    parameter("all", ParameterFormat::Flag, "Delete all rows of the key."),
+    parameter("prefix", ParameterFormat::Text, "Select only the keys or rows with this prefix."),
     parameter("page", BASE64URL, "Page token: the `next` field of the previous page."),
     parameter(
         "limit",
         ParameterFormat::Number(1, 1000),
-        "Maximum number of keys or entries per page, from 1 to 1000.",
+        "Maximum number of keys, rows or entries per page, from 1 to 1000.",
     ),
     parameter("since", NUMBER, "Return only revisions after this one."),
     parameter("after", NUMBER, "Return the entries after this offset. Default: all entries."),
@@ -230,6 +268,9 @@ impl Query {
         let both = |one: &str, other: &str| {
             [one, other].iter().all(|name| seen.iter().any(|seen| seen == name))
         };
+        if both("sort", "sort64") {
+            return Err("specify the sort key either in `sort` or in `sort64`, not both".into());
+        }
         if both("if-value", "if-at-least") {
             return Err("only one condition is allowed: `if-value` or `if-at-least`".into());
         }
@@ -240,6 +281,16 @@ impl Query {
     fn set(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
         if name == "prefix" {
             self.prefix = Bytes::copy_from_slice(value);
+            return Ok(());
+        }
+        let raw = match name {
+            "sort" => Some(&mut self.sort),
+            "from" => Some(&mut self.range.from),
+            "to" => Some(&mut self.range.to),
+            _ => None,
+        };
+        if let Some(raw) = raw {
+            *raw = Some(Bytes::copy_from_slice(value));
             return Ok(());
         }
         if name == "if-value" {
@@ -260,10 +311,15 @@ impl Query {
             "ttl" => self.options.ttl = parse_ttl(text)?,
             "token" => self.options.token = parse_fencing_token(text)?,
             "if-at-least" => self.options.only_if = ChangeCondition::AtLeast(number(text)?),
-            "key64" => {
-                let key = BASE64URL_NOPAD.decode(text.as_bytes());
-                self.key = Some(key.map_err(|_| "expected base64url without padding")?.into());
-            }
+            "key64" => self.key = Some(base64url(text)?),
+            "sort64" => self.sort = Some(base64url(text)?),
+            "reverse" => self.range.reverse = parse_flag(text)?,
+            "count" => self.range.count = parse_flag(text)?,
+            "keys-only" => self.range.keys_only = parse_flag(text)?,
+            "snapshot" => self.range.snapshot = parse_flag(text)?,
+            "all" => self.range.all = parse_flag(text)?,
+            "by" if matches!(text, "sort" | "value") => self.range.by_value = text == "value",
+            "by" => return Err("expected sort or value".into()),
             "dot" => self.dot = Some(text.to_owned()),
             "page" if text.is_empty() => {
                 return Err("must not be empty; omit it to list from the beginning".into());
@@ -293,6 +349,11 @@ impl Query {
 /// Decodes a form-encoded query component, in which `+` is a space.
 fn decoded(text: &str) -> Vec<u8> {
     percent_decode(text.replace('+', " ").as_bytes()).collect()
+}
+
+fn base64url(text: &str) -> Result<Bytes, String> {
+    let bytes = BASE64URL_NOPAD.decode(text.as_bytes());
+    Ok(bytes.map_err(|_| "expected base64url without padding")?.into())
 }
 
 fn read<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {

@@ -6,8 +6,11 @@ use crate::{
     quota::{ClientAccount, Pool, Reservation},
     tokens::TokenGrant,
 };
-use atoll_client::{ContextToken, NodeId, Options, bucket::Definition};
-use atoll_output::{name::ByteName, options::parse_context};
+use atoll_client::{ContextToken, NodeId, Options, Row, bucket::Definition};
+use atoll_output::{
+    name::{ByteName, RowName},
+    options::parse_context,
+};
 use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use axum::{
     body::Body,
@@ -22,7 +25,7 @@ use crate::http::{
     gateway::HttpGateway,
     guard::{self, header_text},
     path::PathTarget,
-    problem::HttpProblem,
+    problem::{HttpProblem, RequestKind},
     query::Query,
     resources::{self, RequiredAccess},
 };
@@ -142,6 +145,22 @@ impl GatewayRequest {
         ByteName::from(&self.target.key)
     }
 
+    /// Returns the key and the sort key in the form used in documents.
+    pub(crate) fn name(&self) -> RowName {
+        RowName::new(&self.target.key, self.query.sort.as_ref())
+    }
+
+    /// Returns the record that the request names.
+    pub(crate) fn row(&self) -> Row {
+        self.name().row()
+    }
+
+    /// Checks that a row has a sort key exactly if the bucket requires one.
+    pub(crate) async fn check_row(&self, row: &Row, kind: RequestKind) -> Result<(), HttpProblem> {
+        let checked = self.gateway.client.check_row(row, &self.query.options).await;
+        checked.map_err(|error| HttpProblem::from_error(kind, &error))
+    }
+
     /// Returns the request options, with the operation ID from `Idempotency-Key`.
     pub(crate) fn options(&self) -> Result<Options, HttpProblem> {
         let header_value = header_text(&self.headers, &IDEMPOTENCY_KEY)?;
@@ -227,7 +246,9 @@ pub(crate) async fn read_body(
     let bytes_max = match kind {
         resources::BodyKind::Value => VALUE_BYTES_MAX,
         resources::BodyKind::Operation | resources::BodyKind::Bucket => OPERATION_BYTES_MAX,
-        resources::BodyKind::Transaction | resources::BodyKind::Many => TRANSACTION_BYTES_MAX,
+        resources::BodyKind::Transaction
+        | resources::BodyKind::Many
+        | resources::BodyKind::Rows => TRANSACTION_BYTES_MAX,
     };
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(HttpProblem::bad_request(

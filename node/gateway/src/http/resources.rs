@@ -39,6 +39,9 @@ pub(crate) enum Endpoint {
     Delete,
     Keys,
     Many,
+    RangeRead,
+    RangeDelete,
+    RowBatch,
     Watch,
     LogAppend,
     LogRead,
@@ -90,6 +93,8 @@ pub(crate) enum BodyKind {
     Operation,
     /// Several changes in JSON.
     Transaction,
+    /// Changes of the rows of one key in JSON.
+    Rows,
     /// The settings of a bucket in JSON.
     Bucket,
     /// Reads and changes of many keys in JSON.
@@ -151,6 +156,8 @@ const IF_NONE_MATCH_ON_READ: HeaderSpec = HeaderSpec {
 const WRITE_HEADERS: &[HeaderSpec] =
     &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
 const KEY: &[&str] = &["key64"];
+const ROW: &[&str] = &["key64", "sort", "sort64"];
+const RANGE: &[&str] = &["from", "to", "prefix", "page"];
 const CONDITIONS: &[&str] = &["token", "if-value", "if-at-least"];
 
 const LOCK_RENEWAL: Resource = Resource {
@@ -171,7 +178,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Read,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, KEY, &["repair", "max-staleness", "trace", "dot", "token"]],
+        parameter_groups: &[QUORUM, ROW, &["repair", "max-staleness", "trace", "dot", "token"]],
         headers: &[SESSION, IF_NONE_MATCH_ON_READ],
         body: None,
         description: "Read a key",
@@ -195,7 +202,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Put,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[QUORUM, KEY, &["trace", "ttl"], CONDITIONS],
+        parameter_groups: &[QUORUM, ROW, &["trace", "ttl"], CONDITIONS],
         headers: WRITE_HEADERS,
         body: Some(BodyKind::Value),
         description: "Write a value",
@@ -206,7 +213,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Change,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[QUORUM, KEY, &["trace", "ttl", "keep-ttl"], CONDITIONS],
+        parameter_groups: &[QUORUM, ROW, &["trace", "ttl", "keep-ttl"], CONDITIONS],
         headers: WRITE_HEADERS,
         body: Some(BodyKind::Operation),
         description: "Update a counter, set, flag, maximum or map, or increment a strong key",
@@ -217,11 +224,54 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Delete,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[QUORUM, KEY, &["trace"], CONDITIONS],
+        parameter_groups: &[QUORUM, ROW, &["trace"], CONDITIONS],
         headers: WRITE_HEADERS,
         body: None,
         description: "Delete a key",
         responses: &[ResponseSpec(200, JSON, "The key was deleted")],
+    },
+    Resource {
+        method: Method::Get,
+        path: "/v1/buckets/{bucket}/rows/{key}",
+        endpoint: Endpoint::RangeRead,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[
+            QUORUM,
+            KEY,
+            RANGE,
+            &["limit", "reverse", "count", "keys-only", "by", "snapshot"],
+            &["repair", "max-staleness"],
+        ],
+        headers: &[],
+        body: None,
+        description: "Read or count the rows of a key in a sorted bucket",
+        responses: &[ResponseSpec(200, JSON, "A page or a count; continue until `next` is null")],
+    },
+    Resource {
+        method: Method::Delete,
+        path: "/v1/buckets/{bucket}/rows/{key}",
+        endpoint: Endpoint::RangeDelete,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[QUORUM, KEY, RANGE, &["all", "token"]],
+        headers: &[],
+        body: None,
+        description: "Delete a range of rows, not atomically",
+        responses: &[ResponseSpec(
+            200,
+            JSON,
+            "The number `deleted`; continue until `next` is null",
+        )],
+    },
+    Resource {
+        method: Method::Post,
+        path: "/v1/buckets/{bucket}/rows/{key}",
+        endpoint: Endpoint::RowBatch,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[QUORUM, KEY, &["trace", "ttl", "keep-ttl"]],
+        headers: &[IDEMPOTENCY],
+        body: Some(BodyKind::Rows),
+        description: "Change up to 1000 rows of a key, not atomically",
+        responses: &[ResponseSpec(200, JSON, "Every row was written")],
     },
     Resource {
         method: Method::Get,
@@ -245,7 +295,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/watch/{key}",
         endpoint: Endpoint::Watch,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[KEY, &["since"]],
+        parameter_groups: &[ROW, &["since"]],
         headers: &[HeaderSpec {
             name: "Last-Event-ID",
             pattern: "^[0-9]{1,19}$",
@@ -348,7 +398,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/prepare/{key}",
         endpoint: Endpoint::Prepare,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[KEY],
+        parameter_groups: &[ROW],
         headers: &[],
         body: Some(BodyKind::Operation),
         description: "Make the increments of an operation idempotent, without applying it",
@@ -379,7 +429,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
     cluster_resource("/v1/buckets", Endpoint::Buckets, "List the buckets that the token may read"),
     Resource {
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, KEY],
+        parameter_groups: &[QUORUM, ROW],
         ..cluster_resource(
             "/v1/explain/{bucket}/{key}",
             Endpoint::Explain,

@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use atoll_client::{ChangeCondition, Kind, Options, Transaction};
-use atoll_output::{key::transaction_result, name::ByteName, options::parse_ttl};
+use atoll_output::{key::transaction_result, name::RowName, options::parse_ttl};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
@@ -40,6 +40,7 @@ struct TransactionRequest {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct TransactionEntry {
     key: JsonBytes,
+    sort: Option<JsonBytes>,
     put: Option<JsonBytes>,
     increment: Option<JsonInteger<i64>>,
     delete: Option<TrueOnly>,
@@ -66,7 +67,10 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
         })?;
     let options = request.options()?;
     let options = Options { timeout: options.timeout.or(Some(DEFAULT_TIMEOUT)), ..options };
-    let keys: Vec<ByteName> = changes.iter().map(|change| ByteName::from(&change.key.0)).collect();
+    let keys: Vec<RowName> = changes.iter().map(TransactionEntry::name).collect();
+    for key in &keys {
+        request.check_row(&key.row(), RequestKind::BeforeWrite).await?;
+    }
     let (gateway, commit_options) = (request.gateway.clone(), options.clone());
     let commit = async move {
         let transaction = changes.into_iter().try_fold(gateway.client.transaction(), add);
@@ -78,7 +82,8 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
 }
 
 fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transaction<'_>, String> {
-    let TransactionEntry { key: JsonBytes(key), put, increment, delete, .. } = &change;
+    let key = &change.name().row();
+    let TransactionEntry { put, increment, delete, .. } = &change;
     let condition = change.condition()?;
     let transaction = match (put, increment, delete) {
         (Some(JsonBytes(value)), None, None) => transaction.put(key, value.clone()),
@@ -88,24 +93,25 @@ fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transac
             transaction.check(key, ChangeCondition::None)
         }
         (None, None, None) => {
-            return Err(format!(
-                "key `{}` has neither a change nor a condition",
-                ByteName::from(key)
-            ));
+            return Err(format!("key `{}` has neither a change nor a condition", change.name()));
         }
         _ => {
             return Err(format!(
                 "key `{}` can have only one of put, increment and delete",
-                ByteName::from(key)
+                change.name()
             ));
         }
     };
     let ttl = change.ttl.as_deref().map(parse_ttl).transpose();
-    let ttl = ttl.map_err(|error| format!("key `{}`: `ttl`: {error}", ByteName::from(key)))?;
+    let ttl = ttl.map_err(|error| format!("key `{}`: `ttl`: {error}", change.name()))?;
     Ok(transaction.ttl(ttl.unwrap_or_default()).only_if(condition))
 }
 
 impl TransactionEntry {
+    fn name(&self) -> RowName {
+        RowName::new(&self.key.0, self.sort.as_ref().map(|sort| &sort.0))
+    }
+
     fn condition(&self) -> Result<ChangeCondition, String> {
         let all = [
             self.if_revision.map(|JsonInteger(revision)| ChangeCondition::Revision(revision)),
@@ -116,9 +122,7 @@ impl TransactionEntry {
         let mut given = all.into_iter().flatten();
         match (given.next(), given.next()) {
             (condition, None) => Ok(condition.unwrap_or_default()),
-            _ => {
-                Err(format!("key `{}` can have at most one condition", ByteName::from(&self.key.0)))
-            }
+            _ => Err(format!("key `{}` can have at most one condition", self.name())),
         }
     }
 }

@@ -1,0 +1,208 @@
+//! `atoll range`: reads or counts the rows of one key of a sorted bucket.
+
+use atoll_client::{Range, RangeContent, RangePage, ReadRepairMode, RowValue};
+use atoll_output::{
+    key::{page_text, parse_page},
+    rows,
+};
+use atoll_wire::limits::ROWS_MAX;
+use bytes::Bytes;
+use clap::Args;
+
+use crate::{
+    exit::CliResult,
+    failure::read_error,
+    get::repair_mode_parser,
+    name::ByteName,
+    output::{self, ColoredCell, OutputFormat},
+    pipeline::unblocked,
+    reading,
+    receipt::{self, RequestClass},
+    request::{RequestFlags, StalenessFlag},
+    session_client::SessionClient,
+    stdio,
+    transfer::TransferProgress,
+};
+
+/// The arguments of `atoll range`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll range room:7 --bucket chat --reverse --limit 20       the last 20 rows
+  atoll range room:7 --bucket chat --prefix 2026-12 --all     all rows of December
+  atoll range room:7 --bucket chat --from 2026-01 --to 2026-04 --count
+  atoll range game:1 --bucket scores --by-value --reverse --limit 10
+
+Sort keys compare as bytes, so pad numbers with zeros. A page can be shorter than --limit. The range
+has ended only if no next page is reported: on stderr, or as `next` in JSON. Several pages are not a
+snapshot. With --all, JSON output has one line per page.")]
+pub struct RangeArgs {
+    /// Key whose rows are read
+    key: ByteName,
+    #[command(flatten)]
+    bounds: BoundFlags,
+    #[command(flatten)]
+    paging: PageFlags,
+    /// Read all pages
+    #[arg(long)]
+    all: bool,
+    /// Print only the sort keys
+    #[arg(long, conflicts_with = "count")]
+    keys_only: bool,
+    /// Apply the bounds and the order to the indexed value instead of the sort key
+    #[arg(long)]
+    by_value: bool,
+    /// Read all rows at one instant; the bucket must be strong and the range must fit in one page
+    #[arg(long)]
+    snapshot: bool,
+    /// Read repair mode [default: the bucket's mode, or async]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    repair: Option<ReadRepairMode>,
+    #[command(flatten)]
+    staleness: StalenessFlag,
+    #[command(flatten)]
+    request_flags: RequestFlags,
+}
+
+/// The options that select a range of rows.
+#[derive(Args)]
+pub struct BoundFlags {
+    /// Lower bound of the range, inclusive [default: none]
+    #[arg(long, allow_negative_numbers = true)]
+    from: Option<ByteName>,
+    /// Upper bound of the range, exclusive [default: none]
+    #[arg(long, allow_negative_numbers = true)]
+    to: Option<ByteName>,
+    /// Select the range with this prefix, instead of giving bounds
+    #[arg(long, allow_negative_numbers = true)]
+    prefix: Option<ByteName>,
+}
+
+/// The options that decide how a range is read.
+#[derive(Args)]
+pub struct PageFlags {
+    /// Read in descending order; the bounds keep their meaning
+    #[arg(long)]
+    reverse: bool,
+    /// Maximum size of a page, from 1 to 1000 [default: 100, or 1000 if all pages are read]
+    #[arg(long, value_name = "COUNT")]
+    pub limit: Option<usize>,
+    /// Page token printed by the previous page of the same range
+    #[arg(long, value_name = "TOKEN", value_parser = parse_page, allow_hyphen_values = true)]
+    page: Option<Bytes>,
+    /// Print only the size of the range, which takes a scan of it
+    #[arg(long, conflicts_with = "limit")]
+    pub count: bool,
+}
+
+impl BoundFlags {
+    /// Returns true if any of the options was given.
+    pub fn is_present(&self) -> bool {
+        self.from.is_some() || self.to.is_some() || self.prefix.is_some()
+    }
+
+    /// Returns the selected range.
+    pub fn range(&self) -> CliResult<Range> {
+        let bytes = |name: &Option<ByteName>| name.as_ref().map(ByteName::bytes);
+        Range::from_arguments(bytes(&self.from), bytes(&self.to), bytes(&self.prefix))
+            .map_err(read_error)
+    }
+}
+
+/// Runs the command.
+pub async fn run(args: RangeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let mut range = args.bounds.range()?;
+    if args.keys_only {
+        range = range.content(RangeContent::SortKeys);
+    }
+    if args.by_value {
+        range = range.by_value();
+    }
+    if args.snapshot {
+        range = range.snapshot();
+    }
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    session.options.repair = args.repair;
+    session.options.max_staleness = args.staleness.max_staleness;
+    let printed = print(&session, &args.key, range, &args.paging, args.all, format).await;
+    session.close().await;
+    printed.map(drop)
+}
+
+/// Prints the count, all pages, or the first page that has rows. Returns the number of rows.
+pub async fn print(
+    session: &SessionClient,
+    key: &ByteName,
+    range: Range,
+    paging: &PageFlags,
+    all: bool,
+    format: OutputFormat,
+) -> CliResult<u64> {
+    let limit = paging.limit.unwrap_or(if all { ROWS_MAX } else { Range::DEFAULT_LIMIT });
+    let mut range = range.limit(limit).page(paging.page.clone());
+    if paging.reverse {
+        range = range.reverse();
+    }
+    if paging.count {
+        let count = count(session, key, range.content(RangeContent::Count)).await?;
+        output::print_result(format, &rows::counted(key, count, None), count, count);
+        return Ok(count);
+    }
+    let kind = session.bucket().await?.kind;
+    let (mut total, mut resume_hint) = (0, None);
+    loop {
+        let page = session.range(key, &range).await.map_err(|error| error.hint_if(resume_hint))?;
+        let is_last = page.next.is_none() || (!all && !page.rows.is_empty());
+        let text = match format {
+            OutputFormat::Json if all => {
+                atoll_output::compact(&rows::page(key, kind, &page)) + "\n"
+            }
+            OutputFormat::Json if is_last => output::json_text(&rows::page(key, kind, &page)),
+            _ => render(&page, total == 0, format),
+        };
+        unblocked(move || print!("{text}")).await;
+        total += page.count;
+        let next = page.next.as_ref().map(page_text);
+        if is_last || !stdio::is_open() {
+            receipt::print(RequestClass::Read, &page.receipt, &session.output_options(format));
+            if let Some(next) = next.filter(|_| !all && format != OutputFormat::Json) {
+                eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");
+            }
+            return Ok(total);
+        }
+        resume_hint = next.map(|next| format!("resume with --page {next}"));
+        range = range.page(page.next);
+    }
+}
+
+async fn count(session: &SessionClient, key: &ByteName, mut range: Range) -> CliResult<u64> {
+    let (mut total, mut progress) = (0, TransferProgress::for_rows("counted"));
+    loop {
+        let page = session.range(key, &range).await?;
+        total += page.count;
+        if page.next.is_none() {
+            progress.finish();
+            return Ok(total);
+        }
+        progress.update(total, None);
+        range = range.page(page.next);
+    }
+}
+
+/// Formats the rows of a page. Only the first page of a table has headings.
+fn render(page: &RangePage, is_first: bool, format: OutputFormat) -> String {
+    let sort_key = |row: &RowValue| ByteName::from(&row.sort_key).to_string();
+    if page.rows.iter().all(|row| row.value.is_none()) {
+        return page.rows.iter().map(|row| sort_key(row) + "\n").collect();
+    }
+    let cells = |row: &RowValue| {
+        let value = row.value.as_ref().map(reading::single_line).unwrap_or_default();
+        [sort_key(row), value].map(ColoredCell::from).into()
+    };
+    let text =
+        output::render_colored(format, &["SORT", "VALUE"], page.rows.iter().map(cells).collect());
+    match text.split_once('\n') {
+        Some((_, body)) if format == OutputFormat::Table && !is_first => body.to_owned(),
+        _ => text,
+    }
+}

@@ -1,0 +1,58 @@
+//! Rows, ranges and batches over HTTP.
+
+use serde_json::{Value, json};
+
+use super::HttpTestClient;
+use crate::{rows::CommandBucket, testnet::ProcessTestnet};
+
+#[test]
+fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
+    let testnet = ProcessTestnet::shared(3);
+    CommandBucket::create(testnet, "http-rows", "register --sorted --index value");
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let url = |path: &str| format!("/v1/buckets/http-rows/{path}");
+    let batch = |change: Value| {
+        gateway.request(
+            "POST",
+            &url("rows/k"),
+            &[],
+            json!({"change": change}).to_string().as_bytes(),
+        )
+    };
+
+    let put = gateway.put(&url("keys/k?sort=%FF"), b"1").assert_status(200).json();
+    assert_eq!([&put["key"], &put["sort"]], ["k", "%%%FF"]);
+    batch(json!([{"sort": {"base64": "/w=="}, "put": "2"}, {"sort": "", "put": "3"}]))
+        .assert_status(200);
+    assert_eq!(gateway.get(&url("keys/k?sort64=_w")).assert_status(200).body, b"2");
+    batch(json!([{"sort": "", "put": "4", "context": "none"}])).assert_status(200);
+    let sibling = &gateway.get(&url("keys/k?sort=")).assert_status(300).json()["values"][0];
+    let value = gateway.get(sibling["url"].as_str().expect("a URL")).assert_status(200).body;
+    assert_eq!(sibling["text"].as_str().map(str::as_bytes), Some(&value[..]));
+
+    for (method, path, status, code) in [
+        ("GET", "keys/k", 409, 15),
+        ("DELETE", "keys/k%00%01", 409, 15),
+        ("GET", &format!("keys/k?sort={}", "s".repeat(1025)), 400, 2),
+        ("GET", "rows/k?limit=0", 400, 44),
+        ("GET", "rows/k?from=b&to=a", 400, 44),
+        ("GET", "rows/k?prefix=a&to=b", 400, 44),
+        ("DELETE", "rows/k", 400, 44),
+        ("DELETE", "rows/k?from=&prefix=", 400, 44),
+        ("GET", "rows/k?page=AAAA", 400, 24),
+        ("GET", "rows/k?page=*", 400, 24),
+    ] {
+        let problem = gateway.request(method, &url(path), &[], b"").json();
+        assert_eq!([&problem["status"], &problem["code"]], [status, code], "{path}: {problem}");
+    }
+    assert_eq!(gateway.put(&url("keys/k?sort=a"), &[0; 1025]).json()["code"], 3);
+    assert_eq!(gateway.get("/v1/buckets/default/keys/k?sort=a").json()["code"], 15);
+    assert_eq!(batch(json!([])).json()["code"], 18);
+    gateway.request("GET", &url("rows/k"), &[("Atoll-Session", "new")], b"").assert_status(400);
+    let reader = gateway.reader(testnet, "rows-reader");
+    reader.request("DELETE", &url("rows/k?all"), &[], b"").assert_status(403);
+
+    assert_eq!(reader.get(&url("rows/k?count")).json()["count"], 2);
+    let deleted = gateway.request("DELETE", &url("rows/k?all"), &[], b"").json();
+    assert_eq!((&deleted["deleted"], &deleted["next"]), (&json!(2), &Value::Null));
+}

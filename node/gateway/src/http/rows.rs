@@ -1,0 +1,179 @@
+//! Handlers for several rows of one key: range reads, counts, range deletes and batches.
+//!
+//! ```text
+//!   GET    …/rows/room:7?prefix=2026&reverse&limit=20
+//!   DELETE …/rows/room:7?to=2026
+//!   POST   …/rows/room:7    {"change": [{"sort": "a", "put": "x"}, {"sort": "b", "delete": true}]}
+//! ```
+//!
+//! The work of each request is bounded. A read, a count and a delete are all complete only if the
+//! `next` of their response is null.
+
+use atoll_client::{
+    ContextToken, ErrorCode, Failure, Kind, Range, RangeContent, RequestError, RowChange,
+};
+use atoll_output::{options::parse_context, rows};
+use atoll_wire::{Right, limits::ROWS_MAX};
+use axum::{http::header, response::Response};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use tokio::time::{Duration, Instant};
+
+use crate::http::{
+    idempotency::run_to_completion,
+    keys::{WARNING, add_receipt_headers, document, header_value},
+    operation,
+    problem::{HttpProblem, RequestKind},
+    request::{CONTEXT, GatewayRequest, SESSION},
+};
+
+/// The time after which a request starts no further page.
+const SCAN_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RowBatch {
+    change: Vec<JsonRowChange>,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "Map<String, Value>")]
+struct JsonRowChange(RowChange);
+
+/// Handles GET: returns the first page that has rows, or a count.
+pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    check_headers(request)?;
+    let problem = |error| HttpProblem::from_error(RequestKind::Read, &error);
+    let (client, query, key) = (&request.gateway.client, &request.query, request.key());
+    let mut range = selected_range(request).map_err(problem)?;
+    let (started, mut count) = (Instant::now(), 0);
+    let page = loop {
+        let page = client.range(key.bytes(), &range, &query.options).await.map_err(problem)?;
+        count += page.count;
+        if !page.rows.is_empty() || page.next.is_none() || started.elapsed() >= SCAN_TIME {
+            break page;
+        }
+        range = range.page(page.next);
+    };
+    let mut response = match query.range.count {
+        true => document(&rows::counted(&key, count, page.next.as_ref())),
+        false => document(&rows::page(&key, request.bucket().kind, &page)),
+    };
+    add_receipt_headers(response.headers_mut(), &page.receipt);
+    Ok(response)
+}
+
+/// Handles DELETE: deletes the pages of a range until it ends or the time is over.
+pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    check_headers(request)?;
+    let problem = |error| HttpProblem::from_error(RequestKind::Write, &error);
+    let (client, query, key) = (&request.gateway.client, &request.query, request.key());
+    let mut range = selected_range(request).map_err(problem)?.limit(ROWS_MAX);
+    range.check_for_delete(query.range.all).map_err(problem)?;
+    let (started, mut deleted) = (Instant::now(), 0);
+    loop {
+        let page = client.delete_page(key.as_bytes(), &range, &query.options).await;
+        let page = page.map_err(|error| {
+            // The rows of a strong page are deleted individually.
+            let is_invalid = matches!(error.code(), Some(ErrorCode::BadRange | ErrorCode::BadPage));
+            let is_partial = deleted > 0 || (request.bucket().kind == Kind::Strong && !is_invalid);
+            if is_partial { problem(error).with_unknown_effect() } else { problem(error) }
+        })?;
+        deleted += page.deleted;
+        if page.next.is_none() || started.elapsed() >= SCAN_TIME {
+            return Ok(document(&rows::deleted(&key, deleted, page.next.as_ref())));
+        }
+        request.check_right(Right::Write)?;
+        range = range.page(page.next);
+    }
+}
+
+/// Handles POST: applies a batch. A put without a context replaces the row's current values.
+pub(crate) async fn batch(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    check_headers(request)?;
+    let RowBatch { change } = serde_json::from_slice(&request.body.bytes).map_err(|error| {
+        let example = r#"{"change": [{"sort": "a", "put": "b"}]}"#;
+        HttpProblem::bad_request(format!("invalid batch; expected {example}: {error}"))
+    })?;
+    let mut changes: Vec<RowChange> = change.into_iter().map(|change| change.0).collect();
+    let (client, key) = (request.gateway.client.clone(), request.target.key.clone());
+    let (options, count) = (request.options()?, changes.len());
+    let missed = client.read_batch_contexts(&key, &mut changes, &options).await;
+    let missed =
+        missed.map_err(|error| HttpProblem::from_error(RequestKind::BeforeWrite, &error))?;
+
+    let write_options = options.clone();
+    let write = async move { client.batch(key, &changes, &write_options).await };
+    let reply = run_to_completion(request, &options, write).await;
+    let reply = reply.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))?;
+    let mut response = document(&rows::batch(&request.key(), count, &reply));
+    let headers = response.headers_mut();
+    add_receipt_headers(headers, &reply.receipt);
+    headers.extend(missed.map(|missed| (WARNING, header_value(&missed.to_string()))));
+    Ok(response)
+}
+
+/// Converts an error in the query string, which starts with the name of the invalid parameter.
+/// An invalid limit or page gets the code with which a node would refuse it.
+pub(crate) fn query_problem(detail: String) -> HttpProblem {
+    let code = match detail.split_once(':') {
+        Some(("`limit`", _)) => ErrorCode::BadRange,
+        Some(("`page`", _)) => ErrorCode::BadPage,
+        _ => return HttpProblem::bad_request(detail),
+    };
+    HttpProblem::from_error(RequestKind::Read, &Failure::refused(code, detail).into())
+}
+
+fn selected_range(request: &GatewayRequest) -> Result<Range, RequestError> {
+    let (query, flags) = (&request.query, &request.query.range);
+    let prefix = Some(query.prefix.clone()).filter(|prefix| !prefix.is_empty());
+    let content = match (flags.count, flags.keys_only) {
+        (true, _) => RangeContent::Count,
+        (false, true) => RangeContent::SortKeys,
+        (false, false) => RangeContent::Values,
+    };
+    let mut range = Range::from_arguments(flags.from.clone(), flags.to.clone(), prefix)?
+        .content(content)
+        .limit(query.limit.unwrap_or(Range::DEFAULT_LIMIT))
+        .page(query.page.clone());
+    if flags.reverse {
+        range = range.reverse();
+    }
+    if flags.by_value {
+        range = range.by_value();
+    }
+    Ok(if flags.snapshot { range.snapshot() } else { range })
+}
+
+/// Rejects the headers that apply to one row. The client relies on them, so they cannot be ignored.
+fn check_headers(request: &GatewayRequest) -> Result<(), HttpProblem> {
+    let names =
+        [CONTEXT, SESSION, header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
+    match names.iter().find(|name| request.headers.contains_key(*name)) {
+        None => Ok(()),
+        Some(name) => Err(HttpProblem::bad_request(format!(
+            "header `{name}` applies to a single row; omit it, or use `keys/KEY?sort=`"
+        ))),
+    }
+}
+
+impl TryFrom<Map<String, Value>> for JsonRowChange {
+    type Error = String;
+
+    fn try_from(mut fields: Map<String, Value>) -> Result<JsonRowChange, String> {
+        let sort_key =
+            operation::take_bytes(&mut fields, "sort")?.ok_or("each change requires a `sort`")?;
+        let context = match fields.remove("context").as_ref().map(Value::as_str) {
+            None => None,
+            Some(Some("none")) => Some(ContextToken::from(Bytes::new())),
+            Some(Some(text)) => Some(parse_context(text)?),
+            Some(None) => return Err("`context` must be `none` or the context of the row".into()),
+        };
+        Ok(JsonRowChange(RowChange {
+            sort_key,
+            context,
+            operation: operation::from_change(fields)?,
+        }))
+    }
+}
