@@ -41,6 +41,7 @@ from .errors import (
 )
 from .locks import Lease, Lock
 from .logs import Log, LogEntry
+from .rows import Row, RowPage, RowRange
 from .streams import EventStream
 from .values import GetResult, MapValue, Reading, WatchEvent, WriteResult
 
@@ -77,6 +78,9 @@ __all__ = [
     "PositionTrimmedError",
     "ProxyError",
     "Reading",
+    "Row",
+    "RowPage",
+    "RowRange",
     "SiblingsError",
     "StaleTokenError",
     "TlsError",

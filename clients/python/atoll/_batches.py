@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from . import errors
-from ._encoding import Data, Document, to_json
+from ._encoding import Document, Key, key_fields, to_json
 from ._transport import Backoff, Transport
 from .changes import only_increments
 from .errors import NOT_APPLIED, UNKNOWN, AtollError
@@ -20,10 +20,13 @@ _BYTES_MAX = 900_000
 NOTHING_TO_DELETE = 23
 
 
-def read(transport: Transport, path: str, keys: list[Data]) -> Iterator[Document]:
+def read(transport: Transport, path: str, keys: list[Key]) -> Iterator[Document]:
     """Yields the document of each key, in order. Raises the first error that persists."""
     for start in range(0, len(keys), _KEYS_MAX):
-        chunk = [to_json(key) for key in keys[start : start + _KEYS_MAX]]
+        chunk = [
+            key_fields(key) if isinstance(key, tuple) else to_json(key)
+            for key in keys[start : start + _KEYS_MAX]
+        ]
         found: dict[int, Document] = {}
         backoff = Backoff(time.monotonic() + transport.timeout)
         while pending := [index for index in range(len(chunk)) if index not in found]:
@@ -44,7 +47,7 @@ def write(
     transport: Transport,
     path: str,
     is_strong: Callable[[], bool],
-    writes: list[tuple[Data, Document]],
+    writes: list[tuple[Key, Document]],
 ) -> None:
     """Applies the writes. Stops early if the gateway or the cluster stays unavailable."""
     changes = [change for _, change in writes]
@@ -73,7 +76,7 @@ def _chunks(changes: list[Document]) -> Iterator[range]:
     start, size = 0, 0
     keys: set[str] = set()
     for index, change in enumerate(changes):
-        key, length = change["key"]["base64"], len(json.dumps(change))
+        key, length = json.dumps([change["key"], change.get("sort")]), len(json.dumps(change))
         if keys and (key in keys or len(keys) == _KEYS_MAX or size + length > _BYTES_MAX):
             yield range(start, index)
             start, size, keys = index, 0, set()

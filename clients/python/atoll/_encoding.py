@@ -13,6 +13,9 @@ from typing import Any, Union
 Data = Union[str, bytes]
 """A key, value or name. Text is stored as UTF-8."""
 
+Key = Union[str, bytes, tuple[Data, Data]]
+"""A key, or the key and the sort key of a row in a sorted bucket."""
+
 Duration = Union[float, timedelta]
 """A number of seconds or a `timedelta`."""
 
@@ -29,6 +32,23 @@ def to_bytes(data: Data) -> bytes:
 
 def to_json(data: Data) -> Document:
     return {"base64": base64.b64encode(to_bytes(data)).decode()}
+
+
+def row_key(key: Data, sort: Data | None) -> Key:
+    return key if sort is None else (key, sort)
+
+
+def split_key(key: Key) -> tuple[bytes, bytes | None]:
+    if isinstance(key, tuple):
+        name, sort = key
+        return to_bytes(name), to_bytes(sort)
+    return to_bytes(key), None
+
+
+def key_fields(key: Key) -> Document:
+    """Returns the JSON fields that name a key or a row."""
+    name, sort = split_key(key)
+    return {"key": to_json(name), **({} if sort is None else {"sort": to_json(sort)})}
 
 
 def from_json(document: Document) -> bytes:
@@ -67,7 +87,9 @@ def with_query(path: str, parameters: Mapping[str, object]) -> str:
     return f"{path}?{urllib.parse.urlencode(query)}" if query else path
 
 
-def key_url(bucket: str, resource: str, key: Data, parameters: Mapping[str, object]) -> str:
+def key_url(bucket: str, resource: str, key: Key, parameters: Mapping[str, object]) -> str:
     """Passes the key as base64url, because proxies normalize or reject many paths."""
-    key64 = base64.urlsafe_b64encode(to_bytes(key)).rstrip(b"=")
-    return with_query(f"{bucket_path(bucket)}/{resource}/", {**parameters, "key64": key64})
+    name, sort = split_key(key)
+    key64 = base64.urlsafe_b64encode(name).rstrip(b"=")
+    query = {**parameters, "sort": sort, "key64": key64}
+    return with_query(f"{bucket_path(bucket)}/{resource}/", query)

@@ -8,16 +8,19 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from . import _batches
+from . import _batches, rows
 from ._encoding import (
     Data,
     Document,
     Duration,
+    Key,
     bucket_path,
     duration_text,
     from_json,
     integer,
     key_url,
+    row_key,
+    split_key,
     to_bytes,
     to_json,
     with_query,
@@ -30,7 +33,7 @@ from .logs import Log
 from .streams import EventStream
 from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
 
-_Key = TypeVar("_Key", bound=Data)
+_Key = TypeVar("_Key", bound=Key)
 
 _QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
 _OPTIONS = (*_QUORUM, "repair", "max_staleness", "trace", "ttl", "keep_ttl", "token")
@@ -54,6 +57,8 @@ class Bucket:
 
     A method for another kind of bucket raises `WrongKindError`.
 
+    In a sorted bucket, `sort` names the row of a key. Methods for several keys take `(key, sort)`.
+
     The `ttl` of a write to a counter, set, flag, maximum or map applies to the whole key and counts
     from that write. With `keep_ttl`, a key that already has an expiry time keeps it.
     """
@@ -63,7 +68,7 @@ class Bucket:
         transport: Transport,
         name: str,
         options: Mapping[str, Any],
-        session_tokens: dict[bytes, str] | None = None,
+        session_tokens: dict[tuple[bytes, bytes | None], str] | None = None,
     ) -> None:
         for option in options.keys() - _OPTIONS:
             raise TypeError(f"unknown option `{option}`; expected one of {', '.join(_OPTIONS)}")
@@ -87,17 +92,17 @@ class Bucket:
         """Returns the same bucket with session guarantees, for use by one thread at a time.
 
         Each read reflects the session's earlier reads and writes of that key. The session stores a
-        small token for every key that it accesses, and does not support batches.
+        small token for every key that it accesses, and does not support batches or ranges.
         """
         return Bucket(self._transport, self.name, self._options, {})
 
-    def read(self, key: Data) -> Reading:
+    def read(self, key: Data, *, sort: Data | None = None) -> Reading:
         """Reads a key of any kind."""
-        return Reading(self._request("GET", key).document)
+        return Reading(self._request("GET", row_key(key, sort)).document)
 
-    def get(self, key: Data) -> GetResult:
+    def get(self, key: Data, *, sort: Data | None = None) -> GetResult:
         """Reads all values of a register, an `lww` value or a strong key."""
-        return self.read(key).get()
+        return self.read(key, sort=sort).get()
 
     def put(
         self,
@@ -105,6 +110,7 @@ class Bucket:
         value: Data,
         previous: GetResult | None = None,
         *,
+        sort: Data | None = None,
         ttl: Duration | str | None = None,
         if_absent: bool = False,
         if_revision: int | None = None,
@@ -121,7 +127,7 @@ class Bucket:
         query = _value_condition(if_value)
         if ttl is not None:
             query["ttl"] = duration_text(ttl)
-        response = self._request("PUT", key, to_bytes(value), headers, query)
+        response = self._request("PUT", row_key(key, sort), to_bytes(value), headers, query)
         return optional_int(response.document, "revision")
 
     def delete(
@@ -129,6 +135,7 @@ class Bucket:
         key: Data,
         previous: GetResult | None = None,
         *,
+        sort: Data | None = None,
         if_revision: int | None = None,
         if_value: Data | None = None,
     ) -> None:
@@ -137,20 +144,21 @@ class Bucket:
         if headers.get("Atoll-Context") == "none" and if_revision is None and not query:
             return  # the read observed nothing, but the gateway would delete the current values
         try:
-            self._request("DELETE", key, b"", headers, query)
+            self._request("DELETE", row_key(key, sort), b"", headers, query)
         except AtollError as error:
             if error.code != _batches.NOTHING_TO_DELETE:
                 raise
 
-    def count(self, key: Data) -> int:
+    def count(self, key: Data, *, sort: Data | None = None) -> int:
         """Returns the value of a counter or of a strong integer, which is 0 if there is none."""
-        return self.read(key).count()
+        return self.read(key, sort=sort).count()
 
     def increment(
         self,
         key: Data,
         by: int = 1,
         *,
+        sort: Data | None = None,
         if_at_least: int | None = None,
         ttl: Duration | str | None = None,
         keep_ttl: bool = False,
@@ -162,11 +170,11 @@ class Bucket:
         query = _expiry(ttl, keep_ttl)
         if if_at_least is not None:
             query["if-at-least"] = integer(if_at_least)
-        document = self._count_once(key, {"increment": integer(by)}, query)
+        document = self._count_once(row_key(key, sort), {"increment": integer(by)}, query)
         if "sum" in document or "after" in document:
             return int(document["sum"] if "sum" in document else document["after"]["value"])
         try:  # a gateway that is short of memory omits the new value
-            return self.count(key)
+            return self.count(key, sort=sort)
         except AtollError as error:
             error.effect = UNKNOWN
             raise
@@ -186,48 +194,61 @@ class Bucket:
         """Removes elements from a set. A concurrent addition of the same element wins."""
         self._request("POST", key, {"remove": [to_json(element) for element in elements]})
 
-    def is_enabled(self, key: Data) -> bool:
+    def is_enabled(self, key: Data, *, sort: Data | None = None) -> bool:
         """Returns the state of a flag."""
-        return self.read(key).is_enabled()
+        return self.read(key, sort=sort).is_enabled()
 
     def enable(
-        self, key: Data, *, ttl: Duration | str | None = None, keep_ttl: bool = False
+        self,
+        key: Data,
+        *,
+        sort: Data | None = None,
+        ttl: Duration | str | None = None,
+        keep_ttl: bool = False,
     ) -> None:
         """Turns a flag on."""
-        self._request("POST", key, {"enable": True}, query=_expiry(ttl, keep_ttl))
+        self._request("POST", row_key(key, sort), {"enable": True}, query=_expiry(ttl, keep_ttl))
 
-    def disable(self, key: Data) -> None:
+    def disable(self, key: Data, *, sort: Data | None = None) -> None:
         """Turns a flag off. A concurrent `enable` wins."""
-        self._request("POST", key, {"enable": False})
+        self._request("POST", row_key(key, sort), {"enable": False})
 
-    def maximum(self, key: Data) -> int | None:
+    def maximum(self, key: Data, *, sort: Data | None = None) -> int | None:
         """Returns the value of a maximum, or None if there is none."""
-        return self.read(key).maximum()
+        return self.read(key, sort=sort).maximum()
 
     def raise_to(
-        self, key: Data, number: int, *, ttl: Duration | str | None = None, keep_ttl: bool = False
+        self,
+        key: Data,
+        number: int,
+        *,
+        sort: Data | None = None,
+        ttl: Duration | str | None = None,
+        keep_ttl: bool = False,
     ) -> None:
         """Raises a maximum to at least `number`."""
-        self._request("POST", key, {"raise": integer(number)}, query=_expiry(ttl, keep_ttl))
+        operation = {"raise": integer(number)}
+        self._request("POST", row_key(key, sort), operation, query=_expiry(ttl, keep_ttl))
 
-    def get_map(self, key: Data) -> MapValue:
+    def get_map(self, key: Data, *, sort: Data | None = None) -> MapValue:
         """Returns the fields of a map."""
-        return self.read(key).get_map()
+        return self.read(key, sort=sort).get_map()
 
     def update(
         self,
         key: Data,
         update: MapUpdate,
         *,
+        sort: Data | None = None,
         ttl: Duration | str | None = None,
         keep_ttl: bool = False,
     ) -> None:
         """Applies changes to the fields of a map. Increments count exactly once."""
         operation, query = {"update": list(update._fields)}, _expiry(ttl, keep_ttl)
         if only_increments(operation):
-            self._count_once(key, operation, query)
+            self._count_once(row_key(key, sort), operation, query)
         else:
-            self._request("POST", key, operation, _write_headers(None, None), query)
+            self._request("POST", row_key(key, sort), operation, _write_headers(None, None), query)
 
     def keys(self, prefix: Data = b"") -> Iterator[bytes]:
         """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
@@ -239,6 +260,55 @@ class Bucket:
             query["page"] = document["next"]
             if query["page"] is None:
                 return
+
+    def range(
+        self,
+        key: Data,
+        *,
+        start: Data | None = None,
+        stop: Data | None = None,
+        prefix: Data | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        by_value: bool = False,
+        snapshot: bool = False,
+    ) -> rows.RowRange:
+        """Selects rows of a key in a sorted bucket, to iterate over, page through or count.
+
+        Args:
+            start: The lower bound, inclusive, in both directions.
+            stop: The upper bound, exclusive.
+            prefix: A prefix of the sort keys, instead of bounds.
+            limit: The maximum number of rows, at least 1. Default: all.
+            by_value: Apply the bounds and the order to the bucket's indexed value.
+            snapshot: Read at most one page of a strong bucket, as it was at one instant.
+        """
+        query = {
+            **self._select(("repair", "max_staleness")),
+            **rows.bounds(start, stop, prefix),
+            "reverse": reverse,
+            "keys-only": keys_only,
+            "by": "value" if by_value else None,
+            "snapshot": snapshot,
+        }
+        return rows.RowRange(self._transport, self._rows_url(key, query), limit)
+
+    def delete_range(
+        self,
+        key: Data,
+        *,
+        start: Data | None = None,
+        stop: Data | None = None,
+        prefix: Data | None = None,
+        all: bool = False,
+    ) -> int:
+        """Deletes the rows within the bounds, or `all` rows of the key. This is not atomic.
+
+        Returns the number of deleted rows, which is too low if a response was lost.
+        """
+        query = {**self._select(("token",)), **rows.bounds(start, stop, prefix), "all": all}
+        return rows.delete(self._transport, self._rows_url(key, query))
 
     def read_many(self, keys: Iterable[_Key]) -> dict[_Key, Reading]:
         """Reads any number of keys of any kind. The result is not a snapshot."""
@@ -256,14 +326,22 @@ class Bucket:
             for key, value in values.items():
                 batch.put(key, value)
 
-    def delete_many(self, keys: Iterable[Data]) -> None:
+    def delete_many(self, keys: Iterable[Key]) -> None:
         """Deletes any number of keys as a `Batch`."""
         with self.batch() as batch:
             for key in _collection(keys):
                 batch.delete(key)
 
-    def batch(self) -> Batch:
-        """Starts a batch of independent writes."""
+    def batch(self, key: Data | None = None) -> Batch:
+        """Starts a batch of independent writes.
+
+        With `key`, the names in the batch are the sort keys of up to 1,000 distinct rows of that
+        key, which are written with one request. A batch that fails can remain partly applied.
+        """
+        if key is not None:
+            # The gateway rejects a fencing token here. Omitting it would bypass the fence.
+            url = self._rows_url(key, self._select(("ttl", "keep_ttl", "token")))
+            return Batch(functools.partial(rows.write, self._transport, url({})))
         path = self._batch_path()
         return Batch(functools.partial(_batches.write, self._transport, path, self._is_strong))
 
@@ -277,7 +355,12 @@ class Bucket:
         return Transaction(self._transport, path, idempotency_key)
 
     def watch(
-        self, key: Data, since: int | None = None, *, timeout: Duration | None = None
+        self,
+        key: Data,
+        since: int | None = None,
+        *,
+        sort: Data | None = None,
+        timeout: Duration | None = None,
     ) -> EventStream[WatchEvent]:
         """Yields the current state of a strong key and then its changes.
 
@@ -288,7 +371,7 @@ class Bucket:
             since: Yield only states after this revision.
             timeout: The longest wait for an event, after which `AtollTimeoutError` is raised.
         """
-        path = key_url(self.name, "watch", key, {})
+        path = key_url(self.name, "watch", row_key(key, sort), {})
         return EventStream(self._transport, path, since, timeout, _event, restarts_if_lost=True)
 
     def lock(
@@ -314,7 +397,7 @@ class Bucket:
         """Returns a log in a strong bucket."""
         return Log(self._transport, self.name, name, self._options.get("timeout"))
 
-    def _count_once(self, key: Data, operation: Document, query: Document) -> Document:
+    def _count_once(self, key: Key, operation: Document, query: Document) -> Document:
         """Applies an operation with increments, using sessions that the gateway lends."""
         prefer = {"Prefer": "return=representation"} if "increment" in operation else {}
         path = key_url(self.name, "prepare", key, {})
@@ -343,7 +426,7 @@ class Bucket:
         # A plain increment needs no session, but cannot be repeated after an unknown outcome.
         return self._request("POST", key, operation, prefer, query, is_idempotent=False).document
 
-    def _release_sessions(self, key: Data, bucket: str, operation: Document, query: Document) -> None:
+    def _release_sessions(self, key: Key, bucket: str, operation: Document, query: Document) -> None:
         """Repeats acknowledged increments until they reach the gateway that prepared them."""
         query = {**self._select((*_QUORUM, "ttl", "keep_ttl")), **query}
         path = key_url(bucket, "keys", key, query)
@@ -362,6 +445,12 @@ class Bucket:
         selected = (name for name in names if name in self._options)
         return {name.replace("_", "-"): self._options[name] for name in selected}
 
+    def _rows_url(self, key: Data, query: Document) -> Callable[[Document], str]:
+        if self._session_tokens is not None:
+            raise InvalidRequestError("a session accesses one row at a time; use the bucket itself")
+        query = {**self._select(_QUORUM), **query}
+        return lambda more: key_url(self.name, "rows", key, {**query, **more})
+
     def _batch_path(self) -> str:
         if self._session_tokens is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
@@ -372,7 +461,7 @@ class Bucket:
     def _request(
         self,
         method: str,
-        key: Data,
+        key: Key,
         body: bytes | Document = b"",
         headers: dict[str, str] | None = None,
         query: Document | None = None,
@@ -382,13 +471,13 @@ class Bucket:
         query = {**self._select(_OPTIONS_BY_METHOD[method]), **(query or {})}
         path, headers = key_url(bucket or self.name, "keys", key, query), dict(headers or {})
         if self._session_tokens is not None:
-            headers["Atoll-Session"] = self._session_tokens.get(to_bytes(key), "new")
+            headers["Atoll-Session"] = self._session_tokens.get(split_key(key), "new")
         schema = {"GET": "get", "PUT": "put", "POST": "change", "DELETE": "del"}[method]
         response = self._transport.request(
             method, path, f"atoll.{schema}/", body, headers, is_idempotent=is_idempotent
         )
         if self._session_tokens is not None and response.headers["Atoll-Session"]:
-            self._session_tokens[to_bytes(key)] = response.headers["Atoll-Session"]
+            self._session_tokens[split_key(key)] = response.headers["Atoll-Session"]
         return response
 
 

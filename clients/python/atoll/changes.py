@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Callable
 from typing import TypeVar
 
-from ._encoding import Data, Document, Duration, duration_text, integer, to_json
+from ._encoding import Data, Document, Duration, Key, duration_text, integer, key_fields, to_json
 from ._transport import Transport
 from .values import WriteResult, optional_int
 
@@ -16,28 +16,28 @@ _Self = TypeVar("_Self", bound="_Changes")
 class _Changes:
     """The operations that apply both to the keys of a batch and to the fields of a map."""
 
-    def _append(self: _Self, name: Data, kind: str, operation: Document) -> _Self:
+    def _append(self: _Self, name: Key, kind: str, operation: Document) -> _Self:
         raise NotImplementedError
 
-    def increment(self: _Self, name: Data, by: int = 1) -> _Self:
+    def increment(self: _Self, name: Key, by: int = 1) -> _Self:
         return self._append(name, "counter", {"increment": integer(by)})
 
-    def add(self: _Self, name: Data, *elements: Data) -> _Self:
+    def add(self: _Self, name: Key, *elements: Data) -> _Self:
         return self._append(name, "set", {"add": [to_json(element) for element in elements]})
 
-    def remove(self: _Self, name: Data, *elements: Data) -> _Self:
+    def remove(self: _Self, name: Key, *elements: Data) -> _Self:
         return self._append(name, "set", {"remove": [to_json(element) for element in elements]})
 
-    def enable(self: _Self, name: Data) -> _Self:
+    def enable(self: _Self, name: Key) -> _Self:
         return self._append(name, "flag", {"enable": True})
 
-    def disable(self: _Self, name: Data) -> _Self:
+    def disable(self: _Self, name: Key) -> _Self:
         return self._append(name, "flag", {"enable": False})
 
-    def raise_to(self: _Self, name: Data, number: int) -> _Self:
+    def raise_to(self: _Self, name: Key, number: int) -> _Self:
         return self._append(name, "max", {"raise": integer(number)})
 
-    def update(self: _Self, name: Data, update: MapUpdate) -> _Self:
+    def update(self: _Self, name: Key, update: MapUpdate) -> _Self:
         return self._append(name, "map", {"update": list(update._fields)})
 
 
@@ -47,7 +47,9 @@ class MapUpdate(_Changes):
     def __init__(self) -> None:
         self._fields: list[Document] = []
 
-    def _append(self, name: Data, kind: str, operation: Document) -> MapUpdate:
+    def _append(self, name: Key, kind: str, operation: Document) -> MapUpdate:
+        if isinstance(name, tuple):
+            raise TypeError("a map field has no sort key")
         self._fields.append({"field": to_json(name), "kind": kind, **operation})
         return self
 
@@ -64,21 +66,21 @@ class Batch(_Changes):
     """Independent writes to any number of keys. Create one with `Bucket.batch`.
 
     A `with` block executes the batch at its end, unless the block raises an exception. Writes to
-    the same key are sent in order.
+    the same key are sent in order. In a sorted bucket, a row is named by `(key, sort)`.
     """
 
-    def __init__(self, execute: Callable[[list[tuple[Data, Document]]], None]) -> None:
+    def __init__(self, execute: Callable[[list[tuple[Key, Document]]], None]) -> None:
         self._execute = execute
-        self._writes: list[tuple[Data, Document]] = []
+        self._writes: list[tuple[Key, Document]] = []
 
-    def _append(self, name: Data, kind: str, operation: Document) -> Batch:
-        self._writes.append((name, {"key": to_json(name), **operation}))
+    def _append(self, name: Key, kind: str, operation: Document) -> Batch:
+        self._writes.append((name, {**key_fields(name), **operation}))
         return self
 
-    def put(self, key: Data, value: Data) -> Batch:
+    def put(self, key: Key, value: Data) -> Batch:
         return self._append(key, "register", {"put": to_json(value)})
 
-    def delete(self, key: Data) -> Batch:
+    def delete(self, key: Key) -> Batch:
         return self._append(key, "register", {"delete": True})
 
     def execute(self) -> None:
@@ -105,6 +107,8 @@ class Transaction:
     Each key can have one change and one condition: `if_revision`, `if_absent`, `if_value` or
     `if_at_least`. A `with` block commits at its end, unless the block raises an exception.
 
+    In a sorted bucket, a row is named by `(key, sort)`.
+
     Attributes:
         results: The outcome for each key, after the commit.
     """
@@ -112,28 +116,28 @@ class Transaction:
     def __init__(self, transport: Transport, path: str, idempotency_key: str | None) -> None:
         self._transport, self._path = transport, path
         self._idempotency_key = idempotency_key
-        self._entries: list[tuple[Data, Document]] = []
+        self._entries: list[tuple[Key, Document]] = []
         self._is_sent = False
-        self.results: dict[Data, WriteResult] = {}
+        self.results: dict[Key, WriteResult] = {}
 
     def put(
-        self, key: Data, value: Data, *, ttl: Duration | str | None = None, **condition: int | Data
+        self, key: Key, value: Data, *, ttl: Duration | str | None = None, **condition: int | Data
     ) -> Transaction:
         return self._append(key, {"put": to_json(value), **_ttl_field(ttl)}, condition)
 
-    def delete(self, key: Data, **condition: int | Data) -> Transaction:
+    def delete(self, key: Key, **condition: int | Data) -> Transaction:
         return self._append(key, {"delete": True}, condition)
 
     def increment(
-        self, key: Data, by: int = 1, *, ttl: Duration | str | None = None, **condition: int | Data
+        self, key: Key, by: int = 1, *, ttl: Duration | str | None = None, **condition: int | Data
     ) -> Transaction:
         return self._append(key, {"increment": integer(by), **_ttl_field(ttl)}, condition)
 
-    def check(self, key: Data, **condition: int | Data) -> Transaction:
+    def check(self, key: Key, **condition: int | Data) -> Transaction:
         """Adds a condition on a key that the transaction does not change."""
         return self._append(key, {}, condition)
 
-    def commit(self) -> dict[Data, WriteResult]:
+    def commit(self) -> dict[Key, WriteResult]:
         """Applies all changes or none. After an unknown outcome, it is safe to call this again.
 
         Raises:
@@ -157,10 +161,10 @@ class Transaction:
         if error_type is None and not self._is_sent:
             self.commit()
 
-    def _append(self, key: Data, change: Document, condition: Document) -> Transaction:
+    def _append(self, key: Key, change: Document, condition: Document) -> Transaction:
         if self._is_sent:
             raise RuntimeError("the transaction has already been sent; start a new one")
-        entry = {"key": to_json(key), **change}
+        entry = {**key_fields(key), **change}
         for name, value in condition.items():
             if name == "if_value":
                 entry["if-value"] = to_json(value)

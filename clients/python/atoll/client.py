@@ -27,6 +27,8 @@ class BucketInfo:
     properties: dict[str, str]
     datacenters: tuple[str, ...] = ()
     """The datacenters to which the bucket is pinned; empty if it is stored in all of them."""
+    sorted: bool = False
+    index: str | None = None
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,8 @@ class Atoll:
         name: str,
         kind: str,
         *,
+        sorted: bool = False,
+        index: str | None = None,
         n: int | None = None,
         datacenters: str | Iterable[str] | None = None,
         **properties: object,
@@ -119,20 +123,24 @@ class Atoll:
         `n` is the number of replicas per datacenter. `datacenters`, e.g. `["eu"]`, pins the bucket
         to those datacenters; by default it is stored in all of them.
 
+        With `sorted`, a key holds rows that are ordered by a sort key. `index`, which is `"value"`
+        or the name of a map field, also orders them by value.
+
         The properties are those of `atoll bucket create`, e.g. `w="all"`, `strict=True`, `ttl=3600`
         or `value_bytes_max=1024`. Raises `BucketExistsError` if a different bucket has the name.
         """
         if isinstance(datacenters, str):
             datacenters = datacenters.split(",")
         pinned = None if datacenters is None else list(datacenters)
-        body = {"kind": kind, "n": n, "datacenters": pinned}
+        body = {"kind": kind, "n": n, "datacenters": pinned, "sorted": sorted, "index": index}
         self._change("PUT", name, {**body, "properties": _properties(properties)})
         return self.bucket(name)
 
     def alter_bucket(self, name: str, **properties: object) -> BucketChange:
         """Changes the properties of a bucket. None resets a property to its default."""
-        # The gateway explains that the kind, N and datacenters cannot be changed.
-        body = {field: properties.pop(field, None) for field in ("kind", "n", "datacenters")}
+        # The gateway explains that these cannot be changed.
+        fixed = ("kind", "n", "datacenters", "sorted", "index")
+        body = {field: properties.pop(field, None) for field in fixed}
         return self._change("POST", name, {**body, "properties": _properties(properties)})
 
     def drop_bucket(self, name: str) -> BucketChange:
@@ -174,4 +182,5 @@ def _properties(properties: Document) -> Document:
 def _bucket_info(document: Document) -> BucketInfo:
     properties = {name.replace("-", "_"): text for name, text in document["properties"].items()}
     name, kind, pinned = document["name"], document["kind"], document.get("datacenters", ())
-    return BucketInfo(name, document["id"], kind, document["n"], properties, tuple(pinned))
+    layout = document["sorted"], document.get("index")
+    return BucketInfo(name, document["id"], kind, document["n"], properties, tuple(pinned), *layout)

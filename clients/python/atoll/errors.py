@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ._encoding import Key
+
 NOT_APPLIED = "not applied"
 UNKNOWN = "unknown"
 
@@ -141,7 +143,7 @@ class BatchError(AtollError):
         failures: The key and the error of each failed write. Each error has its own `effect`.
     """
 
-    failures: list[tuple[str | bytes, AtollError]]
+    failures: list[tuple[Key, AtollError]]
 
 
 _BY_TITLE: dict[str, type[AtollError]] = {

@@ -98,6 +98,43 @@ class ClientTest(unittest.TestCase):
             tags.put("photo", "plain value")
         self.assertEqual((raised.exception.status, raised.exception.effect), (409, "not applied"))
 
+    def test_range_follows_pages_in_both_directions(self) -> None:
+        chat = self.admin.create_bucket("rows", "register", sorted=True, index="value", timeout=30)
+        info = self.admin.bucket_info("rows")
+        self.assertEqual((info.sorted, info.index), (True, "value"))
+        names = [b"", b"\x00", b"a b", b"a+", b"\xff"]
+        with chat.batch("room") as batch:
+            for index, name in enumerate(names):
+                batch.put(name, str(9 - index))
+        self.assertEqual([chat.get("room", sort=name).value for name in names[::4]], [b"9", b"5"])
+
+        def sort_keys(**selection) -> list[bytes]:
+            return [row.sort for row in chat.range("room", **selection)]
+
+        with mock.patch("atoll.rows._ROWS_MAX", 2):
+            self.assertEqual(sort_keys(keys_only=True), names)
+            self.assertEqual(sort_keys(reverse=True, limit=3), names[:1:-1])
+            self.assertEqual(sort_keys(by_value=True, stop="7"), names[:2:-1])
+            self.assertEqual(sort_keys(start=b"\x00", stop="a+"), names[1:3])
+        [row] = chat.range("room", prefix="a+")
+        chat.put("room", "new", row.get(), sort=row.sort)
+        self.assertEqual(chat.get_many([("room", "a+")])["room", "a+"].values, [b"new"])
+        self.assertRaises(atoll.WrongKindError, chat.get, "room")
+        self.assertRaises(atoll.InvalidRequestError, chat.delete_range, "room", prefix="")
+        self.assertEqual(chat.delete_range("room", prefix="a"), 2)
+        chat.delete_many([("room", ""), ("room", b"\xff")])
+        self.assertEqual(chat.range("room").count(), 1)
+
+    def test_counters_sessions_and_transactions_distinguish_the_rows_of_a_key(self) -> None:
+        hits = self.admin.create_bucket("row hits", "counter", sorted=True, timeout=30).session()
+        self.assertEqual([hits.increment("page", 2, sort=day) for day in "aab"], [2, 4, 2])
+        self.assertRaises(atoll.InvalidRequestError, hits.range, "page")
+        seats = self.admin.create_bucket("row seats", "strong", sorted=True, timeout=30)
+        seats.transaction().put(("hall", "1"), "ann").put(("hall", "2"), "ben").commit()
+        self.assertEqual([row.value for row in seats.range("hall", snapshot=True)], [b"ann", b"ben"])
+        with seats.watch("hall", sort="2") as events, seats.lock("door"):
+            self.assertEqual(next(events).value, b"ben")
+
     def test_strong_put_with_stale_previous_fails(self) -> None:
         bookings = self.atoll.bucket("strong")
         free = bookings.get("12A")
