@@ -273,7 +273,7 @@ pub(crate) async fn create_bucket(
         layout,
         properties: Properties::default(),
     };
-    let created = client.create_bucket(creation, &Options::default()).await;
+    let created = client.create_bucket_as_stored(creation, &Options::default()).await;
     created.map(drop).map_err(|error| BenchError::Bucket { name, error })
 }
 

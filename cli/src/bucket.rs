@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use atoll_client::{
     BucketChangeReply, BucketId, Client, ConsistencyLevel, NodeId, Options, ReadRepairMode,
     bucket::{
-        BucketProperty, BucketSpec, Definition, Kind, Layout, Properties, PropertyUpdate,
-        RegistryEntry, ResolveBucketError,
+        BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, RegistryEntry,
+        ResolveBucketError,
     },
 };
 use atoll_output::buckets::{self, BucketDocument, document, short_id};
@@ -206,7 +206,7 @@ pub struct PropertyFlags {
     #[arg(long, value_name = "BYTES")]
     value_bytes_max: Option<u32>,
 
-    /// Maximum number of set elements or map fields, at most 1000
+    /// Maximum number of fields of a map and of elements of a set in it, at most 1000
     #[arg(long, value_name = "COUNT")]
     elements_max: Option<u16>,
 
@@ -333,7 +333,7 @@ async fn drop_bucket(
 ) -> CliResult<()> {
     let (id, entry) = resolve_bucket(client, name).await?;
     if !yes {
-        let Definition { kind, n, .. } = &entry.definition;
+        let (kind, n) = (atoll_client::public_kind(&entry.definition), entry.definition.n);
         confirm(&format!(
             "Drop bucket `{name}` ({kind}, N={n}, {}) and all its data?",
             short_id(id)
@@ -439,7 +439,7 @@ fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
 
 /// Formats the kind and the layout, e.g. `lww, sorted, index value`.
 fn format_kind(bucket: &BucketDocument) -> String {
-    let sorted = if bucket.sorted { ", sorted" } else { "" };
+    let sorted = if bucket.sorted && bucket.kind != Kind::Set.as_str() { ", sorted" } else { "" };
     let index = bucket.index.as_ref().map(|index| format!(", index {index}"));
     format!("{}{sorted}{}", bucket.kind, index.unwrap_or_default())
 }

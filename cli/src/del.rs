@@ -6,7 +6,7 @@ use atoll_wire::limits::ROWS_MAX;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{CliResult, Exit},
+    exit::{CliError, CliResult, Exit},
     failure::read_error,
     name::{ByteName, RowName},
     only_if::{ConditionFlags, FencingFlags},
@@ -76,6 +76,19 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
         let deleted = delete_range(&session, &args.key.key, range).await;
         session.close().await;
         return print_deleted(&args.key.key, deleted?, format);
+    }
+    // The client would delete a set in the same way, but without showing the progress.
+    let is_whole_key = args.key.sort.is_none() && args.context.is_none();
+    if is_whole_key
+        && args.request_flags.session.is_none()
+        && atoll_client::is_set_bucket(&session.bucket().await?)
+    {
+        let deleted = delete_range(&session, &args.key.key, Range::all()).await;
+        session.close().await;
+        return match deleted? {
+            0 => Err(CliError::new(Exit::NotFound, format!("`{}` has no elements", args.key))),
+            count => print_deleted(&args.key.key, count, format),
+        };
     }
     let deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
     session.close().await;

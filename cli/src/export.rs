@@ -120,7 +120,7 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: now_ms(),
     };
-    let (bucket, kind) = (header.bucket.clone(), header.kind);
+    let (bucket, kind) = (header.bucket.clone(), atoll_client::public_kind(definition));
     let (output, mut position) = {
         let header = header.clone();
         unblocked(move || ExportOutput::open(path, args.resume, &header)).await?

@@ -179,7 +179,7 @@ impl ImportJob {
         let document = object! {
             schema: "atoll.import/v1",
             bucket,
-            kind: header.kind,
+            kind: atoll_client::public_kind(definition),
             complete: error.is_none(),
             keys: counts.imported(),
             ..counts,

@@ -15,8 +15,8 @@ use atoll_output::options::{parse_context, parse_ttl};
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    name::{ByteName, RowName},
+    exit::CliResult,
+    name::RowName,
     output::OutputFormat,
     put, reading,
     request::{RequestFlags, StalenessFlag},
@@ -24,6 +24,7 @@ use crate::{
 };
 
 pub mod map;
+pub mod set;
 
 /// Read and update counters.
 #[derive(Subcommand)]
@@ -46,27 +47,6 @@ pub enum CounterCommand {
     Decr(IncrementArgs),
     /// Read a counter
     Get(KeyArgs),
-}
-
-/// Read and update add-wins sets.
-#[derive(Subcommand)]
-#[command(after_help = "\
-Examples:
-  atoll bucket create tags --kind set
-  atoll set add photo:7 sea sunset --bucket tags
-  atoll set add online ann --bucket tags --ttl 30s   the set expires 30 s after this write
-  atoll set rem photo:7 sunset --bucket tags     does a strict read, then removes what it observed
-  atoll set has photo:7 sea --bucket tags        exits with 3 if the element is absent
-  atoll set members photo:7 --bucket tags")]
-pub enum SetCommand {
-    /// Add elements to a set
-    Add(ElementsArgs),
-    /// Remove elements from a set; a concurrent add wins
-    Rem(ElementsArgs),
-    /// Test whether a set contains an element; exit with 3 if not
-    Has(HasArgs),
-    /// List the elements of a set
-    Members(KeyArgs),
 }
 
 /// Read and update enable-wins flags.
@@ -113,8 +93,8 @@ pub struct KeyArgs {
 /// The options of a write that change the expiry time of its key.
 #[derive(Args)]
 pub struct ExpiryFlags {
-    /// Time to live of the key or row from now, e.g. 1h; "forever" disables expiry [default: the
-    /// bucket's TTL, or else the key's current expiry time]
+    /// Time to live of the key, row or added elements from now, e.g. 1h; "forever" disables expiry
+    /// [default: the bucket's TTL, or else the current expiry time]
     #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl)]
     ttl: Option<Ttl>,
     /// Keep the key's expiry time if it has one, so that the TTL counts from the first write
@@ -171,33 +151,6 @@ pub struct NumberArgs {
     request_flags: RequestFlags,
 }
 
-/// The arguments of `set add` and `set rem`.
-#[derive(Args)]
-pub struct ElementsArgs {
-    #[command(flatten)]
-    key: RowName,
-    /// One or more elements
-    #[arg(required = true)]
-    elements: Vec<ByteName>,
-    #[command(flatten)]
-    expiry: ExpiryFlags,
-    #[command(flatten)]
-    request_flags: RequestFlags,
-}
-
-/// The arguments of `set has`.
-#[derive(Args)]
-pub struct HasArgs {
-    #[command(flatten)]
-    key: RowName,
-    /// Element to test
-    element: ByteName,
-    #[command(flatten)]
-    staleness: StalenessFlag,
-    #[command(flatten)]
-    request_flags: RequestFlags,
-}
-
 /// Runs `atoll counter`.
 pub async fn counter(
     command: CounterCommand,
@@ -222,27 +175,6 @@ pub async fn counter(
         &reply?,
         &session.output_options(format),
     )
-}
-
-/// Runs `atoll set`.
-pub async fn set(
-    command: SetCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let bytes = |elements: Vec<ByteName>| elements.iter().map(ByteName::bytes).collect();
-    match command {
-        SetCommand::Add(ElementsArgs { key, elements, expiry, request_flags }) => {
-            change(&key, Operation::Add(bytes(elements)), &expiry, &request_flags, cluster, format)
-                .await
-        }
-        SetCommand::Rem(ElementsArgs { key, elements, expiry, request_flags }) => {
-            let remove = Operation::Remove(bytes(elements));
-            change(&key, remove, &expiry, &request_flags, cluster, format).await
-        }
-        SetCommand::Has(args) => has(args, cluster).await,
-        SetCommand::Members(args) => read(args, Kind::Set, cluster, format).await,
-    }
 }
 
 /// Runs `atoll flag`.
@@ -333,46 +265,6 @@ async fn read(
     let read = session.read(&args.key).await;
     session.close().await;
     let read = read?;
-    reading::require_kind(kind, &read)?;
+    reading::require_kind(kind, read.value.kind())?;
     reading::print_read_result("atoll.get/v1", &args.key, &read, &session.output_options(format))
-}
-
-/// Prints `yes` and exits with 0, or prints `no` and exits with 3.
-async fn has(args: HasArgs, cluster: Option<&str>) -> CliResult<()> {
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
-    session.options.max_staleness = args.staleness.max_staleness;
-    let read = session.read(&args.key).await;
-    session.close().await;
-    let read = read?;
-    reading::require_kind(Kind::Set, &read)?;
-    let atoll_client::ReadValue::Set(elements) = &read.value else {
-        unreachable!("a set was expected")
-    };
-    let has = elements.iter().any(|element| element == args.element.as_bytes());
-    println!("{}", if has { "yes" } else { "no" });
-    match has {
-        true => Ok(()),
-        false => Err(CliError::silent(Exit::NotFound)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn set_updates_report_only_the_relevant_count() {
-        let value = atoll_client::ReadValue::Set(Vec::new());
-        let after = atoll_client::UpdatedValue { value, added: 0, removed: 1, expires_ms: None };
-        let action = |operation| describe_action(&operation, Some(&after));
-        assert_eq!(action(Operation::Add(Vec::new())), "added 0 elements to");
-        assert_eq!(action(Operation::Remove(Vec::new())), "removed 1 element from");
-        assert_eq!(action(Operation::Update(Vec::new())), "updated");
-    }
-
-    #[test]
-    fn negative_amount_suggests_decr() {
-        assert_eq!(parse_amount("0"), Ok(0));
-        assert!(parse_amount("-5").is_err_and(|error| error.contains("counter decr")));
-    }
 }

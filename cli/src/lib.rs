@@ -136,7 +136,7 @@ pub enum AtollCommand {
     Counter(kinds::CounterCommand),
     /// Read and update add-wins sets
     #[command(subcommand)]
-    Set(kinds::SetCommand),
+    Set(kinds::set::SetCommand),
     /// Read and update enable-wins flags
     #[command(subcommand)]
     Flag(kinds::FlagCommand),
@@ -247,7 +247,7 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Counter(command) => {
             kinds::counter(command, cluster, output).boxed_local().await
         }
-        AtollCommand::Set(command) => kinds::set(command, cluster, output).boxed_local().await,
+        AtollCommand::Set(command) => kinds::set::run(command, cluster, output).boxed_local().await,
         AtollCommand::Flag(command) => kinds::flag(command, cluster, output).boxed_local().await,
         AtollCommand::Max(command) => kinds::max(command, cluster, output).boxed_local().await,
         AtollCommand::Map(command) => kinds::map::run(command, cluster, output).boxed_local().await,

@@ -8,7 +8,7 @@ use std::{collections::HashSet, ffi::OsString, io, sync::Arc};
 
 use atoll_client::{
     BulkClient, ErrorCode, ExportEntry, ExportValue, Failure, KeyChange, Kind, Operation, Options,
-    ReadReply, RequestError, WriteReply,
+    ReadReply, RequestError, WriteReply, is_set_bucket, public_kind,
 };
 use atoll_output::{options::context_text, reading::document as value_fields};
 use bytes::Bytes;
@@ -158,9 +158,12 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
         let mut pipeline = Pipeline::new(
             &bulk,
             input,
-            Box::new(|bulk, keys| {
+            Box::new(move |bulk, keys| {
                 async move {
-                    let outcomes = bulk.read(&keys).await;
+                    let outcomes = match is_set_bucket(bulk.bucket().1) && !has_sort_keys {
+                        true => bulk.read_sets(&keys).await,
+                        false => bulk.read(&keys).await,
+                    };
                     (keys, outcomes)
                 }
                 .boxed()
@@ -216,7 +219,8 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     pairs.iter_mut().for_each(|pair| pair.key.sort.clone_from(&args.sort));
     let bulk = open_bucket(cluster, &options).await?;
     let has_sort_keys = has_sort_keys(&bulk, args.sort.as_ref(), from_stdin, &options).await?;
-    let (kind, is_blind) = (bulk.bucket().1.kind, args.blind);
+    let (definition, is_blind) = (bulk.bucket().1, args.blind);
+    let kind = if has_sort_keys { definition.kind } else { public_kind(definition) };
     check_kind(kind, is_blind)?;
     let item = move |pair: InputPair| {
         let (exclusive_key, bytes) = (Some(pair.key.row().into()), pair.value.len());
@@ -241,6 +245,9 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
                 let outcomes = match kind {
                     Kind::Register | Kind::Lww | Kind::Strong => {
                         put(&bulk, &entries, is_blind).await
+                    }
+                    Kind::Set if is_set_bucket(bulk.bucket().1) => {
+                        bulk.replace_sets(&entries).await
                     }
                     _ => bulk.replace(&entries).await,
                 };
@@ -289,7 +296,7 @@ async fn has_sort_keys(
     from_stdin: bool,
     options: &Options,
 ) -> CliResult<bool> {
-    if from_stdin && bulk.bucket().0.is_sorted() {
+    if from_stdin && bulk.bucket().0.is_sorted() && !is_set_bucket(bulk.bucket().1) {
         return Ok(true);
     }
     let name = RowName { key: ByteName::from(&Bytes::new()), sort: sort.cloned() };
@@ -398,7 +405,9 @@ fn report_write(
             ?dot: written
                 .filter(|written| written.receipt.consensus.is_none())
                 .map(|written| written.dot.to_string()),
-            ?context: written.map(|written| context_text(&written.context)),
+            ?context: written
+                .map(|written| context_text(&written.context))
+                .filter(|context| !context.is_empty()),
             ?receipt: written.map(|written| receipt::for_write(&written.receipt)),
             ?error: outcome.as_ref().err().map(ToString::to_string),
         }

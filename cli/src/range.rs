@@ -148,7 +148,7 @@ pub async fn print(
         output::print_result(format, &rows::counted(key, count, None), count, count);
         return Ok(count);
     }
-    let kind = session.bucket().await?.kind;
+    let kind = atoll_client::public_kind(&session.bucket().await?);
     let (mut total, mut resume_hint) = (0, None);
     loop {
         let page = session.range(key, &range).await.map_err(|error| error.hint_if(resume_hint))?;

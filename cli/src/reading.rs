@@ -42,6 +42,7 @@ pub fn print_read_result(
     let reason = match &read.value {
         ReadValue::Strong { revision: 1.., .. } => "deleted or expired",
         ReadValue::Strong { .. } => "never written, or deleted and garbage-collected",
+        ReadValue::Set(_) => "the set is empty",
         _ if read.context.is_some() => "deleted or expired",
         _ => "never written, or deleted and garbage-collected",
     };
@@ -54,8 +55,7 @@ pub fn print_read_result(
 }
 
 /// Fails if the value is not of the kind that the command expects.
-pub fn require_kind(kind: Kind, read: &ReadReply) -> CliResult<()> {
-    let actual_kind = read.value.kind();
+pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult<()> {
     if actual_kind == kind {
         return Ok(());
     }

@@ -58,6 +58,11 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
     let options = Options { bucket: bucket.clone(), ..Options::default() };
     let refused = |error| receipt::failure(RequestClass::Read, &error);
     client.check_row(&key.row(), &options).await.map_err(refused)?;
+    let name = bucket.as_deref().unwrap_or(atoll_wire::bucket::DEFAULT_BUCKET);
+    if key.sort.is_none() && client.bucket_named(name).await.map_err(refused)?.0.is_sorted() {
+        return Err(CliError::refused("each element of a set has its own records")
+            .hint("name the element with --sort"));
+    }
     let (mut rows, mut responding, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     let mut partition = None;
     for (node, response) in query_all_nodes(client, bucket, key.row().into()).await {

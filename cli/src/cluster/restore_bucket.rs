@@ -174,7 +174,7 @@ async fn prepare_target(
             // If a datacenter is missing, the node reports it with the valid choices.
             let largest = spec.placement(client.view().datacenters()).ok();
             spec.n = largest.map(|(n, _)| n.min(source.n));
-            client.create_bucket(spec, &Options::default()).await.map_err(|error| {
+            client.create_bucket_as_stored(spec, &Options::default()).await.map_err(|error| {
                 read_error(error).hint("create the bucket yourself, then pass --overwrite")
             })?;
             eprintln!("created the bucket `{target}`");

@@ -44,6 +44,7 @@ mod residuals;
 mod rows;
 mod scenarios;
 mod selectors;
+mod sets;
 mod simulated_wan;
 mod start;
 mod testnet;

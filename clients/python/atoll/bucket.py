@@ -45,6 +45,9 @@ _OPTIONS_BY_METHOD = {
     "DELETE": (*_QUORUM, "token", "trace"),
 }
 
+# With elements of the maximum size, a request stays below the 1 MiB that nginx accepts by default.
+_ELEMENTS_PER_REQUEST = 500
+
 _TOO_MANY_SESSIONS = 20
 _SESSION_ENDED = 22
 
@@ -59,7 +62,7 @@ class Bucket:
 
     In a sorted bucket, `sort` names the row of a key. Methods for several keys take `(key, sort)`.
 
-    The `ttl` of a write to a counter, set, flag, maximum or map applies to the whole key and counts
+    The `ttl` of a write to a counter, flag, maximum or map applies to the key or row and counts
     from that write. With `keep_ttl`, a key that already has an expiry time keeps it.
     """
 
@@ -180,19 +183,26 @@ class Bucket:
             raise
 
     def members(self, key: Data) -> set[bytes]:
-        """Returns the elements of a set."""
-        return self.read(key).members()
+        """Returns all elements of a set. Use `range` to page through them or to count them."""
+        outside_session = Bucket(self._transport, self.name, self._options)
+        elements = {row.sort for row in outside_session.range(key) if row.is_enabled()}
+        tracked = list(self._session_tokens or ())
+        own = {sort for name, sort in tracked if name == to_bytes(key) and sort is not None}
+        return (elements - own) | {element for element in own if self.contains(key, element)}
+
+    def contains(self, key: Data, element: Data) -> bool:
+        """Returns true if a set contains an element, at a cost that is independent of its size."""
+        return self.is_enabled(key, sort=element)
 
     def add(
         self, key: Data, *elements: Data, ttl: Duration | str | None = None, keep_ttl: bool = False
     ) -> None:
-        """Adds elements to a set."""
-        operation = {"add": [to_json(element) for element in elements]}
-        self._request("POST", key, operation, query=_expiry(ttl, keep_ttl))
+        """Adds elements to a set, not atomically. `ttl` applies to each of these elements."""
+        self._change_set(key, "add", elements, _expiry(ttl, keep_ttl))
 
     def remove(self, key: Data, *elements: Data) -> None:
         """Removes elements from a set. A concurrent addition of the same element wins."""
-        self._request("POST", key, {"remove": [to_json(element) for element in elements]})
+        self._change_set(key, "remove", elements, {})
 
     def is_enabled(self, key: Data, *, sort: Data | None = None) -> bool:
         """Returns the state of a flag."""
@@ -396,6 +406,23 @@ class Bucket:
     def log(self, name: Data) -> Log:
         """Returns a log in a strong bucket."""
         return Log(self._transport, self.name, name, self._options.get("timeout"))
+
+    def _change_set(self, key: Data, verb: str, elements: Iterable[Data], query: Document) -> None:
+        """Sends the elements in groups. A session tracks each element, so it sends them singly."""
+        names = [to_bytes(element) for element in elements]
+        size = _ELEMENTS_PER_REQUEST if self._session_tokens is None else 1
+        for start in range(0, len(names), size):
+            try:
+                if self._session_tokens is None:
+                    operation = {verb: [to_json(name) for name in names[start : start + size]]}
+                    self._request("POST", key, operation, query=query)
+                else:
+                    row = key, names[start]
+                    self._request("POST", row, {"enable": verb == "add"}, query=query)
+            except AtollError as error:
+                if start:
+                    error.effect = UNKNOWN
+                raise
 
     def _count_once(self, key: Key, operation: Document, query: Document) -> Document:
         """Applies an operation with increments, using sessions that the gateway lends."""

@@ -98,6 +98,17 @@ class ClientTest(unittest.TestCase):
             tags.put("photo", "plain value")
         self.assertEqual((raised.exception.status, raised.exception.effect), (409, "not applied"))
 
+    def test_set_grows_beyond_one_page(self) -> None:
+        sets, names = self.atoll.bucket("set", timeout=30), {b"%d" % n for n in range(1100)}
+        sets.add("many", *names)
+        session = sets.session()
+        session.remove("many", "7")
+        session.add("many", "new")
+        self.assertEqual(session.members("many"), names ^ {b"7", b"new"})
+        self.assertEqual([sets.contains("many", name) for name in "78"], [False, True])
+        sets.delete("many")
+        self.assertEqual(sets.range("many").count(), 0)
+
     def test_range_follows_pages_in_both_directions(self) -> None:
         chat = self.admin.create_bucket("rows", "register", sorted=True, index="value", timeout=30)
         info = self.admin.bucket_info("rows")

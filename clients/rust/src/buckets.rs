@@ -178,11 +178,24 @@ impl Client {
     }
 
     /// Creates a bucket and reports which nodes have received it. Succeeds if an identical bucket
-    /// already exists.
+    /// already exists. The kind `set` creates a sorted bucket of flags.
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn create_bucket(
+        &self,
+        creation: BucketSpec,
+        options: &Options,
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.create_bucket_as_stored(crate::sets::stored_spec(creation)?, options).await
+    }
+
+    /// Like [`Client::create_bucket`], but passes the definition to the nodes unchanged. The kind
+    /// `set` then stores each set in one record, as a map field does. Test tools use this.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn create_bucket_as_stored(
         &self,
         creation: BucketSpec,
         options: &Options,

@@ -6,6 +6,7 @@
 
 mod backoff;
 mod plan;
+mod sets;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -47,6 +47,7 @@ mod rows;
 mod seeds;
 mod send;
 mod session;
+mod sets;
 mod strong;
 mod throttle;
 mod tokens;
@@ -96,6 +97,7 @@ pub use session::{
     SESSION_KEYS_MAX, Session, SessionState,
     file::{SessionFile, SessionFileError},
 };
+pub use sets::{SET_READ_ELEMENTS_MAX, is_set_bucket, public_kind};
 pub use tokens::TokenLookup;
 pub use transaction::Transaction;
 pub use watch::Watch;

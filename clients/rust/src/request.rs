@@ -124,7 +124,7 @@ pub struct WriteReply {
 /// [`WriteReply::context`] does not cover it.
 #[derive(Clone, Debug)]
 pub struct UpdatedValue {
-    /// The value.
+    /// The value. For a set, it has only the elements that an addition named.
     pub value: ReadValue,
     /// The number of elements that the change added, as counted by [`ReadValue::elements_not_in`].
     pub added: u32,
@@ -146,7 +146,8 @@ pub struct Explanation {
 }
 
 impl Client {
-    /// Reads a key from a bucket of any kind.
+    /// Reads a key from a bucket of any kind. A set is read page by page, up to
+    /// [`SET_READ_ELEMENTS_MAX`](crate::SET_READ_ELEMENTS_MAX) elements, and has no context.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -155,7 +156,11 @@ impl Client {
         key: impl Into<Row>,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
-        let key = self.record_key(key.into(), options).await?;
+        let key = key.into();
+        if self.names_set(&key, options).await? {
+            return Box::pin(self.read_set(&key, None, options)).await;
+        }
+        let key = self.record_key(key, options).await?;
         self.read_after(&key, None, options).await
     }
 
@@ -217,7 +222,11 @@ impl Client {
         context: Option<&ContextToken>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        let key = self.record_key(key.into(), options).await?;
+        let key = key.into();
+        if self.names_set(&key, options).await? {
+            return Box::pin(self.change_set(&key, operation, context, None, options)).await;
+        }
+        let key = self.record_key(key, options).await?;
         self.change_after(&key, operation, context, None, options).await
     }
 

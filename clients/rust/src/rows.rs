@@ -23,7 +23,7 @@ pub use read::{RangePage, RowValue};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Row {
     record_key: Bytes,
-    has_sort_key: bool,
+    pub(crate) has_sort_key: bool,
 }
 
 impl Row {
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Checks that a name from a user has a sort key exactly if its bucket is sorted. Without this
-    /// check, a binary key could be mistaken for a record key.
+    /// check, a binary key could be mistaken for a record key. A key alone may name a set.
     ///
     /// # Errors
     /// `wrong kind` if the sort key is missing or superfluous.
@@ -80,7 +80,9 @@ impl Client {
         if row.has_sort_key {
             return Box::pin(self.sorted_bucket(options)).await.map(drop);
         }
-        let needs_sort_key = |bucket: &crate::buckets::ResolvedBucket| bucket.id.is_sorted();
+        let needs_sort_key = |bucket: &crate::buckets::ResolvedBucket| {
+            bucket.id.is_sorted() && !crate::is_set_bucket(bucket.definition())
+        };
         if !needs_sort_key(&self.bucket(options).await?) {
             return Ok(());
         }

@@ -191,7 +191,11 @@ impl Session<'_> {
         key: impl Into<Row>,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
-        let key = self.client.record_key(key.into(), options).await?;
+        let (client, key) = (self.client, key.into());
+        if client.names_set(&key, options).await? {
+            return Box::pin(client.read_set(&key, Some(self), options)).await;
+        }
+        let key = client.record_key(key, options).await?;
         self.read_record(&key, options).await
     }
 
@@ -289,11 +293,16 @@ impl Session<'_> {
         context: Option<&ContextToken>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        let key = self.client.record_key(key.into(), options).await?;
+        let (client, key) = (self.client, key.into());
+        if client.names_set(&key, options).await? {
+            return Box::pin(client.change_set(&key, operation, context, Some(self), options))
+                .await;
+        }
+        let key = client.record_key(key, options).await?;
         self.change_record(&key, operation, context, options).await
     }
 
-    async fn change_record(
+    pub(crate) async fn change_record(
         &mut self,
         key: &[u8],
         operation: &Operation,

@@ -46,7 +46,7 @@ pub struct BucketDocument {
 
 /// Builds the document for one entry of the bucket registry.
 pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> BucketDocument {
-    let Definition { name, kind, n, datacenters, generation, properties, .. } = &entry.definition;
+    let Definition { name, n, datacenters, generation, properties, .. } = &entry.definition;
     let active = registry.live_entries(name.as_str());
     let owns_name = active.first().is_some_and(|(first, _)| *first == id);
     let qualified_name =
@@ -55,7 +55,7 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         name: name.to_string(),
         id: id.to_string(),
         qualified_name,
-        kind: kind.to_string(),
+        kind: atoll_client::public_kind(&entry.definition).to_string(),
         sorted: entry.definition.layout.sorted,
         index: entry.definition.layout.index.clone(),
         n: *n,

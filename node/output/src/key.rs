@@ -47,6 +47,7 @@ pub fn written(
     let consensus = written.receipt.consensus.as_ref();
     let key = key.clone();
     let is_merged = consensus.is_none();
+    let has_context = is_merged && !written.context.as_bytes().is_empty();
     let after = written.after.as_ref().map(|after| {
         let found = reading::document(&after.value);
         object! {
@@ -64,7 +65,7 @@ pub fn written(
         ?before: consensus.and_then(|consensus| consensus.previous_revision),
         ?sum: consensus.and_then(|consensus| consensus.sum),
         ?dot: is_merged.then(|| written.dot.to_string()),
-        ?context: is_merged.then(|| context_text(&written.context)),
+        ?context: has_context.then(|| context_text(&written.context)),
         ?after: after,
         receipt: receipt::for_write(&written.receipt),
     }

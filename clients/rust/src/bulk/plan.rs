@@ -177,7 +177,7 @@ fn find_field<'a>(sorted: &'a [ExportEntry], field: &ExportEntry) -> Option<&'a 
 }
 
 /// Returns the elements that the sorted list `other` lacks, if there are any.
-fn difference(elements: &[Bytes], other: &[Bytes]) -> Option<Vec<Bytes>> {
+pub(super) fn difference(elements: &[Bytes], other: &[Bytes]) -> Option<Vec<Bytes>> {
     let lacking = elements.iter().filter(|element| other.binary_search(element).is_err());
     Some(lacking.cloned().collect::<Vec<_>>()).filter(|lacking| !lacking.is_empty())
 }

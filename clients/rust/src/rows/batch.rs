@@ -49,6 +49,7 @@ pub struct BatchReply {
     pub added: u32,
     /// The number of rows that lost their value, according to the coordinator's copy.
     pub removed: u32,
+    pub(crate) dot: crate::Dot,
     /// The replicas that stored all rows.
     pub receipt: Receipt,
 }
@@ -115,7 +116,8 @@ impl Client {
         match self.send_for_key(&key, 0, request, options).await? {
             (_, Reply::Written(stored)) => {
                 let (added, removed) = (stored.returned.added, stored.returned.removed);
-                Ok(BatchReply { added, removed, receipt: stored.receipt })
+                let crate::WriteReply { dot, receipt, .. } = crate::request::write_reply(stored);
+                Ok(BatchReply { added, removed, dot, receipt })
             }
             (node, _) => Err(invalid_reply(node, "expected the result of a batch")),
         }

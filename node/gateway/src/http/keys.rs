@@ -286,6 +286,7 @@ async fn write(
         Some(consensus) => {
             headers.insert(header::ETAG, EntityTag::from_revision(consensus.revision).strong());
         }
+        None if written.context.as_bytes().is_empty() => {} // a set
         None => {
             headers.insert(CONTEXT, header_value(&context_text(&written.context)));
         }

@@ -141,7 +141,7 @@ pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpPro
         schema: "atoll.prepared/v1",
         // The totals would be wrong in a newer bucket with the same name.
         bucket: format!("{}@{id}", definition.name),
-        kind: definition.kind.as_str(),
+        kind: atoll_client::public_kind(&definition).as_str(),
         operation,
     }))
 }

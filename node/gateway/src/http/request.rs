@@ -172,6 +172,11 @@ impl GatewayRequest {
     pub(crate) fn session(&self) -> Result<Option<ContextToken>, HttpProblem> {
         match header_text(&self.headers, &SESSION)? {
             None => Ok(None),
+            Some(_) if self.query.sort.is_none() && atoll_client::is_set_bucket(self.bucket()) => {
+                Err(HttpProblem::bad_request(
+                    "`Atoll-Session` applies to one element of a set; name it in `sort`",
+                ))
+            }
             Some("new") => Ok(Some(ContextToken::from(Bytes::new()))),
             Some(token) => match parse_context(token) {
                 Ok(session_token) => Ok(Some(session_token)),

@@ -11,6 +11,7 @@
 
 use atoll_client::{
     ContextToken, ErrorCode, Failure, Kind, Range, RangeContent, RequestError, RowChange,
+    public_kind,
 };
 use atoll_output::{options::parse_context, rows};
 use atoll_wire::{Right, limits::ROWS_MAX};
@@ -58,7 +59,7 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
     };
     let mut response = match query.range.count {
         true => document(&rows::counted(&key, count, page.next.as_ref())),
-        false => document(&rows::page(&key, request.bucket().kind, &page)),
+        false => document(&rows::page(&key, public_kind(request.bucket()), &page)),
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);
     Ok(response)

@@ -1,0 +1,150 @@
+//! `atoll set`: sets of any size, whose elements are the rows of a key.
+
+use atoll_client::{Kind, Operation, RangeContent, ReadValue, public_kind};
+use clap::{Args, Subcommand};
+
+use super::ExpiryFlags;
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    name::{ByteName, RowName},
+    output::{self, OutputFormat, object},
+    range::{self, BoundFlags, PageFlags},
+    reading,
+    request::{RequestFlags, StalenessFlag},
+    session_client::SessionClient,
+};
+
+/// Read and update add-wins sets.
+#[derive(Subcommand)]
+#[command(after_help = "\
+Examples:
+  atoll bucket create tags --kind set
+  atoll set add photo:7 sea sunset --bucket tags
+  atoll set add online ann --bucket tags --ttl 30s   the element expires 30 s after this write
+  atoll set rem photo:7 sunset --bucket tags     does a strict read, then removes what it observed
+  atoll set has photo:7 sea --bucket tags        exits with 3 if the element is absent
+  atoll set members photo:7 --bucket tags        all elements, in order
+  atoll set members photo:7 --bucket tags --limit 100   one page
+  atoll set members photo:7 --bucket tags --count
+
+The cost of add, rem and has does not depend on the size of the set. Several elements are not
+changed atomically.")]
+pub enum SetCommand {
+    /// Add elements to a set
+    Add(AddArgs),
+    /// Remove elements from a set; a concurrent add wins
+    Rem(ElementsArgs),
+    /// Test whether a set contains an element; exit with 3 if not
+    Has(HasArgs),
+    /// List all elements of a set, or one page with --limit; exit with 3 if there are none
+    Members(MembersArgs),
+}
+
+/// The arguments of `set add`.
+#[derive(Args)]
+pub struct AddArgs {
+    #[command(flatten)]
+    expiry: ExpiryFlags,
+    #[command(flatten)]
+    target: ElementsArgs,
+}
+
+/// The arguments that name elements of a set.
+#[derive(Args)]
+pub struct ElementsArgs {
+    /// Key of the set
+    key: ByteName,
+    /// One or more elements
+    #[arg(required = true)]
+    elements: Vec<ByteName>,
+    #[command(flatten)]
+    request_flags: RequestFlags,
+}
+
+/// The arguments of `set has`.
+#[derive(Args)]
+pub struct HasArgs {
+    /// Key of the set
+    key: ByteName,
+    /// Element to test
+    element: ByteName,
+    #[command(flatten)]
+    staleness: StalenessFlag,
+    #[command(flatten)]
+    request_flags: RequestFlags,
+}
+
+/// The arguments of `set members`.
+#[derive(Args)]
+pub struct MembersArgs {
+    /// Key of the set
+    key: ByteName,
+    #[command(flatten)]
+    bounds: BoundFlags,
+    #[command(flatten)]
+    paging: PageFlags,
+    #[command(flatten)]
+    staleness: StalenessFlag,
+    #[command(flatten)]
+    request_flags: RequestFlags,
+}
+
+/// Runs `atoll set`.
+pub async fn run(
+    command: SetCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let bytes = |args: &ElementsArgs| args.elements.iter().map(ByteName::bytes).collect();
+    let (operation, args, expiry) = match command {
+        SetCommand::Add(AddArgs { target, expiry }) => {
+            (Operation::Add(bytes(&target)), target, expiry)
+        }
+        SetCommand::Rem(args) => {
+            (Operation::Remove(bytes(&args)), args, ExpiryFlags { ttl: None, keep_ttl: false })
+        }
+        SetCommand::Has(args) => return has(args, cluster, format).await,
+        SetCommand::Members(args) => return members(args, cluster, format).await,
+    };
+    super::change(&args.key.into(), operation, &expiry, &args.request_flags, cluster, format).await
+}
+
+/// Prints `yes` and exits with 0, or prints `no` and exits with 3.
+async fn has(args: HasArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let session = connect(&args.request_flags, &args.staleness, cluster).await?;
+    let row = RowName { key: args.key, sort: Some(args.element) };
+    let read = session.read(&row).await;
+    session.close().await;
+    let contains = read?.value == ReadValue::Flag(true);
+    let answer = if contains { "yes" } else { "no" };
+    let document = object! { schema: "atoll.contains/v1", ..row, contains };
+    output::print_result(format, &document, answer, answer);
+    if contains { Ok(()) } else { Err(CliError::silent(Exit::NotFound)) }
+}
+
+async fn members(args: MembersArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let MembersArgs { key, bounds, paging, staleness, request_flags } = args;
+    let range = bounds.range()?.content(RangeContent::SortKeys);
+    let session = connect(&request_flags, &staleness, cluster).await?;
+    let printed =
+        range::print(&session, &key, range, &paging, paging.limit.is_none(), format).await;
+    session.close().await;
+    match printed? {
+        0 if !paging.count => {
+            Err(CliError::new(Exit::NotFound, format!("no elements found in `{key}`")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Connects for reads of a bucket that must hold sets.
+async fn connect(
+    request_flags: &RequestFlags,
+    staleness: &StalenessFlag,
+    cluster: Option<&str>,
+) -> CliResult<SessionClient> {
+    let mut session = SessionClient::connect(request_flags, cluster).await?;
+    session.options.max_staleness = staleness.max_staleness;
+    reading::require_kind(Kind::Set, public_kind(&session.bucket().await?))?;
+    Ok(session)
+}
