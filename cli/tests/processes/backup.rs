@@ -141,6 +141,8 @@ fn one_bucket_is_restored_into_the_running_cluster() {
     testnet.create_bucket("carts", "register");
     testnet.ok(&["put", "cart", "tea", "--ttl", "1h", "--bucket", "carts"]);
     testnet.ok(&["put", "other", "old"]);
+    let chat = crate::rows::CommandBucket::create(&testnet, "chat", "lww --sorted --index value");
+    chat.plain("batch room -e 'put a 2' -e 'put b 1'");
     testnet.ok(&["cluster", "backup", path(&backup)]);
     testnet.ok(&["put", "other", "new"]);
     let entries = |bucket| {
@@ -165,6 +167,9 @@ fn one_bucket_is_restored_into_the_running_cluster() {
     restore_and_compare(&["carts", "--overwrite"], "carts");
     testnet.ok(&["bucket", "drop", "carts", "--yes"]);
     restore_and_compare(&["carts"], "carts");
+    testnet.ok(&["bucket", "drop", "chat", "--yes"]);
+    assert_eq!(restore(&["chat"]).code, 0);
+    assert_eq!(chat.plain("range room --by-value"), "b\t1\na\t2\n");
     assert!(testnet.ok(&["get", "other"]).contains("new"));
     std::fs::remove_dir_all(backup.join("n1")).expect("the backup has this node");
     assert_refused(&restore(&["carts", "--overwrite"]), &["of n1", "--allow-missing-nodes"]);

@@ -1,6 +1,6 @@
 //! The commands on sorted buckets, and range reads in a session.
 
-use atoll_client::{ConsistencyLevel, NodeId, Operation, Options, Range, Row};
+use atoll_client::{ConsistencyLevel, Operation, Options, Range, Row};
 use serde_json::{Value, json};
 
 use crate::testnet::{CommandOutput, ProcessTestnet, TIMEOUT};
@@ -156,35 +156,33 @@ fn bulk_and_diagnostic_commands_show_keys_and_sort_keys_separately() {
     assert_eq!(copy.run("debug residuals %%k%00 --sort a").code, 8);
 }
 
-/// n3 reaches only n2, and the writes go only to n1 and n2, so a page from n3 alone is stale.
+/// The writes go only to the first owner, so the last one is stale until anti-entropy repairs it.
 #[tokio::test]
 async fn session_range_reflects_own_writes_on_a_stale_owner() {
-    let testnet = ProcessTestnet::up_with_faults(3, 25_700);
-    let chat = CommandBucket::create(&testnet, "chat", "lww --sorted");
+    let testnet = ProcessTestnet::shared(3);
+    let chat = CommandBucket::create(testnet, "rows-session", "lww --sorted");
     chat.plain("batch room -e 'put b old' -e 'put d old' -e 'put e old' -w all");
-    testnet.ok(&["testnet", "fault", "add", "cut", "n1", "n3"]);
+    let owners = &chat.json("ring lookup room")["owners"];
     let client = testnet.client().await;
-    let [writes, mut reads] = [1, 3].map(|node| Options {
-        bucket: Some("chat".into()),
-        via: Some(NodeId(node)),
+    let [mut writes, mut reads] = [0, 2].map(|owner| Options {
+        bucket: Some("rows-session".into()),
+        via: owners[owner].as_str().map(|node| node.parse().expect("a node")),
         repair: Some(atoll_client::ReadRepairMode::None),
         ..Options::default()
     });
+    writes.quorum.n = Some(1);
     reads.quorum.r = Some(ConsistencyLevel::Count(1));
     let mut session = client.session();
     for sort_key in ["a", "b", "c", "f"] {
-        session.put(Row::new("room", sort_key), "new", &writes).await.expect("two owners");
+        session.put(Row::new("room", sort_key), "new", &writes).await.expect("a write");
     }
-    session
-        .change(Row::new("room", "d"), &Operation::Clear, None, &writes)
-        .await
-        .expect("two owners");
+    session.change(Row::new("room", "d"), &Operation::Clear, None, &writes).await.expect("a write");
 
     let mut expected = ["a=new", "b=new", "c=new", "e=old", "f=new"];
     for mut range in [Range::all().limit(2), Range::all().limit(2).reverse()] {
         let mut rows = Vec::new();
         loop {
-            let page = session.range("room", &range, &reads).await.expect("n2 has the writes");
+            let page = session.range("room", &range, &reads).await.expect("a page");
             assert!(page.rows.len() <= 2, "{page:?}");
             rows.extend(page.rows.iter().map(|row| {
                 let value = row.bytes().expect("a value");

@@ -142,7 +142,8 @@ class ClientTest(unittest.TestCase):
         self.assertRaises(atoll.InvalidRequestError, hits.range, "page")
         seats = self.admin.create_bucket("row seats", "strong", sorted=True, timeout=30)
         seats.transaction().put(("hall", "1"), "ann").put(("hall", "2"), "ben").commit()
-        self.assertEqual([row.value for row in seats.range("hall", snapshot=True)], [b"ann", b"ben"])
+        snapshot = seats.range("hall", snapshot=True)
+        self.assertEqual([row.value for row in snapshot], [b"ann", b"ben"])
         with seats.watch("hall", sort="2") as events, seats.lock("door"):
             self.assertEqual(next(events).value, b"ben")
 
