@@ -20,7 +20,7 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_600, 16);
     let reader = token(&testnet, &["reader", "--allow", "read", "--buckets", "redis"]);
     let writer = token(&testnet, &["writer"]);
-    let gateway = RedisGatewayProcess::open(&testnet, &["redis", "set"]);
+    let gateway = RedisGatewayProcess::open(&testnet, &["redis", "lww"]);
     let mut client = gateway.unauthenticated_client();
     client.check(&[
         ("GET k", "-NOAUTH…"),
@@ -55,7 +55,7 @@ fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
 fn each_database_supports_the_commands_of_its_bucket_kind() {
     let testnet = ProcessTestnet::shared(3);
     let gateway =
-        RedisGatewayProcess::open(testnet, &["map", "strong", "counter", "set", "register"]);
+        RedisGatewayProcess::open(testnet, &["map", "strong", "counter", "lww", "register"]);
     gateway.client().check(&[
         ("SETNX k v", "-ERR ATOLL SETNX requires a strong bucket: SELECT 1 to use the strong…"),
         ("SET k v NX", "-ERR ATOLL SET NX requires a strong bucket…"),
@@ -75,15 +75,14 @@ fn each_database_supports_the_commands_of_its_bucket_kind() {
         ("DECR k", ":7"),
         ("SET k 1", "-WRONGTYPE…"),
         ("SELECT 3", "+OK"),
-        ("SADD k 7 8", ":2"),
-        ("SREM k 8 9", ":1"),
+        ("SET k 7", "+OK"),
         ("SELECT 4", "+OK"),
         ("SET k 6 EX 9999", "+OK"),
         ("TTL k", ":9…"),
         ("SET k 7", "+OK"),
         ("SELECT 5", "-ERR DB index is out of range…"),
     ]);
-    for bucket in ["strong", "counter", "set", "register"] {
+    for bucket in ["strong", "counter", "lww", "register"] {
         assert_eq!(testnet.ok(&["get", "k", "--bucket", bucket, "-o", "table"]), "7\n");
     }
 }
