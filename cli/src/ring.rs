@@ -33,6 +33,7 @@ Examples:
   atoll ring lookup cart:7
   atoll ring lookup cart:7 --bucket carts      use the bucket's replication factor")]
     Lookup {
+        /// Key to look up
         #[command(flatten)]
         key: RowName,
 
