@@ -49,34 +49,30 @@ pub enum CounterCommand {
     Get(KeyArgs),
 }
 
-/// Read and update enable-wins flags.
+/// Update enable-wins flags.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
   atoll bucket create switches --kind flag
   atoll flag on dark-mode --bucket switches
-  atoll flag get dark-mode --bucket switches")]
+  atoll get dark-mode --bucket switches")]
 pub enum FlagCommand {
     /// Enable a flag
     On(SwitchArgs),
     /// Disable a flag; a concurrent enable wins
     Off(SwitchArgs),
-    /// Read a flag
-    Get(KeyArgs),
 }
 
-/// Read and update max registers.
+/// Update max registers.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
   atoll bucket create highscores --kind max
   atoll max put ann 4200 --bucket highscores
-  atoll max get ann --bucket highscores")]
+  atoll get ann --bucket highscores")]
 pub enum MaxCommand {
     /// Raise the value to this number if it is greater
     Put(NumberArgs),
-    /// Read a max register
-    Get(KeyArgs),
 }
 
 /// The arguments of a command that reads a key.
@@ -160,7 +156,7 @@ pub async fn counter(
     let (sign, IncrementArgs { key, by, context, expiry, request_flags }) = match command {
         CounterCommand::Incr(args) => (1, args),
         CounterCommand::Decr(args) => (-1, args),
-        CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
+        CounterCommand::Get(args) => return read_counter(args, cluster, format).await,
     };
     let increment = Operation::Increment(atoll_client::Increment::Once(sign * by));
     let mut session = SessionClient::connect(&request_flags, cluster).await?;
@@ -190,7 +186,6 @@ pub async fn flag(
         FlagCommand::Off(SwitchArgs { key, expiry, request_flags }) => {
             change(&key, Operation::Disable, &expiry, &request_flags, cluster, format).await
         }
-        FlagCommand::Get(args) => read(args, Kind::Flag, cluster, format).await,
     }
 }
 
@@ -204,7 +199,6 @@ pub async fn max(
         MaxCommand::Put(NumberArgs { key, number, expiry, request_flags }) => {
             change(&key, Operation::Raise(number), &expiry, &request_flags, cluster, format).await
         }
-        MaxCommand::Get(args) => read(args, Kind::Max, cluster, format).await,
     }
 }
 
@@ -254,17 +248,12 @@ fn parse_amount(text: &str) -> Result<i64, String> {
     }
 }
 
-async fn read(
-    args: KeyArgs,
-    kind: Kind,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+async fn read_counter(args: KeyArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
     session.options.max_staleness = args.staleness.max_staleness;
     let read = session.read(&args.key).await;
     session.close().await;
     let read = read?;
-    reading::require_kind(kind, read.value.kind())?;
+    reading::require_kind(Kind::Counter, read.value.kind())?;
     reading::print_read_result("atoll.get/v1", &args.key, &read, &session.output_options(format))
 }

@@ -10,7 +10,7 @@ use atoll_client::{FieldChange, Increment, Kind, MapField, Operation};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
-use super::{ExpiryFlags, KeyArgs};
+use super::ExpiryFlags;
 use crate::{
     exit::{CliError, CliResult},
     name::{ByteName, RowName},
@@ -18,7 +18,7 @@ use crate::{
     request::RequestFlags,
 };
 
-/// Read and update maps.
+/// Update maps.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -26,12 +26,10 @@ Examples:
   atoll map update ann visits:counter+=5 tags:set+=sea name:register=Ann --bucket profiles
   atoll map update ann dark:flag=on address:map/city:lww=Kiel --bucket profiles
   atoll map update ann --remove tags:set --bucket profiles
-  atoll map get ann --bucket profiles")]
+  atoll get ann --bucket profiles")]
 pub enum MapCommand {
     /// Update fields of a map in one operation
     Update(UpdateArgs),
-    /// Read all fields of a map
-    Get(KeyArgs),
 }
 
 /// The arguments of `map update`.
@@ -73,10 +71,7 @@ pub async fn run(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
-    let args = match command {
-        MapCommand::Update(args) => args,
-        MapCommand::Get(args) => return super::read(args, Kind::Map, cluster, format).await,
-    };
+    let MapCommand::Update(args) = command;
     let operation = operation(args.changes, args.remove).map_err(CliError::refused)?;
     super::change(&args.key, operation, &args.expiry, &args.request_flags, cluster, format).await
 }
