@@ -69,7 +69,7 @@ pub struct LogSelector {
     /// Log name
     name: String,
 
-    /// Strong bucket that stores the log
+    /// Sorted strong bucket that stores the log
     #[arg(long, value_name = "NAME")]
     bucket: String,
 }
@@ -118,8 +118,8 @@ async fn open<'a>(client: &'a Client, selector: &LogSelector) -> CliResult<Log<'
     let options = Options { bucket: Some(selector.bucket.clone()), ..Options::default() };
     match client.is_strong(&options).await.map_err(strong_read_error)? {
         true => Ok(client.log(&selector.name, &options)),
-        false => Err(CliError::refused("logs require a strong bucket")
-            .hint("atoll bucket create NAME --kind strong")),
+        false => Err(CliError::refused("logs require a sorted strong bucket")
+            .hint("atoll bucket create NAME --kind strong --sorted")),
     }
 }
 

@@ -58,7 +58,7 @@ while not os.path.exists("stop"):
     rounds += 1
     request("PUT", "latest/keys/round", f"round-{rounds}")
     request("POST", "hits/keys/rounds", '{"increment": 1}')
-    request("POST", "strong/logs/events", f"round-{rounds}")
+    request("POST", "logs/logs/events", f"round-{rounds}")
     request("PUT", "strong/keys/sequence", f"round-{rounds}")
     reply = command("INCR visits")
     assert reply == f":{rounds}", f"INCR in round {rounds}: {reply}"

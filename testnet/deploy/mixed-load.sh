@@ -32,6 +32,8 @@ start_load() {
         within 30 on app atoll bucket create "${bucket%:*}" --kind "${bucket#*:}" --timeout 10s ||
             fail "cannot create a bucket: $(cat out)"
     done
+    within 30 on app atoll bucket create logs --kind strong --sorted --timeout 10s ||
+        fail "cannot create a bucket: $(cat out)"
     on app atoll serve token create test >token 2>out || fail "no token: $(cat out)"
     spawn app gateway.log atoll serve --http 127.0.0.1:7480 --redis 127.0.0.1:6379 --databases strong
     for name in "${!benchmarks[@]}"; do
@@ -43,7 +45,7 @@ start_load() {
     done
     exec_on app atoll watch sequence --bucket strong -o json >watch.json 2>watch.log &
     watcher=$!
-    exec_on app atoll log follow events --bucket strong -o json >follow.json 2>follow.log &
+    exec_on app atoll log follow events --bucket logs -o json >follow.json 2>follow.log &
     pids+=("$watcher" $!)
     exec_on app python3 "$REPOSITORY/testnet/deploy/gateway_load.py" >gateways.log 2>&1 &
     load[gateways]=$!

@@ -74,13 +74,13 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let backup = dir.path().join("monday");
     let backup = backup.to_str().expect("the path is UTF-8");
-    testnet.create_bucket("logs", "strong");
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     assert_eq!(append(&testnet, "kept"), 1);
     testnet.ok(&["cluster", "backup", backup]);
     assert_eq!(append(&testnet, "lost"), 2);
     let token = fencing_token(&testnet);
     let follower = Follower::start(&testnet, &["log", "follow", "jobs", "--after", "1"]);
-    let watcher = Follower::start(&testnet, &["watch", "jobs/2"]);
+    let watcher = Follower::start(&testnet, &["watch", "jobs", "--sort", "00000000000000000002"]);
 
     // The same effect as a clock that is decades ahead during this restore only.
     restore(&testnet, backup, &["--highest-revision", "3000000000000000"]);
@@ -104,12 +104,15 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
 #[test]
 fn positions_are_checked_after_a_trim_and_in_a_recreated_bucket() {
     let testnet = ProcessTestnet::up_with_partitions(1, 30_700, 8);
-    testnet.create_bucket("logs", "strong");
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     assert_eq!(["a", "b", "c"].map(|value| append(&testnet, value)), [1, 2, 3]);
     assert_eq!(run(&testnet, &["log", "trim", "jobs", "3"]).code, 0);
     assert_eq!([0, 1, 4].map(|after| read(&testnet, after).0), [TRIMMED, TRIMMED, LOST]);
     assert_eq!(read(&testnet, 2), (0, "c".into()));
-    assert_eq!(run(&testnet, &["watch", "jobs/3", "--since", "999"]).code, LOST);
+    assert_eq!(
+        run(&testnet, &["watch", "jobs", "--sort", "00000000000000000003", "--since", "999"]).code,
+        LOST
+    );
 
     // An accepted loss that lost nothing invalidates nothing, also when appends race to skip ahead.
     testnet.ok(&["repair", "run", "--accept-loss"]);
@@ -125,7 +128,7 @@ fn positions_are_checked_after_a_trim_and_in_a_recreated_bucket() {
 
     let token = fencing_token(&testnet);
     testnet.ok(&["bucket", "drop", "logs", "--yes"]);
-    testnet.create_bucket("logs", "strong");
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     assert!(append(&testnet, "new") > last);
     assert_eq!([3, last].map(|after| read(&testnet, after).0), [LOST, LOST]);
     assert_eq!(read(&testnet, 0), (0, "new".into()));

@@ -117,11 +117,11 @@ fn revoke_fails_while_a_node_has_not_applied_it() {
 fn followers_exit_when_their_access_is_removed() {
     let testnet = ProcessTestnet::up_with_partitions(1, 21_740, 8);
     let ann = issue(&testnet, "ann");
-    testnet.create_bucket("logs", "strong");
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     testnet.until_ok(&["log", "append", "jobs", "first", "--bucket", "logs"]);
-    testnet.ok(&["put", "key", "value", "--bucket", "logs"]);
+    testnet.ok(&["put", "key", "value", "--sort", "a", "--bucket", "logs"]);
     let follow = || {
-        let commands: [&[&str]; 2] = [&["watch", "key"], &["log", "follow", "jobs"]];
+        let commands: [&[&str]; 2] = [&["watch", "key", "--sort", "a"], &["log", "follow", "jobs"]];
         let as_ann = |command: &[&str]| {
             Follower::start(&testnet, &[command, &["--cluster", text(&ann)]].concat())
         };

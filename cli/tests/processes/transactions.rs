@@ -20,7 +20,7 @@ use crate::testnet::{ProcessTestnet, until};
 
 fn with_buckets(base_port: u16) -> ProcessTestnet {
     let testnet = ProcessTestnet::up(3, base_port);
-    for name in ["bank", "locks", "logs"] {
+    for name in ["bank", "locks"] {
         testnet.create_bucket(name, "strong");
     }
     testnet
@@ -272,8 +272,9 @@ fn leader_election_and_configuration_recipes_work() {
 #[test]
 fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     let testnet = with_buckets(15_900);
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     let dir = tempfile::tempdir().expect("a directory");
-    let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs \
+    let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket bank \
                 --if-absent || [ $? = 8 ]\n";
     std::fs::write(dir.path().join("work"), work).expect("writable");
     let script = recipe("### Work queue")
@@ -287,7 +288,7 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     }
     let done = || {
         testnet
-            .ok(&["keys", "--all", "--bucket", "logs", "--prefix", "done/", "-o", "plain"])
+            .ok(&["keys", "--all", "--bucket", "bank", "--prefix", "done/", "-o", "plain"])
             .lines()
             .count()
     };
@@ -296,7 +297,7 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     until("all jobs are done", || done() == all.len());
     for (number, job) in &all {
         let value =
-            testnet.ok(&["get", &format!("done/{number}"), "--bucket", "logs", "-o", "plain"]);
+            testnet.ok(&["get", &format!("done/{number}"), "--bucket", "bank", "-o", "plain"]);
         assert!(value.contains(&format!("{job} by ")), "{value}");
     }
     workers.into_iter().for_each(terminate);

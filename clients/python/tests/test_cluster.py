@@ -48,6 +48,7 @@ class ClientTest(unittest.TestCase):
         cls.admin = Atoll(cls.url, cls.token, 60)
         for kind in ("counter", "set", "flag", "max", "map", "strong"):
             cls.admin.create_bucket(kind, kind, timeout=10)
+        cls.admin.create_bucket("logs", "strong", sorted=True, timeout=10)
 
     @classmethod
     def create_token(cls, name: str, *options: str) -> str:
@@ -260,12 +261,13 @@ class ClientTest(unittest.TestCase):
         bank.put("lossy", "1", if_absent=True)
         self.assertEqual(bank.increment("lossy", 2), 3)
         self.assertEqual(bank.transaction().increment("lossy", 2).commit()["lossy"].sum, 5)
-        bank.log("lossy-log").append("once")
+        log = client.bucket("logs").log("lossy-log")
+        log.append("once")
         with bank.lock("lossy-lock", wait=0):
             pass
         self.assertEqual(client.bucket("counter", r="all").count("lossy"), 5)
         self.assertEqual(client.bucket("map", r="all").get_map("lossy").count("n"), 5)
-        self.assertEqual([entry.value for entry in bank.log("lossy-log").read()], [b"once"])
+        self.assertEqual([entry.value for entry in log.read()], [b"once"])
 
     def test_batch_repeats_only_idempotent_writes_after_a_lost_response(self) -> None:
         losses = []
@@ -374,11 +376,11 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(list(idle), [])
 
     def test_log_is_read_followed_and_trimmed(self) -> None:
-        log = self.atoll.bucket("strong").log("orders")
+        log = self.atoll.bucket("logs").log("orders")
         entries = [atoll.LogEntry(log.append(value), value) for value in (b"a", b"\xff", b"c")]
         self.assertEqual(list(log.read()), entries)
         client, _ = self.through_proxy(lambda exchange: exchange.forward(self.url))
-        with client.bucket("strong").log("orders").follow(entries[0].offset, timeout=60) as stream:
+        with client.bucket("logs").log("orders").follow(entries[0].offset, timeout=60) as stream:
             self.assertEqual([next(stream), next(stream)], entries[1:])
         log.trim(entries[2].offset)
         self.assertEqual(list(log.read()), entries[2:])

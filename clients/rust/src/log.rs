@@ -1,43 +1,40 @@
 //! Totally ordered, append-only logs with resumable readers.
 //!
-//! A log is built from strong keys. Writers decide every offset (`log/append.rs`) before the *high
-//! watermark* passes it, and readers stop at that watermark, as in Kafka. All readers therefore see
-//! the same entries at the same offsets, and they never write or wait for a writer.
+//! A log is one key of a sorted strong bucket. Writers decide every offset (`log/append.rs`) before
+//! the *high watermark* passes it, and readers stop at that watermark, as in Kafka. All readers
+//! therefore see the same entries at the same offsets, and they never write or wait for a writer.
 //!
 //! ```text
-//!   NAME/last     the last offset that was allocated
-//!   NAME/high     the high watermark, negated
-//!   NAME/first    the offset before which entries were trimmed
-//!   NAME/gaps     ranges of offsets that were skipped, one `FROM TO` per line
-//!   NAME/12       an entry; deleted if it was trimmed or its writer never wrote it
-//!   NAME/op-ID    the offset that the append with this operation ID has written
+//!   00…012   an entry, under its offset in 20 digits; deleted if it was trimmed or never written
+//!   first    the offset before which entries were trimmed
+//!   gaps     ranges of offsets that were skipped, one `FROM TO` per line
+//!   high     the high watermark, negated
+//!   last     the last offset that was allocated
+//!   op-ID    the offset that the append with this operation ID has written
 //! ```
 //!
 //! An offset is never used for two entries. After an event that may have lost entries, the
 //! cluster's minimum revision ([`MinRevision`]) is above all offsets issued so far. The next append
-//! finds `NAME/last` below that minimum, moves it above, and records the gap. A reader whose
+//! finds `last` below that minimum, moves it above, and records the gap. A reader whose
 //! position is inside a gap has seen entries that are lost, and gets [`ErrorCode::PositionLost`].
 
-use std::{fmt::Display, ops::RangeInclusive};
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
+use atoll_wire::limits::ROWS_MAX;
 use bytes::Bytes;
 
 pub(crate) use self::append::AppendGroups;
 use self::layout::{Gap, Layout};
-use crate::{Client, ErrorCode, Options, ReadReply, ReadValue, RequestError, Ttl};
+use crate::{
+    Client, ErrorCode, Options, Range, RangeContent, ReadReply, ReadValue, RequestError, Row, Ttl,
+    bucket::MinRevision,
+};
 
 mod append;
 mod layout;
 
 /// The number of entries that are checked or deleted in one batch.
 const BATCH_SIZE: u64 = 100;
-
-/// The total size of the values after which a page ends.
-const PAGE_BYTES: usize = 1 << 20;
-
-/// The minimum and maximum number of entries that a reader requests at once. It requests the
-/// minimum until it has seen small entries, which bounds its memory.
-const READ_BATCH_SIZES: (usize, usize) = (4, 32);
 
 /// A handle to a log; see [`Client::log`].
 pub struct Log<'a> {
@@ -69,7 +66,7 @@ pub struct LogPage {
 }
 
 impl Client {
-    /// Returns a handle to a log in a strong bucket. The first append creates the log.
+    /// Returns a handle to a log in a sorted strong bucket. The first append creates the log.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -114,7 +111,7 @@ impl Log<'_> {
     }
 
     /// Returns up to `max` entries that follow the offset `after`, in order. A page also ends
-    /// after about 1 MiB. It is empty only at the end of the log, or if `max` is 0.
+    /// after 1,000 rows or 1 MiB. It is empty only at the end of the log, or if `max` is 0.
     ///
     /// # Errors
     /// See [`RequestError`]. Returns [`ErrorCode::PositionTrimmed`] if entries after `after` were
@@ -134,36 +131,32 @@ impl Log<'_> {
         layout.check(&self.name, after)?;
         let mut page =
             LogPage { entries: Vec::new(), after: layout.skip_gaps(after), last: layout.last };
-        let (mut bytes, mut has_skipped, mut never_written) = (0, false, 0);
-        let (min_batch, max_batch) = READ_BATCH_SIZES;
-        let mut batch = min_batch;
-        'read: while page.after < page.last && page.entries.len() < max && bytes < PAGE_BYTES {
-            let mut largest = 1;
-            for (offset, entry) in self.entries(layout.next(page.after, batch as u64)).await? {
-                // Below the watermark, an offset has no revision only if it was lost or collected.
-                never_written = if entry.0 == 0 { never_written + 1 } else { 0 };
-                match entry.1 {
-                    Some(_) if page.entries.len() == max || bytes >= PAGE_BYTES => break 'read,
-                    Some(value) => {
-                        (bytes, largest) = (bytes + value.len(), largest.max(value.len()));
-                        page.entries.push(LogEntry { number: offset, value });
+        let mut has_skipped = false;
+        'read: while page.after < page.last && page.entries.len() < max {
+            let (end, limit) = (layout.segment_end(page.after), max - page.entries.len());
+            let (entries, is_complete) = self.first_entries(page.after + 1..=end, limit).await?;
+            let entries = entries.into_iter().map(|entry| (entry.number, Some(entry)));
+            for (offset, entry) in entries.chain(is_complete.then_some((end + 1, None))) {
+                // Only the minimum revision skips so many offsets.
+                if offset - page.after > MinRevision::GAP / 2 {
+                    if !page.entries.is_empty() {
+                        break 'read;
                     }
-                    None => has_skipped = true,
+                    let detail = format!(
+                        "cannot read the log `{}` after offset {after}: the record of which offset \
+                         follows it was lost. Resume after offset {}",
+                        self.name,
+                        offset - 1
+                    );
+                    return Err(RequestError::refused(ErrorCode::PositionLost, detail));
                 }
-                page.after = layout.skip_gaps(offset);
+                has_skipped |= offset > page.after + 1;
+                page.after = offset.min(end);
+                page.entries.extend(entry);
             }
-            batch = (PAGE_BYTES / largest).clamp(min_batch, max_batch);
-            if layout.is_unrecorded_gap(page.after, never_written) {
-                if !page.entries.is_empty() {
-                    break;
-                }
-                let detail = format!(
-                    "cannot read the log `{}` after offset {after}: the record of which offset \
-                     follows it was lost. Resume after offset {}",
-                    self.name,
-                    layout.segment_end(page.after)
-                );
-                return Err(RequestError::refused(ErrorCode::PositionLost, detail));
+            page.after = layout.skip_gaps(page.after);
+            if !is_complete {
+                break;
             }
         }
         // A deleted entry may be the work of a trim that began after the layout was read.
@@ -173,12 +166,38 @@ impl Log<'_> {
         Ok(page)
     }
 
+    /// Returns the first page of entries at these offsets that is not empty, and true if no other
+    /// entry follows it.
+    async fn first_entries(
+        &self,
+        offsets: RangeInclusive<u64>,
+        limit: usize,
+    ) -> Result<(Vec<LogEntry>, bool), RequestError> {
+        let range = Range::between(sort_key(*offsets.start()), sort_key(offsets.end() + 1));
+        let mut range = range.limit(limit.min(ROWS_MAX));
+        loop {
+            let page = self.client.range(&self.name, &range, &self.options).await?;
+            if page.rows.is_empty() && page.next.is_some() {
+                range = range.page(page.next);
+                continue;
+            }
+            let entries = page.rows.iter().map(|row| {
+                let number = std::str::from_utf8(&row.sort_key).ok()?.parse().ok()?;
+                let value = row.bytes().filter(|_| row.sort_key == sort_key(number))?.clone();
+                Some(LogEntry { number, value })
+            });
+            let entries = entries.collect::<Option<_>>().ok_or_else(invalid_log_error)?;
+            return Ok((entries, page.next.is_none()));
+        }
+    }
+
     /// Like [`Log::read`], but waits until at least one entry is available. This is cancel safe.
     ///
     /// # Errors
     /// See [`Log::read`]. It is safe to retry.
     pub async fn wait(&self, mut after: u64, max: usize) -> Result<LogPage, RequestError> {
-        let mut watermarks = self.client.watch(&self.key("high"), None, &self.options);
+        let high = self.client.record_key(self.key("high"), &self.options).await?;
+        let mut watermarks = self.client.watch(&high, None, &self.options);
         loop {
             let high = match watermarks.next().await {
                 // The watermark was rolled back. The next one shows whether `after` is still valid.
@@ -203,7 +222,7 @@ impl Log<'_> {
     /// # Errors
     /// See [`RequestError`]. It is safe to retry.
     pub async fn trim(&self, before: u64) -> Result<(), RequestError> {
-        // `NAME/first` moves before a batch is deleted, so that no reader mistakes a trimmed entry
+        // `first` moves before a batch is deleted, so that no reader mistakes a trimmed entry
         // for an unused offset. An interrupted trim may therefore have left its last batch behind.
         let (layout, _) = self.layout().await?;
         self.delete(layout.trimmed.saturating_sub(BATCH_SIZE) + 1..=layout.trimmed).await?;
@@ -229,7 +248,7 @@ impl Log<'_> {
         let mut entries = self.entries(offsets).await?;
         entries.retain(|(_, (revision, value))| *revision == 0 || value.is_some());
         let deletes = entries.into_iter().map(|(offset, _)| async move {
-            self.client.delete(&self.key(offset), None, &self.options).await
+            self.client.delete(self.key(&sort_key(offset)), None, &self.options).await
         });
         futures_util::future::try_join_all(deletes).await.map(drop)
     }
@@ -240,24 +259,37 @@ impl Log<'_> {
         offsets: impl IntoIterator<Item = u64>,
     ) -> Result<Vec<(u64, RevisionedValue)>, RequestError> {
         let offsets = Vec::from_iter(offsets);
-        let keys: Vec<Bytes> = offsets.iter().map(|offset| self.key(offset)).collect();
-        let found = offsets.into_iter().zip(self.client.read_many(&keys, &self.options).await);
-        found.map(|(offset, found)| Ok((offset, revisioned_value(&found?)?))).collect()
+        let range = Range::rows(offsets.iter().copied().map(sort_key));
+        let mut range =
+            (!offsets.is_empty()).then_some(range.content(RangeContent::ValuesAndTombstones));
+        let mut found = BTreeMap::new();
+        while let Some(current) = range {
+            let page = self.client.range(&self.name, &current, &self.options).await?;
+            for row in page.rows {
+                if let Some(ReadValue::Strong { revision, value, .. }) = row.value {
+                    found.insert(row.sort_key, (revision, value));
+                }
+            }
+            range = page.next.map(|next| current.page(Some(next)));
+        }
+        let entry =
+            |offset| (offset, found.remove(sort_key(offset).as_bytes()).unwrap_or_default());
+        Ok(offsets.into_iter().map(entry).collect())
     }
 
     async fn high_watermark(&self) -> Result<u64, RequestError> {
-        Ok(parse_number(&self.client.read(&self.key("high"), &self.options).await?, -1)?.1)
+        Ok(parse_number(&self.client.read(self.key("high"), &self.options).await?, -1)?.1)
     }
 
-    /// Reads the layout up to the high watermark. Also returns the revisions of `NAME/first` and
-    /// `NAME/gaps`.
+    /// Reads the layout up to the high watermark. Also returns the revisions of `first` and
+    /// `gaps`.
     async fn layout(&self) -> Result<(Layout, [u64; 2]), RequestError> {
         // The watermark is read first, so that the result includes all gaps below it.
         self.layout_with(self.high_watermark().await?).await
     }
 
     async fn layout_with(&self, last: u64) -> Result<(Layout, [u64; 2]), RequestError> {
-        let keys = [self.key("first"), self.key("gaps")];
+        let keys = ["first", "gaps"].map(|name| self.key(name).into());
         let found = self.client.read_many(&keys, &self.options).await;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let ((first_revision, first), (gaps_revision, gaps)) =
@@ -266,9 +298,14 @@ impl Log<'_> {
         Ok((Layout::new(first, last, gaps), [first_revision, gaps_revision]))
     }
 
-    fn key(&self, suffix: impl Display) -> Bytes {
-        format!("{}/{suffix}", self.name).into()
+    fn key(&self, sort_key: &str) -> Row {
+        Row::new(&self.name, sort_key)
     }
+}
+
+/// Returns the sort key of an entry. All of them precede the log's other rows.
+fn sort_key(offset: u64) -> String {
+    format!("{offset:020}")
 }
 
 /// The revision and the value of a strong key.
@@ -295,7 +332,5 @@ fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> 
 }
 
 fn invalid_log_error() -> RequestError {
-    RequestError::Limit(
-        "a key of the log, such as NAME/last, holds a value that the log did not write".into(),
-    )
+    RequestError::Limit("the key of the log has a row that the log did not write".into())
 }

@@ -36,9 +36,9 @@ HTTP_REQUESTS = [
     ("POST", "strong/locks/k?ttl=1s&wait=0s&holder=me", "", ""),
     ("PUT", "strong/locks/k?token=1000000000000001001", "", ""),
     ("DELETE", "strong/locks/k?token=1000000000000001001", "", ""),
-    ("POST", "strong/logs/k", "", "entry"),
-    ("GET", "strong/logs/k?after=0&limit=2", "Accept: text/event-stream", ""),
-    ("DELETE", "strong/logs/k?before=2", "", ""),
+    ("POST", "logs/logs/k", "", "entry"),
+    ("GET", "logs/logs/k?after=0&limit=2", "Accept: text/event-stream", ""),
+    ("DELETE", "logs/logs/k?before=2", "", ""),
 ]
 HTTP_PATHS = """
     /v1/buckets /v1/buckets/map /v1/status /v1/ring /v1/explain/default/k /metrics /readyz

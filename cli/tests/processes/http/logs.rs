@@ -37,7 +37,8 @@ fn offset_and_value(entry: &Value) -> (u64, String) {
 #[test]
 fn logs_and_watches_miss_nothing_with_read_access_only() {
     let testnet = ProcessTestnet::up_with_partitions(1, 25_300, 8);
-    let bucket = ["bucket", "create", "journal", "--kind", "strong", "--timeout", "30s"];
+    let bucket =
+        ["bucket", "create", "journal", "--kind", "strong", "--sorted", "--timeout", "30s"];
     testnet.ok(&[&bucket[..], &["--value-bytes-max", "1000"]].concat());
     let gateway = HttpTestClient::for_testnet(&testnet);
     let reader = gateway.reader(&testnet, "reader");
@@ -108,8 +109,9 @@ fn pages_resume_and_trim(gateway: &HttpTestClient, reader: &HttpTestClient) {
 }
 
 fn watch_resumes_each_key_separately(testnet: &ProcessTestnet) {
+    testnet.create_bucket("watched", "strong");
     let run = |arguments: &str| {
-        let arguments = format!("{arguments} --bucket journal -o plain");
+        let arguments = format!("{arguments} --bucket watched -o plain");
         testnet.ok(&arguments.split(' ').collect::<Vec<_>>())
     };
     let revision = |key| {
@@ -127,14 +129,15 @@ fn watch_resumes_each_key_separately(testnet: &ProcessTestnet) {
 
 fn reader_passes_failed_and_crashed_writers(testnet: &ProcessTestnet, gateway: &HttpTestClient) {
     let run = |arguments: &[&str]| testnet.run(&[arguments, &["--bucket", "journal"]].concat());
-    let crash = || assert_eq!(run(&["counter", "incr", "jobs/last"]).code, 0);
+    let crash = || assert_eq!(run(&["counter", "incr", "jobs", "--sort", "last"]).code, 0);
     gateway.append("jobs", &[], "one");
     gateway
         .request("POST", &format!("{LOGS}jobs"), &[], &[0; 2000])
         .assert_problem(400, "limit exceeded");
     crash();
     assert_eq!(gateway.append("jobs", &[], "three"), 3);
-    let late_write = run(&["put", "jobs/2", "late", "--if-revision", "0"]);
+    let late_write =
+        run(&["put", "jobs", "--sort", "00000000000000000002", "late", "--if-revision", "0"]);
     assert_eq!(late_write.code, 8, "a slow writer cannot fill a skipped offset: {late_write:?}");
     crash();
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     BATCH_SIZE, Log, invalid_log_error,
     layout::{Gap, Layout},
-    parse_number, revisioned_value,
+    parse_number, revisioned_value, sort_key,
 };
 use crate::{
     ChangeCondition, ErrorCode, Options, RequestError, Ttl,
@@ -101,7 +101,7 @@ impl Log<'_> {
         // An entry that exceeds a limit must not consume an offset.
         let bucket = self.client.bucket(&self.options).await?;
         self.client.resolve_quorum(&self.options, bucket.definition()).await?;
-        check_limits(&self.key(u64::MAX), value.len(), bucket.definition())?;
+        check_limits(&self.key(&sort_key(u64::MAX)), value.len(), bucket.definition())?;
         let group = self.client.append_groups.join(self);
         let offset = self.write_entry(&value, id).await?;
         group.written.lock().insert(offset);
@@ -120,7 +120,7 @@ impl Log<'_> {
     async fn write_entry(&self, value: &Bytes, id: Option<u128>) -> Result<u64, RequestError> {
         // The record of an operation is `OFFSET DIGEST`.
         let operation = id.map(|id| {
-            (self.key(format_args!("op-{id:032x}")), blake3::hash(value).to_hex()[..16].to_owned())
+            (self.key(&format!("op-{id:032x}")), blake3::hash(value).to_hex()[..16].to_owned())
         });
         for _ in 0..OFFSETS_MAX {
             if let Some((key, digest)) = &operation
@@ -130,7 +130,7 @@ impl Log<'_> {
             }
             let Some((offset, allocated)) = self.allocate().await? else { continue };
             let (key, unused) =
-                (self.key(offset), ChangeCondition::UnusedSince { offset, allocated });
+                (self.key(&sort_key(offset)), ChangeCondition::UnusedSince { offset, allocated });
             let written = match &operation {
                 None => self
                     .client
@@ -184,7 +184,7 @@ impl Log<'_> {
     async fn allocate(&self) -> Result<Option<(u64, u64)>, RequestError> {
         let next = Operation::Increment(Increment::Once(1));
         let options = self.only_if(ChangeCondition::AtLeastMinRevision);
-        match self.client.change(&self.key("last"), &next, None, &options).await {
+        match self.client.change(self.key("last"), &next, None, &options).await {
             Err(error) if error.revision().is_some() => {
                 self.skip_to_min_revision().await.map(|()| None)
             }
@@ -256,7 +256,7 @@ impl Log<'_> {
     async fn raise_high_watermark(&self, offset: u64) -> Result<(), RequestError> {
         let negated = -i64::try_from(offset).map_err(|_| invalid_log_error())?;
         let options = self.only_if(ChangeCondition::AtLeast(negated));
-        match self.client.put(&self.key("high"), negated.to_string(), None, &options).await {
+        match self.client.put(self.key("high"), negated.to_string(), None, &options).await {
             Err(error) if error.revision().is_none() => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -265,18 +265,18 @@ impl Log<'_> {
     /// Prevents an offset from being written. An entry that was already written is unaffected.
     async fn seal(&self, offset: u64) -> Result<(), RequestError> {
         let options = self.only_if(ChangeCondition::Revision(0));
-        match self.client.delete(&self.key(offset), None, &options).await {
+        match self.client.delete(self.key(&sort_key(offset)), None, &options).await {
             Err(error) if error.revision().is_none() => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Moves `NAME/last` above the minimum revision and records the gap, unless another writer
+    /// Moves `last` above the minimum revision and records the gap, unless another writer
     /// does.
     async fn skip_to_min_revision(&self) -> Result<(), RequestError> {
         // The rejected increment took a step above the minimum revision, and this read reports that
         // step.
-        let last = self.client.read(&self.key("last"), &self.options).await?;
+        let last = self.client.read(self.key("last"), &self.options).await?;
         let step = last.context.as_ref().and_then(|context| step_of(context.as_bytes()));
         let (last_revision, last) = parse_number(&last, 1)?;
         let high = self.high_watermark().await?;
@@ -288,7 +288,7 @@ impl Log<'_> {
             Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
             done => return done.map(drop),
         }
-        // If `NAME/last` has lost changes, gaps and entries beyond it may have survived.
+        // If `last` has lost changes, gaps and entries beyond it may have survived.
         let mut from = layout.last.max(layout.gaps.last().map_or(0, |gap| gap.to));
         while let Some((offset, _)) = self
             .entries(from + 1..=from + BATCH_SIZE)

@@ -137,8 +137,8 @@ async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError
 }
 
 fn open(request: &GatewayRequest) -> Result<Log<'_>, HttpProblem> {
-    if request.bucket().kind != Kind::Strong {
-        let detail = "logs require a strong bucket";
+    if request.bucket().kind != Kind::Strong || !request.bucket().layout.sorted {
+        let detail = "logs require a sorted strong bucket";
         return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
     }
     let name = std::str::from_utf8(&request.target.key).ok().filter(|name| !name.is_empty());
