@@ -38,7 +38,8 @@ impl BenchBucket {
     ) -> Result<(BenchBucket, RunSettings), BenchError> {
         let mut run = run.clone();
         if let (None, Some((name, kind))) = (&run.bucket, run.requests.bucket()) {
-            let layout = Layout { sorted: run.requests == Requests::Scans, ..Layout::default() };
+            let layout = Layout { sorted: run.requests.uses_rows(), ..Layout::default() };
+            let kind = if kind == Kind::Set { Kind::Flag } else { kind }; // One row per element.
             super::create_bucket(client, (name, kind, None), layout).await?;
             run.bucket = Some(name.into());
         }
@@ -85,16 +86,16 @@ impl RunSettings {
     /// Returns the effective settings in this bucket.
     fn for_bucket(&self, bucket: &Definition) -> Result<RunSettings, SettingsError> {
         let scans = self.requests == Requests::Scans;
-        if scans != bucket.layout.sorted {
-            return Err(SettingsError::Workload(match scans {
-                true => "needs a bucket that was created with --sorted",
+        if self.requests.uses_rows() != bucket.layout.sorted {
+            return Err(SettingsError::Workload(match self.requests.uses_rows() {
+                true => "needs a sorted bucket, or for sets one of kind set",
                 false => "does not support a sorted bucket; use --workload e",
             }));
         }
         let needed = self.requests.bucket().map(|(_, kind)| kind);
         let needed = needed.filter(|_| !scans || bucket.kind != Kind::Strong);
         let is_plain = matches!(bucket.kind, Kind::Register | Kind::Strong);
-        if !needed.map_or(is_plain, |needed| needed == bucket.kind) {
+        if !needed.map_or(is_plain, |needed| needed == atoll_client::public_kind(bucket)) {
             let needed = needed.map_or("register or strong".into(), |kind| kind.to_string());
             return Err(SettingsError::Kind { kind: bucket.kind, needed });
         }

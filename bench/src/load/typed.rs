@@ -45,6 +45,11 @@ pub enum Requests {
 }
 
 impl Requests {
+    /// Returns true if the requests need a sorted bucket.
+    pub(crate) fn uses_rows(self) -> bool {
+        matches!(self, Requests::Scans | Requests::SetAdd)
+    }
+
     /// Returns the name of the default bucket and its kind, if these requests need a specific kind.
     pub(crate) fn bucket(self) -> Option<(&'static str, Kind)> {
         match self {
