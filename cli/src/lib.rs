@@ -137,13 +137,13 @@ pub enum AtollCommand {
     /// Read and update add-wins sets
     #[command(subcommand)]
     Set(kinds::set::SetCommand),
-    /// Read and update enable-wins flags
+    /// Update enable-wins flags
     #[command(subcommand)]
     Flag(kinds::FlagCommand),
-    /// Read and update max registers
+    /// Update max registers
     #[command(subcommand)]
     Max(kinds::MaxCommand),
-    /// Read and update maps
+    /// Update maps
     #[command(subcommand)]
     Map(kinds::map::MapCommand),
     /// Watch strong keys for changes

@@ -131,7 +131,7 @@ async fn operation_on_the_wrong_kind_is_rejected() {
     assert!(refused.stderr.contains("`set`"), "{refused:?}");
     testnet.ok(&["set", "add", "k", "x", "--bucket", "tags"]);
     let refused = testnet.run(&["counter", "get", "k", "--bucket", "tags"]);
-    assert_eq!(refused.code, 2, "a set cannot be read as a flag: {refused:?}");
+    assert_eq!(refused.code, 2, "a set cannot be read as a counter: {refused:?}");
     assert_eq!(testnet.run(&["set", "has", "k", "y", "--bucket", "tags"]).code, 3);
     let client: Client = testnet.client().await;
     let read = client.read(b"k", &in_bucket("tags")).await.expect("the node is up");

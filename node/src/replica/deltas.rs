@@ -117,8 +117,8 @@ impl Deltas {
         })
     }
 
-    /// Like [`Deltas::hint`], but first loads the existing hints. Stores nothing unless `is_allowed`
-    /// returns true in the same step.
+    /// Like [`Deltas::hint`], but first loads the existing hints. Stores nothing unless
+    /// `is_allowed` returns true in the same step.
     pub(crate) async fn load_and_hint(
         &self,
         replica: &LocalReplica,

@@ -4,9 +4,9 @@
 //! partition u16 | bucket 16 bytes | escaped key | 00 01 | escaped value | 00 01 | sort key
 //! ```
 //!
-//! The entries are in [`Keyspace::ValueIndex`], have empty values and are never replicated. They are
-//! written in the commit of their record. Corruption can leave a stale entry, which the first scan
-//! that meets it deletes, or lose entries, which [`crate::gc`] then rebuilds.
+//! The entries are in [`Keyspace::ValueIndex`], have empty values and are never replicated. They
+//! are written in the commit of their record. Corruption can leave a stale entry, which the first
+//! scan that meets it deletes, or lose entries, which [`crate::gc`] then rebuilds.
 
 use atoll_antientropy::{CrdtState, Lifetime};
 use atoll_ring::Partition;

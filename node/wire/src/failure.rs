@@ -81,8 +81,8 @@ codes! {
     Removed = 14, "removed from the ring";
     /// The operation does not apply to the bucket's kind or layout.
     WrongKind = 15, "wrong kind";
-    /// The operation is empty, is nested too deeply, or contains a name that is too long; or a batch
-    /// is empty, is too large or changes a row twice.
+    /// The operation is empty, is nested too deeply, or contains a name that is too long; or a
+    /// batch is empty, is too large or changes a row twice.
     BadOperation = 18, "bad operation";
     /// The set or map has the maximum number of elements.
     TooManyElements = 19, "too many elements";

@@ -30,8 +30,8 @@ pub struct ListRequest {
     pub limit: u16,
     /// n and r, which determine how many owners of each partition are scanned.
     pub quorum: QuorumRequest,
-    /// If true, a sorted bucket lists the record key of each row instead of each key once. A listing
-    /// by token always does.
+    /// If true, a sorted bucket lists the record key of each row instead of each key once. A
+    /// listing by token always does.
     pub rows: bool,
 }
 

@@ -58,8 +58,8 @@ pub enum RangeContent {
     Count,
     /// Like `Values`, plus the deleted rows whose tombstones have not been collected yet.
     ValuesAndTombstones,
-    /// The sort keys and contexts, or the strong rows, that a range delete needs. The quorum is that
-    /// of the delete, and the read overlaps every write that was acknowledged at its `w`.
+    /// The sort keys and contexts, or the strong rows, that a range delete needs. The quorum is
+    /// that of the delete, and the read overlaps every write that was acknowledged at its `w`.
     BeforeRemoval,
 }
 

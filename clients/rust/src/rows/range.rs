@@ -50,8 +50,8 @@ impl Range {
         Range::intervals(vec![Interval { from, to: Some(to) }])
     }
 
-    /// Selects 1 to 1,000 rows by their sort keys, which may be repeated and in any order. The limit
-    /// is their number.
+    /// Selects 1 to 1,000 rows by their sort keys, which may be repeated and in any order. The
+    /// limit is their number.
     pub fn rows(sort_keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Range {
         let mut list: Vec<_> =
             sort_keys.into_iter().map(|sort_key| Interval::single(sort_key.as_ref())).collect();

@@ -146,7 +146,8 @@ impl RegisterClient {
         }
     }
 
-    /// Checks, once the cluster has converged, that each owner's value index lists exactly its rows.
+    /// Checks, once the cluster has converged, that each owner's value index lists exactly its
+    /// rows.
     pub async fn check_value_indexes(&mut self, world: &RefCell<SimWorld>) {
         let Some(key) = row_names(&world.borrow()).pop() else { return };
         let owners = world.borrow().cluster.owners(&key);
