@@ -253,7 +253,7 @@ async fn call(
             trace: false,
             role: Role::Client,
         };
-        let request = request(Bytes::copy_from_slice(key.as_bytes()));
+        let request = request(key);
         world.cluster.network.port(from).call(via, Channel::Request, envelope, request)
     };
     Some(timeout(TIMEOUT, call).await.ok()?.ok()?.1)

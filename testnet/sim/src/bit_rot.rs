@@ -453,7 +453,7 @@ impl BitRotScenario {
     }
 
     fn key_bytes(&self, key: &str) -> Bytes {
-        Bytes::copy_from_slice(self.world.borrow().cluster.locate(key).1.as_bytes())
+        self.world.borrow().cluster.locate(key).1
     }
 }
 
