@@ -1,14 +1,15 @@
 //! Paginated listing of the keys in a bucket.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use atoll_ring::Token;
 use atoll_wire::{
     ErrorCode, ListRequest, PageToken, Reply, Request, bucket::Definition, limits::LIST_KEYS_MAX,
+    row_key,
 };
 use bytes::Bytes;
 
-use crate::{Client, Kind, Options, RequestError, request::invalid_reply};
+use crate::{BucketId, Client, Kind, Options, RequestError, request::invalid_reply};
 
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
@@ -32,10 +33,17 @@ const CURSOR_SHIFT: u32 = 12;
 /// The minimum page size for a cursor. A page must extend past all keys that share its cursor.
 const CURSOR_KEYS_MIN: usize = 16;
 
+/// The number of keys of a sorted bucket up to which a cursor passes a partition in one step.
+const WHOLE_PARTITION_KEYS_MAX: usize = 4 * LIST_KEYS_MAX;
+
 impl Client {
-    /// Like [`Client::record_keys`], for callers that can store only a number between pages.
-    /// Returns about `limit` keys and the next cursor, which is below 2^52. A listing starts and
-    /// ends with cursor 0 and contains no duplicates.
+    /// Like [`Client::keys`], for callers that can store only a number between pages. Returns about
+    /// `limit` keys and the next cursor, which is below 2^52. A listing starts and ends with
+    /// cursor 0. In a plain bucket, it contains no duplicates.
+    ///
+    /// In a sorted bucket, a page consists of whole partitions and can exceed `limit`. A partition
+    /// with more than about 4,000 keys is instead listed row by row, so its keys can appear in
+    /// several pages.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -45,14 +53,68 @@ impl Client {
         limit: usize,
         options: &Options,
     ) -> Result<(Vec<Bytes>, u64), RequestError> {
-        let bucket = self.bucket(options).await?.id;
-        let scope = PageToken::scope(self.view().cluster(), bucket);
         let token = Token(cursor.checked_mul(1 << CURSOR_SHIFT).ok_or_else(|| {
             let detail = format!("invalid cursor {cursor}; restart the listing at 0");
             RequestError::refused(ErrorCode::BadPage, detail)
         })?);
+        let (bucket, limit) = (self.bucket(options).await?.id, limit.max(CURSOR_KEYS_MIN));
+        if !bucket.is_sorted() {
+            return self.record_keys_from(bucket, token, limit, options).await;
+        }
+        let view = self.view();
+        let (partition, count) = (view.partition(token), u64::from(view.partitions().count()));
+        let cursors_per_partition = (1 << (u64::BITS - CURSOR_SHIFT)) / count;
+        let start_of = |partition: u64| partition % count * cursors_per_partition;
+        if cursor == start_of(partition.0.into())
+            && let Some((keys, done)) =
+                self.whole_partitions(bucket, partition.0, limit, options).await?
+        {
+            return Ok((keys, start_of(done.into())));
+        }
+        let (mut rows, next) = self.record_keys_from(bucket, token, limit, options).await?;
+        rows.retain(|row| view.partition(bucket.token(row)) == partition);
+        let keys: BTreeSet<_> = rows.iter().filter_map(row_key::decode).map(|row| row.0).collect();
+        let continues = next != 0 && next / cursors_per_partition == u64::from(partition.0);
+        let next = if continues { next } else { start_of(u64::from(partition.0) + 1) };
+        Ok((keys.into_iter().collect(), next))
+    }
+
+    /// Lists one or more partitions of a sorted bucket from `first` on. Returns their keys and the
+    /// next partition, or `None` if the first one has too many keys.
+    async fn whole_partitions(
+        &self,
+        bucket: BucketId,
+        first: u16,
+        mut limit: usize,
+        options: &Options,
+    ) -> Result<Option<(Vec<Bytes>, u32)>, RequestError> {
+        let (view, mut keys) = (self.view(), Vec::new());
+        let start = PageToken { partition: first, ..PageToken::first() };
+        let mut next = Some(start.encode(PageToken::scope(view.cluster(), bucket), b""));
+        while keys.len() <= WHOLE_PARTITION_KEYS_MAX {
+            let page = self.keys(b"", next.as_ref(), limit, options).await?;
+            keys.extend(page.keys);
+            if page.partitions_done > u32::from(first) {
+                let partition = |key: &[u8]| view.partition(bucket.token(&row_key::escape(key)));
+                keys.retain(|key| u32::from(partition(key).0) < page.partitions_done);
+                return Ok(Some((keys, page.partitions_done)));
+            }
+            (next, limit) = (page.next, limit.saturating_mul(2));
+        }
+        Ok(None)
+    }
+
+    /// Lists record keys in the order of their tokens, and returns them with the next cursor.
+    async fn record_keys_from(
+        &self,
+        bucket: BucketId,
+        token: Token,
+        limit: usize,
+        options: &Options,
+    ) -> Result<(Vec<Bytes>, u64), RequestError> {
+        let scope = PageToken::scope(self.view().cluster(), bucket);
         let from = PageToken::at(self.view().partition(token).0, token.0).encode(scope, b"");
-        let mut page = self.keys(b"", Some(&from), limit.max(CURSOR_KEYS_MIN), options).await?;
+        let mut page = self.keys(b"", Some(&from), limit, options).await?;
         let Some(next) = page.next else { return Ok((page.keys, 0)) };
         let next = PageToken::decode(&next, scope, b"").map_err(|error| {
             RequestError::InvalidReply { node: "the coordinator".into(), reason: error.to_string() }
