@@ -57,8 +57,9 @@ pub struct ServeArgs {
     #[arg(long, value_name = "IP:PORT")]
     redis: Option<SocketAddr>,
 
-    /// Comma-separated buckets to serve as Redis databases 0, 1, ...; the bucket `redis` is created
-    /// if it does not exist [default: redis] [env: ATOLL_REDIS_DATABASES]
+    /// Comma-separated buckets to serve as Redis databases 0, 1, ...; `redis` (strong) and
+    /// `redis-large` (eventually consistent, for collections above 1,000 elements) are created if
+    /// they do not exist [default: redis] [env: ATOLL_REDIS_DATABASES]
     #[arg(long, value_name = "BUCKETS", value_delimiter = ',')]
     databases: Option<Vec<String>>,
 

@@ -1,6 +1,7 @@
 //! Tests of the Redis gateway over a raw socket. `.ci/redis` compares its commands with a real
 //! Redis.
 
+mod rows;
 mod scripts;
 mod strong;
 
@@ -11,6 +12,11 @@ use std::{
     process::{Child, Stdio},
     thread,
     time::Duration,
+};
+
+use atoll_client::{
+    Client, Kind, NodeId, Options, Range, Row, RowValue,
+    bucket::{BucketSpec, Layout, Properties},
 };
 
 use crate::testnet::{ProcessTestnet, until};
@@ -180,27 +186,14 @@ fn blind_increment_does_not_modify_other_values() {
     ann.check(&[("KEYS s", "*0"), ("INCR s", ":1"), ("TTL s", ":-1")]);
 }
 
-/// Regression test: a hash that had once held 1,000 fields rejected new ones.
-#[test]
-fn removed_hash_fields_free_capacity() {
-    let testnet = ProcessTestnet::shared(1);
-    let gateway = RedisGatewayProcess::open(testnet, &["map"]);
-    let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
-    gateway.client().check(&[
-        (&format!("HSET h{pairs}"), ":1000"),
-        ("HDEL h 0 1", ":2"),
-        ("HSET h a w", ":1"),
-        ("HSET h b w 2 w", ":1"),
-        ("HMGET h 0 2 3 a b", "*5 $-1 w v w w"),
-    ]);
-}
-
 /// Regression test: expired keys were hidden, and only FLUSHDB could free their space.
 #[test]
 fn nodes_delete_expired_keys_without_a_gateway() {
     let testnet = ProcessTestnet::up_with_partitions(1, 19_680, 16);
     let gateway = RedisGatewayProcess::open(&testnet, &["map", "strong"]);
     let mut client = gateway.client();
+    client.check(&[("HINCRBY hash f 0", ":0")]);
+    let field = Row::new("hash", &stored_rows(&testnet, "map", "hash")[0].sort_key);
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[
             (select, "+OK"),
@@ -218,15 +211,19 @@ fn nodes_delete_expired_keys_without_a_gateway() {
         ]);
     }
     drop(gateway);
-    for bucket in ["map", "strong"] {
-        for key in ["string", "count", "hash"] {
-            testnet.until_ok(&["debug", "residuals", key, "--bucket", bucket]);
-        }
-        assert_eq!(
-            testnet.ok(&["keys", "--all", "--bucket", bucket, "-o", "plain"]).trim(),
-            "kept"
-        );
+    let keys = ["string", "count", "hash"];
+    for key in keys {
+        testnet.until_ok(&["debug", "residuals", key, "--bucket", "strong"]);
     }
+    let options = Options { bucket: Some("map".into()), ..Options::default() };
+    for row in keys.map(|key| Row::new(key, "")).into_iter().chain([field]) {
+        let is_gone = async |client: &Client| {
+            let report = client.residual_records(NodeId(1), row.clone().into(), &options).await;
+            report.expect("a report").rows.is_empty()
+        };
+        until("the row is collected", || with_client(&testnet, is_gone));
+    }
+    assert_eq!(["map", "strong"].map(|bucket| stored_keys(&testnet, bucket)), ["kept"; 2]);
 }
 
 /// Each page is requested on a new connection, as a connection pool might do.
@@ -263,12 +260,16 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
     let many: String = (0..1001).map(|number| format!(" {number}")).collect();
     client.check(&[
         (&format!("SET k {large}"), "+OK"),
-        (&format!("HSET h a {large} b {large}"), "-ERR ATOLL…"),
-        (&format!("SADD s{many}"), "-ERR ATOLL a key can hold at most 1000…"),
+        (&format!("HSET h a {large} b {large} c {large} d {large}"), ":4"),
         ("SADD s a", ":1"),
         ("SRANDMEMBER s -9999999999", "-ERR ATOLL at most…"),
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),
+        (
+            &format!("SADD s{many}"),
+            "-ERR ATOLL a key can hold at most 1000 elements in this database: for larger \
+             collections, start the gateway with `--databases redis-large`…",
+        ),
         (&format!("WATCH{many}"), "-ERR ATOLL at most 100 keys can be watched…"),
         // the commands share a round, and only the one that is at fault fails
         ("SET k small", "+OK"),
@@ -312,13 +313,21 @@ pub struct RedisTestClient(BufReader<TcpStream>);
 impl RedisGatewayProcess {
     /// Serves buckets of these kinds, named after them, or the default database if there are none.
     pub fn open(testnet: &ProcessTestnet, kinds: &[&str]) -> RedisGatewayProcess {
-        for kind in kinds.iter().filter(|kind| **kind != "redis") {
-            testnet.create_bucket(kind, kind);
+        for kind in kinds {
+            match *kind {
+                "redis" | "redis-large" => {} // The gateway creates these.
+                "map" => create_map_database(testnet, kind),
+                _ => testnet.create_bucket(kind, kind),
+            }
         }
+        let databases = if kinds.is_empty() { "redis".into() } else { kinds.join(",") };
+        RedisGatewayProcess::serve(testnet, &databases)
+    }
+
+    fn serve(testnet: &ProcessTestnet, databases: &str) -> RedisGatewayProcess {
         let name = rand::random::<u64>().to_string();
         let token = token(testnet, &[&name, "--allow", "manage", "--use", "timeout 30s"]);
-        let databases = if kinds.is_empty() { "redis".into() } else { kinds.join(",") };
-        let serve = ["serve", "--redis", "127.0.0.1:0", "--databases", &databases, "-o", "plain"];
+        let serve = ["serve", "--redis", "127.0.0.1:0", "--databases", databases, "-o", "plain"];
         let mut process =
             testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("the command runs");
         let mut url = String::new();
@@ -398,4 +407,48 @@ impl RedisTestClient {
 
 fn token(testnet: &ProcessTestnet, arguments: &[&str]) -> String {
     testnet.ok(&[&["serve", "token", "create"], arguments].concat()).trim().to_owned()
+}
+
+fn create_map_database(testnet: &ProcessTestnet, name: &str) {
+    let creation = BucketSpec {
+        name: name.into(),
+        kind: Kind::Map,
+        n: None,
+        datacenters: Vec::new(),
+        layout: Layout { index: Some("z".into()), ..Layout::sorted() },
+        properties: Properties { timeout_ms: Some(10_000), ..Properties::default() },
+    };
+    let options = Options { timeout: Some(Duration::from_secs(30)), ..Options::default() };
+    with_client(testnet, async |client| {
+        client.create_bucket(creation, &options).await.expect(name)
+    });
+}
+
+fn stored_keys(testnet: &ProcessTestnet, bucket: &str) -> String {
+    testnet.ok(&["keys", "--all", "--bucket", bucket, "-o", "plain"]).trim().to_owned()
+}
+
+fn stored_rows(testnet: &ProcessTestnet, bucket: &str, key: &str) -> Vec<RowValue> {
+    let options = Options { bucket: Some(bucket.into()), ..Options::default() };
+    with_client(testnet, async |client| {
+        let (mut range, mut rows) = (Range::all(), Vec::new());
+        loop {
+            let page = client.range(key, &range, &options).await.expect("a page");
+            rows.extend(page.rows);
+            if page.next.is_none() {
+                return rows;
+            }
+            range = range.page(page.next);
+        }
+    })
+}
+
+fn with_client<T>(testnet: &ProcessTestnet, work: impl AsyncFnOnce(&Client) -> T) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let client = testnet.client().await;
+        let result = work(&client).await;
+        client.close().await;
+        result
+    })
 }

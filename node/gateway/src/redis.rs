@@ -7,6 +7,7 @@
 //!  commands.rs     the table of all commands; commands/ implements them
 //!  scripting.rs    Lua scripts
 //!  keys.rs         the keys of one command, in memory
+//!  selection.rs    the part of a collection that a command needs
 //!  store.rs        loads those keys and stores their edits (CRDT operations or compare-and-set)
 //! ```
 //!
@@ -25,6 +26,7 @@ mod loading;
 mod protocol;
 mod reply;
 mod scripting;
+mod selection;
 mod session;
 mod store;
 

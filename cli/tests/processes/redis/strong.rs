@@ -93,7 +93,7 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
         ("EXEC", "-EXECABORT…"),
         ("GET long", "1"),
         (&format!("SADD wide{keys}"), ":150"),
-        (&format!("SINTER{}", " wide".repeat(2000)), "-ERR ATOLL the keys of one command…"),
+        (&format!("SINTER{}", " wide".repeat(2000)), "-ERR ATOLL one command can read at most…"),
     ]);
 }
 

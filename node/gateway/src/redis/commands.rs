@@ -25,11 +25,13 @@ use crate::redis::{
     keys::KeySet,
     reply::RespReply,
     scripting::ScriptCall,
+    selection::Selection,
     session::RedisSession,
 };
 use listing::ListingCommand;
+pub(crate) use strings::index_range;
 
-/// The maximum number of elements in the keys of a command, counting a key each time it is named.
+/// The maximum number of elements that a command loads, counting a key each time it is named.
 /// It bounds the time for which one command occupies the gateway's thread.
 const INPUT_ELEMENTS_MAX: usize = 250_000;
 
@@ -39,8 +41,12 @@ pub(crate) struct CommandSpec {
     /// value is a minimum.
     arity: i8,
     pub(crate) action: CommandAction,
+    select: Selector,
 }
 
+/// Returns the elements that a command with these arguments needs. It returns `None` if it needs
+/// none, which includes invalid arguments: the command itself reports those.
+type Selector = fn(&[Bytes]) -> Option<Selection>;
 type SessionHandler = fn(&mut RedisSession<'_>, &[Bytes]) -> RedisResult<RespReply>;
 type DataHandler = fn(&mut KeySet<'_>, &[Bytes]) -> RedisResult<RespReply>;
 
@@ -169,6 +175,10 @@ impl CommandCall {
         keys.into_iter()
     }
 
+    pub(crate) fn selection(&self) -> Selection {
+        (self.command.select)(self.arguments()).unwrap_or(Selection::NoElements)
+    }
+
     pub(crate) fn is_data_command(&self) -> bool {
         matches!(self.command.action, CommandAction::Data(..))
     }
@@ -218,17 +228,23 @@ impl CommandCall {
                     keys.require_strong(self.command.name)?;
                 }
                 let elements = self.keys().map(|key| keys.at(key).element_count());
-                if elements.sum::<usize>() > INPUT_ELEMENTS_MAX {
-                    return Err(RedisError::unsupported(format_args!(
-                        "the keys of one command can have at most {INPUT_ELEMENTS_MAX} elements"
-                    )));
-                }
+                check_input_elements(elements.sum())?;
                 run(keys, self.arguments())
             }
             CommandAction::Stateless(run) => run(self.arguments()),
             _ => unreachable!("{} is neither queued nor sent to a store", self.command.name),
         }
     }
+}
+
+pub(crate) fn check_input_elements(elements: usize) -> RedisResult<()> {
+    if elements <= INPUT_ELEMENTS_MAX {
+        return Ok(());
+    }
+    Err(RedisError::unsupported(format_args!(
+        "one command can read at most {INPUT_ELEMENTS_MAX} elements: use SSCAN, HSCAN, ZSCAN or \
+         smaller ranges"
+    )))
 }
 
 /// Splits `numkeys key... rest...` into the keys and the rest.

@@ -49,6 +49,14 @@ impl RedisError {
             .into()
     }
 
+    /// Converts the error of a step that follows a successful write of the same command.
+    pub(crate) fn after_write(self) -> RedisError {
+        if self.is_uncertain() {
+            return self;
+        }
+        RedisError::uncertain(self.0.trim_start_matches("TRYAGAIN "))
+    }
+
     /// Returns true if the command changed nothing and may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         self.0.starts_with("TRYAGAIN ") || self.0.starts_with("OOM ")

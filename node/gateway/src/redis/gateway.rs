@@ -7,11 +7,11 @@ use std::{
 
 use atoll_client::{
     Client, Kind, Options, RequestError,
-    bucket::{BucketSpec, Properties, ResolveBucketError},
+    bucket::{BucketSpec, Definition, Layout, Properties, ResolveBucketError},
 };
 use atoll_ring::{Quorum, QuorumError, Replication};
 use atoll_transport::Https;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 
 use crate::{
@@ -20,13 +20,21 @@ use crate::{
         connection,
         error::RedisError,
         scripting::ScriptEngine,
-        store::{clock, strong::queue::StrongQueues},
+        store::{
+            clock,
+            rows::{format::INDEX, sweep},
+            strong::queue::StrongQueues,
+        },
     },
     tokens::TokenStore,
 };
 
 /// The default bucket for database 0. It is created as a strong bucket if it does not exist.
 pub const DEFAULT_DATABASE: &str = "redis";
+
+/// The bucket that is created as a `map` database, whose collections have no size limit, if it is
+/// named as a database and does not exist.
+pub(crate) const LARGE_DATABASE: &str = "redis-large";
 
 /// The Redis gateway: the state shared by all connections.
 pub struct RedisGateway {
@@ -54,7 +62,7 @@ impl RedisGateway {
     /// holders of `tokens`.
     ///
     /// # Errors
-    /// Fails if a bucket does not exist or has a kind without a Redis equivalent.
+    /// Fails if a bucket does not exist or has a kind or layout without a Redis equivalent.
     pub async fn new(
         client: Arc<Client>,
         tokens: TokenStore,
@@ -88,9 +96,9 @@ impl RedisGateway {
         self.this.upgrade().expect("the gateway exists only in an Arc")
     }
 
-    /// Synchronizes the clock. Never returns.
+    /// Synchronizes the clock and deletes expired collections. Never returns.
     async fn maintain(&self) {
-        clock::follow(&self.client).await;
+        join(clock::follow(&self.client), sweep::run(&self.client, &self.databases)).await;
     }
 
     /// Succeeds if at least one database allows the quorum in `options`. Otherwise returns the
@@ -147,34 +155,51 @@ pub fn serve(
     })
 }
 
-async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
-    match client.bucket_named(name).await.map(|(_, definition)| definition.kind) {
-        Ok(kind @ (Kind::Flag | Kind::Max)) => Err(RequestError::Limit(format!(
-            "bucket kind `{kind}` has no Redis equivalent; remove bucket `{name}` from \
-                 --databases or `redis_databases`"
-        ))),
-        Err(RequestError::Bucket(ResolveBucketError::Unknown { .. }))
-            if name == DEFAULT_DATABASE =>
-        {
-            let (name, properties) = (name.to_owned(), Properties::default());
-            let creation = BucketSpec {
-                name,
-                kind: Kind::Strong,
-                n: None,
-                datacenters: Vec::new(),
-                layout: Default::default(),
-                properties,
-            };
-            client.create_bucket(creation, &Options::default()).await.map(|_| Kind::Strong)
-        }
-        Ok(kind) if name == DEFAULT_DATABASE && kind != Kind::Strong => {
-            tracing::warn!(
-                "bucket `{name}` has the kind `{kind}`, not `strong`: scripts, MULTI and SET NX \
-                 are rejected, and libraries that fall back to GET and SET can lose updates; \
-                 name a strong bucket in --databases"
-            );
-            Ok(kind)
-        }
-        other => other,
+/// Checks that a bucket can be a database. The error describes the problem and its remedy.
+pub(crate) fn check_database(bucket: &Definition) -> Result<(), String> {
+    let Definition { name, kind, layout, .. } = bucket;
+    match kind {
+        Kind::Map if layout.index.as_deref() == Some(INDEX) => Ok(()),
+        Kind::Map => Err(format!(
+            "bucket `{name}` was created with `--kind map{layout}`, but a Redis database needs \
+             `--kind map --sorted --index {INDEX}`; create such a bucket, or name \
+             `{LARGE_DATABASE}` in --databases or `redis_databases` to have one created"
+        )),
+        _ if layout.sorted || matches!(kind, Kind::Flag | Kind::Max) => Err(format!(
+            "bucket kind `{kind}{layout}` has no Redis equivalent; remove bucket `{name}` from \
+             --databases or `redis_databases`"
+        )),
+        _ => Ok(()),
     }
+}
+
+async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
+    let definition = match client.bucket_named(name).await {
+        Err(RequestError::Bucket(ResolveBucketError::Unknown { .. }))
+            if [DEFAULT_DATABASE, LARGE_DATABASE].contains(&name) =>
+        {
+            return create_database(client, name).await;
+        }
+        other => other?.1,
+    };
+    check_database(&definition).map_err(RequestError::Limit)?;
+    let kind = definition.kind;
+    if name == DEFAULT_DATABASE && kind != Kind::Strong {
+        tracing::warn!(
+            "bucket `{name}` has the kind `{kind}`, not `strong`: scripts, MULTI and SET NX are \
+             rejected, and libraries that fall back to GET and SET can lose updates; name a strong \
+             bucket in --databases"
+        );
+    }
+    Ok(kind)
+}
+
+async fn create_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
+    let (kind, layout) = match name {
+        LARGE_DATABASE => (Kind::Map, Layout { index: Some(INDEX.into()), ..Layout::sorted() }),
+        _ => (Kind::Strong, Layout::default()),
+    };
+    let (name, properties) = (name.to_owned(), Properties::default());
+    let creation = BucketSpec { name, kind, n: None, datacenters: Vec::new(), layout, properties };
+    client.create_bucket(creation, &Options::default()).await.map(|_| kind)
 }

@@ -14,7 +14,13 @@ use crate::redis::{
     RedisGateway,
     arguments::integer,
     error::{RedisError, RedisResult},
+    gateway::LARGE_DATABASE,
+    selection::SelectionResult,
 };
+
+/// The maximum length of the name of an element that is stored as a row. The name must fit in a
+/// sort key together with its prefix.
+pub(crate) const ROW_NAME_BYTES_MAX: usize = 1000;
 
 pub(crate) struct KeySet<'a> {
     pub(crate) slots: BTreeMap<Bytes, KeySlot>,
@@ -30,6 +36,8 @@ pub(crate) struct KeySlot {
     pub(crate) entry: Option<RedisEntry>,
     /// The last edit. A command that edits a key in two ways needs a strong bucket.
     pub(crate) edit: Option<KeyEdit>,
+    /// Set if collections are stored as rows. The entry then has only the selected elements.
+    pub(crate) selected: Option<SelectionResult>,
 }
 
 /// The value and expiry of a Redis key.
@@ -44,7 +52,7 @@ pub(crate) struct RedisEntry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RedisValue {
     String(Bytes),
-    /// Never empty.
+    /// Never empty, unless only [selected](KeySlot::selected) elements are loaded.
     Collection(CollectionType, Elements),
 }
 
@@ -91,7 +99,7 @@ impl KeySet<'_> {
 impl KeySlot {
     pub(crate) fn new(entry: Option<RedisEntry>, now_ms: i64) -> KeySlot {
         let entry = entry.filter(|entry| entry.expires_ms.is_none_or(|end| now_ms < end));
-        KeySlot { entry, edit: None }
+        KeySlot { entry, edit: None, selected: None }
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -116,7 +124,12 @@ impl KeySlot {
         }
     }
 
-    /// Returns the number of elements of a collection, or 0 for any other key.
+    /// Returns the count or rank that the store has determined without loading the elements.
+    pub(crate) fn counted(&self) -> Option<usize> {
+        self.selected?.count
+    }
+
+    /// Returns the number of loaded elements of a collection, or 0 for any other key.
     pub(crate) fn element_count(&self) -> usize {
         match self.value() {
             Some(RedisValue::Collection(_, elements)) => elements.len(),
@@ -200,14 +213,18 @@ impl KeySlot {
     ) -> RedisResult<usize> {
         let old = self.elements(collection_type)?;
         let added = new.keys().filter(|name| !old.contains_key(*name)).count();
-        if added > 0 && old.len() + added > usize::from(ELEMENTS_MAX) {
+        let is_whole = self.selected.is_none();
+        if is_whole && added > 0 && old.len() + added > usize::from(ELEMENTS_MAX) {
             return Err(RedisError::unsupported(format!(
-                "a key can hold at most {ELEMENTS_MAX} elements: spread them over several keys"
+                "a key can hold at most {ELEMENTS_MAX} elements in this database: for larger \
+                 collections, start the gateway with `--databases {LARGE_DATABASE}` (or set \
+                 `redis_databases`), which creates an eventually consistent database"
             )));
         }
-        if new.keys().any(|name| name.len() > KEY_BYTES_MAX) {
+        let name_bytes_max = if is_whole { KEY_BYTES_MAX } else { ROW_NAME_BYTES_MAX };
+        if new.keys().any(|name| name.len() > name_bytes_max) {
             return Err(RedisError::unsupported(format!(
-                "a member or field name exceeds the limit of {KEY_BYTES_MAX} bytes"
+                "a member or field name exceeds the limit of {name_bytes_max} bytes"
             )));
         }
         if !new.is_empty() {

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{quota::connections::ConnectionHandle, tokens::TokenGrant};
-use atoll_client::{Kind, Options, QuorumRequest};
+use atoll_client::{ConsistencyLevel, Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
 
@@ -21,6 +21,7 @@ use crate::redis::{
     arguments::{apply_leading_options, integer, sets_staleness_bound},
     commands::{CommandAction, CommandCall, TransactionCommand},
     error::{RedisError, RedisResult},
+    gateway::check_database,
     reply::{RespReply, RespVersion},
     scripting::ConnectionScripts,
     store::{
@@ -349,6 +350,8 @@ impl<'a> RedisSession<'a> {
         let name = &gateway.databases[self.database];
         let (bucket, definition) =
             gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
+        // The bucket may have been dropped and created again since the gateway started.
+        check_database(&definition).map_err(RedisError::unsupported)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
             // a strong read is never stale, so it meets the token's default bound
@@ -367,6 +370,12 @@ impl<'a> RedisSession<'a> {
                 Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
             options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));
         }
+        let reads_majority = match options.quorum.r.or(definition.properties.r) {
+            Some(ConsistencyLevel::Count(count)) => {
+                count > gateway.client.view().replica_count(definition.replication()) / 2
+            }
+            level => level != Some(ConsistencyLevel::LocalOne),
+        };
         Ok(DatabaseHandle {
             gateway,
             connection: &self.connection,
@@ -376,6 +385,7 @@ impl<'a> RedisSession<'a> {
                 atoll_client::Ttl::For(Duration::from_millis(ms))
             }),
             options,
+            reads_majority,
             history,
             sequence: call.sequence,
             is_abandoned: &self.is_abandoned,

@@ -1,13 +1,14 @@
 //! Runs commands against the cluster: reads the keys, runs the command in memory and writes its
 //! edits.
 //!
-//! Reading is the same for all buckets and is implemented here. Writing is in [`merging`] and
-//! [`strong`].
+//! Whole values are read here and written in [`merging`] and [`strong`]. The collections of a `map`
+//! database are in [`rows`].
 
 pub(crate) mod clock;
 pub(crate) mod history;
 mod layout;
 mod merging;
+pub(crate) mod rows;
 pub(crate) mod strong;
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use atoll_client::{BucketId, Kind, Options, ReadReply, Ttl};
+use atoll_client::{BucketId, KeysPage, Kind, Options, ReadReply, Ttl, row_key};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -29,9 +30,11 @@ use crate::redis::{
     error::{RedisError, RedisResult},
     keys::{KeySet, KeySlot},
     reply::RespReply,
+    selection::Selection,
 };
 pub(crate) use clock::now_ms;
 use history::ConnectionHistory;
+use rows::{LoadBudget, StoredRows};
 
 /// The maximum number of concurrent requests of one command.
 const FAN_OUT_MAX: usize = 16;
@@ -49,6 +52,8 @@ pub(crate) struct DatabaseHandle<'a> {
     /// The time to live of a value that is set without one.
     pub(crate) default_ttl: Ttl,
     pub(crate) options: Options,
+    /// True if any two read quorums of this command overlap.
+    pub(crate) reads_majority: bool,
     pub(crate) history: &'a Mutex<ConnectionHistory>,
     /// The command's sequence number within its connection.
     pub(crate) sequence: u64,
@@ -61,8 +66,10 @@ pub(crate) struct DatabaseHandle<'a> {
 /// The keys of a command and the reads that loaded them.
 pub(crate) struct LoadedKeys<'a> {
     pub(crate) keys: KeySet<'a>,
+    /// The whole values or, in a database of rows, the heads if no elements were selected.
     reads: BTreeMap<Bytes, ReadReply>,
-    _memory: MemoryReservation,
+    rows: BTreeMap<Bytes, StoredRows>,
+    _memory: LoadBudget,
 }
 
 impl<'a> DatabaseHandle<'a> {
@@ -83,49 +90,100 @@ impl<'a> DatabaseHandle<'a> {
         if calls[0].writes() {
             return Ok(vec![Box::pin(self.merge(&calls[0])).await]);
         }
-        let mut loaded = self.load(calls[0].keys().collect()).await?;
-        let reads = calls.iter().take(SHARED_READS_MAX).take_while(|call| !call.writes());
-        let mut replies = Vec::new();
-        for call in &calls[..reads.count()] {
+        let selection = calls[0].selection();
+        let mut loaded = self.load_selection(calls[0].keys().collect(), &selection, false).await?;
+        let mut replies = vec![calls[0].execute(&mut loaded.keys).await];
+        for call in calls.iter().take(SHARED_READS_MAX).skip(1) {
+            if call.writes() || (self.has_rows() && call.selection() != selection) {
+                break;
+            }
             replies.push(call.execute(&mut loaded.keys).await);
         }
         Ok(replies)
     }
 
-    /// Reads the keys. In a strong bucket, this deletes the values that have expired.
+    /// Returns true if the database stores the elements of collections as rows.
+    pub(crate) fn has_rows(&self) -> bool {
+        self.bucket.is_sorted()
+    }
+
+    /// Reads the keys, without elements that are stored as rows. In a strong bucket, this deletes
+    /// the values that have expired.
     pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> RedisResult<LoadedKeys<'a>> {
+        self.load_selection(names, &Selection::NoElements, false).await
+    }
+
+    async fn load_selection(
+        &self,
+        names: BTreeSet<&Bytes>,
+        selection: &Selection,
+        is_for_write: bool,
+    ) -> RedisResult<LoadedKeys<'a>> {
         clock::ensure_recent(&self.gateway.client).await;
         let now_ms = now_ms();
-        let (mut slots, mut reads) = (BTreeMap::new(), BTreeMap::new());
-        let (mut memory, mut bytes) = (MemoryReservation::new(self.connection), 0);
+        let (mut slots, mut reads, mut rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let budget = Mutex::new(LoadBudget::new(MemoryReservation::new(self.connection)));
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
-            let replies = names.iter().map(|name| async move {
-                if self.kind != Kind::Strong {
-                    return self.read(name).await;
-                }
-                let read = self.read_unexpired(name, now_ms).await?;
-                self.history.lock().record_read(self.sequence, &read.receipt);
-                Ok(read)
-            });
-            let replies = try_join_all(replies).await?;
-            for (&name, read) in names.iter().zip(replies) {
-                let mut stored = KeySlot { entry: layout::entry_from_read(&read), edit: None };
-                if let Some(entry) = stored.entry.as_mut().filter(|_| self.kind != Kind::Strong) {
+            let loads = names
+                .iter()
+                .map(|name| self.load_key(name, selection, is_for_write, now_ms, &budget));
+            let loaded = try_join_all(loads).await?;
+            for (&name, (mut slot, read, stored)) in names.iter().zip(loaded) {
+                if let Some(entry) = slot.entry.as_mut().filter(|_| self.kind != Kind::Strong) {
                     // The coordinator's clock decides, because it also decides for the write.
                     entry.expires_ms = entry.expires_ms.map(|end| end.max(now_ms + 1));
                 }
-                bytes += stored.bytes() + size_of::<(KeySlot, ReadReply)>();
-                slots.insert(name.clone(), KeySlot::new(stored.entry, now_ms));
-                reads.insert(name.clone(), read);
+                let slot = KeySlot { selected: slot.selected, ..KeySlot::new(slot.entry, now_ms) };
+                slots.insert(name.clone(), slot);
+                reads.extend(read.map(|read| (name.clone(), read)));
+                rows.extend(stored.filter(|_| is_for_write).map(|stored| (name.clone(), stored)));
             }
-            memory.resize(bytes)?;
         }
         let non_strong_gateway = (self.kind != Kind::Strong).then_some(self.gateway);
-        Ok(LoadedKeys {
-            keys: KeySet { slots, now_ms, non_strong_gateway },
-            reads,
-            _memory: memory,
-        })
+        let keys = KeySet { slots, now_ms, non_strong_gateway };
+        Ok(LoadedKeys { keys, reads, rows, _memory: budget.into_inner() })
+    }
+
+    async fn load_key(
+        &self,
+        key: &Bytes,
+        selection: &Selection,
+        is_for_write: bool,
+        now_ms: i64,
+        budget: &Mutex<LoadBudget>,
+    ) -> RedisResult<(KeySlot, Option<ReadReply>, Option<StoredRows>)> {
+        let read = if self.kind == Kind::Strong {
+            let read = self.read_unexpired(key, now_ms).await?;
+            self.history.lock().record_read(self.sequence, &read.receipt);
+            Some(read)
+        } else if !self.has_rows() || *selection == Selection::NoElements {
+            // Unlike a range read, a get supports sessions, fallbacks and staleness bounds.
+            Some(self.read(key).await?)
+        } else {
+            None
+        };
+        let entry = read.as_ref().and_then(layout::entry_from_read);
+        let slot = KeySlot { entry, ..KeySlot::default() };
+        budget.lock().charge(slot.bytes() + size_of::<(KeySlot, ReadReply)>(), 0)?;
+        if !self.has_rows() || slot.exists() {
+            return Ok((slot, read, self.has_rows().then(StoredRows::of_string)));
+        }
+        let (mut slot, stored) =
+            Box::pin(self.rows(key).load(selection, is_for_write, now_ms, budget)).await?;
+        if read.is_some() && slot.string().is_ok() {
+            slot.entry = None; // Only the get is certain to reflect this connection's last delete.
+        }
+        Ok((slot, read, Some(stored)))
+    }
+
+    /// Returns up to `count` stored keys from a page token on.
+    pub(crate) async fn list_page(
+        &self,
+        page: Option<&Bytes>,
+        count: usize,
+    ) -> RedisResult<KeysPage> {
+        let client = &self.gateway.client;
+        self.retrying(|options| async move { client.keys(b"", page, count, &options).await }).await
     }
 
     /// Returns about `count` stored keys from `cursor` on, and the next cursor or 0 at the end.
@@ -135,8 +193,14 @@ impl<'a> DatabaseHandle<'a> {
             .await
     }
 
+    /// Returns the record that holds the key's whole value or its head.
+    fn record_key(&self, key: &Bytes) -> Bytes {
+        if self.has_rows() { row_key::encode(key, rows::format::HEAD) } else { key.clone() }
+    }
+
     async fn read(&self, key: &Bytes) -> RedisResult<ReadReply> {
         let last_write = self.history.lock().last_write(self.bucket, key);
+        let key = &self.record_key(key);
         let read = match last_write {
             Some(last_write) => {
                 self.gateway.client.read_in_session(key, &last_write.context, &self.options).await

@@ -15,18 +15,35 @@ use crate::redis::{
         KeySet,
     },
     reply::RespReply,
+    selection::Selection,
 };
 
 /// The maximum number of elements sampled with replacement, which the collection's size does not
 /// limit.
 const SAMPLES_MAX: i64 = 10_000;
 
+/// Selects the elements that are named by every `step`-th argument.
+pub(super) fn named(of: CollectionType, args: &[Bytes], step: usize) -> Option<Selection> {
+    Some(Selection::Named(of, args.iter().step_by(step).cloned().collect()))
+}
+
+pub(super) fn scan_selection(args: &[Bytes], collection_type: CollectionType) -> Option<Selection> {
+    let count = KeyScan::parse(&args[1..], Some(collection_type)).ok()?.count;
+    Some(Selection::Page { collection_type, cursor: parse_cursor(&args[1]).ok()?, count })
+}
+
+pub(super) fn random_selection(args: &[Bytes], of: CollectionType) -> Option<Selection> {
+    let count: i64 = args.get(1).map_or(Ok(1), |count| integer(count)).ok()?;
+    Some(Selection::Sample(of, count.max(-SAMPLES_MAX).unsigned_abs() as usize))
+}
+
 pub(super) fn len(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
 ) -> RedisResult<RespReply> {
-    Ok(keys.at(&args[0]).elements(collection_type)?.len().into())
+    let slot = keys.at(&args[0]);
+    Ok(slot.counted().unwrap_or(slot.elements(collection_type)?.len()).into())
 }
 
 pub(super) fn contains(
@@ -56,22 +73,24 @@ pub(super) fn remove(
     Ok(keys.at_mut(&args[0]).remove(collection_type, &args[1..])?.into())
 }
 
-/// Returns all elements in one page, as Redis does for small collections.
+/// Returns the loaded elements. A whole value is one page, as a small collection is in Redis.
 pub(super) fn scan(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
 ) -> RedisResult<RespReply> {
     parse_cursor(&args[1])?;
-    let (elements, mut page) = (keys.at(&args[0]).elements(collection_type)?, Vec::new());
+    let slot = keys.at(&args[0]);
+    let (elements, mut page) = (slot.elements(collection_type)?, Vec::new());
     // Redis checks the options only if the key exists
-    if !elements.is_empty() {
+    if slot.exists() {
         let scan = KeyScan::parse(&args[1..], Some(collection_type))?;
         let width = if collection_type == Set || scan.omits_values { 1 } else { 2 };
         let matching = elements.iter().filter(|(name, _)| scan.pattern.matches(name));
         page.extend(matching.flat_map(|(name, value)| [name, value].into_iter().take(width)));
     }
-    Ok(RespReply::array([RespReply::text(0), RespReply::array(page)]))
+    let cursor = slot.selected.map_or(0, |selected| selected.cursor);
+    Ok(RespReply::array([RespReply::text(cursor), RespReply::array(page)]))
 }
 
 /// `key [count [WITHVALUES | WITHSCORES]]`. A negative count allows repetitions.

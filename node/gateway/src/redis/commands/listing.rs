@@ -6,7 +6,7 @@
 use atoll_client::Kind;
 use atoll_wire::limits::LIST_KEYS_MAX;
 use bytes::Bytes;
-use rand::seq::IndexedRandom as _;
+use rand::seq::SliceRandom as _;
 
 use super::CommandCall;
 use crate::redis::{
@@ -22,6 +22,9 @@ use crate::redis::{
 /// The number of listed keys whose values are loaded at a time.
 const CHUNK_KEYS: usize = 16;
 
+/// The bound of all cursors.
+const CURSOR_END: u64 = 1 << 52;
+
 #[derive(Clone, Copy)]
 pub(crate) enum ListingCommand {
     Scan,
@@ -33,13 +36,21 @@ pub(crate) enum ListingCommand {
 
 /// A scan in progress.
 pub(super) struct KeyScan<'a> {
-    /// The next position, or `None` if the scan is complete.
-    cursor: Option<u64>,
-    count: usize,
+    position: ScanPosition,
+    pub(super) count: usize,
     pub(super) pattern: Glob<'a>,
     type_name: Option<String>,
     /// HSCAN returns only the names of the fields.
     pub(super) omits_values: bool,
+}
+
+/// The start of the next page of a scan.
+enum ScanPosition {
+    /// A cursor that a client can hold. A collection may be listed more than once.
+    Cursor(u64),
+    /// A page token, or `None` for the first page. Each key is listed once.
+    Page(Option<Bytes>),
+    End,
 }
 
 impl ListingCommand {
@@ -48,15 +59,14 @@ impl ListingCommand {
         store: &DatabaseHandle<'_>,
         args: &[Bytes],
     ) -> RedisResult<RespReply> {
-        let mut scan = KeyScan { count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) };
+        let position = ScanPosition::Page(None);
+        let mut scan = KeyScan { position, count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) };
         match self {
             ListingCommand::Scan => {
                 scan = KeyScan::parse(args, None)?;
                 let page = scan.next_live(store).await?.unwrap_or_default();
-                Ok(RespReply::array([
-                    RespReply::text(scan.cursor.unwrap_or(0)),
-                    RespReply::array(&page),
-                ]))
+                let cursor = if let ScanPosition::Cursor(next) = scan.position { next } else { 0 };
+                Ok(RespReply::array([RespReply::text(cursor), RespReply::array(&page)]))
             }
             ListingCommand::Keys => {
                 scan.pattern = Glob::new(&args[0])?;
@@ -85,11 +95,19 @@ impl ListingCommand {
 
 /// Returns one of the first keys after a random ring position, wrapping around if there is none.
 async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
-    for mut scan in [KeyScan::starting_at(rand::random_range(0..1 << 52)), KeyScan::starting_at(0)]
-    {
-        while let Some(page) = scan.next_live(store).await? {
-            if let Some(key) = page.choose(&mut rand::rng()) {
-                return Ok(key.into());
+    let mut start = rand::random_range(0..CURSOR_END);
+    if store.has_rows() {
+        // Within a partition, a cursor would select keys in proportion to their elements.
+        let partitions = store.gateway.client.view().partitions().count();
+        start -= start % (CURSOR_END / u64::from(partitions));
+    }
+    for mut scan in [KeyScan::starting_at(start), KeyScan::starting_at(0)] {
+        while let Some(mut page) = scan.next_stored(store).await? {
+            page.shuffle(&mut rand::rng());
+            for key in &page {
+                if store.load([key].into()).await?.keys.at(key).exists() {
+                    return Ok(key.into());
+                }
             }
         }
     }
@@ -128,7 +146,7 @@ pub(super) fn parse_cursor(arg: &[u8]) -> RedisResult<u64> {
 impl<'a> KeyScan<'a> {
     fn starting_at(cursor: u64) -> Self {
         KeyScan {
-            cursor: Some(cursor),
+            position: ScanPosition::Cursor(cursor),
             count: 10,
             pattern: Glob::ALL,
             type_name: None,
@@ -165,9 +183,18 @@ impl<'a> KeyScan<'a> {
 
     /// Returns the next page of keys that match the pattern, including expired ones.
     async fn next_stored(&mut self, store: &DatabaseHandle<'_>) -> RedisResult<Option<Vec<Bytes>>> {
-        let Some(cursor) = self.cursor else { return Ok(None) };
-        let (mut keys, next) = store.list(cursor, self.count).await?;
-        self.cursor = (next != 0).then_some(next);
+        let (mut keys, next) = match &self.position {
+            ScanPosition::Cursor(cursor) => {
+                let (keys, next) = store.list(*cursor, self.count).await?;
+                (keys, (next != 0).then_some(ScanPosition::Cursor(next)))
+            }
+            ScanPosition::Page(page) => {
+                let page = store.list_page(page.as_ref(), self.count).await?;
+                (page.keys, page.next.map(|next| ScanPosition::Page(Some(next))))
+            }
+            ScanPosition::End => return Ok(None),
+        };
+        self.position = next.unwrap_or(ScanPosition::End);
         keys.retain(|key| self.pattern.matches(key));
         Ok(Some(keys))
     }

@@ -1,7 +1,7 @@
-//! Commands on sorted sets. They are stored by member and sorted for each command, which is cheap
-//! at a thousand members.
+//! Commands on sorted sets. A command sorts the members that were loaded for it: either a whole
+//! value of at most a thousand members, or a range that was read from the bucket's index.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, ops::Bound};
 
 use bytes::Bytes;
 
@@ -15,6 +15,7 @@ use crate::redis::{
     error::{RedisError, RedisResult},
     keys::{CollectionType::SortedSet, Elements, KeySet},
     reply::RespReply,
+    selection::{MemberBounds, Selection, Window},
 };
 
 /// A member and its score as text.
@@ -112,10 +113,12 @@ pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisRe
         _ => return Err(RedisError::arity(if reverse { "zrevrank" } else { "zrank" })),
     };
     let members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
-    let rank = members.iter().position(|(name, _)| **name == args[1]);
-    let pair =
-        |rank: usize| RespReply::array([rank.into(), RespReply::Double(members[rank].1.clone())]);
-    Ok(if with_score { rank.map_or(RespReply::NullArray, pair) } else { rank.into() })
+    let Some(index) = members.iter().position(|(name, _)| **name == args[1]) else {
+        return Ok(if with_score { RespReply::NullArray } else { RespReply::Null });
+    };
+    let rank = keys.at(&args[0]).counted().unwrap_or(index).into();
+    let score = RespReply::Double(members[index].1.clone());
+    Ok(if with_score { RespReply::array([rank, score]) } else { rank })
 }
 
 /// `ZPOPMIN key [count]`, or ZPOPMAX if `reverse` is true.
@@ -132,6 +135,10 @@ pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> Redi
 /// `ZRANGE key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(super) fn zrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     RangeQuery::parse(&args[3..], None, true)?.reply(keys, args)
+}
+
+pub(super) fn zrange_selection(args: &[Bytes]) -> Option<Selection> {
+    RangeQuery::parse(&args[3..], None, true).ok()?.selection(args)
 }
 
 /// `ZRANGESTORE destination key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
@@ -183,9 +190,27 @@ impl RangeQuery {
         keys: &'a KeySet<'_>,
         args: &[Bytes],
     ) -> RedisResult<Vec<ScoredMember<'a>>> {
-        let [offset, count] =
-            [self.offset, self.count].map(|number| number.try_into().unwrap_or(usize::MAX));
-        Ok(self.by.select(keys, args, self.reverse)?.into_iter().skip(offset).take(count).collect())
+        let Window { reverse, skip, take } = self.window();
+        let members = self.by.select(keys, args, reverse)?;
+        Ok(match is_range_loaded(keys, &args[0]) {
+            true => members,
+            false => members.into_iter().skip(skip).take(take).collect(),
+        })
+    }
+
+    fn window(&self) -> Window {
+        let take = if self.offset < 0 { 0 } else { self.count.try_into().unwrap_or(usize::MAX) };
+        Window { reverse: self.reverse, skip: self.offset.try_into().unwrap_or(0), take }
+    }
+
+    fn selection(&self, args: &[Bytes]) -> Option<Selection> {
+        let (from, to, reverse) = (&args[1], &args[2], self.reverse);
+        if self.by == RangeBy::Rank {
+            let (first, last) = (integer(from).ok()?, integer(to).ok()?);
+            return Some(Selection::Ranks { first, last, reverse });
+        }
+        let bounds = if reverse { self.by.bounds(to, from) } else { self.by.bounds(from, to) };
+        Some(Selection::Window(bounds?, self.window()))
     }
 
     fn reply(&self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -205,7 +230,39 @@ impl RangeBy {
     }
 
     pub(super) fn count(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-        Ok(self.select(keys, args, false)?.len().into())
+        let loaded = self.select(keys, args, false)?.len();
+        Ok(keys.at(&args[0]).counted().unwrap_or(loaded).into())
+    }
+
+    /// Selects the members for [`RangeBy::range`] or [`RangeBy::remove`].
+    pub(super) fn selection(self, args: &[Bytes], reverse: bool) -> Option<Selection> {
+        RangeQuery::parse(&args[3..], Some((self, reverse)), true).ok()?.selection(args)
+    }
+
+    pub(super) fn count_selection(self, args: &[Bytes]) -> Option<Selection> {
+        self.bounds(&args[1], &args[2]).map(Selection::CountWithin)
+    }
+
+    /// Parses a range of scores or names. Returns `None` if it is invalid, begins at `+` or ends at
+    /// `-`.
+    fn bounds(self, min: &[u8], max: &[u8]) -> Option<MemberBounds> {
+        fn finite<T>(text: &[u8], value: T) -> Bound<T> {
+            if text.starts_with(b"(") { Bound::Excluded(value) } else { Bound::Included(value) }
+        }
+        let name = |text, bound, inward| match bound {
+            RangeBound::Name(name) => Some(finite(text, Bytes::copy_from_slice(name))),
+            RangeBound::Infinite(side) if side == inward => Some(Bound::Unbounded),
+            _ => None,
+        };
+        Some(match (self.bound(min).ok()?, self.bound(max).ok()?) {
+            (RangeBound::Score(low), RangeBound::Score(high)) => {
+                MemberBounds::Scores([finite(min, low), finite(max, high)])
+            }
+            (low, high) => MemberBounds::Names([
+                name(min, low, Ordering::Greater)?,
+                name(max, high, Ordering::Less)?,
+            ]),
+        })
     }
 
     pub(super) fn remove(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
@@ -222,6 +279,9 @@ impl RangeBy {
         reverse: bool,
     ) -> RedisResult<Vec<ScoredMember<'a>>> {
         let members = keys.at(&args[0]).elements(SortedSet).map(|all| sorted(all, reverse));
+        if is_range_loaded(keys, &args[0]) {
+            return members;
+        }
         if self == RangeBy::Rank {
             let (first, last, members) = (integer(&args[1])?, integer(&args[2])?, members?);
             return Ok(members[index_range(first, last, members.len())].to_vec());
@@ -254,6 +314,11 @@ impl RangeBy {
             _ => Err(RedisError::new("ERR min or max not valid string range item")),
         }
     }
+}
+
+/// Returns true if the store has already applied the command's bounds and limit.
+fn is_range_loaded(keys: &KeySet<'_>, key: &[u8]) -> bool {
+    keys.at(key).selected.is_some_and(|selected| selected.is_range)
 }
 
 pub(super) fn members_reply(members: Vec<ScoredMember<'_>>, with_scores: bool) -> RespReply {

@@ -181,7 +181,7 @@ pub(super) fn string_or_empty(keys: &KeySet<'_>, key: &[u8]) -> RedisResult<Byte
 
 /// Converts inclusive indexes into a range clamped to `length`. Negative indexes count from the
 /// end.
-pub(super) fn index_range(first: i64, last: i64, length: usize) -> Range<usize> {
+pub(crate) fn index_range(first: i64, last: i64, length: usize) -> Range<usize> {
     let length = length as i64;
     let index = |index: i64| if index < 0 { index + length } else { index };
     let start = index(first).clamp(0, length);

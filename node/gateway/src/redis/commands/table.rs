@@ -7,7 +7,8 @@ use super::{
     CommandSpec, DataHandler,
     KeyAccess::{self, Ordered, Read, Write},
     KeyPositions::{self, All, Counted, EveryOther, First, FirstAndCounted, FirstTwo},
-    TransactionCommand, bitmaps, client, collections,
+    Selector, TransactionCommand, bitmaps, client,
+    collections::{self, named},
     expiry::{self, ExpiryFormat},
     listing::ListingCommand,
     server,
@@ -25,9 +26,11 @@ use crate::redis::{
     keys::CollectionType::{Hash, Set, SortedSet},
     reply::RespReply,
     scripting,
+    selection::Selection,
 };
 
 /// All supported commands. In the closures, `k` is the loaded keys and `a` is the arguments.
+/// A command that uses elements must declare them with `loads`, unless it is `Ordered`.
 #[rustfmt::skip]
 pub(super) static COMMANDS: &[CommandSpec] = &[
     data("GET", 2, Read, First, |k, a| Ok(k.at(&a[0]).string()?.into())),
@@ -55,65 +58,105 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("BITCOUNT", -2, Read, First, bitmaps::bitcount),
     data("SETBIT", 4, Ordered, First, bitmaps::setbit),
 
-    data("SADD", -3, Write, First, collections::sadd),
-    data("SREM", -3, Write, First, |k, a| collections::remove(k, a, Set)),
-    data("SCARD", 2, Read, First, |k, a| collections::len(k, a, Set)),
-    data("SISMEMBER", 3, Read, First, |k, a| collections::contains(k, a, Set)),
-    data("SMISMEMBER", -3, Read, First, collections::smismember),
-    data("SRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, Set)),
-    data("SSCAN", -3, Read, First, |k, a| collections::scan(k, a, Set)),
-    data("SMEMBERS", 2, Read, First, |k, a| Union.reply(k, a)),
-    data("SUNION", -2, Read, All, |k, a| Union.reply(k, a)),
-    data("SINTER", -2, Read, All, |k, a| Intersection.reply(k, a)),
-    data("SDIFF", -2, Read, All, |k, a| Difference.reply(k, a)),
-    data("SINTERCARD", -3, Read, Counted(0), set_algebra::sintercard),
+    data("SADD", -3, Write, First, collections::sadd).loads(|a| named(Set, &a[1..], 1)),
+    data("SREM", -3, Write, First, |k, a| collections::remove(k, a, Set))
+        .loads(|a| named(Set, &a[1..], 1)),
+    data("SCARD", 2, Read, First, |k, a| collections::len(k, a, Set))
+        .loads(|_| Some(Selection::Count(Set))),
+    data("SISMEMBER", 3, Read, First, |k, a| collections::contains(k, a, Set))
+        .loads(|a| named(Set, &a[1..], 1)),
+    data("SMISMEMBER", -3, Read, First, collections::smismember).loads(|a| named(Set, &a[1..], 1)),
+    data("SRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, Set))
+        .loads(|a| collections::random_selection(a, Set)),
+    data("SSCAN", -3, Read, First, |k, a| collections::scan(k, a, Set))
+        .loads(|a| collections::scan_selection(a, Set)),
+    data("SMEMBERS", 2, Read, First, |k, a| Union.reply(k, a))
+        .loads(|_| Some(Selection::All(&[Set]))),
+    data("SUNION", -2, Read, All, |k, a| Union.reply(k, a)).loads(|_| Some(Selection::All(&[Set]))),
+    data("SINTER", -2, Read, All, |k, a| Intersection.reply(k, a))
+        .loads(|_| Some(Selection::All(&[Set]))),
+    data("SDIFF", -2, Read, All, |k, a| Difference.reply(k, a))
+        .loads(|_| Some(Selection::All(&[Set]))),
+    data("SINTERCARD", -3, Read, Counted(0), set_algebra::sintercard)
+        .loads(|_| Some(Selection::All(&[Set]))),
     data("SPOP", -2, Ordered, First, collections::spop),
     data("SMOVE", 4, Ordered, FirstTwo, collections::smove),
     data("SUNIONSTORE", -3, Ordered, All, |k, a| Union.store(k, a)),
     data("SINTERSTORE", -3, Ordered, All, |k, a| Intersection.store(k, a)),
     data("SDIFFSTORE", -3, Ordered, All, |k, a| Difference.store(k, a)),
 
-    data("HSET", -4, Write, First, collections::hset),
-    data("HMSET", -4, Write, First, collections::hmset),
-    data("HINCRBY", 4, Write, First, collections::hincrby),
-    data("HDEL", -3, Write, First, |k, a| collections::remove(k, a, Hash)),
-    data("HGET", 3, Read, First, |k, a| Ok(k.at(&a[0]).elements(Hash)?.get(&a[1]).into())),
-    data("HMGET", -3, Read, First, |k, a| collections::values(k, a, Hash)),
-    data("HGETALL", 2, Read, First, collections::hgetall),
-    data("HKEYS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.keys()))),
-    data("HVALS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.values()))),
-    data("HLEN", 2, Read, First, |k, a| collections::len(k, a, Hash)),
-    data("HEXISTS", 3, Read, First, |k, a| collections::contains(k, a, Hash)),
-    data("HSTRLEN", 3, Read, First, collections::hstrlen),
-    data("HRANDFIELD", -2, Read, First, |k, a| collections::random(k, a, Hash)),
-    data("HSCAN", -3, Read, First, |k, a| collections::scan(k, a, Hash)),
+    data("HSET", -4, Write, First, collections::hset).loads(|a| named(Hash, &a[1..], 2)),
+    data("HMSET", -4, Write, First, collections::hmset).loads(|a| named(Hash, &a[1..], 2)),
+    data("HINCRBY", 4, Write, First, collections::hincrby).loads(|a| named(Hash, &a[1..], 2)),
+    data("HDEL", -3, Write, First, |k, a| collections::remove(k, a, Hash))
+        .loads(|a| named(Hash, &a[1..], 1)),
+    data("HGET", 3, Read, First, |k, a| Ok(k.at(&a[0]).elements(Hash)?.get(&a[1]).into()))
+        .loads(|a| named(Hash, &a[1..], 1)),
+    data("HMGET", -3, Read, First, |k, a| collections::values(k, a, Hash))
+        .loads(|a| named(Hash, &a[1..], 1)),
+    data("HGETALL", 2, Read, First, collections::hgetall).loads(|_| Some(Selection::All(&[Hash]))),
+    data("HKEYS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.keys())))
+        .loads(|_| Some(Selection::All(&[Hash]))),
+    data("HVALS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.values())))
+        .loads(|_| Some(Selection::All(&[Hash]))),
+    data("HLEN", 2, Read, First, |k, a| collections::len(k, a, Hash))
+        .loads(|_| Some(Selection::Count(Hash))),
+    data("HEXISTS", 3, Read, First, |k, a| collections::contains(k, a, Hash))
+        .loads(|a| named(Hash, &a[1..], 1)),
+    data("HSTRLEN", 3, Read, First, collections::hstrlen).loads(|a| named(Hash, &a[1..], 1)),
+    data("HRANDFIELD", -2, Read, First, |k, a| collections::random(k, a, Hash))
+        .loads(|a| collections::random_selection(a, Hash)),
+    data("HSCAN", -3, Read, First, |k, a| collections::scan(k, a, Hash))
+        .loads(|a| collections::scan_selection(a, Hash)),
     data("HSETNX", 4, Ordered, First, collections::hsetnx),
     data("HINCRBYFLOAT", 4, Ordered, First, collections::hincrbyfloat),
 
-    data("ZADD", -4, Write, First, |k, a| sorted_sets::zadd(k, a, false)),
-    data("ZREM", -3, Write, First, |k, a| collections::remove(k, a, SortedSet)),
-    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| RangeBy::Rank.remove(k, a)),
-    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| RangeBy::Score.remove(k, a)),
-    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| RangeBy::Name.remove(k, a)),
-    data("ZCARD", 2, Read, First, |k, a| collections::len(k, a, SortedSet)),
-    data("ZSCORE", 3, Read, First, sorted_sets::zscore),
-    data("ZMSCORE", -3, Read, First, |k, a| collections::values(k, a, SortedSet)),
-    data("ZRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, false)),
-    data("ZREVRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, true)),
-    data("ZCOUNT", 4, Read, First, |k, a| RangeBy::Score.count(k, a)),
-    data("ZLEXCOUNT", 4, Read, First, |k, a| RangeBy::Name.count(k, a)),
-    data("ZRANGE", -4, Read, First, sorted_sets::zrange),
-    data("ZREVRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, true)),
-    data("ZRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, false)),
-    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, true)),
-    data("ZRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, false)),
-    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, true)),
-    data("ZRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, SortedSet)),
-    data("ZSCAN", -3, Read, First, |k, a| collections::scan(k, a, SortedSet)),
-    data("ZUNION", -3, Read, Counted(0), |k, a| Union.sorted(k, a, Reply)),
-    data("ZINTER", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Reply)),
-    data("ZDIFF", -3, Read, Counted(0), |k, a| Difference.sorted(k, a, Reply)),
-    data("ZINTERCARD", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Count)),
+    data("ZADD", -4, Write, First, |k, a| sorted_sets::zadd(k, a, false))
+        .loads(|a| named(SortedSet, &a[2..], 2)),
+    data("ZREM", -3, Write, First, |k, a| collections::remove(k, a, SortedSet))
+        .loads(|a| named(SortedSet, &a[1..], 1)),
+    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| RangeBy::Rank.remove(k, a))
+        .loads(|a| RangeBy::Rank.selection(a, false)),
+    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| RangeBy::Score.remove(k, a))
+        .loads(|a| RangeBy::Score.selection(a, false)),
+    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| RangeBy::Name.remove(k, a))
+        .loads(|a| RangeBy::Name.selection(a, false)),
+    data("ZCARD", 2, Read, First, |k, a| collections::len(k, a, SortedSet))
+        .loads(|_| Some(Selection::Count(SortedSet))),
+    data("ZSCORE", 3, Read, First, sorted_sets::zscore).loads(|a| named(SortedSet, &a[1..], 1)),
+    data("ZMSCORE", -3, Read, First, |k, a| collections::values(k, a, SortedSet))
+        .loads(|a| named(SortedSet, &a[1..], 1)),
+    data("ZRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, false))
+        .loads(|a| Some(Selection::Rank { member: a[1].clone(), reverse: false })),
+    data("ZREVRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, true))
+        .loads(|a| Some(Selection::Rank { member: a[1].clone(), reverse: true })),
+    data("ZCOUNT", 4, Read, First, |k, a| RangeBy::Score.count(k, a))
+        .loads(|a| RangeBy::Score.count_selection(a)),
+    data("ZLEXCOUNT", 4, Read, First, |k, a| RangeBy::Name.count(k, a))
+        .loads(|a| RangeBy::Name.count_selection(a)),
+    data("ZRANGE", -4, Read, First, sorted_sets::zrange).loads(sorted_sets::zrange_selection),
+    data("ZREVRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, true))
+        .loads(|a| RangeBy::Rank.selection(a, true)),
+    data("ZRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, false))
+        .loads(|a| RangeBy::Score.selection(a, false)),
+    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, true))
+        .loads(|a| RangeBy::Score.selection(a, true)),
+    data("ZRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, false))
+        .loads(|a| RangeBy::Name.selection(a, false)),
+    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, true))
+        .loads(|a| RangeBy::Name.selection(a, true)),
+    data("ZRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, SortedSet))
+        .loads(|a| collections::random_selection(a, SortedSet)),
+    data("ZSCAN", -3, Read, First, |k, a| collections::scan(k, a, SortedSet))
+        .loads(|a| collections::scan_selection(a, SortedSet)),
+    data("ZUNION", -3, Read, Counted(0), |k, a| Union.sorted(k, a, Reply))
+        .loads(|_| Some(Selection::All(&[Set, SortedSet]))),
+    data("ZINTER", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Reply))
+        .loads(|_| Some(Selection::All(&[Set, SortedSet]))),
+    data("ZDIFF", -3, Read, Counted(0), |k, a| Difference.sorted(k, a, Reply))
+        .loads(|_| Some(Selection::All(&[Set, SortedSet]))),
+    data("ZINTERCARD", -3, Read, Counted(0), |k, a| Intersection.sorted(k, a, Count))
+        .loads(|_| Some(Selection::All(&[Set, SortedSet]))),
     data("ZINCRBY", 4, Ordered, First, |k, a| sorted_sets::zadd(k, a, true)),
     data("ZPOPMIN", -2, Ordered, First, |k, a| sorted_sets::zpop(k, a, false)),
     data("ZPOPMAX", -2, Ordered, First, |k, a| sorted_sets::zpop(k, a, true)),
@@ -221,11 +264,17 @@ const fn data(
     positions: KeyPositions,
     run: DataHandler,
 ) -> CommandSpec {
-    CommandSpec { name, arity, action: CommandAction::Data(access, positions, run) }
+    other(name, arity, CommandAction::Data(access, positions, run))
 }
 
 const fn other(name: &'static str, arity: i8, action: CommandAction) -> CommandSpec {
-    CommandSpec { name, arity, action }
+    CommandSpec { name, arity, action, select: |_| None }
+}
+
+impl CommandSpec {
+    const fn loads(self, select: Selector) -> CommandSpec {
+        CommandSpec { select, ..self }
+    }
 }
 
 #[cfg(test)]
@@ -273,6 +322,7 @@ mod tests {
                 keys.slots.entry(key.clone()).or_default().entry =
                     stored.get(key).cloned().flatten();
             }
+            call.selection();
             let may_edit = call.run(&mut keys).is_ok() && call.writes();
             for (key, slot) in keys.slots {
                 assert!(may_edit || slot.edit.is_none(), "{line:?}");

@@ -3,14 +3,14 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use atoll_client::{BucketId, ContextToken, Receipt, ReplicaOutcome};
+use atoll_client::{BucketId, ContextToken, NodeId, Receipt, ReplicaOutcome};
 use atoll_output::{compact, receipt};
 use bytes::Bytes;
 
 /// The maximum size of one generation of written keys, about a thousand short keys. A pooled
 /// connection can live for months, so the oldest keys are evicted. Reads of evicted keys have only
 /// the quorum's guarantee.
-const GENERATION_BYTES_MAX: usize = 192 << 10;
+const GENERATION_BYTES_MAX: usize = 224 << 10;
 
 #[derive(Default)]
 pub(crate) struct ConnectionHistory {
@@ -31,6 +31,24 @@ pub(super) struct LastWrite {
     pub(super) context: ContextToken,
     /// The time until which an increment may skip its read.
     pub(super) blind_until: Option<Instant>,
+    /// The coordinator and the number of owners that acknowledged the write. A range read, which
+    /// takes no context, uses them instead.
+    holders: Option<(NodeId, usize)>,
+}
+
+impl LastWrite {
+    pub(super) fn new(
+        context: ContextToken,
+        blind_until: Option<Instant>,
+        receipt: &Receipt,
+    ) -> Self {
+        let owners = receipt.replicas.iter().filter(|replica| {
+            replica.fallback_for.is_none()
+                && matches!(replica.outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
+        });
+        let holders = Some((NodeId(receipt.coordinator), owners.count()));
+        LastWrite { context, blind_until, holders }
+    }
 }
 
 impl ConnectionHistory {
@@ -50,6 +68,34 @@ impl ConnectionHistory {
         self.newer_bytes -= replaced.as_ref().map_or(0, bytes);
         if self.newer_bytes > GENERATION_BYTES_MAX {
             (*older, self.newer_bytes) = (std::mem::take(newer), 0);
+        }
+    }
+
+    /// Records a write to the rows of a collection. The context remains that of the key's string.
+    pub(super) fn set_last_row_write(&mut self, bucket: BucketId, key: &Bytes, receipt: &Receipt) {
+        let context = self.last_write(bucket, key).map_or(Bytes::new().into(), |last| last.context);
+        self.set_last_write(bucket, key, LastWrite::new(context, None, receipt));
+    }
+
+    /// Returns the coordinator of the last write of a key if a read may have missed that write.
+    pub(super) fn missed_coordinator(
+        &self,
+        bucket: BucketId,
+        key: &Bytes,
+        read: &Receipt,
+    ) -> Option<NodeId> {
+        let (coordinator, copies) = self.last_write(bucket, key)?.holders?;
+        let has_answered = read.replicas.iter().any(|replica| {
+            NodeId(replica.node) == coordinator
+                && matches!(replica.outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
+        });
+        let overlaps = usize::from(read.needed) + copies > usize::from(read.n);
+        (!has_answered && !overlaps).then_some(coordinator)
+    }
+
+    pub(super) fn forget_coordinator(&mut self, bucket: BucketId, key: &Bytes) {
+        if let Some(last) = self.last_write(bucket, key) {
+            self.set_last_write(bucket, key, LastWrite { holders: None, ..last });
         }
     }
 
@@ -84,9 +130,9 @@ impl ConnectionHistory {
     }
 
     /// Keeps the receipt with the highest sequence number, since pipelined commands finish in any
-    /// order.
+    /// order. A command's write takes precedence over its reads.
     fn record_receipt(&mut self, sequence: u64, is_write: bool, receipt: &Receipt) {
-        if self.last.as_ref().is_none_or(|(last, ..)| *last <= sequence) {
+        if self.last.as_ref().is_none_or(|last| (last.0, last.1) <= (sequence, is_write)) {
             self.last = Some((sequence, is_write, receipt.clone()));
         }
     }
@@ -116,7 +162,8 @@ mod tests {
         let key = |number: u32| Bytes::from(format!("{number:030}"));
         for number in 0..10_000 {
             let context = Bytes::from_static(&[0; 64]).into();
-            history.set_last_write(bucket, &key(number), LastWrite { context, blind_until: None });
+            let written = LastWrite { context, blind_until: None, holders: None };
+            history.set_last_write(bucket, &key(number), written);
         }
         assert!((9000..10_000).all(|number| history.last_write(bucket, &key(number)).is_some()));
         assert!((0..7000).all(|number| history.last_write(bucket, &key(number)).is_none()));

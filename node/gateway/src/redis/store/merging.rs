@@ -8,19 +8,23 @@
 use std::time::{Duration, Instant};
 
 use atoll_client::{
-    ContextToken, ErrorCode, Operation, Options, ReadReply, RequestError, Ttl, UpdatedValue,
-    WriteEffect,
+    ContextToken, Operation, Options, ReadReply, ReadValue, RequestError, Ttl, UpdatedValue,
 };
 use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{DatabaseHandle, FAN_OUT_MAX, history::LastWrite, layout};
+use super::{
+    DatabaseHandle, FAN_OUT_MAX, LoadedKeys,
+    history::LastWrite,
+    layout,
+    rows::{RowsOutcome, format},
+};
 use crate::redis::{
     arguments::integer,
     commands::CommandCall,
     error::{RedisError, RedisResult},
-    keys::{CollectionType, KeyEdit, KeySlot},
+    keys::{KeyEdit, KeySlot},
     reply::RespReply,
 };
 
@@ -46,51 +50,72 @@ impl DatabaseHandle<'_> {
         {
             return Ok(RespReply::Integer(sum));
         }
-        let mut loaded = self.load(call.keys().collect()).await?;
-        let existed: Vec<bool> = loaded.keys.slots.values().map(KeySlot::exists).collect();
+        let mut loaded =
+            self.load_selection(call.keys().collect(), &call.selection(), true).await?;
         let reply = call.execute(&mut loaded.keys).await?;
-        let mut writes = Vec::new();
-        for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed.iter().copied()) {
-            writes.extend(KeyWrite::plan(
-                key,
-                slot,
-                existed,
-                &loaded.reads[key],
-                self.default_ttl,
-            )?);
-        }
-        let [write] = &writes[..] else { return self.write_all(&writes).await.map(|()| reply) };
-        let written = Box::pin(self.write(write)).await;
-        if written.as_ref().is_err_and(is_too_many_elements)
-            && let Some(operation) =
-                layout::overflow(write.edit, &loaded.reads[write.key].value, !existed[0])
-        {
-            return self.write_all(&[KeyWrite { operation, ..*write }]).await.map(|()| reply);
-        }
-        let after = written.map_err(RedisError::from_write)?;
-        if let (RespReply::Integer(_), KeyEdit::Expire(end), Some(after)) =
-            (&reply, write.edit, &after)
-            && loaded.reads[write.key]
-                .expires_ms
-                .is_some_and(|old| end.is_none_or(|new| old < new.unsigned_abs()))
-            && after.value.is_absent()
-        {
-            return Ok(RespReply::Integer(0)); // the key expired before the extension arrived
-        }
-        Ok(match (reply, after.and_then(|after| write.integer_reply(&after))) {
-            (RespReply::Integer(_), Some(outcome)) => RespReply::Integer(outcome),
+        Ok(match (reply, self.write_edits(&loaded).await?) {
+            (RespReply::Integer(_), Some(number)) => RespReply::Integer(number),
             (reply, _) => reply,
         })
+    }
+
+    /// Writes the keys independently. After a failure, no further writes are started. Returns the
+    /// coordinator's sum or count, which only commands with one key have.
+    async fn write_edits(&self, loaded: &LoadedKeys<'_>) -> RedisResult<Option<i64>> {
+        let slots = loaded.keys.slots.iter();
+        let edits: Vec<_> =
+            slots.filter_map(|(key, slot)| Some((key, slot.edit.as_ref()?))).collect();
+        let (mut number, mut nothing_applied) = (None, true);
+        for edits in edits.chunks(FAN_OUT_MAX) {
+            let writes: Vec<_> =
+                edits.iter().map(|(key, edit)| self.write_edit(key, edit, loaded)).collect();
+            let outcomes = join_all(writes).await;
+            let is_not_applied = |error: &RedisError| !error.is_uncertain();
+            nothing_applied &=
+                outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_not_applied));
+            for outcome in outcomes {
+                number = if nothing_applied {
+                    outcome
+                } else {
+                    outcome.map_err(RedisError::after_write)
+                }?;
+            }
+        }
+        Ok(number)
+    }
+
+    async fn write_edit(
+        &self,
+        key: &Bytes,
+        edit: &KeyEdit,
+        loaded: &LoadedKeys<'_>,
+    ) -> RedisResult<Option<i64>> {
+        let has_written = match loaded.rows.get(key) {
+            Some(stored) => match Box::pin(self.rows(key).apply(edit, stored)).await? {
+                RowsOutcome::Done(number) => return Ok(number),
+                RowsOutcome::EditString { has_deleted } => has_deleted,
+            },
+            None => false,
+        };
+        let read = &loaded.reads[key];
+        let Some(write) = KeyWrite::plan(key, edit, read, self.default_ttl)? else {
+            return Ok(None);
+        };
+        match self.write(&write).await {
+            Ok(after) => Ok(after.and_then(|after| write.integer_reply(read, &after))),
+            Err(error) if has_written => Err(RedisError::uncertain(error)),
+            Err(error) => Err(RedisError::from_write(error)),
+        }
     }
 
     /// Increments without a read if this connection has recently seen a plain number in the key.
     /// Returns `None` if nothing was counted and the caller must read first.
     ///
-    /// If another client has changed the type since, the increment is hidden
-    /// (see [`layout`]) and is removed together with the field that hides it.
+    /// If another client has stored a text since, that hides the increment (see [`layout`]). If it
+    /// has created a collection, the increment is removed again.
     async fn increment_blindly(&self, key: &Bytes, by: i64) -> RedisResult<Option<i64>> {
         let written = self.history.lock().last_write(self.bucket, key);
-        let Some(LastWrite { context, blind_until: Some(until) }) = written else {
+        let Some(LastWrite { context, blind_until: Some(until), .. }) = written else {
             return Ok(None);
         };
         if until <= Instant::now() || i32::try_from(by).is_err() {
@@ -111,6 +136,10 @@ impl DatabaseHandle<'_> {
             // The coordinator did not return the value.
             None => self.read(key).await.map_err(|error| RedisError::uncertain(error.0))?.value,
         };
+        if self.hides_collection(key, &read_value, by).await.map_err(RedisError::after_write)? {
+            let removal = KeyWrite { operation: layout::remove_counter(), ..write(by) };
+            return self.write(&removal).await.map(|_| None).map_err(RedisError::uncertain);
+        }
         let slot = KeySlot::new(layout::entry_from_value(&read_value, None), super::now_ms());
         let Ok(Some(Ok(sum))) = slot.string().map(|string| string.map(|sum| integer::<i128>(sum)))
         else {
@@ -123,23 +152,10 @@ impl DatabaseHandle<'_> {
         Err(RedisError::OVERFLOW)
     }
 
-    /// Writes the keys independently. After a failure, no further writes are started.
-    async fn write_all(&self, writes: &[KeyWrite<'_>]) -> RedisResult<()> {
-        let mut nothing_applied = true;
-        for writes in writes.chunks(FAN_OUT_MAX) {
-            let outcomes = join_all(writes.iter().map(|write| self.write(write))).await;
-            let is_not_applied = |error: &RequestError| error.effect() == WriteEffect::NotApplied;
-            nothing_applied &=
-                outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_not_applied));
-            if let Some(error) = outcomes.into_iter().find_map(|outcome| outcome.err()) {
-                return Err(if nothing_applied {
-                    RedisError::from_write(error)
-                } else {
-                    RedisError::uncertain(error)
-                });
-            }
-        }
-        Ok(())
+    /// Returns true if a blind increment has created a counter in the head of a collection.
+    async fn hides_collection(&self, key: &Bytes, head: &ReadValue, by: i64) -> RedisResult<bool> {
+        let is_new = layout::string_in_map(head).is_some_and(|sum| integer(&sum) == Ok(by));
+        Ok(is_new && (format::deadline(head).is_some() || self.rows(key).has_elements().await?))
     }
 
     async fn write(
@@ -153,7 +169,7 @@ impl DatabaseHandle<'_> {
         let written = self
             .gateway
             .client
-            .change_in_session(key, operation, context, &session, &options)
+            .change_in_session(&self.record_key(key), operation, context, &session, &options)
             .await?;
 
         let is_plain = |after: &UpdatedValue| layout::is_plain_number(&after.value);
@@ -163,7 +179,7 @@ impl DatabaseHandle<'_> {
         history.set_last_write(
             self.bucket,
             key,
-            LastWrite { context: written.session_context().clone(), blind_until },
+            LastWrite::new(written.session_context().clone(), blind_until, &written.receipt),
         );
         history.record_write(self.sequence, &written.receipt);
         Ok(written.after)
@@ -174,18 +190,16 @@ impl<'a> KeyWrite<'a> {
     /// Plans the write for a key. Returns `None` if there is nothing to write.
     fn plan(
         key: &'a Bytes,
-        slot: &'a KeySlot,
-        existed: bool,
+        edit: &'a KeyEdit,
         read: &'a ReadReply,
         default_ttl: Ttl,
     ) -> RedisResult<Option<Self>> {
-        let Some(edit) = &slot.edit else { return Ok(None) };
         let context = read.context.as_ref();
-        if matches!(edit, KeyEdit::Delete) && (context.is_none() || read.value.is_absent()) {
+        if matches!(edit, KeyEdit::Delete) && layout::entry_from_read(read).is_none() {
             return Ok(None);
         }
         let ttl = layout::ttl(edit, read.value.kind(), default_ttl);
-        let operation = layout::operation(edit, &read.value, !existed || !slot.exists())?;
+        let operation = layout::operation(edit, &read.value)?;
         if matches!(edit, KeyEdit::Insert(..) | KeyEdit::Remove(..))
             && operation.encode().len() > OPERATION_TAIL_BYTES_MAX
         {
@@ -200,30 +214,21 @@ impl<'a> KeyWrite<'a> {
     }
 
     /// Returns the sum or count for the reply, as computed by the coordinator.
-    fn integer_reply(&self, after: &UpdatedValue) -> Option<i64> {
-        match (self.edit, &self.operation) {
-            (KeyEdit::Increment(_), _) => number(&slot_after(after)),
-            (KeyEdit::IncrementField(name, _), _) => {
-                integer(slot_after(after).elements(CollectionType::Hash).ok()?.get(name)?).ok()
+    fn integer_reply(&self, before: &ReadReply, after: &UpdatedValue) -> Option<i64> {
+        match self.edit {
+            KeyEdit::Increment(_) => {
+                let slot = KeySlot::new(layout::entry_from_value(&after.value, None), 0);
+                integer(slot.string().ok()??).ok()
             }
-            // the coordinator's counts would include the other fields
-            (_, Operation::Update(fields)) if fields.len() > 1 => None,
-            (KeyEdit::Insert(..), _) => Some(after.added.into()),
-            (KeyEdit::Remove(..), _) => Some(after.removed.into()),
-            (KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::Expire(_), _) => None,
+            KeyEdit::Insert(..) => Some(after.added.into()),
+            KeyEdit::Remove(..) => Some(after.removed.into()),
+            KeyEdit::Expire(end) => {
+                // The key may have expired before an extension arrived.
+                let old = before.expires_ms?;
+                let extends = end.is_none_or(|new| old < new.unsigned_abs());
+                (extends && after.value.is_absent()).then_some(0)
+            }
+            KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::IncrementField(..) => None,
         }
     }
-}
-
-fn is_too_many_elements(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::TooManyElements)
-        && error.effect() == WriteEffect::NotApplied
-}
-
-fn slot_after(after: &UpdatedValue) -> KeySlot {
-    KeySlot { entry: layout::entry_from_value(&after.value, None), edit: None }
-}
-
-fn number(slot: &KeySlot) -> Option<i64> {
-    integer(slot.string().ok()??).ok()
 }

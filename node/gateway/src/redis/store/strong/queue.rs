@@ -184,6 +184,7 @@ impl QueueTask {
                 kind: Kind::Strong,
                 default_ttl: atoll_client::Ttl::Forever,
                 options: self.options.clone(),
+                reads_majority: true,
                 history: &history,
                 sequence: 0,
                 is_abandoned: &first.job.is_abandoned,

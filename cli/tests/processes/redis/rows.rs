@@ -1,0 +1,199 @@
+//! Tests of `map` databases, which store the elements of collections as rows.
+
+use std::{collections::BTreeSet, ops::Range, thread};
+
+use rand::{SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
+
+use super::{RedisGatewayProcess, RedisTestClient, create_map_database, stored_keys};
+use crate::testnet::{ProcessTestnet, until};
+
+/// A strong database loads whole values, so a difference reveals a wrong selection of rows.
+#[test]
+fn commands_on_rows_agree_with_commands_on_whole_values() {
+    let templates = "SADD s m m,SREM s m m,SCARD s,SISMEMBER s m,SMISMEMBER s m m,SMEMBERS s,\
+        SSCAN s 0,SUNION s s,SINTER s s,SDIFF s s,SINTERCARD 2 s s,HSET h m i m i,HMSET h m i,\
+        HINCRBY h m i,HDEL h m m,HGET h m,HMGET h m m,HGETALL h,HKEYS h,HVALS h,HLEN h,HEXISTS h m,\
+        HSTRLEN h m,HSCAN h 0,ZADD z i m i m i m,ZADD z 1 a 1 b 1 c 1 d,ZADD z i m i m,ZREM z m,\
+        ZCARD z,ZSCORE z m,ZMSCORE z m m,ZRANK z m,ZREVRANK z m WITHSCORE,ZCOUNT z f f,\
+        ZLEXCOUNT z l l,ZRANGE z i i,ZREVRANGE z i i,ZRANGEBYSCORE z f f LIMIT i i,\
+        ZREVRANGEBYSCORE z f f,ZRANGEBYLEX z l l,ZREVRANGEBYLEX z l l LIMIT i i,ZSCAN z 0,\
+        ZREMRANGEBYRANK z i i,ZREMRANGEBYSCORE z f f,ZREMRANGEBYLEX z l l,ZUNION 2 z s,\
+        ZINTER 2 z s,ZDIFF 2 z s,ZINTERCARD 2 z s,SET {any} i,INCR {any},GET k,DEL k {any},TYPE k,\
+        EXPIREAT k 4000000000,EXPIRETIME k,PERSIST k";
+    let templates: Vec<&str> = templates.split(',').collect();
+    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &["map", "strong"]);
+    let (mut rows, mut whole) = (gateway.client(), gateway.client());
+    whole.check(&[("SELECT 1", "+OK")]);
+    let rng = &mut SmallRng::seed_from_u64(1);
+    for _ in 0..1500 {
+        let words = templates.choose(rng).expect("a template").split(' ').map(|word| {
+            let choices: &[&str] = match word {
+                "s" => &["{set}", "{set}", "{any}"],
+                "h" => &["{hash}", "{hash}", "{any}"],
+                "z" => &["{zset}", "{zset}", "{zset}", "{any}"],
+                "k" => &["{set}", "{hash}", "{zset}", "{any}"],
+                "m" => &["a", "b", "c", "d"],
+                "i" => &["0", "1", "2", "9", "-1", "-2", "-9"],
+                "f" => &["-inf", "inf", "1", "(1", "(-2", "2"],
+                "l" => &["-", "+", "[b", "(b", "(a", "[d"],
+                _ => return word,
+            };
+            *choices.choose(rng).expect("a choice")
+        });
+        let line = words.collect::<Vec<_>>().join(" ");
+        assert_eq!(rows.command(&line), whole.command(&line), "{line}");
+    }
+}
+
+#[test]
+fn collection_of_several_pages_is_read_in_parts_and_listed_once() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_690, 4);
+    let gateway = RedisGatewayProcess::open(&testnet, &["redis-large"]);
+    let mut client = gateway.client();
+    client.check(&[
+        (&format!("ZADD z{}", repeat(" # m#", 0..2100)), ":2100"),
+        ("ZCARD z", ":2100"),
+        ("ZRANGE z 999 1000", "*2 m999 m1000"),
+        ("ZRANGE z 2097 -2", "*2 m2097 m2098"),
+        ("ZREVRANGEBYSCORE z (2000 0 LIMIT 1001 1", "*1 m998"),
+        ("ZRANK z m2050", ":2050"),
+        ("ZRANDMEMBER z 2099", "*2099 …"),
+        ("SADD z a", "-WRONGTYPE…"),
+        (&format!("ZADD z 1 {}", "n".repeat(1001)), "-ERR ATOLL a member or field name exceeds…"),
+        (&format!("ZSCORE z {}", "n".repeat(2000)), "$-1"),
+        ("RANDOMKEY", "z"),
+        (&format!("MSET{}", repeat(" k# v", 0..80)), "+OK"),
+        ("DBSIZE", ":81"),
+        ("KEYS z*", "*1 z"),
+    ]);
+    for (command, expected) in [("ZSCAN z # COUNT 300", 2 * 2100), ("SCAN #", 81)] {
+        let found = scan(&mut client, command, "0");
+        assert_eq!((found.len(), BTreeSet::from_iter(&found).len()), (expected, expected));
+    }
+    // A cursor within a partition continues row by row, as in a partition with many keys.
+    assert_eq!(BTreeSet::from_iter(scan(&mut client, "SCAN #", "1")).len(), 81);
+    client.check(&[("ZREMRANGEBYRANK z 0 -1051", ":1050"), ("ZRANGE z 0 0", "*1 m1050")]);
+    client.check(&[("FLUSHDB", "+OK"), ("RANDOMKEY", "$-1")]);
+    assert_eq!(stored_keys(&testnet, "redis-large"), "");
+}
+
+#[test]
+fn concurrent_writers_of_an_expired_large_set_keep_only_their_own_members() {
+    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(3), &["map"]);
+    let mut client = gateway.client();
+    client.check(&[(&format!("SADD purged{}", repeat(" old#", 0..1100)), ":1100")]);
+    client.check(&[("PEXPIRE purged 1", ":1")]);
+    until("the set has expired", || client.command("SISMEMBER purged old7") == ":0");
+    thread::scope(|scope| {
+        for line in ["SADD purged a", "SADD purged b", "SADD purged old7"] {
+            let mut writer = gateway.client();
+            scope.spawn(move || writer.check(&[(line, ":1")]));
+        }
+    });
+    client.check(&[("SMEMBERS purged", "*3 a b old7"), ("TTL purged", ":-1")]);
+}
+
+#[test]
+fn grown_set_loses_the_expiry_of_its_rows_and_is_swept_after_its_deadline() {
+    let testnet = ProcessTestnet::shared(1);
+    create_map_database(testnet, "swept");
+    let gateway = RedisGatewayProcess::serve(testnet, "swept");
+    let mut client = gateway.client();
+    let expiry_times = || -> BTreeSet<_> {
+        super::stored_rows(testnet, "swept", "s").iter().map(|row| row.expires_ms).collect()
+    };
+    client.check(&[("SADD s a", ":1"), ("PEXPIREAT s 4000000000000", ":1")]);
+    client.check(&[(&format!("SADD s{}", repeat(" #", 0..1010)), ":1010")]);
+    assert_eq!(expiry_times(), [Some(4_000_000_000_000)].into());
+    client.check(&[("EXPIREAT s 4100000000", ":1"), ("EXPIRETIME s", ":4100000000")]);
+    assert_eq!(expiry_times(), [None].into());
+    client.check(&[("PEXPIRE s 1", ":1")]);
+    until("the set has expired", || client.command("DBSIZE") == ":0");
+    let _sweeper = RedisGatewayProcess::serve(testnet, "swept");
+    until("the rows are deleted", || stored_keys(testnet, "swept").is_empty());
+}
+
+#[test]
+fn ttl_of_the_bucket_applies_to_a_whole_collection() {
+    let testnet = ProcessTestnet::shared(1);
+    create_map_database(testnet, "idle-hashes");
+    testnet.ok(&["bucket", "alter", "idle-hashes", "--ttl", "9999s"]);
+    let gateway = RedisGatewayProcess::serve(testnet, "idle-hashes");
+    let mut client = gateway.client();
+    client.check(&[("HSET h a 1", ":1"), ("TTL h", ":9…"), ("EXPIRE h 500", ":1")]);
+    client.check(&[("HINCRBY h b 1", ":1"), ("TTL h", ":9…")]);
+    let expiry_times = || -> Vec<_> {
+        super::stored_rows(testnet, "idle-hashes", "h").iter().map(|row| row.expires_ms).collect()
+    };
+    assert_eq!(expiry_times(), [client.command("PEXPIRETIME h")[1..].parse().ok(); 3]);
+    client.check(&[("PERSIST h", ":1"), ("HSET h c 1", ":1"), ("TTL h", ":-1")]);
+    assert_eq!(expiry_times(), [None; 3]);
+}
+
+#[test]
+fn writes_on_both_sides_of_a_partition_merge_and_are_visible_to_their_connection() {
+    let testnet = ProcessTestnet::up_with_faults(3, 19_700);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let (mut ann, mut ben) = (gateway.client(), gateway.client());
+    ann.check(&[("ATOLL.USE w all", "+OK"), ("SADD s a b", ":2"), ("HSET h n 10 f 1", ":2")]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
+    ann.check(&[
+        ("ATOLL.USE via n1 r 1 w 1", "+OK"),
+        ("SADD s a c", ":1"),
+        ("HINCRBY h n 1", ":11"),
+        ("HSET h g 2", ":1"),
+        ("SET text v", "+OK"),
+        ("ZADD mixed 1 z", ":1"),
+        ("ATOLL.WITH via n3 SCARD s", ":3"),
+    ]);
+    ben.check(&[
+        ("ATOLL.USE via n3 r 1 w 1", "+OK"),
+        ("SCARD s", ":2"),
+        ("DEL s", ":1"),
+        ("HINCRBY h n 2", ":12"),
+        ("HDEL h f", ":1"),
+        ("SADD text a", ":1"),
+        ("SADD mixed a", ":1"),
+    ]);
+    testnet.ok(&["testnet", "heal"]);
+    ann.check(&[("ATOLL.USE via n1 r all w all", "+OK")]);
+    until("all owners answer", || ann.command("EXISTS s") == ":1");
+    ann.check(&[
+        ("SMEMBERS s", "*2 a c"),
+        ("HGETALL h", "*4 g 2 n 13"),
+        ("SCARD text", "-WRONGTYPE…"),
+        ("SISMEMBER mixed z", ":0"),
+        ("ZSCORE mixed z", "-WRONGTYPE…"),
+        ("DEL text mixed", ":2"),
+        ("EXISTS text mixed", ":0"),
+    ]);
+}
+
+#[test]
+fn map_bucket_without_the_index_is_rejected() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("unsorted-map", "map");
+    super::token(testnet, &["unsorted-map"]);
+    let output = testnet.run(&["serve", "--redis", "127.0.0.1:0", "--databases", "unsorted-map"]);
+    assert!(output.code != 0 && output.stderr.contains("--sorted --index z"), "{output:?}");
+}
+
+/// Repeats the text with each of the numbers in place of `#`.
+fn repeat(text: &str, numbers: Range<u32>) -> String {
+    numbers.map(|number| text.replace('#', &number.to_string())).collect()
+}
+
+/// Returns the items of all pages. `#` in the command stands for the cursor.
+fn scan(client: &mut RedisTestClient, command: &str, start: &str) -> Vec<String> {
+    let (mut cursor, mut items) = (start.to_owned(), Vec::new());
+    loop {
+        let page = client.command(&command.replace('#', &cursor));
+        let parts: Vec<String> = page.split(' ').map(str::to_owned).collect();
+        assert_eq!(parts[0], "*2", "{page}");
+        items.extend_from_slice(&parts[3..]);
+        cursor.clone_from(&parts[1]);
+        if cursor == "0" {
+            return items;
+        }
+    }
+}

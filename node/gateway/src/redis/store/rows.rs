@@ -1,0 +1,213 @@
+//! Collections in a `map` database, which stores each element as a row of a sorted bucket.
+//!
+//! ```text
+//!  format.rs   the sort keys and fields of the rows
+//!  load.rs     reads the rows that a command needs
+//!  write.rs    turns an edit into batches
+//!  expiry.rs   sets the deadline of a collection
+//!  purge.rs    deletes an expired collection while other clients write to its key
+//!  sweep.rs    finds the expired collections that no client writes to
+//! ```
+//!
+//! This file contains the requests that they share.
+
+mod expiry;
+pub(crate) mod format;
+mod load;
+mod purge;
+pub(crate) mod sweep;
+mod write;
+
+use std::time::Duration;
+
+use atoll_client::{
+    BucketId, Client, ContextToken, Operation, Options, Range, RangePage, ReadRepairMode, Receipt,
+    Row, RowChange, RowValue, Ttl, WriteReply,
+};
+use atoll_wire::limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{DatabaseHandle, history::ConnectionHistory};
+use crate::redis::error::{RedisError, RedisResult};
+use format::{HEAD, Head};
+pub(super) use load::{LoadBudget, StoredRows};
+pub(super) use write::RowsOutcome;
+
+/// The rows of one key, with the options of the current command.
+#[derive(Clone)]
+pub(super) struct KeyRows<'a> {
+    client: &'a Client,
+    bucket: BucketId,
+    bucket_ttl: Option<Duration>,
+    key: &'a Bytes,
+    options: Options,
+    reads_majority: bool,
+    history: &'a Mutex<ConnectionHistory>,
+    sequence: u64,
+}
+
+/// A paged read in progress.
+struct RowScan {
+    /// The range at its next page, or `None` at its end.
+    remaining: Option<Range>,
+}
+
+impl DatabaseHandle<'_> {
+    pub(super) fn rows<'a>(&'a self, key: &'a Bytes) -> KeyRows<'a> {
+        let mut options = self.options.clone();
+        if options.max_staleness.is_some() {
+            options.quorum.sloppy = None; // A range read meets the bound with a strict quorum.
+        }
+        KeyRows {
+            client: &self.gateway.client,
+            bucket: self.bucket,
+            bucket_ttl: if let Ttl::For(ttl) = self.default_ttl { Some(ttl) } else { None },
+            key,
+            options,
+            reads_majority: self.reads_majority,
+            history: self.history,
+            sequence: self.sequence,
+        }
+    }
+}
+
+impl RowScan {
+    fn new(range: Range) -> RowScan {
+        RowScan { remaining: Some(range) }
+    }
+
+    /// Reads the next page, with at most `limit` rows. Returns `None` at the end of the range or if
+    /// the limit is 0.
+    async fn next(&mut self, rows: &KeyRows<'_>, limit: usize) -> RedisResult<Option<RangePage>> {
+        let Some(range) = self.remaining.take_if(|_| limit > 0) else { return Ok(None) };
+        let range = range.limit(limit.min(ROWS_MAX));
+        let page = Box::pin(rows.page(&range)).await?;
+        self.remaining = page.next.clone().map(|next| range.page(Some(next)));
+        Ok(Some(page))
+    }
+}
+
+impl KeyRows<'_> {
+    /// Makes reads monotonic, as [`purge`] requires of the read before a write. A minority read
+    /// is left as it is, because its repair would need more owners than the client asked for.
+    fn before_write(mut self) -> Self {
+        self.options.repair = self.reads_majority.then_some(ReadRepairMode::Blocking);
+        self
+    }
+
+    /// Reads one page. If its quorum may have missed the connection's last write of the key, the
+    /// page is read again through the coordinator of that write, unless that node fails.
+    async fn page(&self, range: &Range) -> RedisResult<RangePage> {
+        let page = self.client.range(self.key, range, &self.options).await;
+        let mut page = page.map_err(RedisError::from_read)?;
+        let missed = self.history.lock().missed_coordinator(self.bucket, self.key, &page.receipt);
+        if missed.is_some() {
+            let options = Options { via: missed, ..self.options.clone() };
+            match self.client.range(self.key, range, &options).await {
+                Ok(repeated) => page = repeated,
+                Err(_) => self.history.lock().forget_coordinator(self.bucket, self.key),
+            }
+        }
+        self.history.lock().record_read(self.sequence, &page.receipt);
+        Ok(page)
+    }
+
+    /// Reads the first `limit` rows of a range. The limit must be small, because the rows are not
+    /// charged to the client's memory.
+    async fn first(&self, range: Range, limit: usize) -> RedisResult<Vec<RowValue>> {
+        let (mut scan, mut rows) = (RowScan::new(range), Vec::new());
+        while let Some(page) = scan.next(self, limit.saturating_sub(rows.len())).await? {
+            rows.extend(page.rows);
+        }
+        Ok(rows)
+    }
+
+    async fn head(&self) -> RedisResult<Head> {
+        Ok(Head::take_from(&mut self.first(Range::rows([HEAD]), 1).await?))
+    }
+
+    /// Reads the head and, if they fit in one batch with it, all other rows without their values.
+    async fn read_if_small(&self) -> RedisResult<(Head, Option<Vec<RowValue>>)> {
+        let (mut scan, mut head, mut rows) = (RowScan::new(Range::all()), None, Vec::new());
+        while let Some(page) = scan.next(self, ROWS_MAX.saturating_sub(rows.len())).await? {
+            for row in page.rows {
+                match row.sort_key == HEAD {
+                    true => head = Some(Head::from(row)),
+                    false => rows.push(without_value(&row)),
+                }
+            }
+        }
+        Ok((head.unwrap_or_default(), (rows.len() < ROWS_MAX).then_some(rows)))
+    }
+
+    /// Applies the changes in as few batches as possible. Returns the number of rows that gained or
+    /// lost their value.
+    async fn change_all(&self, changes: &[RowChange], ttl: Ttl) -> RedisResult<i64> {
+        let (options, mut done, mut count) = (self.write_options(ttl), 0, 0);
+        while done < changes.len() {
+            let batch = leading_batch(&changes[done..]);
+            let written = Box::pin(self.client.batch(self.key, batch, &options)).await;
+            let written = written.map_err(|error| match done {
+                0 => RedisError::from_write(error),
+                _ => RedisError::uncertain(error),
+            })?;
+            self.record_write(&written.receipt);
+            count += i64::from(written.added) + i64::from(written.removed);
+            done += batch.len();
+        }
+        Ok(count)
+    }
+
+    async fn change_one(&self, change: &RowChange, ttl: Ttl) -> RedisResult<WriteReply> {
+        let (row, options) = (Row::new(self.key, &change.sort_key), self.write_options(ttl));
+        let write = self.client.change(row, &change.operation, change.context.as_ref(), &options);
+        let written = Box::pin(write).await.map_err(RedisError::from_write)?;
+        self.record_write(&written.receipt);
+        Ok(written)
+    }
+
+    /// Returns options that send a write to the first owner, so that concurrent writers see each
+    /// other's changes in their counts and sums.
+    fn write_options(&self, ttl: Ttl) -> Options {
+        Options { returning: true, ttl, ..self.options.clone() }
+    }
+
+    fn record_write(&self, receipt: &Receipt) {
+        let mut history = self.history.lock();
+        history.set_last_row_write(self.bucket, self.key, receipt);
+        history.record_write(self.sequence, receipt);
+    }
+}
+
+/// Returns as many of the first changes as fit in one batch.
+fn leading_batch(changes: &[RowChange]) -> &[RowChange] {
+    let mut bytes = 0;
+    let fitting = changes.iter().take(ROWS_MAX).take_while(|change| {
+        bytes += change.sort_key.len() + change.operation.encode().len();
+        bytes += change.context.as_ref().map_or(0, |context| context.as_bytes().len());
+        bytes <= ROW_BATCH_BYTES_MAX
+    });
+    &changes[..fitting.count().max(1)]
+}
+
+/// Returns the same change for each of the rows, with the contexts that were read.
+fn change_each(rows: Vec<RowValue>, operation: &Operation) -> Vec<RowChange> {
+    let change = |RowValue { sort_key, context, .. }| RowChange {
+        sort_key,
+        operation: operation.clone(),
+        context,
+    };
+    rows.into_iter().map(change).collect()
+}
+
+/// Copies the metadata of a row, whose slices would keep its whole page in memory.
+fn without_value(row: &RowValue) -> RowValue {
+    let copy = |context: &ContextToken| Bytes::copy_from_slice(context.as_bytes()).into();
+    RowValue {
+        sort_key: Bytes::copy_from_slice(&row.sort_key),
+        value: None,
+        context: row.context.as_ref().map(copy),
+        expires_ms: row.expires_ms,
+    }
+}

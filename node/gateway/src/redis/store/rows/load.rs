@@ -1,0 +1,376 @@
+//! Reads the rows of a [`Selection`].
+//!
+//! Named elements and small collections take one request, which also returns the head and reveals
+//! rows of another type. Other selections first read the head and the first element.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use atoll_client::{ContextToken, Interval, Range, RangeContent, RowValue};
+use atoll_wire::limits::ROWS_MAX;
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    KeyRows, RowScan,
+    format::{self, CURSOR_END, HEAD, Head, TYPES},
+    without_value,
+};
+use crate::redis::{
+    arguments::float,
+    budget::MemoryReservation,
+    commands::{check_input_elements, index_range},
+    error::RedisResult,
+    keys::{
+        CollectionType::{self, SortedSet},
+        Elements, KeySlot, ROW_NAME_BYTES_MAX, RedisEntry, RedisValue,
+    },
+    selection::{MemberBounds, Selection, SelectionResult, Window},
+    store::layout,
+};
+
+/// The minimum number of elements in a page of a scan or in a random sample.
+const PAGE_ELEMENTS_MIN: usize = 16;
+
+/// The memory and the number of elements that one command has loaded.
+pub(crate) struct LoadBudget {
+    memory: MemoryReservation,
+    bytes: usize,
+    elements: usize,
+}
+
+/// The state of a key's rows before a command, on which its writes are based.
+#[derive(Default)]
+pub(crate) struct StoredRows {
+    pub(super) head: Head,
+    /// True if the key has a string, which hides all other rows.
+    pub(super) is_string: bool,
+    /// True if the key's collection has expired and must be purged before a write.
+    pub(super) needs_purge: bool,
+    /// The type of the visible collection.
+    pub(super) collection_type: Option<CollectionType>,
+    /// The loaded elements by name. Empty if the command only reads.
+    pub(super) elements: BTreeMap<Bytes, StoredElement>,
+}
+
+pub(super) struct StoredElement {
+    pub(super) context: Option<ContextToken>,
+    pub(super) has_counter: bool,
+}
+
+/// The load of one key in progress.
+struct Loader<'a> {
+    rows: KeyRows<'a>,
+    budget: &'a Mutex<LoadBudget>,
+    is_for_write: bool,
+    now_ms: i64,
+    stored: StoredRows,
+    elements: Elements,
+    result: SelectionResult,
+}
+
+impl LoadBudget {
+    pub(crate) fn new(memory: MemoryReservation) -> LoadBudget {
+        LoadBudget { memory, bytes: 0, elements: 0 }
+    }
+
+    /// Adds loaded data. Fails if the command exceeds a limit.
+    pub(crate) fn charge(&mut self, bytes: usize, elements: usize) -> RedisResult<()> {
+        self.bytes += bytes;
+        self.elements += elements;
+        check_input_elements(self.elements)?;
+        self.memory.resize(self.bytes)
+    }
+}
+
+impl StoredRows {
+    /// Returns the state of a key whose head was found to have a string.
+    pub(crate) fn of_string() -> StoredRows {
+        StoredRows { is_string: true, ..StoredRows::default() }
+    }
+}
+
+impl KeyRows<'_> {
+    /// Loads the key with the selected elements.
+    pub(crate) async fn load(
+        self,
+        selection: &Selection,
+        is_for_write: bool,
+        now_ms: i64,
+        budget: &Mutex<LoadBudget>,
+    ) -> RedisResult<(KeySlot, StoredRows)> {
+        let rows = if is_for_write { self.before_write() } else { self };
+        let (stored, elements, result) = Default::default();
+        let mut loader = Loader { rows, budget, is_for_write, now_ms, stored, elements, result };
+        loader.select(selection).await?;
+        let Loader { stored, elements, result, .. } = loader;
+        let head = &stored.head;
+        let entry = match (&head.string, stored.collection_type) {
+            (Some(string), _) => {
+                budget.lock().charge(string.len(), 0)?;
+                let expires_ms = head.expires_ms.and_then(|end| end.try_into().ok());
+                Some(RedisEntry { value: RedisValue::String(string.clone()), expires_ms })
+            }
+            (None, collection_type) => collection_type.map(|collection_type| RedisEntry {
+                value: RedisValue::Collection(collection_type, elements),
+                expires_ms: head.deadline_ms(),
+            }),
+        };
+        Ok((KeySlot { entry, edit: None, selected: Some(result) }, stored))
+    }
+
+    /// Returns true if the key has an element, even a hidden one.
+    pub(crate) async fn has_elements(&self) -> RedisResult<bool> {
+        let elements = Range::intervals(TYPES.map(format::all_of).into());
+        Ok(!self.first(elements.content(RangeContent::SortKeys), 1).await?.is_empty())
+    }
+
+    async fn count(&self, range: Range) -> RedisResult<usize> {
+        let (mut scan, mut count) = (RowScan::new(range.content(RangeContent::Count)), 0);
+        while let Some(page) = scan.next(self, ROWS_MAX).await? {
+            count += page.count as usize;
+        }
+        Ok(count)
+    }
+}
+
+impl Loader<'_> {
+    async fn select(&mut self, selection: &Selection) -> RedisResult<()> {
+        match selection {
+            Selection::Named(wanted, names) => return self.named(*wanted, names).await,
+            Selection::All(wanted) => return self.all(wanted).await,
+            Selection::Rank { member, reverse } => return self.rank(member, *reverse).await,
+            _ => self.probe().await?,
+        }
+        let Some(actual) = self.stored.collection_type else { return Ok(()) };
+        match *selection {
+            Selection::Count(wanted) if wanted == actual => {
+                self.result.count = Some(self.rows.count(range(format::all_of(actual))).await?);
+            }
+            Selection::Page { collection_type, cursor, count } if collection_type == actual => {
+                self.scan_page(actual, cursor, count).await?;
+            }
+            Selection::Sample(wanted, count) if wanted == actual => {
+                let [before, after] = format::split_at(actual, rand::random_range(0..CURSOR_END));
+                for interval in [after, before] {
+                    let missing = count.max(PAGE_ELEMENTS_MIN).saturating_sub(self.elements.len());
+                    self.read(range(interval), 0, missing).await?;
+                }
+            }
+            Selection::Ranks { first, last, reverse } if actual == SortedSet => {
+                let window = self.window_of_ranks(first, last, reverse).await?;
+                self.window(Interval::default(), window).await?;
+            }
+            Selection::Window(ref bounds, window) if actual == SortedSet => {
+                if let Some(interval) = self.index_interval(bounds).await? {
+                    self.window(interval, window).await?;
+                }
+            }
+            Selection::CountWithin(ref bounds) if actual == SortedSet => {
+                if let Some(interval) = self.index_interval(bounds).await? {
+                    self.result.count = Some(self.rows.count(range(interval).by_value()).await?);
+                }
+            }
+            _ => {} // The command needs no elements, or fails because of the type.
+        }
+        Ok(())
+    }
+
+    /// Reads the head and the first element, which determine the type.
+    async fn probe(&mut self) -> RedisResult<()> {
+        self.stored = StoredRows::default();
+        let mut scan = RowScan::new(Range::all());
+        while !self.is_type_known()
+            && let Some(mut page) = scan.next(&self.rows, 2).await?
+        {
+            self.observe(&mut page.rows);
+        }
+        Ok(())
+    }
+
+    fn is_type_known(&self) -> bool {
+        self.stored.is_string || self.stored.needs_purge || self.stored.collection_type.is_some()
+    }
+
+    /// Takes the head and the type from the next rows of an ascending read.
+    fn observe(&mut self, rows: &mut Vec<RowValue>) {
+        if rows.first().is_some_and(|row| row.sort_key == HEAD) {
+            self.stored.head = Head::take_from(rows);
+            self.stored.is_string = self.stored.head.string.is_some();
+            self.stored.needs_purge = self.stored.head.needs_purge(self.now_ms);
+        }
+        if !self.is_type_known() {
+            self.stored.collection_type = rows.iter().find_map(format::type_of);
+        }
+    }
+
+    /// Reads the head and the elements in an ascending range. Stops and returns false as soon as
+    /// the key turns out not to have a wanted type.
+    async fn read_with_head(
+        &mut self,
+        range: Range,
+        limit: usize,
+        wanted: &[CollectionType],
+    ) -> RedisResult<bool> {
+        let mut scan = RowScan::new(range);
+        while let Some(mut page) = scan.next(&self.rows, limit).await? {
+            self.observe(&mut page.rows);
+            let actual = self.stored.collection_type;
+            if self.is_type_known() && !actual.is_some_and(|actual| wanted.contains(&actual)) {
+                return Ok(false);
+            }
+            self.keep(&page.rows)?;
+            if page.rows.last().and_then(format::type_of).is_some_and(|last| Some(last) != actual) {
+                break; // The remaining rows are hidden.
+            }
+        }
+        Ok(true)
+    }
+
+    async fn all(&mut self, wanted: &[CollectionType]) -> RedisResult<()> {
+        self.read_with_head(Range::all(), ROWS_MAX, wanted).await.map(drop)
+    }
+
+    async fn named(&mut self, wanted: CollectionType, names: &[Bytes]) -> RedisResult<()> {
+        let names = names.iter().filter(|name| name.len() <= ROW_NAME_BYTES_MAX);
+        let sort_keys: BTreeSet<_> = names.map(|name| format::sort_key(wanted, name)).collect();
+        // The rows before and after those of the wanted type are the head and the other types.
+        let Interval { from, to } = format::all_of(wanted);
+        let mut intervals = vec![Interval { from: HEAD.into(), to: Some(from) }];
+        intervals.extend(sort_keys.iter().map(|key| Interval::single(key)));
+        let after = to.filter(|_| TYPES.last() != Some(&wanted));
+        intervals.extend(after.map(|from| Interval { from, to: None }));
+        for part in intervals.chunks(ROWS_MAX) {
+            if !self.read_with_head(Range::intervals(part.to_vec()), part.len(), &[wanted]).await? {
+                break;
+            }
+        }
+        // Elements with other names would hide another type, and would keep the key's expiry.
+        let may_expire = self.stored.head.deadline.is_some() || self.rows.bucket_ttl.is_some();
+        let needs_probe = match self.stored.collection_type {
+            Some(actual) => actual != wanted,
+            None => self.is_for_write && may_expire && !self.is_type_known(),
+        };
+        if needs_probe { self.probe().await } else { Ok(()) }
+    }
+
+    async fn rank(&mut self, member: &Bytes, reverse: bool) -> RedisResult<()> {
+        self.named(SortedSet, std::slice::from_ref(member)).await?;
+        let Some(score) = self.elements.get(member) else { return Ok(()) };
+        let mut bounds = [Bound::Unbounded, Bound::Excluded(member.clone())];
+        bounds.rotate_left(reverse.into());
+        if let Some(before) = format::names_within(float(score)?, &bounds) {
+            self.result.count = Some(self.rows.count(range(before).by_value()).await?);
+        }
+        Ok(())
+    }
+
+    /// Loads one element more than the page needs. Its position becomes the next cursor.
+    async fn scan_page(
+        &mut self,
+        collection_type: CollectionType,
+        cursor: u64,
+        count: usize,
+    ) -> RedisResult<()> {
+        if cursor >= CURSOR_END {
+            return Ok(());
+        }
+        let [_, remaining] = format::split_at(collection_type, cursor);
+        let limit = count.clamp(PAGE_ELEMENTS_MIN, ROWS_MAX - 1) + 1;
+        let mut scan = RowScan::new(range(remaining));
+        // A page that large values have cut short is enough, so that memory stays bounded.
+        while self.elements.len() <= PAGE_ELEMENTS_MIN
+            && let Some(page) = scan.next(&self.rows, limit - self.elements.len()).await?
+        {
+            self.keep(&page.rows)?;
+        }
+        if scan.remaining.is_some() {
+            let next = self.elements.keys().map(|name| format::cursor_of(name)).max().unwrap_or(0);
+            self.elements.retain(|name, _| format::cursor_of(name) < next);
+            self.result.cursor = next;
+        }
+        Ok(())
+    }
+
+    /// Converts ranks to a window. The members are counted only if the ranks refer to different
+    /// ends and the window reaches neither end.
+    async fn window_of_ranks(&self, first: i64, last: i64, reverse: bool) -> RedisResult<Window> {
+        let between = |first: i64, last: i64, reverse| {
+            let (skip, end) = (first as usize, last as usize + 1);
+            Window { reverse, skip, take: end.saturating_sub(skip) }
+        };
+        // `!rank` converts a negative rank to the rank in the opposite direction.
+        Ok(match (first, last) {
+            (0.., 0..) => between(first, last, reverse),
+            (..0, ..0) => between(!last, !first, !reverse),
+            (0.., -1) => between(first, i64::MAX, reverse),
+            (0, ..0) => between(!last, i64::MAX, !reverse),
+            _ => {
+                let length = self.rows.count(range(format::all_of(SortedSet))).await?;
+                let ranks = index_range(first, last, length);
+                Window { reverse, skip: ranks.start, take: ranks.len() }
+            }
+        })
+    }
+
+    /// Returns the indexed values within the bounds, or `None` if nothing remains to be read.
+    ///
+    /// The index orders names only among equal scores. If names are requested and the scores
+    /// differ, this loads all members for the command to filter.
+    async fn index_interval(&mut self, bounds: &MemberBounds) -> RedisResult<Option<Interval>> {
+        let names = match bounds {
+            MemberBounds::Scores(scores) => return Ok(format::scores_within(scores)),
+            MemberBounds::Names(names) => names,
+        };
+        let index = Range::all().by_value();
+        let lowest = self.rows.first(index.clone(), 1).await?.first().and_then(format::score);
+        let highest = self.rows.first(index.reverse(), 1).await?.first().and_then(format::score);
+        if lowest == highest {
+            return Ok(lowest.and_then(|score| format::names_within(score, names)));
+        }
+        self.read(range(format::all_of(SortedSet)), 0, usize::MAX).await.map(|()| None)
+    }
+
+    async fn window(&mut self, interval: Interval, window: Window) -> RedisResult<()> {
+        let (members, Window { reverse, skip, take }) = (range(interval).by_value(), window);
+        self.result.is_range = true;
+        self.read(if reverse { members.reverse() } else { members }, skip, take).await
+    }
+
+    /// Loads up to `take` elements that follow the first `skip` rows of a range.
+    async fn read(&mut self, range: Range, mut skip: usize, mut take: usize) -> RedisResult<()> {
+        let mut scan = RowScan::new(range);
+        while take > 0
+            && let Some(page) = scan.next(&self.rows, skip.saturating_add(take)).await?
+        {
+            let (skipped, taken) = page.rows.split_at(skip.min(page.rows.len()));
+            self.keep(taken)?;
+            (skip, take) = (skip - skipped.len(), take.saturating_sub(taken.len()));
+        }
+        Ok(())
+    }
+
+    /// Adds the rows of the visible type to the loaded elements.
+    fn keep(&mut self, rows: &[RowValue]) -> RedisResult<()> {
+        let (visible, mut bytes) = (self.stored.collection_type, 0);
+        for row in rows.iter().filter(|row| format::type_of(row) == visible) {
+            let Some((name, value)) = format::element(row) else { continue };
+            bytes += name.len() + value.len() + 2 * size_of::<Bytes>();
+            if self.is_for_write {
+                let context = without_value(row).context;
+                bytes += size_of::<StoredElement>();
+                bytes += context.as_ref().map_or(0, |context| context.as_bytes().len());
+                let has_counter = row.value.as_ref().is_some_and(layout::has_counter);
+                self.stored.elements.insert(name.clone(), StoredElement { context, has_counter });
+            }
+            self.elements.insert(name, value);
+        }
+        self.budget.lock().charge(bytes, rows.len())
+    }
+}
+
+fn range(interval: Interval) -> Range {
+    Range::intervals(vec![interval])
+}
