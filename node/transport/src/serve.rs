@@ -545,6 +545,10 @@ impl InboundConnection {
             | MessageKind::Copy
             | MessageKind::Covered
             | MessageKind::Changes
+            | MessageKind::Feed
+            | MessageKind::FeedScan
+            | MessageKind::FeedNotify
+            | MessageKind::Markers
             | MessageKind::Residual
             | MessageKind::List
             | MessageKind::Range

@@ -44,6 +44,7 @@ const LAYOUT_TAG_AT: usize = 12;
 const FLAGS_AT: usize = 15;
 const SORTED: u8 = 1;
 const INDEXED: u8 = 2;
+const FEED: u8 = 4;
 
 impl BucketId {
     /// Computes the ID of a definition. `kind` is the name of the kind, `n` is the replication
@@ -77,7 +78,9 @@ impl BucketId {
     #[must_use]
     pub fn with_layout(mut self, layout: &Layout) -> Self {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        let flags = flag(layout.sorted, SORTED) | flag(layout.index.is_some(), INDEXED);
+        let flags = flag(layout.sorted, SORTED)
+            | flag(layout.index.is_some(), INDEXED)
+            | flag(layout.feed, FEED);
         if flags != 0 {
             let mut hash = blake3::Hasher::new_derive_key("atoll 2026 bucket layout");
             hash.update(&self.0).update(layout.to_string().as_bytes());
@@ -103,6 +106,11 @@ impl BucketId {
     /// Returns true if the bucket has a value index.
     pub fn is_indexed(self) -> bool {
         self.has_flag(INDEXED)
+    }
+
+    /// Returns true if the bucket has a change feed.
+    pub fn has_feed(self) -> bool {
+        self.has_flag(FEED)
     }
 
     /// Returns the position of a record on the ring. All rows of a key have the same one.

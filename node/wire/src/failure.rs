@@ -95,7 +95,7 @@ codes! {
     CounterSessionEnded = 22, "counter session ended";
     /// A delete without a context found no value to delete.
     NothingToDelete = 23, "nothing to delete";
-    /// The page token is not valid for this listing or range.
+    /// The page token or cursor is not valid for this listing, range or feed.
     BadPage = 24, "bad page";
     /// Fault injection is disabled, because the node was started without `--allow-faults`.
     FaultsNotAllowed = 25, "faults not allowed";
@@ -124,7 +124,8 @@ codes! {
     /// The operation ID or idempotency key was already used for a different request.
     OperationIdReused = 39, "operation id reused";
     /// The revision or log offset is not in the history of the key or log: it was lost by a
-    /// restore, an accepted loss or a dropped bucket, or it was never issued. Resynchronize.
+    /// restore, an accepted loss or a dropped bucket, or it was never issued. Or the cursor of a
+    /// change feed may have missed a delete. Resynchronize.
     PositionLost = 40, "position lost";
     /// Log entries after the given offset were trimmed before the reader saw them.
     PositionTrimmed = 41, "position trimmed";

@@ -201,4 +201,6 @@ pub enum RowKind {
     Hint(u32),
     /// A corrupt record or hint.
     Damaged,
+    /// The name of a removed record, which the change feed keeps for its retention.
+    FeedMarker,
 }

@@ -31,6 +31,7 @@ pub mod datacenters;
 pub mod explain;
 pub mod failure;
 pub mod faults;
+pub mod feed;
 pub mod frame;
 pub mod gc;
 pub mod histogram;

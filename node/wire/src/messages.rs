@@ -14,6 +14,7 @@ use crate::{
     RepairQuery, RepairRun, ReplicateRequest, Reply, ResidualQuery, Role, ScanRequest, StatusQuery,
     StrongWrite, TransactRequest, ViewQuery, WriteRequest,
     changes::ChangesRequest,
+    feed::{FeedFilter, FeedRequest, FeedScan, MarkerScan},
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     history::HistoryQuery,
     limits::{
@@ -226,6 +227,8 @@ messages! {
     List = 20, USERS: ListRequest => Listed { keys <= KEYS_TAIL_BYTES_MAX };
     /// Reads a page of the rows of a key.
     Range = 25, USERS: RangeRequest { intervals <= KEYS_TAIL_BYTES_MAX } => Range { rows <= DUMP_TAIL_BYTES_MAX };
+    /// Reads a page of a change feed.
+    Feed = 26, USERS: FeedRequest => Feed { rows <= DUMP_TAIL_BYTES_MAX };
     /// Requests the execution plan for a key.
     Explain = 21, USERS: ExplainRequest => Explained;
     /// Requests the response latencies of the node's peers.
@@ -264,6 +267,12 @@ messages! {
     Scan = 42, NODES: ScanRequest => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
     /// Scans the receiver's rows of a key.
     RangeScan = 51, NODES: RangeScan { intervals <= KEYS_TAIL_BYTES_MAX } => RangeScanned { rows <= DUMP_TAIL_BYTES_MAX };
+    /// Scans the receiver's feed index of a bucket.
+    FeedScan = 52, NODES: FeedScan => FeedScanned { entries <= KEYS_TAIL_BYTES_MAX };
+    /// Reports a change that the receiver has subscribed to.
+    FeedNotify = 53, NODES: FeedFilter => FeedNotified;
+    /// Requests the delete markers and the horizon of the receiver's feed index.
+    Markers = 54, NODES: MarkerScan => Markers { keys <= KEYS_TAIL_BYTES_MAX };
     /// Performs one step of tombstone garbage collection.
     Collect = 44, NODES: GcRequest { watermarks <= WATERMARKS_TAIL_BYTES_MAX } => Collected { watermarks <= WATERMARKS_TAIL_BYTES_MAX };
 }

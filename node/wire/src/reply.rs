@@ -89,6 +89,14 @@ pub enum Reply {
     Scanned(ScanReply),
     /// Reply to a range scan.
     RangeScanned(crate::range::RangeScanReply),
+    /// Reply to a request for a page of a change feed.
+    Feed(crate::feed::FeedReply),
+    /// Reply to a scan of a feed index.
+    FeedScanned(crate::feed::FeedScanReply),
+    /// Reply to the notification of a change.
+    FeedNotified(crate::feed::FeedNotified),
+    /// Reply to a request for delete markers.
+    Markers(crate::feed::MarkerScanReply),
     /// Reply to a start announcement.
     Recalled(RecallReply),
     /// Reply to a comparison of Merkle roots or cells.

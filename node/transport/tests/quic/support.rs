@@ -275,6 +275,10 @@ impl StubNode {
             }
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
             Request::Copy(_) => Reply::Copied(DumpReply::new(&[], false)),
+            Request::Feed(_) => Reply::Feed(Default::default()),
+            Request::FeedScan(_) => Reply::FeedScanned(Default::default()),
+            Request::FeedNotify(_) => Reply::FeedNotified(Default::default()),
+            Request::Markers(_) => Reply::Markers(Default::default()),
             Request::Changes(_) => Reply::Changes(Default::default()),
             Request::Collect(_) => Reply::Collected(Default::default()),
             Request::Residual(_) => Reply::Residual(Default::default()),
@@ -568,6 +572,10 @@ pub fn sample_request(kind: MessageKind) -> Request {
             blockers: Vec::new(),
             watermarks: Bytes::new(),
         }),
+        MessageKind::Feed => Request::Feed(Default::default()),
+        MessageKind::FeedScan => Request::FeedScan(Default::default()),
+        MessageKind::FeedNotify => Request::FeedNotify(Default::default()),
+        MessageKind::Markers => Request::Markers(Default::default()),
         MessageKind::Changes => Request::Changes(Default::default()),
         MessageKind::Residual => Request::Residual(ResidualQuery { key: Bytes::new() }),
         MessageKind::Relay => Request::Relay(atoll_wire::RelayRequest {

@@ -86,6 +86,9 @@ impl Definition {
             return Err(DefinitionError::Default);
         }
         self.layout.check(self.kind)?;
+        if self.properties.feed_retention_ms.is_some() && !self.layout.feed {
+            return Err(DefinitionError::RetentionWithoutFeed);
+        }
         self.properties.check(self.kind)
     }
 
@@ -362,6 +365,12 @@ pub enum DefinitionError {
         /// The kind.
         kind: Kind,
     },
+    /// A bucket without a change feed has a feed retention.
+    #[error("--feed-retention applies only to a bucket that is created with --feed")]
+    RetentionWithoutFeed,
+    /// The feed retention is out of range.
+    #[error("the feed retention must be from 1 second to 365 days")]
+    Retention,
     /// The timeout is out of range.
     #[error("invalid timeout of {ms} ms: must be 1 to {TIMEOUT_MS_MAX} ms")]
     Timeout {

@@ -17,6 +17,8 @@ pub struct Layout {
     /// A second order of the rows of each key, by value. It is [`Layout::WHOLE_VALUE`] in a
     /// `register` or `lww` bucket, and the name of such a field in a `map` bucket.
     pub index: Option<String>,
+    /// If true, the bucket has a [change feed](crate::feed).
+    pub feed: bool,
 }
 
 impl Layout {
@@ -65,6 +67,9 @@ impl fmt::Display for Layout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.sorted {
             f.write_str(" --sorted")?;
+        }
+        if self.feed {
+            f.write_str(" --feed")?;
         }
         self.index.iter().try_for_each(|index| write!(f, " --index {index}"))
     }

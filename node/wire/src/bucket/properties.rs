@@ -48,6 +48,9 @@ pub struct Properties {
     /// The compression of records above 256 bytes on disk. It applies only to values written after
     /// it is set. Default: LZ4.
     pub compression: Option<Compression>,
+    /// The time in milliseconds within which a consumer of the change feed must catch up, from one
+    /// second to 365 days. The names of deleted rows are kept that long. Default: 24 hours.
+    pub feed_retention_ms: Option<u64>,
 }
 
 /// The algorithm that compresses the records of a bucket on disk.
@@ -106,6 +109,9 @@ impl Properties {
             Some(0) => return Err(DefinitionError::TtlZero),
             Some(ms) if ms > TTL_MS_MAX => return Err(DefinitionError::TtlTooLong),
             Some(_) | None => {}
+        }
+        if self.feed_retention_ms.is_some_and(|ms| !crate::feed::RETENTIONS_MS.contains(&ms)) {
+            return Err(DefinitionError::Retention);
         }
         match self.value_bytes_max {
             Some(bytes) if bytes == 0 || bytes as usize > VALUE_BYTES_MAX => {
@@ -209,6 +215,7 @@ impl Properties {
             value_bytes_max: set.value_bytes_max.or(self.value_bytes_max),
             elements_max: set.elements_max.or(self.elements_max),
             compression: set.compression.or(self.compression),
+            feed_retention_ms: set.feed_retention_ms.or(self.feed_retention_ms),
         };
         for property in &update.unset {
             match property {
@@ -224,6 +231,7 @@ impl Properties {
                 BucketProperty::ValueBytesMax => after.value_bytes_max = None,
                 BucketProperty::ElementsMax => after.elements_max = None,
                 BucketProperty::Compression => after.compression = None,
+                BucketProperty::FeedRetention => after.feed_retention_ms = None,
             }
         }
         after
@@ -266,11 +274,13 @@ pub enum BucketProperty {
     ElementsMax,
     /// See [`Properties::compression`].
     Compression,
+    /// See [`Properties::feed_retention_ms`].
+    FeedRetention,
 }
 
 impl BucketProperty {
     /// All properties.
-    pub const ALL: [BucketProperty; 12] = [
+    pub const ALL: [BucketProperty; 13] = [
         BucketProperty::R,
         BucketProperty::W,
         BucketProperty::Pr,
@@ -283,6 +293,7 @@ impl BucketProperty {
         BucketProperty::ValueBytesMax,
         BucketProperty::ElementsMax,
         BucketProperty::Compression,
+        BucketProperty::FeedRetention,
     ];
 
     /// Returns the name used in settings.
@@ -300,6 +311,7 @@ impl BucketProperty {
             BucketProperty::ValueBytesMax => "value-bytes-max",
             BucketProperty::ElementsMax => "elements-max",
             BucketProperty::Compression => "compression",
+            BucketProperty::FeedRetention => "feed-retention",
         }
     }
 }

@@ -4,6 +4,7 @@ use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_wire::changes::{ChangesReply, ChangesRequest};
+use atoll_wire::feed::{FeedEntry, FeedReply, FeedRow, FeedScanReply, MarkerScanReply};
 use atoll_wire::range::{RangeReply, RangeRequest, RangeScan, RangeScanReply};
 use atoll_wire::{
     AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply,
@@ -336,6 +337,9 @@ fn decode_all(bytes: Vec<u8>) {
             Ok((_, Reply::Copied(page))) => drop(page.decode_rows()),
             Ok((_, Reply::Many(many))) => drop(many.decode_replies()),
             Ok((_, Reply::Batched(batched))) => drop(batched.decode_frames()),
+            Ok((_, Reply::Feed(page))) => drop(FeedRow::decode_all(&page.rows)),
+            Ok((_, Reply::FeedScanned(page))) => drop(FeedEntry::decode_all(&page.entries)),
+            Ok((_, Reply::Markers(page))) => drop(page.decode_keys()),
             Ok((_, Reply::Listed(page))) => drop(page.decode_keys()),
             Ok((_, Reply::Scanned(page))) => drop(page.decode_rows()),
             _ => (),
@@ -416,6 +420,8 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
             | MessageKind::Covered,
             0 | FLAG_REPLY,
         ) => COMPARE_TAIL_BYTES_MAX,
+        (MessageKind::Feed, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
+        (MessageKind::FeedScan | MessageKind::Markers, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
         (MessageKind::Changes, FLAG_REPLY) => COMPARE_TAIL_BYTES_MAX,
         (MessageKind::Collect, 0 | FLAG_REPLY) => WATERMARKS_TAIL_BYTES_MAX,
         (_, _) => 0,
@@ -578,6 +584,15 @@ fn write_with_tail(
             reply(Reply::Buckets(BucketsReply { digest: 1, registry: tail }))
         }
         (MessageKind::Covered, FLAG_REPLY) => reply(Reply::Covering(CoverageReply { flags: tail })),
+        (MessageKind::Feed, FLAG_REPLY) => {
+            reply(Reply::Feed(FeedReply { rows: tail, ..Default::default() }))
+        }
+        (MessageKind::FeedScan, FLAG_REPLY) => {
+            reply(Reply::FeedScanned(FeedScanReply { entries: tail, ..Default::default() }))
+        }
+        (MessageKind::Markers, FLAG_REPLY) => {
+            reply(Reply::Markers(MarkerScanReply { keys: tail, ..Default::default() }))
+        }
         (MessageKind::Changes, FLAG_REPLY) => {
             reply(Reply::Changes(ChangesReply { changes: tail, ..ChangesReply::default() }))
         }
@@ -866,6 +881,7 @@ fn properties() -> BoxedStrategy<Properties> {
                 value_bytes_max,
                 elements_max,
                 compression: elements_max.map(|_| atoll_wire::bucket::Compression::None),
+                feed_retention_ms: elements_max.map(u64::from),
             }
         })
         .boxed()

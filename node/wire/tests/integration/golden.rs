@@ -39,6 +39,10 @@ use atoll_wire::{
     WriteRequest, WriteResponse,
     bucket::{BucketSpec, Properties},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
+    feed::{
+        FeedEntry, FeedFilter, FeedNotified, FeedPosition, FeedReply, FeedRequest, FeedRow,
+        FeedScan, FeedScanReply, FeedStamp, MarkerScan, MarkerScanReply,
+    },
     frame::{encode_reply, encode_request},
     gc::encode_watermarks,
     histogram::HISTOGRAM_BUCKETS,
@@ -49,6 +53,9 @@ use atoll_wire::{
     row_key,
 };
 use bytes::Bytes;
+
+const FEED_POSITION: FeedPosition =
+    FeedPosition { index: 523, stamp: FeedStamp { generation: 524, micros: 525 } };
 
 /// A message and its request ID.
 #[derive(Debug, PartialEq)]
@@ -426,6 +433,27 @@ fn requests() -> Vec<Request> {
             watermarks: watermarks(),
         }),
         Request::Residual(ResidualQuery { key: Bytes::from_static(b"a key") }),
+        Request::Feed(FeedRequest {
+            key: Some("room:7".into()),
+            prefix: "2026".into(),
+            part: Some((2, 8)),
+            cursor: "a cursor".into(),
+            from_now: true,
+            limit: 260,
+            wait_ms: 261,
+        }),
+        Request::FeedScan(FeedScan {
+            filter: FeedFilter { partitions: (520, 521), prefix: "app/".into(), is_exact: false },
+            after: Some(FEED_POSITION),
+            limit: 522,
+            subscribe: true,
+        }),
+        Request::FeedNotify(FeedFilter {
+            partitions: (530, 531),
+            prefix: "key".into(),
+            is_exact: true,
+        }),
+        Request::Markers(MarkerScan { partition: Some(540), after: "a key".into() }),
     ]
 }
 
@@ -701,6 +729,46 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 watermark: watermark(),
             }),
         ),
+        (
+            MessageKind::Feed,
+            Reply::Feed(FeedReply {
+                cursor: "a cursor".into(),
+                caught_up: true,
+                rows: FeedRow {
+                    key: "a".into(),
+                    deleted: false,
+                    context: "a context".into(),
+                    expires_ms: Some(7),
+                    reading: "a value".into(),
+                }
+                .encode_into(Vec::new())
+                .into(),
+            }),
+        ),
+        (
+            MessageKind::FeedScan,
+            Reply::FeedScanned(FeedScanReply {
+                end: FEED_POSITION,
+                is_cut: true,
+                epoch: 526,
+                horizon_ms: 527,
+                unverified: vec![0, 4],
+                entries: FeedEntry::encode_all(&[FeedEntry {
+                    stamp: FEED_POSITION.stamp,
+                    digest: Some(Digest([5; 16])),
+                    key: "a".into(),
+                }]),
+            }),
+        ),
+        (MessageKind::FeedNotify, Reply::FeedNotified(FeedNotified {})),
+        (
+            MessageKind::Markers,
+            Reply::Markers(MarkerScanReply {
+                horizon_ms: 541,
+                next: Some("b".into()),
+                keys: MarkerScanReply::encode_keys(&["a".into()]),
+            }),
+        ),
     ]
 }
 
@@ -764,6 +832,7 @@ fn bucket_spec() -> BucketSpec {
             value_bytes_max: Some(322),
             elements_max: Some(323),
             compression: Some(atoll_wire::bucket::Compression::None),
+            feed_retention_ms: Some(3_600_000),
         },
     }
 }

@@ -1,0 +1,253 @@
+//! The change feed, which delivers the current state of every row that has changed.
+//!
+//! A client requests a page from a coordinator ([`FeedRequest`]), which scans the feed index of
+//! each member ([`FeedScan`]) and reads the listed rows from a majority of their owners.
+
+use std::ops::RangeInclusive;
+
+use atoll_antientropy::Digest;
+use atoll_ring::Partition;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{limits::ROWS_MAX, parts};
+
+mod cursor;
+
+pub use cursor::FeedCursor;
+
+/// The retention of delete markers in a bucket that does not set it: 24 hours, in milliseconds.
+pub const RETENTION_MS_DEFAULT: u64 = 24 * 3_600_000;
+
+/// The valid retentions in milliseconds: one second to 365 days.
+pub const RETENTIONS_MS: RangeInclusive<u64> = 1000..=365 * RETENTION_MS_DEFAULT;
+
+/// Reads one page of a bucket's change feed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedRequest {
+    /// The only key whose rows are delivered.
+    pub key: Option<Bytes>,
+    /// The prefix of the sort keys if `key` is set, and otherwise of the keys.
+    pub prefix: Bytes,
+    /// The consumer's share of the partitions: its number, from 1, and the number of parts.
+    pub part: Option<(u16, u16)>,
+    /// The encoded [`FeedCursor`] of the previous page; empty for the first page.
+    pub cursor: Bytes,
+    /// If true and the cursor is empty, the existing rows are skipped.
+    pub from_now: bool,
+    /// The maximum number of changes, 1 to [`ROWS_MAX`].
+    pub limit: u16,
+    /// The time in milliseconds to wait for a change if the previous page had caught up.
+    pub wait_ms: u32,
+}
+
+/// One page of a change feed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedReply {
+    /// The encoded [`FeedCursor`] after this page.
+    pub cursor: Bytes,
+    /// True if the consumer now has every write that a majority of the owners had acknowledged
+    /// before the request.
+    pub caught_up: bool,
+    /// Tail: the encoded [`FeedRow`]s.
+    #[serde(skip)]
+    pub rows: Bytes,
+}
+
+/// The state of a changed row. Except for the key, the fields are those of a
+/// [`ReadResponse`](crate::ReadResponse).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FeedRow {
+    /// The record key.
+    pub key: Bytes,
+    /// True if the row has no value.
+    pub deleted: bool,
+    /// The context token.
+    pub context: Bytes,
+    /// The expiry time of a row that expires as a whole, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<u64>,
+    /// The encoded value.
+    pub reading: Bytes,
+}
+
+impl FeedRow {
+    /// Appends the row to a tail.
+    pub fn encode_into(&self, out: Vec<u8>) -> Vec<u8> {
+        let out = parts::write(&(self.deleted, self.expires_ms), out);
+        let out = out.expect("serializing to memory cannot fail");
+        let fields = [&self.key, &self.context, &self.reading];
+        fields.into_iter().fold(out, |out, field| parts::append(field, out))
+    }
+
+    /// Decodes a tail. Returns `None` if it is malformed or has too many rows.
+    pub fn decode_all(tail: &Bytes) -> Option<Vec<FeedRow>> {
+        parts::take_all(tail, ROWS_MAX, |remaining| {
+            let (deleted, expires_ms) = parts::take(remaining)?;
+            let mut field = || parts::take_raw(remaining);
+            Some(FeedRow {
+                deleted,
+                expires_ms,
+                key: field()?,
+                context: field()?,
+                reading: field()?,
+            })
+        })
+    }
+}
+
+/// The records that a consumer follows. A node also sends it to a subscribed coordinator when one
+/// of them has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FeedFilter {
+    /// The first and the last partition.
+    pub partitions: (u16, u16),
+    /// The prefix of the record keys.
+    pub prefix: Bytes,
+    /// If true, the record key must equal the prefix.
+    pub is_exact: bool,
+}
+
+impl FeedFilter {
+    /// Returns true if the filter selects a record.
+    pub fn matches(&self, partition: Partition, record_key: &[u8]) -> bool {
+        (self.partitions.0..=self.partitions.1).contains(&partition.0)
+            && record_key.starts_with(&self.prefix)
+            && (!self.is_exact || record_key.len() == self.prefix.len())
+    }
+
+    /// Returns the selected partitions.
+    pub fn each_partition(&self) -> impl Iterator<Item = Partition> + use<> {
+        (self.partitions.0..=self.partitions.1).map(Partition)
+    }
+}
+
+/// The reply to the notification of a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedNotified {}
+
+/// The place of an entry in the feed index of one node. Later entries have greater stamps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FeedStamp {
+    /// The number of the node's process that wrote the entry.
+    pub generation: u32,
+    /// A hybrid time in microseconds since the Unix epoch.
+    pub micros: u64,
+}
+
+/// A consumer's position in the feed index of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedPosition {
+    /// The name of the index. A node that does not know the name starts at its first entry.
+    pub index: u32,
+    /// The stamp up to which all entries are consumed.
+    pub stamp: FeedStamp,
+}
+
+/// Scans a node's feed index of a bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedScan {
+    /// The entries to return.
+    pub filter: FeedFilter,
+    /// The position after which to start; `None` for the first entry.
+    pub after: Option<FeedPosition>,
+    /// The maximum number of entries. With 0, the node returns only the end of its index.
+    pub limit: u16,
+    /// If true, the node notifies the sender of the next matching change.
+    pub subscribe: bool,
+}
+
+/// The result of a [`FeedScan`]. Everything that it reports is durable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedScanReply {
+    /// The position up to which the entries are complete. Some entries may lie beyond it.
+    pub end: FeedPosition,
+    /// True if the scan stopped before the end of the index.
+    pub is_cut: bool,
+    /// The epoch of the node's view when the scan began.
+    pub epoch: u64,
+    /// The time up to which the index may lack changes, in milliseconds since the Unix epoch.
+    pub horizon_ms: u64,
+    /// A bitmap of the partitions in which the node does not count toward a majority.
+    pub unverified: Vec<u8>,
+    /// Tail: the encoded [`FeedEntry`]s, in the order of their stamps.
+    #[serde(skip)]
+    pub entries: Bytes,
+}
+
+impl FeedScanReply {
+    /// Records that the node does not count in a partition.
+    pub fn set_unverified(&mut self, partition: Partition) {
+        let byte = partition.index() / 8;
+        self.unverified.resize(self.unverified.len().max(byte + 1), 0);
+        self.unverified[byte] |= 1 << (partition.0 % 8);
+    }
+
+    /// Returns true if the node does not count in a partition.
+    pub fn is_unverified(&self, partition: Partition) -> bool {
+        let byte = self.unverified.get(partition.index() / 8);
+        byte.is_some_and(|byte| byte & (1 << (partition.0 % 8)) != 0)
+    }
+}
+
+/// An entry of a feed index: the latest change of one record on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedEntry {
+    /// The place in the index.
+    pub stamp: FeedStamp,
+    /// The digest of the record after the change, or `None` if the change removed it.
+    pub digest: Option<Digest>,
+    /// The record key.
+    pub key: Bytes,
+}
+
+impl FeedEntry {
+    /// Encodes entries as a tail.
+    pub fn encode_all(entries: &[FeedEntry]) -> Bytes {
+        let write = |out, entry: &FeedEntry| {
+            let out = parts::write(&(entry.stamp, entry.digest), out);
+            parts::append(&entry.key, out.expect("serializing to memory cannot fail"))
+        };
+        entries.iter().fold(Vec::new(), write).into()
+    }
+
+    /// Decodes a tail. Returns `None` if it is malformed or has too many entries.
+    pub fn decode_all(tail: &Bytes) -> Option<Vec<FeedEntry>> {
+        parts::take_all(tail, ROWS_MAX, |remaining| {
+            let (stamp, digest) = parts::take(remaining)?;
+            Some(FeedEntry { stamp, digest, key: parts::take_raw(remaining)? })
+        })
+    }
+}
+
+/// Requests a node's horizon for a bucket, and a page of its delete markers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkerScan {
+    /// The partition of the markers; `None` requests only the horizon.
+    pub partition: Option<u16>,
+    /// The record key after which to start; empty for the first page.
+    pub after: Bytes,
+}
+
+/// The result of a [`MarkerScan`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkerScanReply {
+    /// See [`FeedScanReply::horizon_ms`]. It is read after the markers.
+    pub horizon_ms: u64,
+    /// The record key up to which the page is complete; `None` on the last page.
+    pub next: Option<Bytes>,
+    /// Tail: the record keys; see [`MarkerScanReply::encode_keys`].
+    #[serde(skip)]
+    pub keys: Bytes,
+}
+
+impl MarkerScanReply {
+    /// Encodes at most [`ROWS_MAX`] record keys as a tail.
+    pub fn encode_keys(keys: &[Bytes]) -> Bytes {
+        keys.iter().fold(Vec::new(), |out, key| parts::append(key, out)).into()
+    }
+
+    /// Decodes the tail. Returns `None` if it is malformed or has too many keys.
+    pub fn decode_keys(&self) -> Option<Vec<Bytes>> {
+        parts::take_all(&self.keys, ROWS_MAX, parts::take_raw)
+    }
+}

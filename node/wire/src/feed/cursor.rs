@@ -1,0 +1,115 @@
+//! The cursor of a change feed, and the filter to which it is bound.
+
+use std::collections::BTreeMap;
+
+use atoll_ring::{NodeId, Partitions};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{FeedFilter, FeedPosition, FeedRequest};
+use crate::{
+    BucketId, ErrorCode, Failure,
+    bucket::Definition,
+    limits::{KEY_BYTES_MAX, ROWS_MAX},
+    row_key,
+};
+
+/// The size of the checksum at the start of an encoded cursor.
+const CHECKSUM_BYTES: usize = 8;
+
+/// A consumer's progress. Any node can continue from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedCursor {
+    /// A time before the start of the last page that had caught up, or else of the first page, in
+    /// milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// True if the page that returned this cursor had caught up.
+    pub caught_up: bool,
+    /// The position in each member's index.
+    pub positions: BTreeMap<NodeId, FeedPosition>,
+}
+
+impl FeedCursor {
+    /// Encodes the cursor. `scope` is the result of [`PageToken::scope`](crate::PageToken::scope).
+    pub fn encode(&self, scope: BucketId, filter: &FeedFilter) -> Bytes {
+        let body = postcard::to_stdvec(self).expect("serializing to memory cannot fail");
+        [&checksum(scope, filter, &body)[..], &body].concat().into()
+    }
+
+    /// Decodes a cursor.
+    ///
+    /// # Errors
+    /// `BadPage` if it is damaged or was encoded with another scope or filter.
+    pub fn decode(bytes: &[u8], scope: BucketId, filter: &FeedFilter) -> Result<Self, Failure> {
+        let parts = bytes.split_first_chunk::<CHECKSUM_BYTES>();
+        let intact = parts.filter(|(sum, body)| **sum == checksum(scope, filter, body));
+        intact.and_then(|(_, body)| postcard::from_bytes(body).ok()).ok_or_else(|| {
+            let detail = "the cursor is damaged or belongs to another cluster, bucket, key, prefix \
+                          or part; omit it to read the feed from the start";
+            Failure::refused(ErrorCode::BadPage, detail)
+        })
+    }
+}
+
+fn checksum(scope: BucketId, filter: &FeedFilter, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let input = postcard::to_stdvec(&(scope, filter, body));
+    let hash = blake3::hash(&input.expect("serializing to memory cannot fail"));
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+impl FeedRequest {
+    /// Validates the request and returns the records that it selects.
+    ///
+    /// # Errors
+    /// `WrongKind` if the bucket lacks a feed or sort keys, `KeyLength`, or `BadRange` for an
+    /// invalid limit or part.
+    pub fn filter(
+        &self,
+        bucket: &Definition,
+        partitions: Partitions,
+    ) -> Result<FeedFilter, Failure> {
+        let bad_range = |detail: String| Err(Failure::refused(ErrorCode::BadRange, detail));
+        if !bucket.layout.feed {
+            let detail = format!(
+                "bucket `{}` has no change feed; create a bucket with --feed to follow its changes",
+                bucket.name
+            );
+            return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        }
+        if !(1..=ROWS_MAX).contains(&usize::from(self.limit)) {
+            return bad_range(format!("invalid limit: a page has 1 to {ROWS_MAX} changes"));
+        }
+        if self.prefix.len() > KEY_BYTES_MAX {
+            let bytes = self.prefix.len();
+            let detail = format!(
+                "a prefix may have at most {KEY_BYTES_MAX} bytes, but this one has {bytes}"
+            );
+            return Err(Failure::refused(ErrorCode::KeyLength, detail));
+        }
+        let is_sorted = bucket.layout.sorted;
+        if let Some(key) = &self.key {
+            if self.part.is_some() {
+                return bad_range("a key cannot be divided into parts; omit one of them".into());
+            }
+            if !self.prefix.is_empty() {
+                bucket.require_sorted()?;
+            }
+            let prefix = if is_sorted { row_key::encode(key, &self.prefix) } else { key.clone() };
+            row_key::check(&prefix, bucket)?;
+            let only = partitions.for_token(bucket.id().token(&prefix)).0;
+            return Ok(FeedFilter { partitions: (only, only), prefix, is_exact: !is_sorted });
+        }
+        let (number, count) = self.part.unwrap_or((1, 1));
+        if u32::from(count) > partitions.count() || !(1..=count).contains(&number) {
+            return bad_range(format!(
+                "invalid part {number}/{count}: use 1/N to N/N, where N is at most {}",
+                partitions.count()
+            ));
+        }
+        let end_of = |part: u16| partitions.count() * u32::from(part) / u32::from(count);
+        let [first, last] = [end_of(number - 1), end_of(number) - 1]
+            .map(|partition| u16::try_from(partition).expect("a partition number fits in u16"));
+        let prefix = if is_sorted { row_key::escape(&self.prefix) } else { self.prefix.clone() };
+        Ok(FeedFilter { partitions: (first, last), prefix, is_exact: false })
+    }
+}
