@@ -197,6 +197,10 @@ impl Cluster {
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             Request::History(_) => Scope::Shared,
             Request::Changes(_) => Scope::Shared,
+            Request::Feed(_)
+            | Request::FeedScan(_)
+            | Request::FeedNotify(_)
+            | Request::Markers(_) => Scope::Shared,
             Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
             _ => Scope::Background,
         }

@@ -31,6 +31,7 @@ use crate::{
 
 pub(crate) mod explain;
 pub(crate) mod fallbacks;
+pub(crate) mod feed;
 mod forward;
 pub(crate) mod get;
 pub(crate) mod list;

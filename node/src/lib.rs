@@ -68,6 +68,7 @@ pub use listen::advertised as advertised_address;
 pub use membership::startup::DATA_LOSS_MESSAGE;
 pub use membership::{FixedMembers, LogStatus, MembershipLog, MembershipProposeError};
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
+pub use replica::feed::notifications::FEED_WAITERS_MAX;
 pub use replica::lifecycle::DiskHistory;
 pub use request::load_shedding::IN_FLIGHT_LIMIT_MIN;
 pub use request::trace::TRACES_MAX;

@@ -11,6 +11,38 @@ use atoll_antientropy::{CausalContext, ChangeError, CrdtState, Operation, WriteS
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
+    /// A feed cursor is a time of writing, kept one second behind the present.
+    FeedConfidenceWindow,
+    /// A feed cursor is the highest dot of each coordinator.
+    FeedHighestDot,
+    /// A page of a feed scans only one member.
+    FeedOneOwner,
+    /// Only the coordinator of a write adds it to its feed index.
+    FeedOnlyCoordinatorLogs,
+    /// The rows that a move copies get no entry in the feed index.
+    FeedCopiesNotLogged,
+    /// A feed delivers the state of the owner that listed a row, without a quorum read.
+    FeedOwnersState,
+    /// A feed delivers a state that is not yet stored on a majority.
+    FeedNoBlockingRepair,
+    /// A feed passes an entry without including the record of the owner that listed it.
+    FeedWithoutReporter,
+    /// A feed passes a strong key that an undecided transaction has locked.
+    FeedPastIntent,
+    /// A node that has lost data accepts the positions in its previous feed index.
+    FeedSameLogAfterLoss,
+    /// The feed entry of a tombstone is removed with the tombstone.
+    FeedNoMarkers,
+    /// The feed entry of a corrupt record is removed with the record.
+    FeedNoMarkerAfterDamage,
+    /// An owner adopts a GC watermark without the delete markers.
+    FeedMarkersNotCopied,
+    /// Delete markers are dropped, but no cursor is refused.
+    FeedNoHorizon,
+    /// An owner adopts a GC watermark without the horizon of the feed.
+    FeedHorizonNotCopied,
+    /// The age of a feed cursor is that of the last stamp that it has passed.
+    FeedAgeByStamp,
     /// A request with a revoked certificate is served.
     IgnoreRevocation,
     /// Access is checked when a request arrives, and not again while it waits.
@@ -283,7 +315,23 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 133] = [
+    pub const ALL: [Mutation; 149] = [
+        Mutation::FeedConfidenceWindow,
+        Mutation::FeedHighestDot,
+        Mutation::FeedOneOwner,
+        Mutation::FeedOnlyCoordinatorLogs,
+        Mutation::FeedCopiesNotLogged,
+        Mutation::FeedOwnersState,
+        Mutation::FeedNoBlockingRepair,
+        Mutation::FeedWithoutReporter,
+        Mutation::FeedPastIntent,
+        Mutation::FeedSameLogAfterLoss,
+        Mutation::FeedNoMarkers,
+        Mutation::FeedNoMarkerAfterDamage,
+        Mutation::FeedMarkersNotCopied,
+        Mutation::FeedNoHorizon,
+        Mutation::FeedHorizonNotCopied,
+        Mutation::FeedAgeByStamp,
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,

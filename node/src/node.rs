@@ -37,7 +37,7 @@ use crate::{
     rebalance::{self, Rebalance, rebalancer},
     repair::{self, AntiEntropy, handoff, quarantine, scrub},
     replica::{
-        LocalReplica, buckets,
+        LocalReplica, buckets, feed,
         lifecycle::{DiskHistory, Lifecycle},
         permissions::Permissions,
         strong::min_revision,
@@ -352,7 +352,11 @@ impl Node {
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
         self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
-        self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
+        let purge = buckets::purge::purge_loop(self.replica.clone(), self.activity.clone());
+        let feeds = feed::maintenance::maintain(self.replica.clone());
+        self.tasks.spawn(async {
+            futures_util::future::join(purge, feeds).await;
+        });
         if let Some(period) = self.collector.period {
             self.tasks.spawn(gc::sweep::sweep_loop(self.collector.clone(), period));
             self.tasks.spawn(gc::round::leader_loop(self.collector.clone(), period));

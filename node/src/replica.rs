@@ -17,6 +17,7 @@ pub(crate) mod buckets;
 pub(crate) mod change_log;
 pub(crate) mod deltas;
 mod failures;
+pub(crate) mod feed;
 pub(crate) mod fence;
 mod fetch_handler;
 pub(crate) mod freshness;
@@ -104,6 +105,7 @@ pub(crate) struct LocalReplica {
     pub(crate) paxos: PaxosCounters,
     pub(crate) watches: Watches,
     pub(crate) changes: change_log::ChangeLog,
+    pub(crate) feed: feed::FeedIndex,
     pub(crate) freshness: freshness::Freshness,
     orphans: Mutex<OrphanedRows>,
     corrupt: AtomicU64,
@@ -133,6 +135,7 @@ impl LocalReplica {
             paxos: PaxosCounters::open(&disk)?,
             watches: Watches::default(),
             changes: change_log::ChangeLog::new(&cluster.secret),
+            feed: feed::FeedIndex::open(cluster.clone(), disk.clone(), lifecycle.start_id())?,
             freshness: freshness::Freshness::default(),
             orphans: Mutex::default(),
             corrupt: AtomicU64::new(0),

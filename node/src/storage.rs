@@ -25,6 +25,7 @@ mod damage;
 pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;
+pub mod feed_rows;
 pub mod guard;
 pub(crate) mod journal;
 pub mod lifetime_rows;
@@ -60,11 +61,13 @@ pub enum Keyspace {
     Trees,
     /// The rows of indexed buckets, ordered by key and value.
     ValueIndex,
+    /// The index of the change feeds; see [`feed_rows`].
+    Feed,
 }
 
 impl Keyspace {
     /// All keyspaces.
-    pub const ALL: [Keyspace; 9] = [
+    pub const ALL: [Keyspace; 10] = [
         Keyspace::Data,
         Keyspace::Hints,
         Keyspace::Meta,
@@ -74,6 +77,7 @@ impl Keyspace {
         Keyspace::Lifetimes,
         Keyspace::Trees,
         Keyspace::ValueIndex,
+        Keyspace::Feed,
     ];
 }
 

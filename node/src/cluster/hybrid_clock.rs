@@ -101,6 +101,13 @@ impl HybridClock {
         clock.wall_ms().checked_add_signed(ahead.checked_neg()?)?.checked_sub(margin)
     }
 
+    /// Returns a time that a majority of the members' clocks has not passed, or `None` if there are
+    /// too few samples. One wrong clock cannot move the result into the past.
+    pub(crate) fn majority_future_ms(&self, clock: &dyn Clock, others: usize) -> Option<u64> {
+        let ahead = self.ahead_of_each_ms(clock).into_iter().nth_back(others.div_ceil(2))?;
+        clock.wall_ms().checked_add_signed(ahead.checked_neg()?)
+    }
+
     /// Returns the offsets of the local wall clock from each sampled clock and from itself, in
     /// ascending order.
     fn ahead_of_each_ms(&self, clock: &dyn Clock) -> Vec<i64> {

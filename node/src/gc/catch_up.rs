@@ -18,7 +18,7 @@ use super::{
 use crate::{
     mutation::{self, Mutation},
     repair::exchange,
-    replica::watermarks::owns,
+    replica::{feed::markers, watermarks::owns},
 };
 
 /// Selects the partitions to compare.
@@ -84,6 +84,11 @@ async fn catch_up(
     }
     let _awaited = collector.replica.watermarks.await_watermarks(higher.clone());
     let mut compared = exchange::compare_fully(&collector.repair, peer, &to_compare).await;
+    higher.retain(|shard, _| compared.contains(&shard.partition));
+    // A tombstone that the comparison has not found has a marker by now.
+    if !markers::adopt(&collector.replica, peer, &higher).await {
+        return Err(GcStepError::NoResponse(peer));
+    }
     let (after, _) = call_member(collector, peer, request).await?;
     // A record that either side lost or handed off during the comparison would appear deleted.
     if (after.continuity, collector.replica.watermarks.continuity(&collector.replica))

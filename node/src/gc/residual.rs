@@ -12,7 +12,7 @@ use crate::{
         watermarks::KeyWatermark,
     },
     request::failed,
-    storage::{Keyspace, RowScan, StoreError, lifetime_rows, rows},
+    storage::{Keyspace, RowScan, StoreError, feed_rows::FeedRowKind, lifetime_rows, rows},
     threads::Scope,
 };
 
@@ -80,6 +80,9 @@ fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, 
     }
     for target in replica.hints.targets() {
         add(RowKind::Hint(target.0), disk.get(Keyspace::Hints, &rows::hint(target, row))?);
+    }
+    if let Some(marker) = FeedRowKind::Marker.row_for(row) {
+        add(RowKind::FeedMarker, disk.get(Keyspace::Feed, &marker)?);
     }
     let quarantined = disk.get(Keyspace::Quarantine, row)?;
     add(RowKind::Damaged, quarantined.or(replica.quarantine.covers(row).then(Bytes::new)));

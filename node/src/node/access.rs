@@ -33,9 +33,11 @@ enum RequiredPermission {
 impl RequiredPermission {
     fn for_request(request: &Request) -> RequiredPermission {
         match request {
-            Request::Get(_) | Request::List(_) | Request::Range(_) | Request::Explain(_) => {
-                RequiredPermission::Right(Right::Read)
-            }
+            Request::Get(_)
+            | Request::List(_)
+            | Request::Feed(_)
+            | Request::Range(_)
+            | Request::Explain(_) => RequiredPermission::Right(Right::Read),
             Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {
                 RequiredPermission::Right(Right::Write)
             }

@@ -19,13 +19,16 @@ use crate::{
         authorization::{self, AuthorizationDecision},
         catch_up,
     },
-    coordinate::{explain::explain, get::get, list::list, many::many, range::range, write::write},
+    coordinate::{
+        explain::explain, feed::changes, get::get, list::list, many::many, range::range,
+        write::write,
+    },
     fast_paths,
     gc::{member, residual},
     membership::{self, duplicate, startup},
     rebalance,
     repair::{self, dump},
-    replica::{self, buckets, fence, permissions, strong::min_revision},
+    replica::{self, buckets, feed, fence, permissions, strong::min_revision},
     request::{
         RequestContext, failed,
         fair_share::{Admission, UserPermit},
@@ -218,6 +221,7 @@ impl Node {
             | Request::Get(_)
             | Request::Many(_)
             | Request::Transact(_)
+            | Request::Feed(_)
             | Request::Range(_)
             | Request::List(_) => {
                 if envelope.role == Role::Node {
@@ -278,6 +282,22 @@ impl Node {
                     false => repair::ranges::handle_scan(&self.replica, caller.node, &args).await,
                 }
             })),
+            // The change feed.
+            Request::FeedScan(args) => HandlerReply::Deferred(Box::pin(async move {
+                let scanned =
+                    feed::scan::scan(&self.replica, caller.node.unwrap_or(me), ctx.bucket, &args);
+                scanned.await.map_or_else(failed, Reply::FeedScanned)
+            })),
+            Request::FeedNotify(filter) => {
+                self.replica.feed.notifications.wake(ctx.bucket, filter);
+                HandlerReply::Ready(Reply::FeedNotified(Default::default()))
+            }
+            Request::Markers(args) => HandlerReply::Deferred(Box::pin(async move {
+                feed::markers::scan(&self.replica, ctx.bucket, &args)
+                    .await
+                    .map_or_else(failed, Reply::Markers)
+            })),
+
             // Diagnostics.
             Request::Explain(args) => {
                 let key = args.key.clone();
@@ -428,6 +448,7 @@ impl Node {
                 ?partition,
                 "data loss accepted: the remaining data is treated as complete"
             );
+            feed::accept_loss(&self.replica);
             all.filter(is_selected).for_each(|partition| {
                 self.replica.unverified.accept_loss(partition);
                 self.replica.quarantine.accept_loss(partition);
@@ -602,6 +623,18 @@ impl Node {
                 }
                 Err(refusal) => HandlerReply::Ready(failed(refusal)),
             },
+            Request::Feed(args) => {
+                self.serve_key_request(envelope, me, b"", ctx, move |node, _, ctx| {
+                    let waits = args.wait_ms > 0;
+                    let page = changes(node.coordinator.clone(), args, ctx);
+                    match node.check_right(&caller, Right::Read, ctx) {
+                        // Waiting requests have their own limit.
+                        Ok(()) if waits => HandlerReply::Deferred(Box::pin(page)),
+                        Ok(()) => hold_until_reply(permit, page),
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
+                    }
+                })
+            }
             _ => unreachable!("only client requests are passed to serve_client"),
         }
     }

@@ -268,6 +268,11 @@ async fn adopt_watermarks(
     if mutation::is_on(Mutation::CopyWithoutWatermark) {
         return Ok(());
     }
+    if !crate::replica::feed::markers::adopt_horizons(&rebalance.replica, source, job.partition)
+        .await
+    {
+        return Err(CopyInterruption::WaitFor(source));
+    }
     let partition = BTreeSet::from([job.partition]);
     match catch_up::with_peer(&rebalance.collector, source, &partition, CompareMode::IfBehind).await
         == partition

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::job::CopyJob;
 use crate::{
     cluster::Cluster,
+    mutation::{self, Mutation},
     replica::{
         self, LocalReplica,
         buckets::bucket_of_row,
@@ -15,7 +16,7 @@ use crate::{
         strong::{StrongState, moves, owner},
         watermarks::KeyWatermark,
     },
-    storage::{RowWrite, commit::CommitTicket, record::StoredRecord, rows},
+    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord, rows},
 };
 
 /// The reason that rows were not joined.
@@ -70,6 +71,9 @@ pub(super) fn join(
             Some(row_writes) => writes.extend(row_writes),
             None => is_complete = false,
         }
+    }
+    if mutation::is_on(Mutation::FeedCopiesNotLogged) {
+        writes.retain(|write| write.space != Keyspace::Feed);
     }
     // Write even if incomplete: the trees were already updated.
     let written = replica.disk.write(writes, AckLevel::Written);

@@ -278,6 +278,7 @@ fn check_record(
         drop(replica.disk.write(writes, AckLevel::Written));
     }
     replica::lifetimes::rewrite_entry(replica, row)?;
+    replica::feed::entries::repair(replica, row)?;
     replica::value_index::rewrite_entries(replica, row, &record.state);
     Ok((row.len() + record.bytes.len()) as u64)
 }

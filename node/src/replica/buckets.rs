@@ -68,6 +68,8 @@ pub(crate) struct BucketCatalog {
     min_revision: AtomicU64,
     /// Notified when a bucket is dropped.
     dropped: Notify,
+    /// Notified when a bucket with a change feed is added or changed.
+    pub(crate) feed_changed: Notify,
     gossip: gossip::BucketGossip,
 }
 
@@ -146,6 +148,7 @@ impl BucketCatalog {
             any_strong,
             min_revision,
             dropped,
+            feed_changed: Notify::new(),
             gossip,
         })
     }
@@ -197,6 +200,15 @@ impl BucketCatalog {
     /// Returns true if the bucket is not in the registry, not even as dropped.
     pub(crate) fn is_unknown(&self, bucket: BucketId) -> bool {
         self.replication(bucket).n == 0
+    }
+
+    /// Returns the active buckets that have a change feed.
+    pub(crate) fn with_feed(&self) -> Vec<(BucketId, Arc<RegistryEntry>)> {
+        self.read(|state| {
+            let all =
+                state.registry.entries().filter(|(id, entry)| id.has_feed() && !entry.dropped);
+            all.map(|(id, entry)| (id, entry.clone())).collect()
+        })
     }
 
     /// Returns the bucket's entry if it can be read and written.
@@ -365,6 +377,9 @@ impl BucketCatalog {
     /// Queues the changed parts of the registry for disk. Writes queued later become durable no
     /// earlier.
     fn persist(&self, state: &mut CatalogState, changed: &[BucketId]) -> CommitTicket {
+        if changed.iter().any(|bucket| bucket.has_feed()) {
+            self.feed_changed.notify_one();
+        }
         Scope::Node.assert_held();
         let access = state.registry.access().clone();
         let replace_if_changed = |current: &mut Arc<AccessControl>| {

@@ -103,6 +103,7 @@ pub(crate) fn read_prior(
     row: &Bytes,
     from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
+    super::feed::entries::preload(replica, row)?;
     // The value index needs the previous value, which must be loaded before the first change.
     if !buckets::bucket_of_row(row).is_indexed()
         && let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)

@@ -7,7 +7,7 @@ use atoll_antientropy::{CrdtState, Digest, Kind};
 use atoll_wire::bucket::Compression;
 use bytes::Bytes;
 
-use super::{LocalReplica, buckets::bucket_of_row, change_log, value_index};
+use super::{LocalReplica, buckets::bucket_of_row, change_log, feed, value_index};
 use crate::mutation::{self, Mutation};
 use crate::storage::{
     Keyspace, RowWrite,
@@ -50,6 +50,10 @@ pub(crate) fn record_writes(
     if state.kind() != Kind::Strong && !is_omitted {
         change_log::append(replica, row, summary.digest, delta);
     }
+    #[cfg(feature = "mutations")]
+    if feed::mutations::hides(replica, row, note.is_some(), state) {
+        writes.retain(|write| write.space != Keyspace::Feed);
+    }
     RecordWrites { writes, summary, bytes }
 }
 
@@ -83,5 +87,6 @@ pub(crate) fn index_writes(
     writes.push(RowWrite { space: Keyspace::Digests, row: digest_row, value });
     let lifetime = |summary: Option<RecordSummary>| summary.map(|summary| summary.lifetime);
     replica.lifetimes.update(row, lifetime(before), lifetime(after), &mut writes);
+    feed::entries::update(replica, row, before, after, &mut writes);
     writes
 }

@@ -90,6 +90,7 @@ impl RequestOutcomes {
         let operation = match request {
             _ if envelope.role == Role::Node => return None,
             Request::Get(get) if get.newer_than.is_some() => ClientOperation::Watch,
+            Request::Feed(_) => ClientOperation::Watch,
             Request::Get(_) => ClientOperation::Read,
             Request::Write(_) => ClientOperation::Write,
             Request::StrongWrite(_) => ClientOperation::StrongWrite,

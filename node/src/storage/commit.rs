@@ -618,6 +618,8 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
         Keyspace::Lifetimes | Keyspace::ValueIndex => rows::partition_of_data(row),
         Keyspace::Hints => rows::partition_of_hint(row),
         Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
+        // The key of an entry does not contain its partition.
+        Keyspace::Feed => return Scope::Shared,
         Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)

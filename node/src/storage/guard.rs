@@ -10,6 +10,7 @@
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
 //! | `Meta`, `Mirror` | copied from the other; if both are bad, [`Store::lost`] at next start |
 //! | `Lifetimes` | its partitions are indexed again (`gc::reindex`) |
+//! | `Feed` | the index is renamed and repaired (`replica::feed`) |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
 //! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
 //!
@@ -211,6 +212,10 @@ impl GuardedStore {
         let unindexed = [Keyspace::Lifetimes, Keyspace::ValueIndex].map(damaged_in).concat();
         let reindex = |range| rows::reindex(range, self.count.load(Ordering::SeqCst));
         writes.extend(unindexed.iter().map(|range| meta::write(reindex(range), b"")));
+        if !damaged_in(Keyspace::Feed).is_empty() {
+            let row = Bytes::from_static(super::feed_rows::DAMAGE);
+            writes.push(meta::write_number(row, self.count.load(Ordering::SeqCst)));
+        }
         if !reconciled.lost.is_empty() {
             let reason = "both copies of some of the node's metadata were corrupt";
             tracing::error!("{reason}; its next start will assume that it has lost data");

@@ -248,7 +248,7 @@ pub fn belongs_in_backup(row: &[u8]) -> bool {
     [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED, REINDEX]
         .iter()
         .any(|prefix| row.starts_with(prefix))
-        || [VIEW, ACCESS, MIN_REVISION].contains(&row)
+        || [VIEW, ACCESS, MIN_REVISION, super::feed_rows::STATE].contains(&row)
 }
 
 /// The prefix of the rows that record quarantined ranges.

@@ -56,7 +56,7 @@ pub(crate) async fn get(
 }
 
 /// Like [`get`], but also returns the record from which the response was built.
-pub(super) async fn get_with_record(
+pub(crate) async fn get_with_record(
     strong: &Arc<StrongCoordinator>,
     get: GetRequest,
     ctx: RequestContext,

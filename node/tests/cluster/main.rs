@@ -35,6 +35,7 @@ mod expiry;
 mod explain;
 mod failing_disk;
 mod failures;
+mod feed;
 mod fencing;
 mod full_disk;
 mod gc;

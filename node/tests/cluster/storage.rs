@@ -65,8 +65,18 @@ fn check_snapshot(store: &dyn Store) {
 #[test]
 fn keyspace_numbers_are_stable() {
     let names = Keyspace::ALL.map(|space| (space as u8, format!("{space:?}")));
-    let expected =
-        ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror", "Lifetimes", "Trees"];
+    let expected = [
+        "Data",
+        "Hints",
+        "Meta",
+        "Digests",
+        "Quarantine",
+        "Mirror",
+        "Lifetimes",
+        "Trees",
+        "ValueIndex",
+        "Feed",
+    ];
     assert!(names.into_iter().eq((0..).zip(expected.map(String::from))));
 }
 

@@ -46,6 +46,7 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     let mut removed = 0;
     for bucket in &buckets {
         removed += purge_records(replica, activity, *bucket).await?;
+        replica::feed::maintenance::purge(replica, *bucket).await?;
         if bucket.is_indexed() {
             purge_value_index(replica, activity, *bucket).await?;
         }

@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 
 use super::{CommitQueue, io_pool::IoClass};
 use crate::storage::{
-    Keyspace, RowPage, RowScan, ScanDirection, Store, StoreError, StorePage, rows,
+    Keyspace, RowPage, RowScan, ScanDirection, Store, StoreError, StorePage,
+    feed_rows::FeedRowKind, rows,
 };
 
 /// The maximum number of concurrent jobs of one prefetch, and the minimum number of rows per job.
@@ -89,7 +90,13 @@ impl CommitQueue {
         self.prefetch_rows(rows).await;
     }
 
-    async fn prefetch_rows(&self, rows: Vec<(Keyspace, Bytes)>) {
+    async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>) {
+        // A step that changes a digest also reads the record's place in the feed index.
+        let digests = rows.iter().filter(|(space, _)| *space == Keyspace::Digests);
+        let stamps =
+            digests.filter_map(|(_, row)| FeedRowKind::Stamp.row_for(&rows::data_of_digest(row)));
+        let stamps: Vec<_> = stamps.map(|row| (Keyspace::Feed, row)).collect();
+        rows.extend(stamps);
         let job = |rows: &[(Keyspace, Bytes)]| {
             let rows = rows.to_vec();
             self.run_on_pool(IoClass::Prefetch, move |shared| {

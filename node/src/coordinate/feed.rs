@@ -1,0 +1,213 @@
+//! Coordinates one page of a change feed.
+//!
+//! A *pass* scans the feed index of every member that is up ([`answers`]), reads the listed rows
+//! from a majority of their owners ([`row`]), and moves the cursor past the entries of the rows
+//! that it has read. A request makes further passes only while it has nothing to deliver.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use atoll_wire::{
+    ErrorCode, Failure, PageToken, Reply,
+    feed::{FeedCursor, FeedFilter, FeedReply, FeedRequest},
+};
+use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Coordinator;
+use crate::{
+    mutation::{self, Mutation},
+    replica::feed::{earliest_now_ms, notifications::POLL_INTERVAL},
+    request::{RequestContext, failed},
+};
+
+mod answers;
+mod row;
+
+use answers::{Answers, ChangedRow, Coverage};
+
+/// The delay between a notification and the next pass. It lets the other owners store the change,
+/// so that the pass sees all their entries and the row is delivered once.
+const LINGER: Duration = Duration::from_millis(5);
+
+/// The delay before a pass that has found too few owners is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The size after which a page ends. Its last row may exceed it.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The number of rows that are read concurrently before their size is known, and at most.
+const FIRST_READS: usize = 16;
+const READS_MAX: usize = 128;
+
+/// Returns one page of a bucket's change feed.
+pub(crate) async fn changes(
+    coordinator: Arc<Coordinator>,
+    request: FeedRequest,
+    ctx: RequestContext,
+) -> Reply {
+    try_changes(&coordinator, &request, ctx).await.map_or_else(failed, Reply::Feed)
+}
+
+async fn try_changes(
+    coordinator: &Arc<Coordinator>,
+    request: &FeedRequest,
+    ctx: RequestContext,
+) -> Result<FeedReply, Failure> {
+    let (replica, view) = (&coordinator.replica, coordinator.cluster.view());
+    let filter =
+        request.filter(&replica.buckets.active(ctx.bucket)?.definition, view.partitions())?;
+    let scope = PageToken::scope(view.cluster(), ctx.bucket);
+    let cursor =
+        (!request.cursor.is_empty()).then(|| FeedCursor::decode(&request.cursor, scope, &filter));
+    let mut cursor = cursor.transpose()?;
+
+    let started = coordinator.clock.now();
+    let total = ctx.deadline.saturating_duration_since(started);
+    let wait = Duration::from_millis(request.wait_ms.into()).min(total - total / 16);
+    let (pass_time, mut give_up_at) = (total - wait, started + (total - wait) / 2);
+    let waiter =
+        (request.wait_ms > 0).then(|| replica.feed.notifications.enter(ctx.bucket, &filter));
+    let mut waiter = waiter.transpose()?;
+    let may_wait = waiter.is_some() && cursor.as_ref().is_some_and(|cursor| cursor.caught_up);
+    loop {
+        waiter.iter_mut().for_each(|waiter| waiter.notified.mark_unchanged());
+        replica.watches.check_not_draining()?;
+        let deadline = ctx.deadline.min(coordinator.clock.now() + pass_time);
+        let ctx = RequestContext { deadline, ..ctx };
+        let pass = FeedPass { coordinator, request, filter: &filter, may_wait, ctx };
+        let (next, rows) = match pass.run(cursor.as_ref()).await {
+            Ok(page) => page,
+            Err(failure)
+                if failure.code == ErrorCode::ReadQuorumNotMet
+                    && coordinator.clock.now() + RETRY_DELAY < give_up_at =>
+            {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
+        let is_done = match waiter.as_mut().filter(|_| may_wait) {
+            _ if !rows.is_empty() => true,
+            _ if !next.caught_up => coordinator.clock.now() >= give_up_at,
+            None => true,
+            Some(waiter) => {
+                let until = (started + wait).min(coordinator.clock.now() + POLL_INTERVAL);
+                if timeout_at(until, waiter.notified.changed()).await.is_ok() {
+                    sleep(LINGER).await;
+                }
+                give_up_at = coordinator.clock.now() + pass_time / 2;
+                coordinator.clock.now() >= started + wait
+            }
+        };
+        if is_done {
+            let cursor = next.encode(scope, &filter);
+            return Ok(FeedReply { cursor, caught_up: next.caught_up, rows });
+        }
+        cursor = Some(next);
+    }
+}
+
+/// One scan of the members' indexes, with the reads of the listed rows.
+struct FeedPass<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    request: &'a FeedRequest,
+    filter: &'a FeedFilter,
+    may_wait: bool,
+    ctx: RequestContext,
+}
+
+impl FeedPass<'_> {
+    /// Returns the next cursor and the encoded rows. `previous` is `None` for a new consumer.
+    async fn run(&self, previous: Option<&FeedCursor>) -> Result<(FeedCursor, Bytes), Failure> {
+        let (cluster, started) = (&self.coordinator.cluster, self.coordinator.clock.now());
+        let began_ms = earliest_now_ms(cluster);
+        let mut cursor = match (previous, began_ms) {
+            (Some(previous), _) => previous.clone(),
+            (None, Some(since_ms)) => FeedCursor { since_ms, ..FeedCursor::default() },
+            (None, None) => {
+                return Err(unavailable(format!(
+                    "{} has not reached a majority of the members since its start",
+                    cluster.id
+                )));
+            }
+        };
+        let skips_rows = previous.is_none() && self.request.from_now;
+        let limit = if skips_rows { 0 } else { self.request.limit };
+        let answers = Answers::collect(self, &cursor, limit).await?;
+        let shortfall = match answers.coverage(&cluster.view(), cursor.since_ms) {
+            Coverage::Complete => None,
+            Coverage::Missing(partition) => Some(unavailable(format!(
+                "too few owners of partition {partition} responded with complete data"
+            ))),
+            // The time of a new cursor passes the horizons after twice the clock bound.
+            Coverage::Expired if previous.is_none() => {
+                return Err(unavailable("nodes have just started to recover lost data".into()));
+            }
+            Coverage::Expired => {
+                let detail = "the cursor may have missed a delete: it has not caught up within the \
+                              bucket's feed retention, or the cluster has lost data. Discard your \
+                              copy and read the feed again without a cursor";
+                return Err(Failure::refused(ErrorCode::PositionLost, detail));
+            }
+        };
+        let halfway = started + self.ctx.deadline.saturating_duration_since(started) / 2;
+        let (read, rows) = self.read_rows(&answers.oldest_rows(limit.into()), halfway).await?;
+        let is_at_end = answers.advance(&mut cursor, &read);
+        cursor.positions.retain(|node, _| cluster.view().removal_epoch(*node).is_none());
+        cursor.caught_up = is_at_end && shortfall.is_none();
+        if cursor.caught_up {
+            cursor.since_ms = cursor.since_ms.max(began_ms.unwrap_or(0));
+        } else if shortfall.is_none() && mutation::is_on(Mutation::FeedAgeByStamp) {
+            let passed = cursor.positions.values().map(|position| position.stamp.micros / 1000);
+            cursor.since_ms = cursor.since_ms.max(passed.max().unwrap_or(0));
+        }
+        match shortfall {
+            Some(failure) if rows.is_empty() && is_at_end => Err(failure),
+            Some(_) | None => Ok((cursor, rows)),
+        }
+    }
+
+    /// Reads rows in order until the page is full, `end` has passed or a read fails. Returns their
+    /// record keys and their encoding.
+    ///
+    /// # Errors
+    /// The first row cannot be read.
+    async fn read_rows(
+        &self,
+        mut rows: &[ChangedRow],
+        end: Instant,
+    ) -> Result<(BTreeSet<Bytes>, Bytes), Failure> {
+        let (mut keys, mut tail, mut count) = (BTreeSet::new(), Vec::new(), FIRST_READS);
+        while !rows.is_empty() && (keys.is_empty() || self.coordinator.clock.now() < end) {
+            let mut reads = FuturesOrdered::new();
+            for changed in rows.iter().take(count) {
+                let scope = self.coordinator.cluster.scope_of(self.ctx.bucket, &changed.key);
+                reads.push_back(scope.wrap(row::read(self.coordinator, changed, self.ctx)));
+            }
+            rows = &rows[reads.len()..];
+            while let Some(result) = reads.next().await {
+                match result {
+                    Ok(row) if tail.len() < PAGE_BYTES => {
+                        tail = row.encode_into(tail);
+                        keys.insert(row.key);
+                    }
+                    Err(failure) if keys.is_empty() => return Err(failure),
+                    Ok(_) | Err(_) => return Ok((keys, tail.into())),
+                }
+            }
+            let row_bytes = tail.len() / keys.len();
+            count = (PAGE_BYTES.saturating_sub(tail.len()) / row_bytes).clamp(1, READS_MAX);
+        }
+        Ok((keys, tail.into()))
+    }
+}
+
+/// Returns the error for a page that may succeed later with the same cursor.
+fn unavailable(cause: String) -> Failure {
+    let detail = format!(
+        "cannot read the change feed: {cause}; try again with the same cursor (`atoll status` \
+         shows the nodes that are down or recovering)"
+    );
+    Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::ReadQuorumNotMet, detail) }
+}

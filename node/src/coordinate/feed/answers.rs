@@ -1,0 +1,204 @@
+//! Scans the feed indexes of the members, and merges their entries.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use atoll_antientropy::Digest;
+use atoll_ring::{MemberState, NodeId, Partition, Replication, View};
+use atoll_wire::{
+    Channel, Failure, Reply, Request,
+    feed::{FeedCursor, FeedEntry, FeedFilter, FeedPosition, FeedScan, FeedScanReply},
+};
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::FeedPass;
+use crate::{
+    mutation::{self, Mutation},
+    replica::{feed::scan::scan, fence},
+};
+
+/// The time, in addition to two round trips, for which a pass waits for a member that it does not
+/// need. A later pass reads that member's entries.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
+
+/// The responses to the scans of one pass.
+pub(super) struct Answers<'a> {
+    filter: &'a FeedFilter,
+    replication: Replication,
+    by_node: BTreeMap<NodeId, (FeedScanReply, Vec<FeedEntry>)>,
+}
+
+/// The extent to which a set of responses shows the writes that a majority has acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coverage {
+    Complete,
+    /// Too few owners of this partition count.
+    Missing(Partition),
+    /// A majority of some partition's owners may lack a change that the consumer has not received.
+    Expired,
+}
+
+/// A row that at least one member has listed.
+pub(super) struct ChangedRow {
+    /// The record key.
+    pub(super) key: Bytes,
+    /// The members that have listed a record, each with the digest in its entry.
+    pub(super) reporters: Vec<(NodeId, Digest)>,
+}
+
+impl<'a> Answers<'a> {
+    /// Scans the members that are up, from the cursor's positions.
+    pub(super) async fn collect(
+        pass: &FeedPass<'a>,
+        cursor: &FeedCursor,
+        limit: u16,
+    ) -> Result<Self, Failure> {
+        let (cluster, filter) = (&pass.coordinator.cluster, pass.filter);
+        let replication =
+            pass.coordinator.replica.buckets.active(pass.ctx.bucket)?.definition.replication();
+        let (view, now) = (cluster.view(), cluster.clock.now());
+        let mut nodes: Vec<NodeId> = match filter.partitions {
+            (first, last) if first == last => view.owners(Partition(first)).of(replication).all(),
+            _ => view.members().iter().map(|member| member.id).collect(),
+        };
+        nodes.retain(|node| {
+            view.member(*node).is_some_and(|member| member.state != MemberState::Dead)
+                && view.datacenter_of(*node).is_some_and(|id| replication.datacenters.contains(id))
+                && (*node == cluster.id || !cluster.failure_detector.is_down(*node))
+        });
+        if mutation::is_on(Mutation::FeedOneOwner) {
+            nodes.truncate(1);
+        }
+        let deadline = now + pass.ctx.deadline.saturating_duration_since(now) / 2;
+        let (mut pending, mut patience) = (FuturesUnordered::new(), STRAGGLER_WAIT);
+        for node in nodes {
+            let after = cursor.positions.get(&node).copied();
+            let request =
+                FeedScan { filter: filter.clone(), after, limit, subscribe: pass.may_wait };
+            pending.push(timeout_at(deadline, scan_member(pass, node, request, deadline)));
+            patience = patience.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
+        }
+        let mut answers = Answers { filter, replication, by_node: BTreeMap::new() };
+        loop {
+            match timeout(patience, pending.next()).await {
+                Ok(Some(answer)) => answers.by_node.extend(answer.ok().flatten()),
+                Err(_)
+                    if answers.coverage(&cluster.view(), cursor.since_ms) != Coverage::Complete => {
+                }
+                Ok(None) | Err(_) => return Ok(answers),
+            }
+        }
+    }
+
+    /// Checks that the responses include a majority of each owner set, and that those whose horizon
+    /// the cursor has passed intersect every majority. `view` must be the current view.
+    pub(super) fn coverage(&self, view: &View, since_ms: u64) -> Coverage {
+        let is_expired = |reply: &FeedScanReply| {
+            reply.horizon_ms > since_ms && !mutation::is_on(Mutation::FeedNoHorizon)
+        };
+        let reply_of = |node: &NodeId| self.by_node.get(node).map(|(reply, _)| reply);
+        let counts_everywhere = |reply: &FeedScanReply| {
+            reply.epoch == view.epoch().0 && reply.unverified.is_empty() && !is_expired(reply)
+        };
+        if view.members().iter().all(|member| reply_of(&member.id).is_some_and(counts_everywhere))
+            || (mutation::is_on(Mutation::FeedOneOwner) && !self.by_node.is_empty())
+        {
+            return Coverage::Complete;
+        }
+        let mut coverage = Coverage::Complete;
+        for partition in self.filter.each_partition() {
+            for owners in view.owners(partition).of(self.replication).lists() {
+                let replies = || owners.iter().filter_map(reply_of);
+                if 2 * replies().filter(|reply| is_expired(reply)).count() > owners.len() {
+                    return Coverage::Expired;
+                }
+                let counted = replies().filter(|reply| {
+                    reply.epoch >= view.last_changed(partition).0 && !reply.is_unverified(partition)
+                });
+                let complete = counted.clone().filter(|reply| !is_expired(reply));
+                if 2 * counted.count() <= owners.len() || 2 * complete.count() < owners.len() {
+                    coverage = Coverage::Missing(partition);
+                }
+            }
+        }
+        coverage
+    }
+
+    /// Returns up to `limit` rows in the order of their first entries. It stops at the *frontier*,
+    /// the earliest end of a response that was cut, so that the entries of one change mostly fall
+    /// into one page. Clocks thus affect only the number of duplicates.
+    pub(super) fn oldest_rows(&self, limit: usize) -> Vec<ChangedRow> {
+        let (mut all, mut frontier) = (Vec::new(), u64::MAX);
+        for (node, (reply, entries)) in &self.by_node {
+            // The time in a node's stamps can decrease at a restart.
+            let mut time = 0;
+            for entry in entries {
+                time = entry.stamp.micros.max(time);
+                all.push((time, *node, entry));
+            }
+            if reply.is_cut {
+                frontier = frontier.min(reply.end.stamp.micros.max(time));
+            }
+        }
+        all.sort_by_key(|(time, ..)| *time);
+        let (mut rows, mut indexes) = (Vec::<ChangedRow>::new(), BTreeMap::new());
+        for (time, node, entry) in all {
+            if time <= frontier && rows.len() < limit && !indexes.contains_key(&entry.key) {
+                indexes.insert(&entry.key, rows.len());
+                rows.push(ChangedRow { key: entry.key.clone(), reporters: Vec::new() });
+            }
+            if let Some(index) = indexes.get(&entry.key) {
+                rows[*index].reporters.extend(entry.digest.map(|digest| (node, digest)));
+            }
+        }
+        rows
+    }
+
+    /// Moves each position up to the first entry whose row has not been read. Returns true if all
+    /// have reached the end of their index.
+    pub(super) fn advance(&self, cursor: &mut FeedCursor, read: &BTreeSet<Bytes>) -> bool {
+        let mut is_at_end = true;
+        for (node, (reply, entries)) in &self.by_node {
+            let passed = entries.iter().take_while(|entry| read.contains(&entry.key)).count();
+            is_at_end &= passed == entries.len() && !reply.is_cut;
+            let stamp = match entries[..passed].last() {
+                _ if passed == entries.len() => reply.end.stamp,
+                Some(last) => last.stamp.min(reply.end.stamp),
+                None => continue,
+            };
+            cursor.positions.insert(*node, FeedPosition { stamp, ..reply.end });
+        }
+        is_at_end
+    }
+}
+
+/// Scans one member. On success, the local view is at least as new as the member's.
+async fn scan_member(
+    pass: &FeedPass<'_>,
+    node: NodeId,
+    request: FeedScan,
+    deadline: Instant,
+) -> Option<(NodeId, (FeedScanReply, Vec<FeedEntry>))> {
+    let (cluster, ctx) = (&pass.coordinator.cluster, pass.ctx);
+    let reply = if node == cluster.id {
+        scan(&pass.coordinator.replica, node, ctx.bucket, &request).await.ok()?
+    } else {
+        // Without an operation ID, the scans of an idle consumer do not slow down background work.
+        let envelope = cluster.envelope_for(deadline, 0, ctx.bucket);
+        let call =
+            cluster.transport.call(node, Channel::Bulk, envelope, Request::FeedScan(request));
+        let response = call.await;
+        cluster.failure_detector.record_result(node, &response);
+        let (epoch, Reply::FeedScanned(reply)) = response.ok()? else { return None };
+        if epoch > cluster.view().epoch() {
+            fence::catch_up(cluster, node, epoch, deadline).await;
+        }
+        (epoch <= cluster.view().epoch()).then_some(reply)?
+    };
+    let entries = FeedEntry::decode_all(&reply.entries)?;
+    Some((node, (reply, entries)))
+}

@@ -1,0 +1,208 @@
+//! Reads a changed row for a consumer.
+//!
+//! The state comes from a majority and is stored on a majority, so no later read returns an older
+//! one. It must also include the record of each *reporter*, an owner whose entry the cursor is
+//! about to pass. That owner does not list the record again when a second owner completes its
+//! majority.
+
+use std::{sync::Arc, time::Duration};
+
+use atoll_antientropy::{CausalContext, CrdtState, Digest, Dot, Kind, WatermarkedState};
+use atoll_paxos::Stamped as _;
+use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
+use atoll_transport::HandlerReply;
+use atoll_wire::{
+    Channel, ErrorCode, Failure, FetchRequest, GetRequest, ReadRepairMode, Reply, Request,
+    feed::FeedRow,
+};
+use tokio::time::{sleep, timeout_at};
+
+use super::{ChangedRow, unavailable};
+use crate::{
+    coordinate::{
+        self, Coordinator,
+        get::{ReadOptions, read_state},
+    },
+    mutation::{self, Mutation},
+    replica::{self, route::KeyRoute, strong::StrongState},
+    request::RequestContext,
+    strong,
+};
+
+/// The first and the longest delay before a row is read again.
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
+
+/// Returns the current state of a row. Must run in the scope of the row's partition.
+pub(super) async fn read(
+    coordinator: &Arc<Coordinator>,
+    row: &ChangedRow,
+    ctx: RequestContext,
+) -> Result<FeedRow, Failure> {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, row.key.clone())?;
+        let read = RowRead { coordinator, route, ctx };
+        if let Some((node, _)) = row.reporters.first()
+            && mutation::is_on(Mutation::FeedOwnersState)
+            && let Some(own) = Box::pin(read.fetch(*node)).await?
+        {
+            return Ok(read.describe(&own.state));
+        }
+        let (current, has_intent) = read.majority_state().await?;
+        let digest = current.state.digest();
+        let cause = if has_intent && row.reporters.iter().any(|(_, listed)| *listed == digest) {
+            // The transaction can commit, and be acknowledged, without a change to this record.
+            "a transaction has locked a changed key".to_owned()
+        } else if let Some(node) = read.find_newer_reporter(row, &current, digest).await? {
+            Box::pin(read.spread_from(node)).await;
+            format!("a change on {node} has not reached a majority of the owners")
+        } else {
+            return Ok(read.describe(&current.state));
+        };
+        if coordinator.clock.now() + backoff >= ctx.deadline {
+            return Err(unavailable(cause));
+        }
+        sleep(backoff).await;
+        backoff = BACKOFF_MAX.min(2 * backoff);
+    }
+}
+
+/// One attempt to read a row.
+struct RowRead<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    route: KeyRoute,
+    ctx: RequestContext,
+}
+
+impl RowRead<'_> {
+    /// Returns a strict majority read with blocking repair, whatever the bucket's defaults are.
+    fn majority_get(&self) -> GetRequest {
+        let (level, mut quorum) = (Some(ConsistencyLevel::Quorum), QuorumRequest::default());
+        if self.route.kind != Kind::Strong {
+            (quorum.r, quorum.pr, quorum.sloppy) = (level, level, Some(false));
+        }
+        let repair = match mutation::is_on(Mutation::FeedNoBlockingRepair) {
+            true => ReadRepairMode::None,
+            false => ReadRepairMode::Blocking,
+        };
+        let key = self.route.key.clone();
+        GetRequest { key, session: None, quorum, repair, newer_than: None, max_staleness_ms: None }
+    }
+
+    /// Returns the state of a majority, and whether it holds the intent of an undecided
+    /// transaction.
+    async fn majority_state(&self) -> Result<(WatermarkedState, bool), Failure> {
+        let (coordinator, get) = (self.coordinator, self.majority_get());
+        if self.route.kind == Kind::Strong {
+            let read = strong::read::get_with_record(&coordinator.strong, get, self.ctx);
+            let (_, record) = Box::pin(read).await?;
+            let has_intent = record.header().has_intent;
+            return Ok((record.0.into(), has_intent && !mutation::is_on(Mutation::FeedPastIntent)));
+        }
+        let options = ReadOptions {
+            quorum: coordinate::quorum(&get.quorum, &self.route)?,
+            repair: get.repair,
+            in_session: false,
+            required_context: CausalContext::new(),
+        };
+        Ok((read_state(coordinator, &self.route, options, self.ctx).await?, false))
+    }
+
+    /// Returns a reporter that still has the listed record, if `current` does not include it. A
+    /// record that has changed again has a later entry.
+    async fn find_newer_reporter(
+        &self,
+        row: &ChangedRow,
+        current: &WatermarkedState,
+        digest: Digest,
+    ) -> Result<Option<NodeId>, Failure> {
+        for (node, listed) in &row.reporters {
+            // A former owner hands its records off, which gives them entries on the new owners.
+            if *listed != digest
+                && self.route.owners(self.route.bucket_n()).contains(*node)
+                && !mutation::is_on(Mutation::FeedWithoutReporter)
+                && let Some(own) = Box::pin(self.fetch(*node)).await?
+                && own.state.digest() == *listed
+                && !includes(current, own)
+            {
+                return Ok(Some(*node));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the durable record of an owner, or `None` if it is corrupt.
+    async fn fetch(&self, owner: NodeId) -> Result<Option<WatermarkedState>, Failure> {
+        let (cluster, replica) = (&self.coordinator.cluster, &self.coordinator.replica);
+        let request = FetchRequest {
+            key: self.route.key.clone(),
+            durable: true,
+            hints: false,
+            bytes_max: 0,
+            known_digest: None,
+            ballot: None,
+        };
+        let envelope = self.route.envelope(cluster, self.ctx);
+        let call = async {
+            if owner != cluster.id {
+                let call = cluster.call_batched(owner, envelope, Request::Fetch(request));
+                return call.await.ok().map(|(_, reply)| reply);
+            }
+            Some(match replica::handle_fetch(replica, envelope, request, self.ctx) {
+                HandlerReply::Ready(reply) => reply,
+                HandlerReply::Deferred(reply) => reply.await,
+            })
+        };
+        match timeout_at(self.ctx.deadline, call).await.ok().flatten() {
+            Some(Reply::Fetched(fetched)) => Ok(replica.decode_fetched(self.ctx.bucket, &fetched)),
+            Some(Reply::Failed(failure)) if failure.code == ErrorCode::Corrupt => Ok(None),
+            _ => Err(unavailable(format!("{owner} did not return a row that it had listed"))),
+        }
+    }
+
+    /// Lets a reporter coordinate a read, which begins with its own record and stores the result on
+    /// a majority. The next local read does the same for this node.
+    async fn spread_from(&self, reporter: NodeId) {
+        let cluster = &self.coordinator.cluster;
+        if reporter != cluster.id {
+            let (envelope, get) = (self.route.envelope(cluster, self.ctx), self.majority_get());
+            let call =
+                cluster.transport.call(reporter, Channel::Request, envelope, Request::Get(get));
+            drop(timeout_at(self.ctx.deadline, call).await);
+        }
+    }
+
+    /// Describes a state without regard to the time. An expired value is delivered as deleted when
+    /// its owners have deleted it, so the result does not depend on the coordinator's clock.
+    fn describe(&self, state: &CrdtState) -> FeedRow {
+        let cluster = &self.coordinator.cluster;
+        let context = if self.route.kind == Kind::Strong {
+            self.coordinator.replica.paxos.seal(cluster)
+        } else {
+            let dots: Vec<Dot> = state.values().map(|(dot, _)| dot.clone()).collect();
+            self.route.seal_context(cluster, state.context(), &dots)
+        };
+        FeedRow {
+            key: self.route.key.clone(),
+            deleted: !state.has_value(0),
+            context,
+            expires_ms: state.expires_ms(0),
+            reading: state.read(0).encode().into(),
+        }
+    }
+}
+
+/// Returns true if a consumer that has `current` would learn nothing from an owner's record.
+fn includes(current: &WatermarkedState, own: WatermarkedState) -> bool {
+    if own.state.kind() == Kind::Strong {
+        let (current, own) = (StrongState(current.state.clone()), StrongState(own.state));
+        // The other owners may have collected a tombstone already.
+        return own.stamp() <= current.stamp() || (own.is_collectable() && current.revision() == 0);
+    }
+    current.covers_events(own.state.context()) && {
+        let mut joined = current.clone();
+        joined.join(own);
+        joined.state.read(0) == current.state.read(0)
+    }
+}

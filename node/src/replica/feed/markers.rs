@@ -1,0 +1,161 @@
+//! Delete markers, which keep the entry of a removed record in the index for the bucket's
+//! retention, so that a consumer learns of a delete whose tombstone has been collected.
+
+use atoll_ring::{NodeId, Partition};
+use atoll_wire::{
+    BucketId, Channel, Failure, Reply, Request, Shard, ShardWatermarks,
+    feed::{MarkerScan, MarkerScanReply},
+    limits::ROWS_MAX,
+};
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
+
+use super::{
+    entries::{IndexedRecord, queue, stored_digest},
+    maintenance::{PagedScan, throttle},
+};
+use crate::{
+    mutation::{self, Mutation},
+    replica::{LocalReplica, fence, storage_failure},
+    request::HOP_TIMEOUT,
+    storage::{
+        Keyspace, RowScan, StoreError,
+        feed_rows::{self, FeedRowKind},
+        rows,
+    },
+};
+
+/// The number of partitions whose markers are copied concurrently.
+const CONCURRENT_COPIES: usize = 16;
+
+/// Returns a bucket's horizon and a page of its markers to another owner.
+pub(crate) async fn scan(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    request: &MarkerScan,
+) -> Result<MarkerScanReply, Failure> {
+    let mut reply = MarkerScanReply::default();
+    if let Some(partition) = request.partition {
+        let prefix = FeedRowKind::Marker.row(bucket, &partition.to_be_bytes());
+        let after = [&prefix[..], &request.after].concat().into();
+        let page = replica.disk.read_page(RowScan::new(Keyspace::Feed, &prefix, Some(after))).await;
+        let page = page.map_err(|error| storage_failure(&error))?;
+        let key_of = |row: &Bytes| row.slice(prefix.len().min(row.len())..);
+        let keys: Vec<Bytes> =
+            page.rows.iter().take(ROWS_MAX).map(|(row, _)| key_of(row)).collect();
+        reply.next = keys.get(ROWS_MAX - 1).cloned().or(page.next.as_ref().map(key_of));
+        reply.keys = MarkerScanReply::encode_keys(&keys);
+    }
+    replica.feed.check().map_err(|error| storage_failure(&error))?;
+    Ok(MarkerScanReply { horizon_ms: replica.feed.horizon_ms(bucket), ..reply })
+}
+
+/// Copies a peer's markers and horizons for the shards whose GC watermarks this node is about to
+/// adopt. The records must have been compared already. Returns false if it must be repeated.
+pub(crate) async fn adopt(replica: &LocalReplica, peer: NodeId, shards: &ShardWatermarks) -> bool {
+    let mut jobs = Vec::new();
+    for (bucket, entry) in replica.buckets.with_feed() {
+        let (replication, kind) = (entry.definition.replication(), entry.definition.kind);
+        let own = shards.keys().filter(|it| **it == Shard::new(it.partition, replication, kind));
+        jobs.extend(own.map(|shard| copy(replica, peer, bucket, Some(shard.partition))));
+    }
+    let mut results = stream::iter(jobs).buffered(CONCURRENT_COPIES);
+    while let Some(result) = results.next().await {
+        if result.is_none() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Copies the horizons of the source of a move, which may be set even if it has collected nothing.
+/// Returns false if it must be repeated.
+pub(crate) async fn adopt_horizons(replica: &LocalReplica, source: NodeId, at: Partition) -> bool {
+    for (bucket, _) in replica.buckets.with_feed() {
+        if fence::stores_bucket(replica, at, bucket)
+            && copy(replica, source, bucket, None).await.is_none()
+        {
+            return false;
+        }
+    }
+    true
+}
+
+async fn copy(
+    replica: &LocalReplica,
+    peer: NodeId,
+    bucket: BucketId,
+    partition: Option<Partition>,
+) -> Option<()> {
+    let partition = partition.filter(|_| !mutation::is_on(Mutation::FeedMarkersNotCopied));
+    let (cluster, mut after) = (&replica.cluster, Bytes::new());
+    loop {
+        let request = Request::Markers(MarkerScan { partition: partition.map(|at| at.0), after });
+        let envelope = cluster.envelope_for(replica.clock.now() + HOP_TIMEOUT, 0, bucket);
+        let call = cluster.transport.call(peer, Channel::Bulk, envelope, request);
+        let (_, reply) = tokio::time::timeout(HOP_TIMEOUT, call).await.ok()?.ok()?;
+        let Reply::Markers(page) = reply else { return None };
+        if !mutation::is_on(Mutation::FeedHorizonNotCopied) {
+            replica.feed.raise_horizon(bucket, page.horizon_ms);
+        }
+        for key in page.decode_keys()? {
+            let row = rows::data(partition?, bucket, &key);
+            replica.disk.in_partition(&row, || add(replica, bucket, &row)).await.ok()?;
+        }
+        throttle(replica).await.ok()?;
+        let Some(next) = page.next else { return Some(()) };
+        after = next;
+    }
+}
+
+/// Stores a copied marker. It gets a new entry even if it had one, which may describe an earlier
+/// delete of the same row.
+fn add(replica: &LocalReplica, bucket: BucketId, row: &Bytes) -> Result<(), StoreError> {
+    if let Some(record) = IndexedRecord::find(replica, row)?
+        && !replica.buckets.is_dropped(bucket)
+    {
+        let mut writes = Vec::new();
+        record.append(stored_digest(replica, row)?, &mut writes);
+        record.mark(&mut writes);
+        queue(replica, writes);
+    }
+    Ok(())
+}
+
+/// Drops the markers of a bucket that were written before `cutoff_ms`, and raises its horizon.
+pub(super) async fn drop_expired(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    cutoff_ms: u64,
+) -> Result<(), StoreError> {
+    let time_of = |value: &[u8]| value.try_into().map_or(super::UNKNOWN_TIME, u64::from_be_bytes);
+    let mut scan = PagedScan::new(Keyspace::Feed, &FeedRowKind::Marker.row(bucket, b""));
+    while let Some(mut page) = scan.next(replica).await? {
+        let now_ms = replica.feed.latest_now_ms();
+        page.retain(|(_, value)| !(cutoff_ms..=now_ms).contains(&time_of(value)));
+        let times = page.iter().map(|(_, value)| time_of(value));
+        replica.feed.raise_horizon(bucket, times.filter(|ms| *ms < cutoff_ms).max().unwrap_or(0));
+        for (marker_row, value) in page {
+            let Some(row) = feed_rows::data_row(&marker_row, &value) else { continue };
+            let step = || -> Result<(), StoreError> {
+                let Some(record) = IndexedRecord::find(replica, &row)? else { return Ok(()) };
+                if replica.disk.get(Keyspace::Feed, &marker_row)?.as_ref() != Some(&value) {
+                    return Ok(());
+                }
+                let mut writes = Vec::new();
+                if time_of(&value) >= cutoff_ms {
+                    record.mark(&mut writes); // Its time was unknown, or is in the future.
+                } else {
+                    if stored_digest(replica, &row)?.is_none() {
+                        record.remove(&mut writes);
+                    }
+                    writes.push(feed_rows::write(marker_row.clone(), None));
+                }
+                queue(replica, writes);
+                Ok(())
+            };
+            replica.disk.in_partition(&row, step).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Returns the entries of the feed index after a consumer's position.
+
+use atoll_ring::{NodeId, View};
+use atoll_wire::{
+    BucketId, ErrorCode, Failure, RecoveryStatus,
+    feed::{FeedEntry, FeedFilter, FeedScan, FeedScanReply, FeedStamp},
+    limits::ROWS_MAX,
+};
+
+use crate::{
+    replica::{LocalReplica, recovery_status, storage_failure, strong},
+    storage::{
+        Keyspace, RowScan, StoreError,
+        feed_rows::{self, FeedRowKind},
+        guard::RowRange,
+        rows,
+    },
+    threads,
+};
+
+/// The maximum number of pages that one scan reads from the store in search of matching entries.
+const PAGES_MAX: usize = 16;
+
+/// Scans the index of a bucket for a coordinator.
+///
+/// # Errors
+/// The bucket is not active, the index is being repaired, or the storage failed.
+pub(crate) async fn scan(
+    replica: &LocalReplica,
+    coordinator: NodeId,
+    bucket: BucketId,
+    request: &FeedScan,
+) -> Result<FeedScanReply, Failure> {
+    replica.buckets.active(bucket)?;
+    let (feed, view) = (&replica.feed, replica.cluster.view());
+    if request.subscribe {
+        feed.notifications.subscribe(bucket, &request.filter, coordinator, replica.clock.now());
+    }
+    // A recovery that ends during the scan may have added entries that the scan does not see.
+    let mut reply = FeedScanReply { epoch: view.epoch().0, ..FeedScanReply::default() };
+    find_unverified(replica, &view, bucket, &request.filter, &mut reply);
+    let name = intact_name(replica)?;
+    reply.end = feed.next_position();
+    threads::wait_for_steps(); // An entry with a lower stamp may not be queued yet.
+    if request.limit > 0 {
+        let read = read_entries(replica, bucket, request).await;
+        let (entries, cut) = read.map_err(|error| storage_failure(&error))?;
+        reply.end.stamp = cut.map_or(reply.end.stamp, |cut| cut.min(reply.end.stamp));
+        (reply.entries, reply.is_cut) = (FeedEntry::encode_all(&entries), cut.is_some());
+    }
+    // A crash must not move an entry back to a place that the consumer has passed.
+    replica.disk.synced().done().await.map_err(|error| storage_failure(&error))?;
+    if intact_name(replica)? != name {
+        return Err(being_repaired(replica));
+    }
+    reply.horizon_ms = feed.horizon_ms(bucket);
+    Ok(reply)
+}
+
+fn intact_name(replica: &LocalReplica) -> Result<u32, Failure> {
+    match replica.feed.check().map_err(|error| storage_failure(&error))? {
+        (name, false) => Ok(name),
+        (_, true) => Err(being_repaired(replica)),
+    }
+}
+
+fn being_repaired(replica: &LocalReplica) -> Failure {
+    let detail = format!("{} is repairing its feed index", replica.cluster.id);
+    Failure::refused(ErrorCode::Corrupt, detail)
+}
+
+/// Returns the matching entries, and the stamp at which the scan stopped unless it reached the end.
+///
+/// It also returns the entries that were written since the scan began. Otherwise it would miss a
+/// record whose entry has just moved there.
+async fn read_entries(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    request: &FeedScan,
+) -> Result<(Vec<FeedEntry>, Option<FeedStamp>), StoreError> {
+    let (prefix, limit) = (FeedRowKind::Entry.row(bucket, b""), ROWS_MAX.min(request.limit.into()));
+    let known = request.after.filter(|position| replica.feed.recognizes(position));
+    let (mut stamp, mut entries) = (known.unwrap_or_default().stamp, Vec::<FeedEntry>::new());
+    for number in 0..PAGES_MAX {
+        let after = FeedRowKind::Entry.row(bucket, &feed_rows::encode_stamp(stamp));
+        let mut scan = RowScan::new(Keyspace::Feed, &prefix, Some(after));
+        if number == 0 {
+            scan.rows_max = limit + 1;
+        }
+        let page = replica.disk.read_page(scan).await?;
+        let decoded =
+            page.rows.iter().filter_map(|(row, value)| feed_rows::decode_entry(row, value));
+        for (_, entry) in decoded.filter(|(at, entry)| request.filter.matches(*at, &entry.key)) {
+            if let Some(last) = entries.get(limit - 1).map(|last| last.stamp) {
+                return Ok((entries, Some(last)));
+            }
+            entries.push(entry);
+        }
+        let Some(next) = page.next else { return Ok((entries, None)) };
+        stamp = feed_rows::stamp_of_entry(&next).unwrap_or(stamp);
+    }
+    Ok((entries, Some(stamp)))
+}
+
+/// Records the partitions in which this node may lack a write that it has acknowledged.
+fn find_unverified(
+    replica: &LocalReplica,
+    view: &View,
+    bucket: BucketId,
+    filter: &FeedFilter,
+    reply: &mut FeedScanReply,
+) {
+    use RecoveryStatus::{Partial, PartialRemotely, Verified};
+    let is_healthy = replica.lifecycle.recovery.is_complete()
+        && !replica.lifecycle.may_be_outdated()
+        && replica.unverified.partition_count(true) == 0
+        && replica.quarantine.range_count() == 0;
+    if is_healthy {
+        return;
+    }
+    let copies = replica.buckets.replication(bucket).n;
+    for partition in filter.each_partition().filter(|at| view.partitions().contains(*at)) {
+        let records = rows::data(partition, bucket, b"");
+        let status = recovery_status::for_bucket(replica, partition, bucket);
+        if !matches!(status, Verified | Partial | PartialRemotely)
+            || strong::is_barred_from_voting(replica, &records)
+            || replica.quarantine.has_range(&RowRange::for_prefix(&records), copies)
+        {
+            reply.set_unverified(partition);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The change feed under faults: a consumer receives every change, or its cursor is refused.
+//!
+//! The simulator's integration tests rerun the public tests, each with a deliberate bug that the
+//! test must detect.
+
+use std::time::Duration;
+
+use atoll_antientropy::Kind;
+use atoll_node::{
+    RECOVERY_DELAY,
+    storage::{Keyspace, Store as _, rows},
+};
+use atoll_paxos::TransactionPhase;
+use atoll_ring::{NodeId, TopologyChange};
+use atoll_wire::{
+    Channel, Envelope, ErrorCode, Reply, Request, Role, StrongWrite, WriteRequest,
+    feed::FeedRequest,
+};
+use tokio::time::sleep;
+
+use super::consumer::{FeedCluster, RETENTION, all_rows, one_key};
+use crate::cluster::r;
+
+const NONE: [&str; 0] = [];
+const RECOVERY_TIME: Duration = Duration::from_secs(RECOVERY_DELAY.as_secs() + 20);
+
+#[tokio::test(start_paused = true)]
+pub async fn write_to_any_majority_is_delivered_while_a_node_is_down() {
+    let mut feed = FeedCluster::start().await;
+    let mut consumer = feed.follow().await;
+    for number in 0..20 {
+        feed.put_on(2, &number.to_string(), "v").await;
+    }
+    feed.cluster.crash(NodeId(3));
+    assert_eq!(consumer.catch_up(&feed).await.len(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_without_a_majority_fails_and_its_cursor_stays_valid() {
+    let mut feed = FeedCluster::start().await;
+    feed.put("old", "v").await;
+    let (mut consumer, all) = (feed.follow().await, feed.cluster.up());
+    feed.put("new", "v").await;
+    let mut current = feed.follow().await;
+    feed.cluster.crash_all(&all[1..]);
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::ReadQuorumNotMet);
+    assert_eq!(current.refusal(&feed).await, ErrorCode::ReadQuorumNotMet);
+    feed.cluster.boot_all(&all[1..]).await;
+    feed.cluster.settle().await;
+    assert_eq!(consumer.catch_up(&feed).await, ["new=v", "old=v"]);
+    assert_eq!(consumer.delivered, 2, "a restart repeats nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_that_goes_back_across_a_restart_hides_no_change() {
+    let mut feed = FeedCluster::with(1, 1, Kind::Register, false).await;
+    let mut consumer = feed.follow().await;
+    feed.cluster.crash(NodeId(1));
+    feed.cluster.clock(NodeId(1)).jump(-600_000);
+    feed.cluster.boot(NodeId(1)).await;
+    feed.put("k", "v").await;
+    assert_eq!(consumer.catch_up(&feed).await, ["k=v"]);
+}
+
+/// The late write has an earlier time and a lower dot than one that the consumer has received.
+#[tokio::test(start_paused = true)]
+pub async fn write_that_spreads_late_is_delivered() {
+    let mut feed = FeedCluster::with(3, 3, Kind::Register, false).await;
+    let mut keys = (0..).map(|number| format!("m{number}"));
+    let next = keys.find(|key| feed.partition(key) == feed.partition("late")).expect("endless");
+    let first = feed.owners("late")[0];
+    feed.put_on(1, "late", "v").await;
+    feed.put_on(3, &next, "v").await;
+    feed.cluster.crash(first);
+    let mut consumer = feed.follow().await;
+    assert_eq!(consumer.rows().len(), 1);
+    feed.cluster.boot(first).await;
+    feed.cluster.settle().await;
+    feed.client().get(first, "late", &r(3)).await.expect("all owners are up");
+    feed.cluster.settle().await;
+    feed.cluster.crash(first);
+    assert_eq!(consumer.catch_up(&feed).await[0], "late=v");
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn write_on_one_owner_is_stored_on_a_majority_before_it_is_delivered() {
+    let mut feed = FeedCluster::start().await;
+    // The other nodes then read from each other, and not from n1.
+    for other in [2, 3].map(NodeId) {
+        feed.cluster.network.set_delay(other, NodeId(1), Duration::from_millis(20));
+    }
+    feed.cluster.settle().await;
+    for number in 0..20 {
+        feed.put_on(1, &number.to_string(), "v").await;
+    }
+    let delivered = feed.follow().await.rows();
+    assert_eq!(delivered.len(), 20);
+    feed.cluster.crash(NodeId(1));
+    assert_eq!(feed.follow().await.rows(), delivered);
+}
+
+/// The commit does not name `b`, which therefore keeps its intent as if its notification were late.
+#[tokio::test(start_paused = true)]
+pub async fn transaction_that_commits_on_another_key_is_delivered() {
+    let feed = FeedCluster::with(3, 3, Kind::Strong, false).await;
+    let mut consumer = feed.follow().await;
+    let (operation, epoch) = (feed.client().next_operation(), feed.cluster.view.epoch());
+    let step = async |key: &'static str, phase| {
+        let write = WriteRequest::put(key.into(), Default::default(), "v".into());
+        let request = Request::StrongWrite(StrongWrite { phase, ..write.into() });
+        let envelope = Envelope {
+            epoch,
+            remaining_ms: 1000,
+            operation,
+            bucket: feed.bucket,
+            trace: false,
+            role: Role::Node,
+        };
+        let port = feed.cluster.network.port(NodeId(2));
+        let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;
+        assert!(matches!(reply, Ok((_, Reply::Written(_)))), "{reply:?}");
+    };
+    step("b", TransactionPhase::Prepare { anchor: "a".into() }).await;
+    // An owner that stored the intent late would list the key again.
+    sleep(Duration::from_millis(50)).await;
+    let commit = async {
+        sleep(Duration::from_millis(50)).await;
+        step("a", TransactionPhase::Commit { others: Vec::new() }).await;
+    };
+    tokio::join!(consumer.catch_up(&feed), commit);
+    assert_eq!(consumer.catch_up(&feed).await, ["a=v", "b=v"]);
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn collected_delete_is_delivered_until_the_retention_ends() {
+    for kind in [Kind::Lww, Kind::Strong] {
+        let feed = FeedCluster::with(3, 3, kind, false).await;
+        feed.put("k", "v").await;
+        let mut consumer = feed.follow().await;
+        feed.delete_and_collect("k").await;
+        assert_eq!(consumer.clone().catch_up(&feed).await, NONE, "{kind}");
+        sleep(RETENTION * 3 / 2).await;
+        assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost, "{kind}");
+    }
+}
+
+/// The stamps of the node whose clock is ahead say nothing about the age of the cursor.
+#[tokio::test(start_paused = true)]
+pub async fn cursor_in_the_middle_of_a_backlog_expires() {
+    let feed = FeedCluster::with(3, 3, Kind::Register, false).await;
+    let mut consumer = feed.follow_with(FeedRequest { limit: 1, ..all_rows() }).await;
+    feed.cluster.clock(NodeId(3)).jump(3_600_000);
+    feed.put("a", "v").await;
+    feed.put("b", "v").await;
+    assert_eq!((consumer.page(&feed).await, consumer.rows()), (Ok(false), vec!["a=v".into()]));
+    feed.delete_and_collect("a").await;
+    sleep(RETENTION * 3 / 2).await;
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn rows_markers_and_the_horizon_move_with_their_partition() {
+    let mut feed = FeedCluster::with(3, 1, Kind::Register, false).await;
+    let mut consumer = feed.follow_with(one_key("k")).await;
+    feed.put("k", "v").await;
+    feed.move_away("k").await;
+    assert_eq!(consumer.catch_up(&feed).await, ["k=v"]);
+    feed.delete_and_collect("k").await;
+    feed.move_away("k").await;
+    assert_eq!(consumer.clone().catch_up(&feed).await, NONE);
+    sleep(RETENTION * 3 / 2).await;
+    feed.move_away("k").await;
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+    assert_eq!(feed.rows(Keyspace::Feed), 0);
+}
+
+/// Two tombstones are corrupted between the GC round and their removal.
+#[tokio::test(start_paused = true)]
+pub async fn corrupt_record_that_is_repaired_to_nothing_is_delivered_as_deleted() {
+    let mut feed = FeedCluster::with(3, 3, Kind::Register, false).await;
+    feed.put("k", "v").await;
+    let mut consumer = feed.follow().await;
+    feed.delete("k").await;
+    for store in [1, 2].map(|node| feed.cluster.store(NodeId(node))) {
+        while store.scan(Keyspace::Meta, rows::WATERMARK, None, 1) == Ok(Vec::new()) {
+            sleep(Duration::from_millis(5)).await;
+        }
+        assert!(store.damage(Keyspace::Data, &feed.row("k")));
+    }
+    sleep(RECOVERY_TIME).await;
+    feed.cluster.crash(NodeId(3));
+    assert_eq!(consumer.catch_up(&feed).await, NONE);
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn cursor_survives_the_loss_of_one_disk() {
+    let mut feed = FeedCluster::start().await;
+    let (mut consumer, first) = (feed.follow().await, feed.owners("k")[0]);
+    // The position then refers to a later generation than the first one of an empty disk.
+    feed.cluster.crash(first);
+    feed.cluster.boot(first).await;
+    feed.cluster.settle().await;
+    consumer.catch_up(&feed).await;
+    feed.cluster.wipe(first);
+    feed.cluster.boot(first).await;
+    feed.cluster.enable_anti_entropy();
+    sleep(RECOVERY_TIME).await;
+    feed.put_on(1, "k", "v").await;
+    assert_eq!(consumer.catch_up(&feed).await, ["k=v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrupt_index_is_repaired_from_the_records() {
+    let mut feed = FeedCluster::start().await;
+    feed.put("a", "old").await;
+    let (mut consumer, older) = (feed.follow().await, feed.cluster.store(NodeId(1)).copy());
+    feed.put("a", "new").await;
+    feed.put("b", "new").await;
+    feed.cluster.store(NodeId(1)).lose_rows(Keyspace::Feed, b"", None, Some(&older));
+    assert_eq!(consumer.clone().catch_up(&feed).await, ["a=new", "b=new"]);
+    feed.cluster.settle().await;
+    assert_eq!(feed.rows(Keyspace::Feed), 2 * 3 * 2);
+    // Two owners may have lost markers.
+    feed.cluster.store(NodeId(2)).lose_rows(Keyspace::Feed, b"", None, None);
+    feed.cluster.crash(NodeId(3));
+    feed.cluster.settle().await;
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+    assert_eq!(feed.follow().await.rows(), ["a=new", "b=new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_is_refused_after_all_disks_return_to_an_older_state() {
+    let mut feed = FeedCluster::start().await;
+    feed.put("kept", "v").await;
+    let all = feed.cluster.up();
+    let copies: Vec<_> = all.iter().map(|node| feed.cluster.backup(*node)).collect();
+    feed.put("lost", "v").await;
+    let mut consumer = feed.follow().await;
+    feed.cluster.crash_all(&all);
+    all.iter().zip(&copies).for_each(|(node, copy)| feed.cluster.lose_tail(*node, copy));
+    feed.cluster.boot_all(&all).await;
+    feed.cluster.enable_anti_entropy();
+    sleep(RECOVERY_TIME).await;
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+    assert_eq!(feed.follow().await.rows(), ["kept=v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_is_refused_after_an_accepted_loss() {
+    let feed = FeedCluster::start().await;
+    feed.put("k", "v").await;
+    let mut consumer = feed.follow().await;
+    for node in feed.cluster.up() {
+        feed.cluster.accept_loss(node, "k").await;
+    }
+    assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+    assert_eq!(feed.follow().await.rows(), ["k=v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_is_refused_only_if_a_majority_of_the_owners_is_declared_dead() {
+    let mut feed = FeedCluster::with(6, 3, Kind::Lww, false).await;
+    feed.put("k", "v").await;
+    let mut consumer = feed.follow().await;
+    for (count, expected) in [(1, Ok(true)), (2, Err(ErrorCode::PositionLost))] {
+        let dead = &feed.owners("k")[..count];
+        feed.cluster.crash_all(dead);
+        for node in dead {
+            feed.cluster.propose_change(TopologyChange::RemoveDead { node: *node }).await;
+        }
+        feed.cluster.wait_for_moves().await;
+        assert_eq!(consumer.page(&feed).await.map_err(|failure| failure.code), expected);
+    }
+}
