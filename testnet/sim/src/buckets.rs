@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{
-        KINDS, NARROW_BUCKET, NARROW_KEYS, NARROW_REPLICAS, REPLICATION_FACTOR, WIDE_BUCKET,
-        WIDE_KEYS, WIDE_REPLICAS,
+        KINDS, NARROW_BUCKET, NARROW_KEYS, NARROW_REPLICAS, REGISTER_BUCKET, REPLICATION_FACTOR,
+        WIDE_BUCKET, WIDE_KEYS, WIDE_REPLICAS,
     },
     world::SimWorld,
 };
@@ -46,11 +46,9 @@ pub async fn create_typed(world: &RefCell<SimWorld>, client_id: NodeId) {
     world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
 }
 
-/// Creates the sorted register bucket.
-pub async fn create_sorted(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let created =
-        create(world, client_id, crate::rows::BUCKET, Kind::Register, REPLICATION_FACTOR).await;
-    assert_eq!(created, crate::rows::register_bucket());
+/// Creates the register bucket that replaces the default one in a run with rows or change feeds.
+pub async fn create_registers(world: &RefCell<SimWorld>, client_id: NodeId) {
+    create(world, client_id, REGISTER_BUCKET, Kind::Register, REPLICATION_FACTOR).await;
 }
 
 /// Creates the strong bucket.
@@ -69,7 +67,8 @@ async fn create(
     kind: Kind,
     n: u8,
 ) -> BucketId {
-    let properties = Properties::default();
+    let feed_retention_ms = world.borrow().cluster.feed_retention_ms;
+    let properties = Properties { feed_retention_ms, ..Properties::default() };
     let pinned = world.borrow().cluster.narrow_bucket().datacenters.0.into_iter();
     let datacenters = pinned.filter(|_| name == NARROW_BUCKET).map(|(_, name)| name).collect();
     let change = RegistryChange::Create(BucketSpec {
@@ -77,11 +76,7 @@ async fn create(
         kind,
         n: Some(n),
         datacenters,
-        layout: if world.borrow().cluster.has_rows() {
-            crate::rows::layout(name)
-        } else {
-            Default::default()
-        },
+        layout: world.borrow().cluster.bucket_layout(name),
         properties,
     });
     let request =

@@ -86,6 +86,10 @@ pub struct SimCluster {
     register_bucket: BucketId,
     /// True if the run has the bucket [`WIDE_BUCKET`].
     pub is_wide: bool,
+    /// True if most registers and all strong keys are rows; see [`crate::rows`].
+    pub has_rows: bool,
+    /// The retention of all buckets, if they have change feeds.
+    pub feed_retention_ms: Option<u64>,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
     machines: BTreeMap<NodeId, SimMachine>,
@@ -171,6 +175,8 @@ impl SimCluster {
             buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_for_kind(kind))).collect(),
             register_bucket: BucketId::default_bucket(REPLICATION_FACTOR),
             is_wide: false,
+            has_rows: false,
+            feed_retention_ms: None,
             node_ready: Arc::new(Notify::new()),
             machines: (1..=nodes).map(machine).collect(),
         }
@@ -198,17 +204,24 @@ impl SimCluster {
         self.is_wide = true;
     }
 
-    /// Stores most registers and all strong keys as rows; see [`crate::rows`].
-    pub fn use_rows(&mut self) {
-        self.register_bucket = crate::rows::register_bucket();
-        for (kind, id) in &mut self.buckets {
-            *id = id.with_layout(&crate::rows::layout(kind.as_str()));
-        }
+    /// Selects the layout of the buckets, and replaces the default bucket by [`REGISTER_BUCKET`].
+    /// Must be called before any bucket is created.
+    pub fn use_layout(&mut self, has_rows: bool, feed_retention_ms: Option<u64>) {
+        (self.has_rows, self.feed_retention_ms) = (has_rows, feed_retention_ms);
+        self.register_bucket = self.bucket_id(REGISTER_BUCKET, Kind::Register, REPLICATION_FACTOR);
+        let id = |kind: Kind| (kind, self.bucket_id(kind.as_str(), kind, REPLICATION_FACTOR));
+        self.buckets = Kind::ALL.into_iter().map(id).collect();
     }
 
-    /// Returns true after [`SimCluster::use_rows`].
-    pub fn has_rows(&self) -> bool {
-        self.register_bucket.is_sorted()
+    /// Returns the layout with which the clients create a bucket.
+    pub fn bucket_layout(&self, name: &str) -> atoll_wire::bucket::Layout {
+        let mut layout = if self.has_rows { crate::rows::layout(name) } else { Default::default() };
+        layout.feed = self.feed_retention_ms.is_some();
+        layout
+    }
+
+    fn bucket_id(&self, name: &str, kind: Kind, replicas: u8) -> BucketId {
+        BucketId::new(name, kind.as_str(), replicas, 0).with_layout(&self.bucket_layout(name))
     }
 
     /// Makes all nodes use the real storage engine. Must be called before the first start.
@@ -494,11 +507,11 @@ impl SimCluster {
 
     fn split_name<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
         let Some((kind_name, key)) = name.split_once('/') else {
-            let registers =
-                |bucket, replicas| BucketId::new(bucket, Kind::Register.as_str(), replicas, 0);
             let bucket = match name {
                 _ if NARROW_KEYS.contains(&name) => self.narrow_bucket().id(),
-                _ if WIDE_KEYS.contains(&name) => registers(WIDE_BUCKET, WIDE_REPLICAS),
+                _ if WIDE_KEYS.contains(&name) => {
+                    self.bucket_id(WIDE_BUCKET, Kind::Register, WIDE_REPLICAS)
+                }
                 _ => self.register_bucket,
             };
             return (bucket, name);
@@ -586,6 +599,9 @@ pub const WIDE_REPLICAS: u8 = REPLICATION_FACTOR + 2;
 
 /// The keys in [`WIDE_BUCKET`].
 pub const WIDE_KEYS: [&str; 3] = ["s", "t", "u"];
+
+/// The bucket of most registers in a run with rows or change feeds.
+pub const REGISTER_BUCKET: &str = "followed";
 
 /// Returns the ID of the bucket named after `kind`.
 fn bucket_for_kind(kind: Kind) -> BucketId {

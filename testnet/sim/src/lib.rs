@@ -32,6 +32,7 @@ pub mod cluster;
 pub mod durable_copies;
 pub mod engine_disk;
 pub mod faults;
+pub mod feed;
 pub mod kinds;
 pub mod kv679;
 pub mod locks;

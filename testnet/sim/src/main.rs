@@ -45,6 +45,7 @@ Examples:
   atoll-sim --from-commit $(git rev-parse HEAD) --count 100
   atoll-sim --seeds 17 --trace 17.trace   write the trace of one run
   atoll-sim --mutations                    check that injected bugs are detected
+  atoll-sim --profile feed                consumers of change feeds
   atoll-sim --profile datacenters         several datacenters, cuts between them, their levels
   atoll-sim --profile staleness           about 3,500 reads with a staleness bound per seed
   atoll-sim --scenario kv679              run only the kv679 model

@@ -35,6 +35,22 @@ const DATA_LOSS_FAULTS: &str = "wipe,isolated,flapping,loss";
 /// Returns the command-line name of a mutation.
 pub fn name(mutation: Mutation) -> &'static str {
     match mutation {
+        Mutation::FeedConfidenceWindow => "feed-confidence-window",
+        Mutation::FeedHighestDot => "feed-highest-dot",
+        Mutation::FeedOneOwner => "feed-one-owner",
+        Mutation::FeedOnlyCoordinatorLogs => "feed-only-coordinator-logs",
+        Mutation::FeedCopiesNotLogged => "feed-copies-not-logged",
+        Mutation::FeedOwnersState => "feed-owners-state",
+        Mutation::FeedNoBlockingRepair => "feed-no-blocking-repair",
+        Mutation::FeedWithoutReporter => "feed-without-reporter",
+        Mutation::FeedPastIntent => "feed-past-intent",
+        Mutation::FeedSameLogAfterLoss => "feed-same-log-after-loss",
+        Mutation::FeedNoMarkers => "feed-no-markers",
+        Mutation::FeedNoMarkerAfterDamage => "feed-no-marker-after-damage",
+        Mutation::FeedMarkersNotCopied => "feed-markers-not-copied",
+        Mutation::FeedNoHorizon => "feed-no-horizon",
+        Mutation::FeedHorizonNotCopied => "feed-horizon-not-copied",
+        Mutation::FeedAgeByStamp => "feed-age-by-stamp",
         Mutation::IgnoreRevocation => "ignore-revocation",
         Mutation::CheckAccessOnce => "check-access-once",
         Mutation::SkipAccessBarrier => "skip-access-barrier",
@@ -202,6 +218,8 @@ pub enum SearchScope {
     Backup,
     /// The scenario in [`crate::access`].
     Access,
+    /// The fixed seeds of the profile `feed`, with only registers.
+    Feed,
     /// The single-key model.
     Model,
     /// No search, because too few seeds trigger the bug. A scripted test in `tests/` covers it.
@@ -239,6 +257,22 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::SkipAccessBarrier
         | Mutation::TrustLostAccess
         | Mutation::IgnoreSuspension => SearchScope::Access,
+        Mutation::FeedNoMarkers
+        | Mutation::FeedNoHorizon
+        | Mutation::FeedOnlyCoordinatorLogs
+        | Mutation::FeedOwnersState
+        | Mutation::FeedOneOwner => SearchScope::Feed,
+        Mutation::FeedPastIntent
+        | Mutation::FeedConfidenceWindow
+        | Mutation::FeedHighestDot
+        | Mutation::FeedCopiesNotLogged
+        | Mutation::FeedNoBlockingRepair
+        | Mutation::FeedWithoutReporter
+        | Mutation::FeedSameLogAfterLoss
+        | Mutation::FeedNoMarkerAfterDamage
+        | Mutation::FeedMarkersNotCopied
+        | Mutation::FeedHorizonNotCopied
+        | Mutation::FeedAgeByStamp => SearchScope::ScenarioTest,
         Mutation::TrustOtherRole => SearchScope::Model,
         Mutation::BackupWithoutPause
         | Mutation::BackupIgnoresExpiry
@@ -390,6 +424,9 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let seeds = format!("{}..{}", seeds.start(), seeds.end());
     match search_scope(mutation) {
         SearchScope::ScenarioTest => return Ok(None),
+        SearchScope::Feed => {
+            command.args(["--registers-only", "--seeds", &seeds, "--profile", "feed"])
+        }
         SearchScope::Model => command.args(["--scenario", "kv679"]),
         SearchScope::Registers | SearchScope::Gc => {
             command.args(["--registers-only", "--seeds", &seeds])

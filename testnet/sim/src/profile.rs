@@ -13,6 +13,9 @@ pub enum SimProfile {
     /// One datacenter.
     #[default]
     Basic,
+    /// One datacenter, a change feed on every bucket, and consumers that pause and resume. Every
+    /// third seed also uses rows.
+    Feed,
     /// Two or three datacenters, with the levels for them, a pinned bucket, faults of whole
     /// datacenters, and datacenters that are added and removed.
     Datacenters,
@@ -28,6 +31,7 @@ impl SimProfile {
     pub fn as_str(self) -> &'static str {
         match self {
             SimProfile::Basic => "basic",
+            SimProfile::Feed => "feed",
             SimProfile::Datacenters => "datacenters",
             SimProfile::Staleness => "staleness",
             SimProfile::Rows => "rows",
@@ -73,6 +77,7 @@ impl Layout {
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xdc46).next_u64());
         match profile {
             SimProfile::Basic => Layout::single(nodes),
+            SimProfile::Feed => Layout::single(nodes),
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
             SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
             SimProfile::Rows | SimProfile::Staleness | SimProfile::Datacenters => Layout {

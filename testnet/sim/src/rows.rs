@@ -7,34 +7,23 @@
 
 use std::collections::BTreeMap;
 
-use atoll_antientropy::Kind;
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{
-    BucketId,
     bucket::Layout,
     range::{Interval, Intervals, RangeReply, RangeRequest, RangeRow, page_boundary},
     row_key,
 };
 use bytes::Bytes;
 
-use crate::{cluster::REPLICATION_FACTOR, world::SimWorld};
-
-/// The name of the sorted register bucket.
-pub const BUCKET: &str = "rows";
+use crate::{cluster::REGISTER_BUCKET, world::SimWorld};
 
 /// Returns the layout that the profile gives to a bucket.
 pub fn layout(bucket: &str) -> Layout {
     match bucket {
-        BUCKET => Layout { index: Some(Layout::WHOLE_VALUE.into()), ..Layout::sorted() },
+        REGISTER_BUCKET => Layout { index: Some(Layout::WHOLE_VALUE.into()), ..Layout::sorted() },
         "strong" => Layout::sorted(),
         _ => Layout::default(),
     }
-}
-
-/// Returns the ID of the sorted register bucket.
-pub fn register_bucket() -> BucketId {
-    BucketId::new(BUCKET, Kind::Register.as_str(), REPLICATION_FACTOR, 0)
-        .with_layout(&layout(BUCKET))
 }
 
 /// Returns the record key of the row with this sort key.

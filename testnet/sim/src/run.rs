@@ -32,7 +32,7 @@ use crate::{
     cluster::{NARROW_KEYS, RowContent, SimCluster, WIDE_KEYS, WIDE_REPLICAS, decode_row, row_key},
     durable_copies,
     faults::SimFaultKind,
-    kinds, locks,
+    feed, kinds, locks,
     mutations::{
         SearchScope, affects_recovery, affects_strong_keys, affects_watches, search_scope,
     },
@@ -164,9 +164,6 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         downtime_max: Duration::from_secs(rng.choose(&[100_000, 100_000, 6])),
     };
     let mut cluster = SimCluster::with_layout(layout, limits, &mut rng);
-    if settings.profile == SimProfile::Rows {
-        cluster.use_rows();
-    }
     let keys = ["a", "b", "c", "d"][..rng.between(2, 4) as usize].iter();
     let mut keys: Vec<String> =
         keys.chain(&COLD_KEYS).chain(&NARROW_KEYS).map(|key| (*key).to_owned()).collect();
@@ -181,13 +178,22 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             [cut, cut, blackout].into_iter().filter(is_allowed).filter(|_| rng.happens(600));
         fault_kinds.extend(drawn.collect::<Vec<_>>());
     }
+    let has_feeds = settings.profile == SimProfile::Feed;
+    let has_rows = settings.profile == SimProfile::Rows || (has_feeds && seed.is_multiple_of(3));
+    if has_rows || has_feeds {
+        cluster.use_layout(has_rows, has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)));
+    }
+    if has_feeds {
+        // No node can detect this fault, so none can tell a consumer that its copy is too new.
+        fault_kinds.retain(|kind| *kind != SimFaultKind::Rollback);
+    }
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
     // The guarantees of counters and sessions do not survive a rollback of the entire cluster.
     let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
     // Searches for other bugs use no strong keys, so that the seeds that catch rare bugs still do.
     let has_strong =
         // The in-memory log supports only one process per node.
-        all_kinds && settings.mutation.is_none_or(affects_strong_keys) && !fault_kinds.contains(&SimFaultKind::Twin);
+        all_kinds && (has_feeds || settings.mutation.is_none_or(affects_strong_keys)) && !fault_kinds.contains(&SimFaultKind::Twin);
     // For the same reason, searches for other strong-key bugs use no locks or watchers.
     let has_locks =
         has_strong && settings.mutation.is_none_or(|mutation| mutation == Mutation::IgnoreToken);
@@ -202,6 +208,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         // bugs still do.
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x71de).next_u64());
         let may_be_wide = !has_datacenters
+            && !has_feeds
             && settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
         if may_be_wide && has_ring_faults && nodes >= u32::from(WIDE_REPLICAS) && rng.happens(400) {
             cluster.widen(&mut rng);
@@ -210,7 +217,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     }
     // GC also has a separate stream, and is disabled in searches for other bugs.
     let mut gc_rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xf100).next_u64());
-    let has_gc = settings.mutation.is_none_or(|mutation| search_scope(mutation) == SearchScope::Gc);
+    let has_gc = has_feeds
+        || settings.mutation.is_none_or(|mutation| search_scope(mutation) == SearchScope::Gc);
     if has_gc {
         cluster.gc_period = Some(Duration::from_millis(gc_rng.choose(&GC_PERIODS_MS)));
         keys.extend(QUEUE_KEYS.map(str::to_owned));
@@ -238,7 +246,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let first_watcher = first_lock_client + if has_locks { locks::CLIENTS } else { 0 };
     let clients = first_watcher + if has_watchers { watch::CLIENTS } else { 0 };
     let backups = backup::BackupClient::draw(seed, settings, clients).filter(|_| has_strong);
-    let all_clients = clients + u32::from(backups.is_some());
+    let first_consumer = clients + u32::from(backups.is_some());
+    let all_clients = first_consumer + if has_feeds { feed::CLIENTS } else { 0 };
     let mut nemesis = Nemesis::new(rng.split(), fault_kinds, fault_pause_ms, all_clients);
     let operator_address = NodeId(FIRST_CLIENT_ID + sessions + 1);
     let ring_pause_ms = rng.choose(&[300, 1500, 5000]);
@@ -298,9 +307,6 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
 
     nemesis.begin(&world).await;
     buckets::create_narrow(&world, NodeId(FIRST_CLIENT_ID)).await;
-    if settings.profile == SimProfile::Rows {
-        buckets::create_sorted(&world, NodeId(FIRST_CLIENT_ID)).await;
-    }
     if is_wide {
         buckets::create_wide(&world, NodeId(FIRST_CLIENT_ID)).await;
     }
@@ -310,6 +316,10 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if has_strong {
         buckets::create_strong(&world, NodeId(FIRST_CLIENT_ID + first_strong_client)).await;
     }
+    if has_rows || has_feeds {
+        buckets::create_registers(&world, NodeId(FIRST_CLIENT_ID)).await;
+    }
+    let mut consumers = feed::consumers(&world.borrow(), seed, first_consumer..all_clients);
     let until = Instant::now() + phase;
     let workload = async {
         let faults = async {
@@ -328,6 +338,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let strong_tasks = join_all(strong_clients.into_iter().map(|client| client.run(&world)));
         let lock_tasks = join_all(lock_clients.into_iter().map(|worker| worker.run(&world)));
         let strong_tasks = join(strong_tasks, lock_tasks);
+        let typed_tasks =
+            join(typed_tasks, join_all(consumers.iter_mut().map(|consumer| consumer.run(&world))));
         let backup_tasks = join_all(backups.iter().map(|client| client.run(&world)));
         let (_, backups) = join(
             join5(faults, operator_task, register_tasks, typed_tasks, strong_tasks),
@@ -338,7 +350,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         if has_ring_faults {
             finish_topology_changes(&world, &mut nemesis, &mut operator).await;
         }
-        await_convergence(&world, &mut nemesis, final_reader).await;
+        await_convergence(&world, &mut nemesis, final_reader, &mut consumers).await;
     };
     let watcher_rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x3a7c).next_u64());
     watch::run_during(Box::pin(workload), &world, watcher_rng, first_watcher..clients).await;
@@ -496,6 +508,7 @@ async fn await_convergence(
     world: &RefCell<SimWorld>,
     nemesis: &mut Nemesis,
     mut final_reader: RegisterClient,
+    consumers: &mut [feed::FeedConsumer],
 ) {
     let started_at = Instant::now();
     let keys = world.borrow().keys.clone();
@@ -548,6 +561,7 @@ async fn await_convergence(
     final_reader.check_value_indexes(world).await;
     kinds::read_all(world, FINAL_READER).await;
     strong::read_all(world, FINAL_READER).await;
+    join_all(consumers.iter_mut().map(|consumer| consumer.finish(world))).await;
     settle().await; // A strong read may run a Paxos round. The checker reports any difference.
     let at_us = world.borrow().recorder.now_us();
     world.borrow_mut().recorder.event(atoll_check::HistoryEvent::Converged { at_us });

@@ -61,6 +61,12 @@ pub struct SimStats {
     pub fenced: u64,
     /// Updates delivered to watchers.
     pub watched: u64,
+    /// Changes that feeds have delivered.
+    pub feed_changes: u64,
+    /// Pages of feeds that had caught up.
+    pub feed_caught_up: u64,
+    /// Feed cursors that were refused.
+    pub feed_expired: u64,
     /// Requests whose session guarantees could not be satisfied.
     pub not_satisfied: u64,
     /// Topology changes made by the operator.
@@ -118,6 +124,9 @@ impl SimStats {
         self.transactions += other.transactions;
         self.fenced += other.fenced;
         self.watched += other.watched;
+        self.feed_changes += other.feed_changes;
+        self.feed_caught_up += other.feed_caught_up;
+        self.feed_expired += other.feed_expired;
         self.not_satisfied += other.not_satisfied;
         self.ring_changes += other.ring_changes;
         self.ring_refused += other.ring_refused;
@@ -189,6 +198,13 @@ impl fmt::Display for SimStats {
              watch updates",
             self.strong_writes, self.strong_reads, self.transactions, self.fenced, self.watched
         )?;
+        if self.feed_changes > 0 {
+            writeln!(
+                f,
+                "  change feeds          {} changes, {} pages caught up, {} cursors refused",
+                self.feed_changes, self.feed_caught_up, self.feed_expired
+            )?;
+        }
         writeln!(
             f,
             "  messages              {} ({} lost, {} duplicated)",

@@ -94,7 +94,7 @@ impl StrongClient {
             if world.borrow().is_finished {
                 return;
             }
-            if world.borrow().cluster.has_rows() && self.rng.happens(300) {
+            if world.borrow().cluster.has_rows && self.rng.happens(300) {
                 self.read_page(world).await;
                 continue;
             }

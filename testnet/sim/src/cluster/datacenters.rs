@@ -34,6 +34,7 @@ impl SimCluster {
         Definition {
             name: NARROW_BUCKET.to_owned().try_into().expect("a valid name"),
             kind: Kind::Register,
+            layout: self.bucket_layout(NARROW_BUCKET),
             datacenters: PinnedDatacenters(pinned.into_iter().collect()),
             ..Definition::default_bucket(NARROW_REPLICAS)
         }

@@ -11,6 +11,7 @@ mod damage;
 mod datacenter_moves;
 mod durable_copies;
 mod fast_paths;
+mod feed;
 mod gc;
 mod kv679;
 mod moving;

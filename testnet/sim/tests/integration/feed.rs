@@ -1,0 +1,51 @@
+//! Checks that each rule of the change feed is tested: a mutation that violates it fails a node
+//! test that otherwise passes.
+
+use std::panic::catch_unwind;
+
+use atoll_node::mutation::{self, Mutation};
+
+#[path = "../../../../node/tests/cluster/feed/consumer.rs"]
+mod consumer;
+#[path = "../../../../node/tests/cluster/feed/faults.rs"]
+mod scenarios;
+
+type Scenario = fn();
+
+#[test]
+fn each_feed_mutation_is_detected() {
+    use Mutation::*;
+    use scenarios::*;
+    let table: [(&[Mutation], Scenario); 9] = [
+        (&[FeedPastIntent], transaction_that_commits_on_another_key_is_delivered),
+        (
+            &[FeedOnlyCoordinatorLogs, FeedOneOwner],
+            write_to_any_majority_is_delivered_while_a_node_is_down,
+        ),
+        (&[FeedConfidenceWindow, FeedHighestDot], write_that_spreads_late_is_delivered),
+        (
+            &[FeedOwnersState, FeedNoBlockingRepair, FeedWithoutReporter],
+            write_on_one_owner_is_stored_on_a_majority_before_it_is_delivered,
+        ),
+        (&[FeedNoMarkers, FeedNoHorizon], collected_delete_is_delivered_until_the_retention_ends),
+        (&[FeedAgeByStamp], cursor_in_the_middle_of_a_backlog_expires),
+        (
+            &[FeedCopiesNotLogged, FeedMarkersNotCopied, FeedHorizonNotCopied],
+            rows_markers_and_the_horizon_move_with_their_partition,
+        ),
+        (
+            &[FeedNoMarkerAfterDamage],
+            corrupt_record_that_is_repaired_to_nothing_is_delivered_as_deleted,
+        ),
+        (&[FeedSameLogAfterLoss], cursor_survives_the_loss_of_one_disk),
+    ];
+    let mut missed = Vec::new();
+    for (mutations, scenario) in table {
+        for bug in mutations {
+            mutation::set(Some(*bug));
+            missed.extend(catch_unwind(scenario).is_ok().then_some(*bug));
+        }
+    }
+    mutation::set(None);
+    assert_eq!(missed, []);
+}
