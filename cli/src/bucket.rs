@@ -39,6 +39,7 @@ pub enum BucketCommand {
 Examples:
   atoll bucket create carts --kind register
   atoll bucket create clicks --kind counter --n 2
+  atoll bucket create pages --kind lww --feed                  with a change feed
   atoll bucket create sessions --kind lww --ttl 1h -w one      values expire after an hour
   atoll bucket create orders --kind map -w all --strict        every write waits for all owners
   atoll bucket create patients --kind map --datacenters eu     stored only in the datacenter eu
@@ -120,6 +121,10 @@ pub struct BucketCreateArgs {
     /// Store the bucket only in these datacenters, e.g. eu,us [default: all, including future ones]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     datacenters: Vec<Datacenter>,
+
+    /// Keep a change feed for `atoll changes`; it cannot be added later
+    #[arg(long)]
+    feed: bool,
 
     #[command(flatten)]
     properties: PropertyFlags,
@@ -213,6 +218,11 @@ pub struct PropertyFlags {
     /// Compression of values above 256 bytes on disk: lz4 or none [default: lz4]
     #[arg(long, value_name = "ALGORITHM")]
     compression: Option<atoll_wire::bucket::Compression>,
+
+    /// Time within which a consumer of the change feed must catch up, from 1s to 365days; the names
+    /// of deleted rows are kept that long [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    feed_retention: Option<Duration>,
 }
 
 impl PropertyFlags {
@@ -232,6 +242,7 @@ impl PropertyFlags {
             value_bytes_max: self.value_bytes_max,
             elements_max: self.elements_max,
             compression: self.compression,
+            feed_retention_ms: self.feed_retention.map(ms),
         }
     }
 }
@@ -277,7 +288,7 @@ async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -
         kind,
         n,
         datacenters,
-        layout: Layout { sorted: args.sorted, index: args.index },
+        layout: Layout { sorted: args.sorted, index: args.index, feed: args.feed },
         properties,
     };
     let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;

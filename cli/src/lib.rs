@@ -29,6 +29,7 @@ pub mod exit;
 mod explain;
 mod export;
 pub mod failure;
+mod feed;
 mod get;
 mod import;
 pub mod interrupt;
@@ -85,7 +86,7 @@ Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not
 4 cannot connect, 5 degraded, 6 quorum not met or ring frozen, 7 timeout,
 8 conflict with stored data, 9 regression, 10 node stopped by a storage error,
 11 guarantee violated, 12 node removed from the ring, 13 succeeded but output not written,
-14 lock lost, 15 revision or log offset lost, 16 log entries trimmed, 130 interrupted.")]
+14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 130 interrupted.")]
 pub struct Cli<C: Subcommand> {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
@@ -148,6 +149,8 @@ pub enum AtollCommand {
     Map(kinds::map::MapCommand),
     /// Watch strong keys for changes
     Watch(watch::WatchKeysArgs),
+    /// Print the change feed of a bucket
+    Changes(feed::ChangesArgs),
     /// Run a command while holding a distributed lock
     Lock(lock::LockArgs),
     /// Update several strong keys atomically
@@ -237,6 +240,7 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Export(args) => export::run(args, cluster, output).boxed_local().await,
         AtollCommand::Import(args) => import::run(args, cluster, output).boxed_local().await,
         AtollCommand::Watch(args) => watch::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Changes(args) => feed::run(args, cluster, output).boxed_local().await,
         AtollCommand::Lock(args) => lock::run(args, cluster, output).boxed_local().await,
         AtollCommand::Tx(args) => tx::run(args, cluster, output).boxed_local().await,
         AtollCommand::Log(command) => log::run(command, cluster, output).boxed_local().await,

@@ -126,6 +126,7 @@ fn row_label(kind: RowKind) -> String {
             format!("hint for {}", atoll_wire::relay::describe_hint_target(NodeId(owner)))
         }
         RowKind::Damaged => "corrupt copy".into(),
+        RowKind::FeedMarker => "feed delete marker".into(),
     }
 }
 

@@ -129,6 +129,10 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         }),
         Request::Range(Default::default()),
         Request::RangeScan(Default::default()),
+        Request::Feed(Default::default()),
+        Request::FeedScan(Default::default()),
+        Request::FeedNotify(Default::default()),
+        Request::Markers(Default::default()),
         Request::Scan(ScanRequest {
             partition: 1,
             after: empty(),

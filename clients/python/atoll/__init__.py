@@ -39,6 +39,7 @@ from .errors import (
     UnavailableError,
     WrongKindError,
 )
+from .feed import Change, ChangesPage
 from .locks import Lease, Lock
 from .logs import Log, LogEntry
 from .rows import Row, RowPage, RowRange
@@ -58,6 +59,8 @@ __all__ = [
     "BucketExistsError",
     "BucketInfo",
     "BucketNotFoundError",
+    "Change",
+    "ChangesPage",
     "ConditionFailedError",
     "ConfigurationError",
     "ConflictError",

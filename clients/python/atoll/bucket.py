@@ -28,6 +28,7 @@ from ._encoding import (
 from ._transport import Response, Transport
 from .changes import Batch, MapUpdate, Transaction, only_increments
 from .errors import UNKNOWN, AtollError, BucketNotFoundError, InvalidRequestError
+from .feed import ChangesPage, read_pages
 from .locks import Lock
 from .logs import Log
 from .streams import EventStream
@@ -383,6 +384,41 @@ class Bucket:
         """
         path = key_url(self.name, "watch", row_key(key, sort), {})
         return EventStream(self._transport, path, since, timeout, _event, restarts_if_lost=True)
+
+    def changes(
+        self,
+        cursor: str | None = None,
+        *,
+        key: Data | None = None,
+        prefix: Data = b"",
+        part: tuple[int, int] | None = None,
+        from_now: bool = False,
+        follow: bool = False,
+        limit: int = 1000,
+    ) -> Iterator[ChangesPage]:
+        """Yields the pages of the bucket's change feed until one has caught up.
+
+        The current state of each changed row is delivered at least once. `PositionLostError` means
+        that the cursor may have missed a delete: discard the copy and start without a cursor.
+
+        Args:
+            cursor: The cursor of an earlier page. Default: all existing rows come first.
+            key: Select one key, with all its rows in a sorted bucket.
+            prefix: Select the keys with this prefix or, with `key`, the sort keys.
+            part: Select one of several disjoint parts of the keys, e.g. `(2, 8)`.
+            from_now: Skip the existing rows if there is no cursor.
+            follow: Wait for further changes, and retry transient errors after the first page.
+            limit: The maximum number of changes per page.
+        """
+        query = {
+            **self._select(("timeout",)),
+            "key": None if key is None else to_bytes(key),
+            "prefix": to_bytes(prefix),
+            "part": None if part is None else "/".join(map(integer, part)),
+            "from-now": from_now,
+            "limit": integer(limit),
+        }
+        return read_pages(self._transport, f"{self._path}/changes", query, cursor, follow)
 
     def lock(
         self,

@@ -116,12 +116,13 @@ class Atoll:
         index: str | None = None,
         n: int | None = None,
         datacenters: str | Iterable[str] | None = None,
+        feed: bool = False,
         **properties: object,
     ) -> Bucket:
         """Creates a bucket, unless an identical one exists, and returns it.
 
         `n` is the number of replicas per datacenter. `datacenters`, e.g. `["eu"]`, pins the bucket
-        to those datacenters; by default it is stored in all of them.
+        to those datacenters; by default it is stored in all of them. `feed` enables `changes`.
 
         With `sorted`, a key holds rows that are ordered by a sort key. `index`, which is `"value"`
         or the name of a map field, also orders them by value.
@@ -133,7 +134,7 @@ class Atoll:
             datacenters = datacenters.split(",")
         pinned = None if datacenters is None else list(datacenters)
         body = {"kind": kind, "n": n, "datacenters": pinned, "sorted": sorted, "index": index}
-        self._change("PUT", name, {**body, "properties": _properties(properties)})
+        self._change("PUT", name, {**body, "feed": feed, "properties": _properties(properties)})
         return self.bucket(name)
 
     def alter_bucket(self, name: str, **properties: object) -> BucketChange:
@@ -173,7 +174,7 @@ def _properties(properties: Document) -> Document:
     for name, value in properties.items():
         if name == "strict":
             name, value = "sloppy", None if value is None else not value
-        elif name in ("timeout", "ttl") and value is not None:
+        elif name in ("timeout", "ttl", "feed_retention") and value is not None:
             value = duration_text(value)
         converted[name.replace("_", "-")] = value
     return converted

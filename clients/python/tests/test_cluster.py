@@ -70,6 +70,25 @@ class ClientTest(unittest.TestCase):
         assert result.returncode == 0, result.stderr
         return result.stdout
 
+    def test_feed_resumes_follows_and_rejects_a_cursor_of_another_filter(self) -> None:
+        bucket = self.admin.create_bucket("f", "strong", feed=True, feed_retention=600, timeout=10)
+
+        def states(pages) -> dict:
+            return {change.key: change.value for page in pages for change in page.changes}
+
+        bucket.put(b"a\xff", "1")
+        bucket.put("b", "2")
+        pages = list(bucket.changes(limit=1))
+        self.assertEqual(states(pages), {b"a\xff": b"1", b"b": b"2"})
+        self.assertEqual(states(bucket.changes(key=b"a\xff")), {b"a\xff": b"1"})
+        follower = bucket.changes(pages[-1].cursor, follow=True)
+        next(follower)
+        bucket.delete("b")
+        self.assertIsNone(states([next(follower)])[b"b"])
+        other = bucket.changes(pages[-1].cursor, prefix="a")
+        self.assertRaises(atoll.InvalidRequestError, next, other)
+        self.assertRaises(atoll.WrongKindError, next, self.atoll.bucket("default").changes())
+
     def test_binary_keys_round_trip_and_put_resolves_siblings(self) -> None:
         bucket = self.atoll.bucket("default")
         for key in ("cart", "..", b"\xff\x00/", "ä b"):

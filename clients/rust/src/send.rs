@@ -201,7 +201,8 @@ impl Client {
             let is_last = index + 1 == candidates.len();
             // A healthy coordinator fills a page of a listing for more than half of the timeout, so
             // only a probe can distinguish it from a failed one.
-            let is_listing = matches!(request, Request::List(_) | Request::Range(_));
+            let is_listing =
+                matches!(request, Request::List(_) | Request::Feed(_) | Request::Range(_));
             // Requests for strong keys can be resent, so they need not wait for a failed node.
             let is_strong = bucket.definition().kind == Kind::Strong && channel == Channel::Request;
             let is_probed = !is_last && (is_strong || (is_listing && self.retries.has_retry()));
@@ -337,6 +338,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         // A watch may wait for a long time. That must neither trigger a retry nor block other
         // requests.
         Request::Get(get) if get.newer_than.is_some() => (Channel::Bulk, false),
+        Request::Feed(_) => (Channel::Bulk, true),
         Request::Get(_) | Request::List(_) | Request::Range(_) | Request::Explain(_) => {
             (Channel::Request, true)
         }
@@ -367,6 +369,9 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Copy(_)
         | Request::Covered(_)
         | Request::Changes(_)
+        | Request::FeedScan(_)
+        | Request::FeedNotify(_)
+        | Request::Markers(_)
         | Request::Collect(_)
         | Request::Residual(_)
         | Request::Batch(_)

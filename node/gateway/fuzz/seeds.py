@@ -36,6 +36,8 @@ HTTP_REQUESTS = [
     ("POST", "strong/locks/k?ttl=1s&wait=0s&holder=me", "", ""),
     ("PUT", "strong/locks/k?token=1000000000000001001", "", ""),
     ("DELETE", "strong/locks/k?token=1000000000000001001", "", ""),
+    ("GET", "logs/changes?cursor=aGk&prefix=k&part=1/2&from-now", "Last-Event-ID: aGk", ""),
+    ("GET", "logs/changes?key=k&limit=2", "", ""),
     ("POST", "logs/logs/k", "", "entry"),
     ("GET", "logs/logs/k?after=0&limit=2", "Accept: text/event-stream", ""),
     ("DELETE", "logs/logs/k?before=2", "", ""),

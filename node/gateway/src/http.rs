@@ -12,6 +12,7 @@ mod cluster;
 mod conditions;
 mod console;
 mod events;
+mod feed;
 mod gateway;
 mod guard;
 mod health;

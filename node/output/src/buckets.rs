@@ -32,6 +32,8 @@ pub struct BucketDocument {
     /// The datacenters to which the bucket is pinned. Omitted if it is stored in all of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<String>,
+    /// True if the bucket has a change feed.
+    pub feed: bool,
     /// The number of earlier buckets with the same name.
     pub generation: u32,
     /// True if the bucket has been dropped.
@@ -60,6 +62,7 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         index: entry.definition.layout.index.clone(),
         n: *n,
         datacenters: datacenters.names().iter().map(ToString::to_string).collect(),
+        feed: id.has_feed(),
         generation: *generation,
         dropped: entry.dropped,
         conflict: !entry.dropped && active.len() > 1,
@@ -83,6 +86,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         value_bytes_max,
         elements_max,
         compression,
+        feed_retention_ms,
     } = properties;
     let duration = |ms: u64| humantime::format_duration(Duration::from_millis(ms)).to_string();
     let all = [
@@ -98,6 +102,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         (BucketProperty::ValueBytesMax, value_bytes_max.map(|bytes| bytes.to_string())),
         (BucketProperty::ElementsMax, elements_max.map(|elements| elements.to_string())),
         (BucketProperty::Compression, compression.map(|algorithm| algorithm.to_string())),
+        (BucketProperty::FeedRetention, feed_retention_ms.map(duration)),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.as_str(), value?))).collect()
 }

@@ -9,6 +9,7 @@
 //! | [`key`] | `atoll.get/v1`, `put`, `del` and so on, `watch`, `tx`, and a page of keys |
 //! | [`rows`] | `atoll.range/v1`, `count`, `range-delete` and `batch` |
 //! | [`reading`], [`vector_clock`], [`receipt`] | parts of those documents |
+//! | [`feed`] | `atoll.changes/v1` |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
 //!
 //! [`name`] and [`options`] parse command-line arguments and URL parameters. [`pretty`] and
@@ -17,6 +18,7 @@
 pub mod buckets;
 pub mod expiry;
 pub mod explain;
+pub mod feed;
 mod json;
 pub mod key;
 pub mod lock;

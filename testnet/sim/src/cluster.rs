@@ -83,7 +83,7 @@ pub struct SimCluster {
     /// The bucket of each kind, whether or not it exists yet. IDs are derived from the definition.
     buckets: Vec<(Kind, BucketId)>,
     /// The bucket of most registers.
-    register_bucket: BucketId,
+    pub register_bucket: BucketId,
     /// True if the run has the bucket [`WIDE_BUCKET`].
     pub is_wide: bool,
     /// True if most registers and all strong keys are rows; see [`crate::rows`].

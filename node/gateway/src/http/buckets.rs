@@ -45,6 +45,7 @@ struct BucketSettings {
     index: Option<String>,
     n: Option<u8>,
     datacenters: Option<Vec<String>>,
+    feed: Option<bool>,
     #[serde(default)]
     properties: BTreeMap<String, Value>,
 }
@@ -134,7 +135,8 @@ fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {
 }
 
 fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
-    let BucketSettings { kind, sorted, index, n, datacenters, properties } = parse_settings(json)?;
+    let BucketSettings { kind, sorted, index, feed, n, datacenters, properties } =
+        parse_settings(json)?;
     let kind = parse(&kind.ok_or("a new bucket requires a `kind`")?)?;
     if datacenters.as_ref().is_some_and(Vec::is_empty) {
         return Err("`datacenters` is empty; omit it to store the bucket in all of them".into());
@@ -147,13 +149,14 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
         kind,
         n,
         datacenters,
-        layout: Layout { sorted: sorted.unwrap_or(false), index },
+        layout: Layout { sorted: sorted.unwrap_or(false), index, feed: feed.unwrap_or(false) },
         properties,
     })
 }
 
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
-    let BucketSettings { kind, sorted, index, n, datacenters, properties } = parse_settings(json)?;
+    let BucketSettings { kind, sorted, index, feed, n, datacenters, properties } =
+        parse_settings(json)?;
     if kind.is_some() || n.is_some() {
         return Err("cannot change the kind or N of a bucket after it has been created; create a \
                     new bucket and copy the data"
@@ -170,6 +173,11 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
         return Err("cannot change the datacenters of a bucket after it has been created; create \
                     a new bucket and copy the data"
             .into());
+    }
+    if feed.is_some() {
+        return Err(
+            "cannot add or remove a change feed; create a new bucket and copy the data".into()
+        );
     }
     if properties.is_empty() {
         return Err("no `properties` to alter were specified".into());
@@ -223,6 +231,7 @@ fn set(properties: &mut Properties, property: BucketProperty, text: &str) -> Res
         BucketProperty::ValueBytesMax => properties.value_bytes_max = Some(parse(text)?),
         BucketProperty::ElementsMax => properties.elements_max = Some(parse(text)?),
         BucketProperty::Compression => properties.compression = Some(parse(text)?),
+        BucketProperty::FeedRetention => properties.feed_retention_ms = Some(ms()?),
     }
     Ok(())
 }
@@ -241,6 +250,7 @@ pub(crate) fn settings_schema() -> Value {
             "sorted": {"type": "boolean", "description": "Whether the bucket has sort keys"},
             "index": {"type": "string", "description": "`value`, or the name of a map field"},
             "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
+            "feed": {"type": "boolean", "description": "Whether the bucket has a change feed"},
             "properties": {
                 "type": "object",
                 "propertyNames": {"enum": BucketProperty::ALL.map(BucketProperty::as_str)},

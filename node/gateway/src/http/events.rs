@@ -34,7 +34,7 @@ use crate::quota::Reservation;
 /// The first event of a stream, which makes a browser reconnect after one second.
 pub(crate) const RECONNECT_DELAY_EVENT: &str = "retry: 1000\n\n";
 
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Handles a GET request for the event stream of a key.
 pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProblem> {

@@ -247,6 +247,7 @@ impl HttpGateway {
             Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,
             Endpoint::Many => many::handle(request).await,
             Endpoint::Watch => events::watch(request).await,
+            Endpoint::Changes => super::feed::changes(request).await,
             Endpoint::LockAcquire => locks::acquire(request).await,
             Endpoint::LockRenew => locks::renew(&request).await,
             Endpoint::LockRelease => locks::release(&request).await,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use atoll_client::{ChangeCondition, NodeId, Options, ReadRepairMode};
 use atoll_output::{
+    feed::{parse_cursor, parse_part},
     key::parse_page,
     options::{
         QUORUM, parse_duration, parse_fencing_token, parse_flag, parse_max_staleness, parse_ttl,
@@ -53,6 +54,7 @@ const LEVEL_OR_ZERO: ParameterFormat = ParameterFormat::Pattern(
     "^(0*[0-9]|0*[1-9][0-9]|one|two|three|quorum|all|local-one|local-quorum|each-quorum)$",
 );
 
+const PART: ParameterFormat = ParameterFormat::Pattern("^[1-9][0-9]{0,3}/[1-9][0-9]{0,3}$");
 const NODE: ParameterFormat = ParameterFormat::Pattern("^n?0*[1-9][0-9]{0,8}$");
 const TIMEOUT: ParameterFormat =
     ParameterFormat::Pattern("^([1-9][0-9]{0,3}ms|[1-9]s|[1-5][0-9]s|60s)$");
@@ -87,11 +89,12 @@ pub(crate) struct Query {
     pub(crate) after: Option<u64>,
     /// The offset before which a log is trimmed.
     pub(crate) before: Option<u64>,
-    /// The time to wait for a lock.
+    /// The time to wait for a lock or a change.
     pub(crate) wait: Duration,
     /// The name under which a lock is held.
     pub(crate) holder: Option<String>,
     pub(crate) keep_place: bool,
+    pub(crate) feed: super::feed::FeedQuery,
     /// The node to report on.
     pub(crate) node: Option<NodeId>,
 }
@@ -221,7 +224,7 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
     parameter("since", NUMBER, "Return only revisions after this one."),
     parameter("after", NUMBER, "Return the entries after this offset. Default: all entries."),
     parameter("before", NUMBER, "Delete the entries before this offset."),
-    parameter("wait", WAIT, "Time to wait for the lock, at most 1h. Default: 0s."),
+    parameter("wait", WAIT, "Time to wait for a lock (at most 1h) or a change (30s). Default: 0s."),
     parameter("holder", ParameterFormat::Text, "Name of the lock's holder, at most 128 bytes."),
     parameter(
         "keep-place",
@@ -229,6 +232,10 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         "Keep the place in the lock's queue for 5 s after the response, for another request with \
          the same `Idempotency-Key`.",
     ),
+    parameter("cursor", BASE64URL, "The `cursor` of the previous page of a change feed."),
+    parameter("key", ParameterFormat::Text, "Return only the changes of this key."),
+    parameter("part", PART, "Return only one of several disjoint parts of the keys, e.g. `2/8`."),
+    parameter("from-now", ParameterFormat::Flag, "Skip the existing rows if there is no cursor."),
     parameter("node", NODE, "Report only on this node, e.g. `n3`."),
 ];
 
@@ -279,6 +286,10 @@ impl Query {
     }
 
     fn set(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
+        if name == "key" {
+            self.feed.key = Some(Bytes::copy_from_slice(value));
+            return Ok(());
+        }
         if name == "prefix" {
             self.prefix = Bytes::copy_from_slice(value);
             return Ok(());
@@ -338,6 +349,9 @@ impl Query {
             "wait" => self.wait = parse_duration(text)?,
             "holder" => self.holder = Some(text.to_owned()),
             "keep-place" => self.keep_place = parse_flag(text)?,
+            "cursor" => self.feed.cursor = parse_cursor(text)?,
+            "part" => self.feed.part = Some(parse_part(text)?),
+            "from-now" => self.feed.from_now = parse_flag(text)?,
             "node" => self.node = Some(read(text)?),
             // a test checks that every listed parameter is handled
             _ => return Err("unsupported parameter".into()),
@@ -379,6 +393,7 @@ mod tests {
         for QueryParameter { name, format, .. } in PARAMETERS {
             let valid: &[&str] = match (*name, format) {
                 (_, &NODE) => &["n3"],
+                (_, &PART) => &["2/8"],
                 (_, &TTL) => &["1h", "7days", "forever", "bucket"],
                 (_, &BASE64URL) => &["aGk"],
                 (_, &TIMEOUT | &WAIT | &STALENESS) => &["200ms", "2s"],

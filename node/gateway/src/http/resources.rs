@@ -43,6 +43,7 @@ pub(crate) enum Endpoint {
     RangeDelete,
     RowBatch,
     Watch,
+    Changes,
     LogAppend,
     LogRead,
     LogTrim,
@@ -308,6 +309,24 @@ pub(crate) const RESOURCES: &[Resource] = &[
             "text/event-stream",
             "One event per revision, until either side closes the stream",
         )],
+    },
+    Resource {
+        method: Method::Get,
+        path: "/v1/buckets/{bucket}/changes",
+        endpoint: Endpoint::Changes,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[
+            &["cursor", "key", "prefix", "part", "from-now"],
+            &["limit", "wait", "timeout"],
+        ],
+        headers: &[HeaderSpec {
+            name: "Last-Event-ID",
+            pattern: "^[A-Za-z0-9_-]+$",
+            description: "Same as `cursor`. Browsers send it when they reconnect.",
+        }],
+        body: None,
+        description: "Read a page of a change feed, or follow it with `Accept: text/event-stream`",
+        responses: &[ResponseSpec(200, JSON, "A page, or a stream with one event per page")],
     },
     Resource {
         method: Method::Post,

@@ -165,7 +165,7 @@ impl RegisterClient {
             let mut expected = Vec::new();
             for row in self.read_all(world, &planned, false).await {
                 let value = ReadValue::decode(&row.reading).expect("a valid value");
-                let values = rows::layout(rows::BUCKET).indexed_values(&value);
+                let values = rows::layout(crate::cluster::REGISTER_BUCKET).indexed_values(&value);
                 expected.extend(values.into_iter().map(|value| (value, row.sort_key.clone())));
             }
             expected.sort();
@@ -245,7 +245,7 @@ impl RegisterClient {
                 epoch: self.epoch,
                 remaining_ms: planned.timeout_ms,
                 operation: world.next_op().into(),
-                bucket: rows::register_bucket(),
+                bucket: world.cluster.register_bucket,
                 trace: false,
                 role: Role::Client,
             };

@@ -1,0 +1,78 @@
+"""The change feed of a bucket."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from ._encoding import Document, with_query
+from ._transport import Transport
+from .errors import AtollError
+from .values import Reading
+
+# The time for which a follower's request waits for a change, and its pause after a failure.
+_WAIT_SECONDS = 10
+_RETRY_SECONDS = 1.0
+
+_logger = logging.getLogger("atoll")
+
+
+@dataclass(frozen=True)
+class Change:
+    """The current state of a row. `sort` is None unless the bucket is sorted."""
+
+    key: bytes
+    sort: bytes | None
+    deleted: bool
+    reading: Reading
+
+    @property
+    def value(self) -> bytes | None:
+        """The value of a register, lww or strong row, or None if the row is deleted."""
+        return self.reading.get().value
+
+
+@dataclass(frozen=True)
+class ChangesPage:
+    """One page of a feed. Store `cursor` after applying `changes`, even if there are none.
+
+    If `caught_up` is true, the consumer has every write that a majority of the owners had
+    acknowledged before the page was requested.
+    """
+
+    changes: list[Change]
+    cursor: str
+    caught_up: bool
+
+
+def read_pages(
+    transport: Transport, path: str, query: Mapping[str, object], cursor: str | None, follow: bool
+) -> Iterator[ChangesPage]:
+    """Yields pages until one has caught up or, with `follow`, indefinitely."""
+    page: ChangesPage | None = None
+    while follow or page is None or not page.caught_up:
+        wait = _WAIT_SECONDS if page is not None and page.caught_up else 0
+        url = with_query(path, {**query, "cursor": cursor, "wait": f"{wait}s"})
+        try:
+            document = transport.request(
+                "GET", url, "atoll.changes/", timeout=transport.timeout + wait, is_pooled=not wait
+            ).document
+        except AtollError as error:
+            if not (follow and error.transient) or page is None:
+                raise
+            _logger.info("resuming a change feed after: %s", error)
+            time.sleep(_RETRY_SECONDS)
+            continue
+        changes = [_change(one) for one in document["changes"]]
+        page = ChangesPage(changes, document["cursor"], document["caught_up"])
+        cursor = page.cursor
+        yield page
+
+
+def _change(document: Document) -> Change:
+    key = base64.b64decode(document["key_base64"])
+    sort = base64.b64decode(document["sort_base64"]) if "sort_base64" in document else None
+    return Change(key, sort, document["deleted"], Reading(document))
