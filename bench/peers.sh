@@ -4,15 +4,24 @@
 #
 # Usage: [FOR=10s] [ROUNDS=3] [KEYS=100k] [READS="0 1"] bench/peers.sh PATH-TO-ATOLL [-o json]
 #
+# With PAGES=1, a read returns a page of 100 rows, and Cassandra takes the place of Redis.
+# CASSANDRA_LIB must then be the directory with the JAR files of Cassandra 5, which needs Java 17.
+#
 # Builds bench/peers first, which requires protoc, unless ATOLL_PEERS is the path of atoll-peers.
 set -euo pipefail
 
 atoll=$(realpath "${1:?usage: bench/peers.sh PATH-TO-ATOLL}")
 shift
 here=$(cd "$(dirname "$0")" && pwd)
-for program in redis-server redis-cli etcd; do
+if [ -n "${PAGES:-}" ]; then
+    cassandra_lib=$(realpath -e "${CASSANDRA_LIB:?PAGES=1 requires CASSANDRA_LIB}")
+    programs=(java etcd) config=pages.toml KEYS=${KEYS:-500} READS=${READS:-1}
+else
+    programs=(redis-server redis-cli etcd) config=peers.toml
+fi
+for program in "${programs[@]}"; do
     command -v "$program" >/dev/null ||
-        { echo "$program not found; run apt-get install redis-server etcd-server" >&2; exit 2; }
+        { echo "$program not found; see bench/README.md" >&2; exit 2; }
 done
 if [ -z "${ATOLL_PEERS:-}" ]; then
     target=${CARGO_TARGET_DIR:-$here/../target}
@@ -49,12 +58,12 @@ start() {
     pids+=("$!")
 }
 
-# wait_for NAME COMMAND...: retries the command until it succeeds, for at most 30 s.
+# wait_for NAME COMMAND...: retries the command until it succeeds, for at most 180 s.
 wait_for() {
-    local name=$1 deadline=$((SECONDS + 30))
+    local name=$1 deadline=$((SECONDS + 180))
     shift
     until "$@"; do
-        [ "$SECONDS" -lt "$deadline" ] || { echo "$name not ready after 30 s" >&2; return 1; }
+        [ "$SECONDS" -lt "$deadline" ] || { echo "$name not ready after 180 s" >&2; return 1; }
         sleep 0.1
     done
 }
@@ -71,12 +80,59 @@ etcd_is_healthy() {
     } 2>/dev/null
 }
 
+start_redis() {
+    for number in 1 2 3; do
+        replica_of=()
+        [ "$number" = 1 ] || replica_of=(--replicaof 127.0.0.1 17401)
+        start "redis$number" redis-server --bind 127.0.0.1 --port "1740$number" --save "" \
+            --appendonly yes --appendfsync always --repl-diskless-sync-delay 0 "${replica_of[@]}"
+    done
+    wait_for "Redis" redis_has_replicas
+}
+
+start_cassandra() {
+    local options=(-Xms2g -Xmx2g -Dcassandra-foreground=yes -Dcassandra.storagedir=.
+        "-Dlogback.configurationFile=$work/logback.xml"
+        "-javaagent:$(echo "$cassandra_lib"/jamm-*.jar)" -cp "$cassandra_lib/*")
+    for package in java.{io,lang,lang.reflect,nio,util,util.concurrent,util.concurrent.atomic} \
+        jdk.internal.{misc,ref,reflect} sun.nio.ch; do
+        options+=("--add-opens=java.base/$package=ALL-UNNAMED")
+    done
+    cat >"$work/logback.xml" <<END
+<configuration>
+  <appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%level %message%n</pattern></encoder>
+  </appender>
+  <root level="INFO"><appender-ref ref="out"/></root>
+</configuration>
+END
+    for number in 1 2 3; do
+        cat >"$work/cassandra$number.yaml" <<END
+listen_address: 127.0.0.$number
+rpc_address: 127.0.0.$number
+storage_port: 17431
+native_transport_port: 17432
+num_tokens: 16
+auto_bootstrap: false
+partitioner: Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: batch
+seed_provider:
+  - class_name: org.apache.cassandra.locator.SimpleSeedProvider
+    parameters: [{seeds: "127.0.0.1,127.0.0.2,127.0.0.3"}]
+END
+        start "cassandra$number" java "${options[@]}" \
+            "-Dcassandra.config=file://$work/cassandra$number.yaml" \
+            org.apache.cassandra.service.CassandraDaemon
+    done
+    for number in 1 2 3; do
+        wait_for "Cassandra" grep -q "Startup complete" "$work/cassandra$number.log"
+    done
+}
+
+if [ -n "${PAGES:-}" ]; then start_cassandra; else start_redis; fi
 etcd_members=e1=http://127.0.0.1:17421,e2=http://127.0.0.1:17422,e3=http://127.0.0.1:17423
 for number in 1 2 3; do
-    replica_of=()
-    [ "$number" = 1 ] || replica_of=(--replicaof 127.0.0.1 17401)
-    start "redis$number" redis-server --bind 127.0.0.1 --port "1740$number" --save "" \
-        --appendonly yes --appendfsync always --repl-diskless-sync-delay 0 "${replica_of[@]}"
     start "etcd$number" etcd --name "e$number" --data-dir . --quota-backend-bytes 8589934592 \
         --listen-client-urls "http://127.0.0.1:1741$number" \
         --advertise-client-urls "http://127.0.0.1:1741$number" \
@@ -85,14 +141,15 @@ for number in 1 2 3; do
         --initial-cluster "$etcd_members"
 done
 "$atoll" testnet up --name peers --nodes 3 >/dev/null 2>"$work/atoll.log"
-"$atoll" bucket create strong --kind strong >/dev/null 2>>"$work/atoll.log"
-wait_for "Redis" redis_has_replicas
+for kind in strong lww; do
+    "$atoll" bucket create "$kind" --kind "$kind" ${PAGES:+--sorted} >>"$work/atoll.log" 2>&1
+done
 for number in 1 2 3; do wait_for "etcd" etcd_is_healthy "1741$number"; done
 
 for reads in ${READS:-0 1}; do
     sed -e "s/^reads = .*/reads = $reads/" -e "s/^for = .*/for = \"${FOR:-10s}\"/" \
         -e "s/^rounds = .*/rounds = ${ROUNDS:-3}/" -e "s/^keys = .*/keys = \"${KEYS:-100k}\"/" \
-        "$here/peers.toml" >"$work/peers.toml"
+        "$here/$config" >"$work/peers.toml"
     echo "read ratio: $reads" >&2
     "$ATOLL_PEERS" "$work/peers.toml" --profile "$ATOLL_HOME/testnets/peers/profile.toml" "$@"
 done

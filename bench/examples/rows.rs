@@ -1,5 +1,5 @@
 //! Measures the CPU time that all nodes spend on one operation with rows, beside a plain get and
-//! put.
+//! put, and the throughput and lag of a change feed.
 //!
 //! ```text
 //!   atoll testnet up --nodes 3; eval "$(atoll testnet env)"
@@ -12,7 +12,7 @@
 use std::{cell::Cell, env, error::Error, time::Duration};
 
 use atoll_client::{
-    Client, Kind, Operation, Options, Profile, Range, RequestError, Row, RowChange,
+    Client, Filter, Kind, Operation, Options, Profile, Range, RequestError, Row, RowChange,
     bucket::{BucketSpec, Layout},
 };
 use bytes::Bytes;
@@ -25,6 +25,8 @@ const ROUND_TIME: Duration = Duration::from_secs(1);
 const IN_FLIGHT: u32 = 32;
 const KEYS: u32 = 64;
 const ROWS: u32 = 100;
+const DRAINED_ROWS: u32 = 1000 * KEYS;
+const LAG_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,7 @@ enum Work {
     Get,
     Put,
     SortedPut,
+    SortedPutWithFeed,
     Page,
     ReversePage,
     StrongPage,
@@ -66,8 +69,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let fixture = Fixture { client, value: rand::random_iter::<u8>().take(1024).collect() };
     fixture.load(elements).await?;
     use Work::*;
-    let mut all =
-        vec![Get, Put, SortedPut, Page, ReversePage, StrongPage, CountOf1000Rows, BatchOf100Rows];
+    let mut all = vec![
+        Get,
+        Put,
+        SortedPut,
+        SortedPutWithFeed,
+        Page,
+        ReversePage,
+        StrongPage,
+        CountOf1000Rows,
+        BatchOf100Rows,
+    ];
     all.extend([SetAdd, SetContains].into_iter().flat_map(|work| [work(100), work(elements)]));
     let mut samples = vec![Vec::new(); all.len()];
     for round in 1..=ROUNDS {
@@ -82,7 +94,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let (work, gets, puts) = (format!("{work:?}"), micros / medians[0], micros / medians[1]);
         println!("{work:24} {micros:8.1} µs {gets:7.2} gets {puts:7.2} puts");
     }
-    Ok(())
+    fixture.measure_drain().await?;
+    Ok(fixture.measure_lag().await?)
+}
+
+fn median(mut samples: Vec<Duration>) -> Duration {
+    samples.sort_unstable();
+    samples[samples.len() / 2]
 }
 
 impl Fixture {
@@ -90,6 +108,7 @@ impl Fixture {
         for (bucket, kind, layout) in [
             ("plain", Kind::Lww, Layout::default()),
             ("sorted", Kind::Lww, Layout::sorted()),
+            ("feed", Kind::Lww, Layout { feed: true, ..Layout::sorted() }),
             ("strong", Kind::Strong, Layout::sorted()),
             ("set", Kind::Flag, Layout::sorted()),
         ] {
@@ -132,6 +151,7 @@ impl Fixture {
             Work::Get => client.get(&name(key * ROWS + row), &options("plain")).await.map(drop),
             Work::Put => self.put("plain", key, row).await,
             Work::SortedPut => self.put("sorted", key, row).await,
+            Work::SortedPutWithFeed => self.put("feed", key, row).await,
             Work::Page => page("sorted", Range::all()).await,
             Work::ReversePage => page("sorted", Range::all().reverse()).await,
             Work::StrongPage => page("strong", Range::all()).await,
@@ -164,6 +184,65 @@ impl Fixture {
         };
         try_join_all((0..IN_FLIGHT).map(|_| worker())).await?;
         Ok((self.cpu_micros().await? - before) as f64 / f64::from(count.get()))
+    }
+
+    /// Returns a cursor at the end of the feed.
+    async fn feed_end(&self) -> Result<Bytes, RequestError> {
+        let filter = Filter::all().skip_existing(true);
+        Ok(self.client.changes(&filter, None, &options("feed")).await?.cursor)
+    }
+
+    /// Writes distinct rows as fast as possible, and then reads them from the feed. Duplicates are
+    /// counted as the nodes send them, before a follower would drop any.
+    async fn measure_drain(&self) -> Result<(), RequestError> {
+        let (mut cursor, started_at) = (self.feed_end().await?, Instant::now());
+        let writer = async |key| {
+            for row in 0..DRAINED_ROWS / KEYS {
+                self.put("feed", key, row).await?;
+            }
+            Ok::<_, RequestError>(())
+        };
+        try_join_all((0..KEYS).map(writer)).await?;
+        let rate = |since: Instant| f64::from(DRAINED_ROWS) / since.elapsed().as_secs_f64();
+        let (put_rate, started_at) = (rate(started_at), Instant::now());
+        let (filter, mut delivered) = (Filter::all().limit(1000), 0);
+        loop {
+            let page = self.client.changes(&filter, Some(&cursor), &options("feed")).await?;
+            (cursor, delivered) = (page.cursor, delivered + page.changes.len());
+            if page.caught_up {
+                break;
+            }
+        }
+        let duplicates = 100.0 * (delivered as f64 / f64::from(DRAINED_ROWS) - 1.0);
+        let drain_rate = rate(started_at);
+        println!(
+            "feed: {put_rate:.0} puts/s, {drain_rate:.0} changes/s, {duplicates:.2}% duplicates"
+        );
+        Ok(())
+    }
+
+    /// Measures the time from the start of a put to its delivery to a waiting follower.
+    async fn measure_lag(&self) -> Result<(), RequestError> {
+        let cursor = self.feed_end().await?;
+        let mut follower = self.client.follow(&Filter::all(), Some(cursor), &options("feed"));
+        let (mut puts, mut lags) = (Vec::new(), Vec::new());
+        for row in 0..ROWS {
+            let put = async {
+                tokio::time::sleep(LAG_INTERVAL).await;
+                let started_at = Instant::now();
+                self.put("feed", KEYS, row).await?;
+                puts.push(started_at.elapsed());
+                Ok::<_, RequestError>(started_at)
+            };
+            let delivery = async {
+                while follower.next().await?.changes.is_empty() {}
+                Ok(Instant::now())
+            };
+            let (started_at, delivered_at) = tokio::try_join!(put, delivery)?;
+            lags.push(delivered_at - started_at);
+        }
+        println!("feed: median lag {:.2?}, median put {:.2?}", median(lags), median(puts));
+        Ok(())
     }
 
     async fn cpu_micros(&self) -> Result<u64, RequestError> {
