@@ -81,6 +81,8 @@ async fn count_resolves_differing_rows_and_repairs_the_stale_owner() {
         rows.batch(a, &(numbered(0..missed, "1") + " x"), &w(2)).await.unwrap();
         let count = RangeRequest { content: RangeContent::Count, limit: 1, ..all() };
         assert_eq!(rows.page(c, count).await.unwrap().count, u64::from(missed) + 1);
+        // A few rows are read with gets, which wait for the third owner until they time out.
+        sleep(Duration::from_secs(60)).await;
         cluster.settle().await;
         assert_eq!(rows.local(c).await, numbered(0..missed, "1") + " y=1");
     }
@@ -233,7 +235,8 @@ async fn rows_with_the_longest_names_are_restored_to_a_wiped_owner() {
     cluster.wipe(c);
     cluster.boot(c).await;
     cluster.enable_anti_entropy();
-    sleep(Duration::from_secs(60)).await;
+    // A node verifies partitions only after all requests from before its start have timed out.
+    sleep(Duration::from_secs(120)).await;
     assert_eq!(cluster.store(c).rows(Keyspace::Data), 300);
     assert_eq!(cluster.status(c).await.unverified_partitions, 0);
 }
