@@ -20,7 +20,7 @@ use super::strong;
 use crate::redis::{
     arguments::integer,
     error::{RedisError, RedisResult},
-    keys::{CollectionType, Elements, KeyEdit, RedisEntry, RedisValue},
+    keys::{KeyEdit, RedisEntry, RedisValue},
 };
 
 static STRING: MapField = field("s", Kind::Lww);
@@ -60,11 +60,7 @@ pub(super) fn entry_from_value(
             siblings.iter().max_by_key(|candidate| candidate.written_ms).map(string)
         }
         ReadValue::Counter(sum) => Some(whole_key(RedisValue::String(sum.to_string().into()))),
-        ReadValue::Set(members) => (!members.is_empty()).then(|| {
-            let members = members.iter().map(|member| (member.clone(), Bytes::new()));
-            whole_key(RedisValue::Collection(CollectionType::Set, members.collect()))
-        }),
-        ReadValue::Flag(_) | ReadValue::Max(_) => None,
+        ReadValue::Set(_) | ReadValue::Flag(_) | ReadValue::Max(_) => None,
     }
 }
 
@@ -84,15 +80,11 @@ pub(super) fn string_in_map(map: &ReadValue) -> Option<Bytes> {
 pub(super) fn operation(edit: &KeyEdit, read: &ReadValue) -> RedisResult<Operation> {
     match (edit, read.kind()) {
         (KeyEdit::Delete, _) => Ok(Operation::Clear),
-        (KeyEdit::Expire(_), Kind::Map | Kind::Counter | Kind::Set) => Ok(Operation::Touch),
+        (KeyEdit::Expire(_), Kind::Map | Kind::Counter) => Ok(Operation::Touch),
         (KeyEdit::Set(string, _), Kind::Map) => Ok(set_in_map(string.clone(), has_counter(read))),
         (KeyEdit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
         (KeyEdit::Increment(by), kind @ (Kind::Counter | Kind::Map)) => {
             Ok(blind_increment(kind, *by))
-        }
-        (KeyEdit::Insert(CollectionType::Set, new), Kind::Set) => Ok(add(new)),
-        (KeyEdit::Remove(CollectionType::Set, names), Kind::Set) => {
-            Ok(Operation::Remove(names.clone()))
         }
         (_, kind) => Err(RedisError::from(format!(
             "WRONGTYPE this database is a `{kind}` bucket, which does not support the command; \
@@ -157,10 +149,6 @@ pub(super) fn find<'a>(map: &'a ReadValue, wanted: &MapField) -> Option<&'a Read
 
 pub(super) fn put(value: Bytes) -> Operation {
     Operation::Put { value, expires_ms: None }
-}
-
-fn add(members: &Elements) -> Operation {
-    Operation::Add(members.keys().cloned().collect())
 }
 
 /// Returns a sessionless increment, which the coordinator sums. A counter session per connection
