@@ -47,7 +47,7 @@ Examples:
   atoll bucket create scores --kind lww --sorted --index value rows that are also ordered by value
   atoll put cart:7 'two apples' --bucket carts
 
-The kind, N, datacenters, --sorted and --index cannot be changed later; the other properties can.
+The kind, N, datacenters, --sorted, --index and --feed are fixed; other properties can be altered.
 The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
 has the name.")]
     Create(BucketCreateArgs),
@@ -153,6 +153,9 @@ pub struct BucketAlterArgs {
     /// Accepted only to report that it cannot be altered
     #[arg(long, hide = true)]
     index: Option<String>,
+    /// Accepted only to report that it cannot be altered
+    #[arg(long, hide = true)]
+    feed: bool,
 
     /// Reset a property to its default; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = property_names())]
@@ -313,7 +316,7 @@ impl BucketAlterArgs {
         if self.n.is_some() {
             return Err(immutable("N"));
         }
-        if self.sorted || self.index.is_some() {
+        if self.sorted || self.feed || self.index.is_some() {
             return Err(immutable("layout"));
         }
         if self.datacenters.is_some() {
@@ -452,7 +455,8 @@ fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
 fn format_kind(bucket: &BucketDocument) -> String {
     let sorted = if bucket.sorted && bucket.kind != Kind::Set.as_str() { ", sorted" } else { "" };
     let index = bucket.index.as_ref().map(|index| format!(", index {index}"));
-    format!("{}{sorted}{}", bucket.kind, index.unwrap_or_default())
+    let feed = if bucket.feed { ", feed" } else { "" };
+    format!("{}{sorted}{}{feed}", bucket.kind, index.unwrap_or_default())
 }
 
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()> {

@@ -117,6 +117,7 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         kind: definition.kind,
         sorted: definition.layout.sorted,
         index: definition.layout.index.clone(),
+        feed: definition.layout.feed,
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: now_ms(),
     };

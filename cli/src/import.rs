@@ -209,7 +209,8 @@ impl ImportJob {
     ) -> CliResult<Arc<BulkClient>> {
         let (name, kind) = (self.bucket.as_deref().unwrap_or(&header.bucket), header.kind);
         let pinned = header.datacenters.join(",");
-        let layout = Layout { sorted: header.sorted, index: header.index.clone() };
+        let layout =
+            Layout { sorted: header.sorted, index: header.index.clone(), feed: header.feed };
         match client.bucket_named(name).await {
             Ok((id, _)) if id.is_sorted() != header.sorted => {
                 let message = match header.sorted {

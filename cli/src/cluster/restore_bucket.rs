@@ -198,6 +198,7 @@ fn export(
         kind: definition.kind,
         sorted: is_sorted,
         index: definition.layout.index.clone(),
+        feed: definition.layout.feed,
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
         taken_ms: set.manifest().taken_ms,
     };

@@ -29,6 +29,7 @@ class BucketInfo:
     """The datacenters to which the bucket is pinned; empty if it is stored in all of them."""
     sorted: bool = False
     index: str | None = None
+    feed: bool = False
 
 
 @dataclass(frozen=True)
@@ -140,7 +141,7 @@ class Atoll:
     def alter_bucket(self, name: str, **properties: object) -> BucketChange:
         """Changes the properties of a bucket. None resets a property to its default."""
         # The gateway explains that these cannot be changed.
-        fixed = ("kind", "n", "datacenters", "sorted", "index")
+        fixed = ("kind", "n", "datacenters", "sorted", "index", "feed")
         body = {field: properties.pop(field, None) for field in fixed}
         return self._change("POST", name, {**body, "properties": _properties(properties)})
 
@@ -183,5 +184,5 @@ def _properties(properties: Document) -> Document:
 def _bucket_info(document: Document) -> BucketInfo:
     properties = {name.replace("-", "_"): text for name, text in document["properties"].items()}
     name, kind, pinned = document["name"], document["kind"], document.get("datacenters", ())
-    layout = document["sorted"], document.get("index")
+    layout = document["sorted"], document.get("index"), document["feed"]
     return BucketInfo(name, document["id"], kind, document["n"], properties, tuple(pinned), *layout)

@@ -49,6 +49,9 @@ pub struct ExportHeader {
     /// The bucket's value index. The target of an import may have another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<String>,
+    /// True if the bucket has a change feed. The target of an import need not have one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub feed: bool,
     /// The datacenters to which the bucket is pinned; empty if it is stored in all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<String>,
