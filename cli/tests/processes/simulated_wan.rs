@@ -47,7 +47,7 @@ async fn delay_and_cuts_apply_to_nodes_and_clients() {
     for (datacenter, other) in [("eu", "us"), ("us", "eu")] {
         testnet.until_ok(&["put", datacenter, "open", "--strict", "--datacenter", datacenter]);
         let remote_node = if other == "us" { "n2" } else { "n1" };
-        let via = ["get", other, "--via", remote_node, "--timeout", "300ms"];
+        let via = ["get", other, "--via", remote_node, "-r", "1", "--timeout", "1s"];
         let refused = testnet.run(&[&via[..], &["--datacenter", datacenter]].concat());
         assert!([4, 7].contains(&refused.code), "a client crossed the cut: {refused:?}");
     }

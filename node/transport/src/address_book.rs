@@ -56,6 +56,11 @@ impl AddressBook {
         Arc::new(AddressBook { state: Mutex::default(), faults, on_moved: OnceLock::new() })
     }
 
+    /// Returns the faults that are injected into the links to the members.
+    pub(crate) fn faults(&self) -> Option<&LinkFaults> {
+        self.faults.as_deref()
+    }
+
     pub(crate) fn advertise(&self, address: Address) {
         self.state.lock().advertised = Some(address);
     }

@@ -141,6 +141,12 @@ impl LinkFaults {
             .is_some_and(|(_, model)| model.is_cut_at(wall_ms()))
     }
 
+    /// Returns true if the link to this member is cut.
+    pub(crate) fn is_cut_to(&self, member: NodeId) -> bool {
+        let models = &self.state.lock().models;
+        models.values().any(|(node, model)| *node == member && model.is_cut_at(wall_ms()))
+    }
+
     /// Converts an instant to the microsecond timeline of deliveries.
     pub(crate) fn micros(&self, instant: Instant) -> u64 {
         u64::try_from(instant.duration_since(self.started).as_micros()).unwrap_or(u64::MAX)

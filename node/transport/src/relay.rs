@@ -31,7 +31,7 @@ use quinn::{
 };
 use tokio::{net::UdpSocket, sync::mpsc, task::JoinSet, time::Instant};
 
-use crate::{DialError, Handler, Link, Quic, resolve, tls::outbound};
+use crate::{DialError, Handler, Link, LinkFaults, Quic, resolve, tls::outbound};
 
 /// The first bytes of a relay stream. No frame starts with them, because its length would be 0.
 pub(crate) const PREFACE: [u8; 8] = *b"\0\0\0\0RLY1";
@@ -200,9 +200,11 @@ struct Target {
     is_resolving: bool,
 }
 
-/// Forwards datagrams until the caller ends the stream.
+/// Forwards datagrams until the caller ends the stream. It drops those for a link that `faults`
+/// cut, because the relay has a socket of its own.
 pub(crate) async fn serve(
     handler: &dyn Handler,
+    faults: Option<&LinkFaults>,
     mut send: quinn::SendStream,
     mut receive: quinn::RecvStream,
 ) -> io::Result<()> {
@@ -213,6 +215,9 @@ pub(crate) async fn serve(
         let mut lookups = JoinSet::new();
         while let Some((node, datagram)) = read_record(&mut receive).await {
             while lookups.try_join_next().is_some() {}
+            if faults.is_some_and(|faults| faults.is_cut_to(node)) {
+                continue;
+            }
             let Some(address) = handler.member_address(node) else { continue };
             if !forwarder.begin_lookup(node, &datagram) {
                 forwarder.send(node, &datagram).await;

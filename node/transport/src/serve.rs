@@ -335,7 +335,7 @@ impl InboundConnection {
             return;
         }
         let _permit = self.relays.acquire().await;
-        if let Err(error) = relay::serve(&*self.handler, send, receive).await {
+        if let Err(error) = relay::serve(&*self.handler, self.book.faults(), send, receive).await {
             tracing::warn!(%error, "cannot open a socket to relay a client's connections");
         }
     }
