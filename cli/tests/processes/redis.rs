@@ -128,6 +128,9 @@ fn connection_reads_its_own_writes() {
     gateway.client().check(&[("ATOLL.WITH via n3 r 1 GET k", "old")]);
     let failed = client.command("ATOLL.WITH w all timeout 500ms INCR n");
     assert!(failed.starts_with("-UNCERTAIN") || client.command("EXISTS n") == ":0", "{failed}");
+    client.check(&[("SADD s a", ":1")]);
+    testnet.ok(&["testnet", "kill", "n1"]);
+    client.check(&[("ATOLL.WITH via n3 r 1 timeout 200ms SCARD s", "-TRYAGAIN…")]);
 }
 
 /// Clients of two gateways transfer units between two strong keys. No partial transfer is visible,

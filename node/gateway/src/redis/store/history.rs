@@ -36,6 +36,15 @@ pub(super) struct LastWrite {
     holders: Option<(NodeId, usize)>,
 }
 
+/// A second read that finds the connection's writes to a collection.
+pub(super) enum Repetition {
+    /// A read from this number of owners, which overlap with each write.
+    FromOwners(u8),
+    /// A read through the coordinator of the last write. It is used if an overlap would need all
+    /// owners or another datacenter, and is skipped if that node fails.
+    Via(NodeId),
+}
+
 impl LastWrite {
     pub(super) fn new(
         context: ContextToken,
@@ -73,24 +82,35 @@ impl ConnectionHistory {
 
     /// Records a write to the rows of a collection. The context remains that of the key's string.
     pub(super) fn set_last_row_write(&mut self, bucket: BucketId, key: &Bytes, receipt: &Receipt) {
-        let context = self.last_write(bucket, key).map_or(Bytes::new().into(), |last| last.context);
-        self.set_last_write(bucket, key, LastWrite::new(context, None, receipt));
+        let mut written = LastWrite::new(Bytes::new().into(), None, receipt);
+        if let Some(earlier) = self.last_write(bucket, key) {
+            written.context = earlier.context;
+            // The earlier write may have changed other rows, which a read must also find.
+            if let (Some((_, copies)), Some((_, before))) = (&mut written.holders, earlier.holders)
+            {
+                *copies = before.min(*copies);
+            }
+        }
+        self.set_last_write(bucket, key, written);
     }
 
-    /// Returns the coordinator of the last write of a key if a read may have missed that write.
-    pub(super) fn missed_coordinator(
+    /// Returns the way to repeat a range read that may have missed a write of this connection.
+    pub(super) fn repetition(
         &self,
         bucket: BucketId,
         key: &Bytes,
         read: &Receipt,
-    ) -> Option<NodeId> {
+    ) -> Option<Repetition> {
         let (coordinator, copies) = self.last_write(bucket, key)?.holders?;
         let has_answered = read.replicas.iter().any(|replica| {
             NodeId(replica.node) == coordinator
                 && matches!(replica.outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
         });
-        let overlaps = usize::from(read.needed) + copies > usize::from(read.n);
-        (!has_answered && !overlaps).then_some(coordinator)
+        match (read.n.saturating_sub(copies as u8), &read.datacenters) {
+            (others, _) if read.needed > others => None,
+            (others, None) if copies > 1 => Some(Repetition::FromOwners(others + 1)),
+            _ => (!has_answered).then_some(Repetition::Via(coordinator)),
+        }
     }
 
     pub(super) fn forget_coordinator(&mut self, bucket: BucketId, key: &Bytes) {

@@ -21,14 +21,17 @@ mod write;
 use std::time::Duration;
 
 use atoll_client::{
-    BucketId, Client, ContextToken, Operation, Options, Range, RangePage, ReadRepairMode, Receipt,
-    Row, RowChange, RowValue, Ttl, WriteReply,
+    BucketId, Client, ConsistencyLevel, ContextToken, Operation, Options, Range, RangePage,
+    ReadRepairMode, Receipt, Row, RowChange, RowValue, Ttl, WriteReply,
 };
 use atoll_wire::limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{DatabaseHandle, history::ConnectionHistory};
+use super::{
+    DatabaseHandle,
+    history::{ConnectionHistory, Repetition},
+};
 use crate::redis::error::{RedisError, RedisResult};
 use format::{HEAD, Head};
 pub(super) use load::{LoadBudget, StoredRows};
@@ -96,14 +99,18 @@ impl KeyRows<'_> {
         self
     }
 
-    /// Reads one page. If its quorum may have missed the connection's last write of the key, the
-    /// page is read again through the coordinator of that write, unless that node fails.
+    /// Reads one page, and reads it again if its quorum may have missed a write of this connection.
     async fn page(&self, range: &Range) -> RedisResult<RangePage> {
         let page = self.client.range(self.key, range, &self.options).await;
         let mut page = page.map_err(RedisError::from_read)?;
-        let missed = self.history.lock().missed_coordinator(self.bucket, self.key, &page.receipt);
-        if missed.is_some() {
-            let options = Options { via: missed, ..self.options.clone() };
+        let repetition = self.history.lock().repetition(self.bucket, self.key, &page.receipt);
+        if let Some(Repetition::FromOwners(count)) = repetition {
+            let mut options = self.options.clone();
+            options.quorum.r = Some(ConsistencyLevel::Count(count));
+            let repeated = self.client.range(self.key, range, &options).await;
+            page = repeated.map_err(RedisError::from_read)?;
+        } else if let Some(Repetition::Via(coordinator)) = repetition {
+            let options = Options { via: Some(coordinator), ..self.options.clone() };
             match self.client.range(self.key, range, &options).await {
                 Ok(repeated) => page = repeated,
                 Err(_) => self.history.lock().forget_coordinator(self.bucket, self.key),
