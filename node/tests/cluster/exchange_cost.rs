@@ -33,7 +33,9 @@ use atoll_ring::{ClusterId, Epoch, Member, MemberState, NodeId, Partitions, Toke
 use atoll_transport::{BoxFuture, CallError, Transport, memory::Network};
 use atoll_wire::{
     BucketId, Channel, Envelope, MessageKind, Reply, Request,
+    bucket::Layout,
     frame::{encode_reply, encode_request},
+    row_key,
 };
 use bytes::Bytes;
 
@@ -70,6 +72,13 @@ fn row(view: &View, number: u64) -> Bytes {
     let key = format!("key-{number:012}");
     let token = Token::for_key(&bucket.0, key.as_bytes());
     rows::data(view.partition(token), bucket, key.as_bytes())
+}
+
+/// Like [`row`], for the rows of a single key in a sorted bucket.
+fn sorted_row(view: &View, number: u64) -> Bytes {
+    let bucket = BucketId::default_bucket(2).with_layout(&Layout::sorted());
+    let key = row_key::encode(b"key", format!("{number:012}").as_bytes());
+    rows::data(view.partition(bucket.token(&key)), bucket, &key)
 }
 
 /// A transport that counts comparison frames until the first key is fetched, at which point the
@@ -183,7 +192,11 @@ async fn measure_bytes_to_identify_differing_keys() {
         "{:>7} {:>11} {:>9} {:>7} {:>9} {:>6}",
         "d", "partitions", "bytes", "frames", "per key", "trie"
     );
-    for partitions in [1, 64, 1024] {
+    for (partitions, is_sorted) in [(1, false), (64, false), (1024, false), (1024, true)] {
+        let row = if is_sorted { sorted_row } else { row };
+        if is_sorted {
+            println!("the same for the rows of one key");
+        }
         let view = view(partitions);
         let row_keys: Vec<Bytes> = (0..keys).map(|number| row(&view, number)).collect();
         // Builds a key's record and digest. Each later version replaces the first.
