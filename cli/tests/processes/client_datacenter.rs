@@ -44,8 +44,7 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     until("the gateway in eu reads the bucket in us", || pinned("r=quorum") == 200);
     assert_eq!(pinned("r=local-quorum&datacenter=us"), 200);
     assert_eq!(pinned("r=local-quorum&datacenter=eu"), 400, "eu has no replica");
-    testnet.ok(&["bucket", "create", "redis", "--kind", "map"]);
-    let redis = RedisGatewayProcess::open(&testnet, &["redis"]);
+    let redis = RedisGatewayProcess::open(&testnet, &["redis-large"]);
     redis.client().check(&[
         ("ATOLL.USE r local-quorum datacenter us", "+OK"),
         ("SET k v", "+OK"),

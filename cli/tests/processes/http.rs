@@ -103,9 +103,10 @@ fn siblings_have_urls_and_are_replaced_with_their_context() {
 #[test]
 fn retried_operations_are_applied_once() {
     let testnet = ProcessTestnet::shared(3);
-    for kind in ["counter", "set", "flag", "max", "map"] {
+    for kind in ["counter", "set", "flag", "max"] {
         testnet.create_bucket(kind, kind);
     }
+    testnet.create_bucket("documents", "map");
     let gateway = HttpTestClient::for_testnet(testnet);
     let read =
         |kind: &str| gateway.get(&format!("/v1/buckets/{kind}/keys/a")).assert_status(200).json();
@@ -139,8 +140,8 @@ fn retried_operations_are_applied_once() {
     post("flag", &[], json!({"enable": true})).assert_status(200);
     post("max", &[], json!({"raise": 9})).assert_status(200);
     let visits = json!({"update": [{"field": "visits", "kind": "counter", "increment": 1}]});
-    post("map", &[], visits).assert_status(200);
-    assert!(read("map").to_string().contains("visits"));
+    post("documents", &[], visits).assert_status(200);
+    assert!(read("documents").to_string().contains("visits"));
 
     post("counter", &[], json!({"add": ["sea"]})).assert_problem(409, "wrong kind");
     post("counter", &[], json!({"incr": 1})).assert_problem(400, "bad request");

@@ -52,7 +52,7 @@ fn unsafe_or_wrong_settings_are_refused() {
     let original_identity = fs::read_to_string(&identity).expect("the file is accessible");
     // it would repair the edit
     fs::remove_file(identity.with_extension("copy")).expect("the file is accessible");
-    edit(&identity, "format = ", "format = 109"); // a format of a future version
+    edit(&identity, "format = ", "format = 99"); // a format of a future version
     assert_start_fails(&testnet, 1, 2, &["data format 99"]);
     fs::write(&identity, original_identity).expect("the file is accessible");
 

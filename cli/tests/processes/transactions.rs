@@ -155,12 +155,13 @@ fn strong_keys_survive_replication_factor_changes() {
 #[test]
 fn log_reader_skips_entry_of_crashed_writer() {
     let testnet = with_buckets(15_800);
+    testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);
     let log = |arguments: &[&str]| {
         testnet.ok(&[&["log"], arguments, &["--bucket", "logs", "-o", "plain"]].concat())
     };
     assert_eq!(log(&["append", "orders", "one"]).trim(), "1");
     // simulates a writer that reserved a number and crashed
-    testnet.ok(&["counter", "incr", "orders/last", "--bucket", "logs"]);
+    testnet.ok(&["counter", "incr", "orders", "--sort", "last", "--bucket", "logs"]);
     assert_eq!(log(&["append", "orders", "three"]).trim(), "3");
     assert_eq!(log(&["read", "orders"]), "1\tone\n3\tthree\n");
     assert_eq!(log(&["follow", "orders", "--after", "1", "--count", "1"]), "3\tthree\n");
