@@ -467,7 +467,6 @@ mod tests {
         assert_eq!(shares(&custom), [0.7, 0.05, 0.05]);
         for (invalid_options, reason) in [
             ("--workload g", "expected a to f"),
-            ("--workload g", "expected a, b, c, d or f"),
             ("--workload a --read-ratio 1", "cannot be used with"),
             ("--mix read=70", "must add up to 100"),
         ] {

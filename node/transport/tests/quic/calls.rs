@@ -11,7 +11,7 @@ use atoll_transport::{
 use atoll_wire::{
     Channel, FrameError, MessageKind, Reply, Role,
     limits::{
-        CHANNEL_FRAME_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, VALUE_BYTES_MAX,
+        CHANNEL_FRAME_BYTES_MAX, STATE_TAIL_BYTES_MAX, VALUE_BYTES_MAX, WRITE_TAIL_BYTES_MAX,
     },
 };
 use bytes::Bytes;
@@ -102,7 +102,7 @@ async fn values_of_every_size_arrive_intact() {
         put_and_check(&link, Channel::Request, length).await;
         get_and_check(&link, Channel::Request, length).await;
     }
-    let request = put("key", pattern(OPERATION_TAIL_BYTES_MAX + 1));
+    let request = put("key", pattern(WRITE_TAIL_BYTES_MAX + 1));
     let refused = send(&link, Channel::Request, &request).await;
     assert!(
         matches!(refused, Err(CallError::Unsendable(FrameError::TooLong { .. }))),

@@ -6,7 +6,7 @@ use atoll_transport::{CallError, DialError, ExpectedPeer, Link, Quic};
 use atoll_wire::{
     ALPN, ErrorCode, Failure, MessageKind, Reply, Role,
     frame::encode_request,
-    limits::{CHANNEL_FRAME_BYTES_MAX, OPERATION_TAIL_BYTES_MAX},
+    limits::{CHANNEL_FRAME_BYTES_MAX, WRITE_TAIL_BYTES_MAX},
 };
 
 use crate::{
@@ -22,7 +22,7 @@ fn malformed_frames() -> Vec<(&'static str, Vec<u8>)> {
     let put = MessageKind::Write.number();
     let mut over_limit = raw::frame(put, 0, &[0; 100], &[]);
     over_limit[..4]
-        .copy_from_slice(&(14 + (32 << 10) + OPERATION_TAIL_BYTES_MAX as u32 + 1).to_le_bytes());
+        .copy_from_slice(&(14 + (32 << 10) + WRITE_TAIL_BYTES_MAX as u32 + 1).to_le_bytes());
     let mut endless = over_limit.clone();
     endless[..4].copy_from_slice(&u32::MAX.to_le_bytes());
     let mut version = raw::frame(put, 0, &[0; 100], &[]);

@@ -15,7 +15,7 @@ use atoll_transport::{
 };
 use atoll_wire::{
     BucketId, Channel, Envelope, FetchRequest, FrameError, Ping, Pong, Reply, Request, Role,
-    RootsDigest, WriteRequest, limits::OPERATION_TAIL_BYTES_MAX,
+    RootsDigest, WriteRequest, limits::WRITE_TAIL_BYTES_MAX,
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
@@ -176,7 +176,7 @@ async fn frame_size_limits_apply_in_memory() {
     let (network, server) = (Network::new(), CountingNode::new(TWO, 5));
     network.plug(server.clone());
     let write = WriteRequest::put("key".into(), QuorumRequest::default(), Bytes::new());
-    let operation = vec![0; OPERATION_TAIL_BYTES_MAX + 1].into();
+    let operation = vec![0; WRITE_TAIL_BYTES_MAX + 1].into();
     let put = Request::Write(WriteRequest { operation, ..write });
     let refused = send(&network, put).await;
     assert!(matches!(refused, Err(CallError::Unsendable(FrameError::TooLong { .. }))));
