@@ -72,7 +72,9 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
     args.only_if.apply(args.fencing, &mut session.options);
     if args.all || args.bounds.is_present() {
         let range = args.bounds.range()?;
-        range.check_for_delete(args.all).map_err(read_error)?;
+        range
+            .check_for_delete(args.all)
+            .map_err(|error| read_error(error).hint("see `atoll del --help`"))?;
         let deleted = delete_range(&session, &args.key.key, range).await;
         session.close().await;
         return print_deleted(&args.key.key, deleted?, format);

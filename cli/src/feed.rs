@@ -157,6 +157,11 @@ fn load_cursor(path: &Path) -> CliResult<Option<Bytes>> {
     let cursor = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error.to_string()),
+        Ok(text) if text.trim().is_empty() => {
+            let file = path.display();
+            output::warn(format!("{file} is empty, so the feed restarts; discard any old copy"));
+            Ok(None)
+        }
         Ok(text) => parse_cursor(text.trim()),
     };
     cursor.map_err(|reason| {

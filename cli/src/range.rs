@@ -16,8 +16,7 @@ use crate::{
     name::ByteName,
     output::{self, ColoredCell, OutputFormat},
     pipeline::unblocked,
-    reading,
-    receipt::{self, RequestClass},
+    reading, receipt,
     request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
     stdio,
@@ -164,7 +163,7 @@ pub async fn print(
         total += page.count;
         let next = page.next.as_ref().map(page_text);
         if is_last || !stdio::is_open() {
-            receipt::print(RequestClass::Read, &page.receipt, &session.output_options(format));
+            receipt::print_for_page(&page.receipt, &session.output_options(format));
             if let Some(next) = next.filter(|_| !all && format != OutputFormat::Json) {
                 eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");
             }

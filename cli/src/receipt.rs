@@ -39,19 +39,29 @@ impl OutputOptions {
 /// Prints the replica responses, the guarantee and any trace to stderr. JSON output includes this
 /// information in the document instead.
 pub fn print(request_class: RequestClass, receipt: &Receipt, output_options: &OutputOptions) {
+    let guarantee = describe_guarantee(request_class, receipt);
+    print_with(guarantee, &explain_guarantee(request_class, receipt), receipt, output_options);
+}
+
+/// Like [`print()`], for a page of rows, which has no single revision and never uses a fallback.
+pub fn print_for_page(receipt: &Receipt, output_options: &OutputOptions) {
+    let guarantee = match receipt.guarantee() {
+        Guarantee::Linearizable => "linearizable for each row and each absence",
+        Guarantee::Eventual => "eventual: can miss recent writes (see --strict and -r)",
+        _ => return print(RequestClass::Read, receipt, output_options),
+    };
+    let reason = format!("{} of {} owners had to respond", receipt.needed, receipt.n);
+    print_with(guarantee.into(), &reason, receipt, output_options);
+}
+
+fn print_with(guarantee: String, reason: &str, receipt: &Receipt, output_options: &OutputOptions) {
     let mut lines = Vec::new();
     match (output_options.verbose, output_options.format) {
         (true, OutputFormat::Table | OutputFormat::Plain) => {
             lines.extend(replica_lines(receipt, &output_options.zones));
-            lines.push(format!(
-                "{}: {}",
-                describe_guarantee(request_class, receipt),
-                explain_guarantee(request_class, receipt)
-            ));
+            lines.push(format!("{guarantee}: {reason}"));
         }
-        (false, OutputFormat::Table) => {
-            lines.extend([line(receipt), describe_guarantee(request_class, receipt)])
-        }
+        (false, OutputFormat::Table) => lines.extend([line(receipt), guarantee]),
         (false, OutputFormat::Plain) | (_, OutputFormat::Json) => {}
     }
     if output_options.format != OutputFormat::Json

@@ -192,7 +192,9 @@ impl HttpGateway {
         let query = parts.uri.query().unwrap_or_default();
         let mut query =
             Query::parse(query, &resource.parameters()).map_err(match resource.endpoint {
-                Endpoint::RangeRead | Endpoint::RangeDelete => rows::query_problem,
+                Endpoint::RangeRead | Endpoint::RangeDelete | Endpoint::Changes => {
+                    rows::query_problem
+                }
                 _ => HttpProblem::bad_request,
             })?;
         if let Some(key) = query.key.take() {

@@ -116,11 +116,11 @@ pub(crate) async fn batch(request: &GatewayRequest) -> Result<Response, HttpProb
 }
 
 /// Converts an error in the query string, which starts with the name of the invalid parameter.
-/// An invalid limit or page gets the code with which a node would refuse it.
+/// An invalid limit, page or cursor gets the code with which a node would refuse it.
 pub(crate) fn query_problem(detail: String) -> HttpProblem {
     let code = match detail.split_once(':') {
         Some(("`limit`", _)) => ErrorCode::BadRange,
-        Some(("`page`", _)) => ErrorCode::BadPage,
+        Some(("`page`" | "`cursor`", _)) => ErrorCode::BadPage,
         _ => return HttpProblem::bad_request(detail),
     };
     HttpProblem::from_error(RequestKind::Read, &Failure::refused(code, detail).into())
