@@ -255,7 +255,7 @@ fn apply_reply(
 /// committed before anything else is acknowledged.
 fn mark_all_unverified(replica: &LocalReplica, reason: &str) -> Vec<RowWrite> {
     crate::replica::quarantine::quarantine_single_replica_buckets(replica);
-    replica.feed.record_data_loss();
+    crate::replica::feed::record_data_loss(replica);
     let outdated = replica.lifecycle.record_data_loss();
     let clear_loss_marker =
         RowWrite { space: Keyspace::Meta, row: Bytes::from_static(rows::LOST), value: None };

@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{MemberState, NodeId, View};
+use atoll_ring::{MemberState, NodeId, Partition, View};
 use atoll_wire::{
     AckLevel, BucketId,
     feed::{FeedPosition, FeedStamp},
@@ -72,8 +72,11 @@ struct StoredState {
     /// The name that each process has given the index, oldest first. A disk that was rolled back
     /// lacks the names of the lost processes.
     names: Vec<u32>,
-    /// The time of the latest loss of data, which is a horizon for all buckets.
+    /// The time of the latest loss that may have included markers. It is a horizon for all buckets.
     loss_ms: u64,
+    /// The same for a loss that left no GC watermark, such as that of a whole disk. The node copies
+    /// all markers again together with the watermarks.
+    wiped_ms: u64,
     /// For each bucket, the latest removal whose marker this node does not have.
     horizons: BTreeMap<BucketId, u64>,
     /// The last value of [`feed_rows::DAMAGE`] that was acted on.
@@ -152,9 +155,15 @@ impl FeedIndex {
 
     /// Returns the time up to which the bucket's index may lack changes.
     fn horizon_ms(&self, bucket: BucketId) -> u64 {
+        let (markers_ms, wiped_ms) = self.horizon_parts(bucket);
+        markers_ms.max(wiped_ms)
+    }
+
+    /// Returns the time up to which markers may be missing, and the time of the last wipe.
+    fn horizon_parts(&self, bucket: BucketId) -> (u64, u64) {
         self.lower_future_horizons();
         let stored = &self.state.lock().stored;
-        stored.loss_ms.max(stored.horizons.get(&bucket).copied().unwrap_or(0))
+        (stored.loss_ms.max(stored.horizons.get(&bucket).copied().unwrap_or(0)), stored.wiped_ms)
     }
 
     fn raise_horizon(&self, bucket: BucketId, horizon_ms: u64) {
@@ -169,8 +178,10 @@ impl FeedIndex {
     fn lower_future_horizons(&self) {
         let mut state = self.state.lock();
         let (now_ms, mut has_changed) = (self.latest_now_ms(), false);
-        let StoredState { loss_ms, horizons, .. } = &mut state.stored;
-        for horizon in horizons.values_mut().chain([loss_ms]).filter(|horizon| **horizon > now_ms) {
+        let StoredState { loss_ms, wiped_ms, horizons, .. } = &mut state.stored;
+        for horizon in
+            horizons.values_mut().chain([loss_ms, wiped_ms]).filter(|horizon| **horizon > now_ms)
+        {
             (*horizon, has_changed) = (now_ms, true);
         }
         if has_changed {
@@ -180,13 +191,10 @@ impl FeedIndex {
 
     /// Renames the index, sets all horizons to now and schedules a repair, because the node has
     /// lost entries or markers.
-    pub(crate) fn record_data_loss(&self) {
-        self.reset(&mut self.state.lock());
-    }
-
-    fn reset(&self, state: &mut IndexState) {
+    fn reset(&self, state: &mut IndexState, is_wiped: bool) {
         state.stored.names = vec![random_name(state.end().index.into())];
-        state.stored.loss_ms = self.latest_now_ms();
+        let time = if is_wiped { &mut state.stored.wiped_ms } else { &mut state.stored.loss_ms };
+        *time = self.latest_now_ms();
         state.stored.needs_repair = true;
         self.save(state);
     }
@@ -200,7 +208,7 @@ impl FeedIndex {
             let mut state = self.state.lock();
             if damage != state.stored.handled_damage {
                 state.stored.handled_damage = damage;
-                self.reset(&mut state);
+                self.reset(&mut state, false);
             }
             state.checked_at = count;
         }
@@ -218,6 +226,12 @@ fn random_name(seed: u64) -> u32 {
 /// or `None` if too few of them are known.
 pub(crate) fn earliest_now_ms(cluster: &Cluster) -> Option<u64> {
     cluster.hybrid_clock.majority_past_ms(&*cluster.clock, cluster.view().members().len() - 1)
+}
+
+/// Resets the index after this node has lost data.
+pub(crate) fn record_data_loss(replica: &LocalReplica) {
+    let is_wiped = replica.watermarks.between(Partition(0), Partition(u16::MAX)).is_empty();
+    replica.feed.reset(&mut replica.feed.state.lock(), is_wiped);
 }
 
 /// Sets all horizons to now, because rows may have disappeared without a delete.

@@ -231,8 +231,11 @@ pub struct MarkerScan {
 /// The result of a [`MarkerScan`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkerScanReply {
-    /// See [`FeedScanReply::horizon_ms`]. It is read after the markers.
+    /// The time up to which the node may lack markers, in Unix milliseconds. It is read after them.
     pub horizon_ms: u64,
+    /// The time at which the node last lost records but no markers that it needed, or 0. The later
+    /// of both times is its [`FeedScanReply::horizon_ms`].
+    pub wiped_ms: u64,
     /// The record key up to which the page is complete; `None` on the last page.
     pub next: Option<Bytes>,
     /// Tail: the record keys; see [`MarkerScanReply::encode_keys`].

@@ -74,17 +74,17 @@ impl<'a> Answers<'a> {
             nodes.truncate(1);
         }
         let deadline = now + pass.ctx.deadline.saturating_duration_since(now) / 2;
-        let (mut pending, mut patience) = (FuturesUnordered::new(), STRAGGLER_WAIT);
+        let (mut pending, mut max_wait) = (FuturesUnordered::new(), STRAGGLER_WAIT);
         for node in nodes {
             let after = cursor.positions.get(&node).copied();
             let request =
                 FeedScan { filter: filter.clone(), after, limit, subscribe: pass.may_wait };
             pending.push(timeout_at(deadline, scan_member(pass, node, request, deadline)));
-            patience = patience.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
+            max_wait = max_wait.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
         }
         let mut answers = Answers { filter, replication, by_node: BTreeMap::new() };
         loop {
-            match timeout(patience, pending.next()).await {
+            match timeout(max_wait, pending.next()).await {
                 Ok(Some(answer)) => answers.by_node.extend(answer.ok().flatten()),
                 Err(_)
                     if answers.coverage(&cluster.view(), cursor.since_ms) != Coverage::Complete => {

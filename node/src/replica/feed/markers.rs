@@ -8,7 +8,10 @@ use atoll_wire::{
     limits::ROWS_MAX,
 };
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::{
+    future::join_all,
+    stream::{self, StreamExt as _},
+};
 
 use super::{
     entries::{IndexedRecord, queue, stored_digest},
@@ -47,7 +50,8 @@ pub(crate) async fn scan(
         reply.keys = MarkerScanReply::encode_keys(&keys);
     }
     replica.feed.check().map_err(|error| storage_failure(&error))?;
-    Ok(MarkerScanReply { horizon_ms: replica.feed.horizon_ms(bucket), ..reply })
+    let (horizon_ms, wiped_ms) = replica.feed.horizon_parts(bucket);
+    Ok(MarkerScanReply { horizon_ms, wiped_ms, ..reply })
 }
 
 /// Copies a peer's markers and horizons for the shards whose GC watermarks this node is about to
@@ -72,29 +76,61 @@ pub(crate) async fn adopt(replica: &LocalReplica, peer: NodeId, shards: &ShardWa
 /// Returns false if it must be repeated.
 pub(crate) async fn adopt_horizons(replica: &LocalReplica, source: NodeId, at: Partition) -> bool {
     for (bucket, _) in replica.buckets.with_feed() {
-        if fence::stores_bucket(replica, at, bucket)
-            && copy(replica, source, bucket, None).await.is_none()
-        {
-            return false;
+        if fence::stores_bucket(replica, at, bucket) {
+            let Some(wiped_ms) = copy(replica, source, bucket, None).await else { return false };
+            if wiped_ms > replica.feed.horizon_parts(bucket).0 {
+                let shared_ms = majority_horizon_ms(replica, bucket, at).await;
+                replica.feed.raise_horizon(bucket, wiped_ms.min(shared_ms));
+            }
         }
     }
     true
 }
 
+/// Returns the latest time that the horizons of a majority of the previous owners may have reached.
+///
+/// A delivered row is stored on a majority, so it survives the wipe of a minority. If each new
+/// owner inherited the time of such a wipe, a majority would soon refuse valid cursors.
+async fn majority_horizon_ms(replica: &LocalReplica, bucket: BucketId, at: Partition) -> u64 {
+    let horizon_of = |owner| async move {
+        if replica.cluster.failure_detector.is_down(owner) {
+            return super::UNKNOWN_TIME;
+        }
+        let reply = request_page(replica, owner, bucket, MarkerScan::default()).await;
+        reply.map_or(super::UNKNOWN_TIME, |reply| reply.horizon_ms.max(reply.wiped_ms))
+    };
+    let owners = replica.cluster.view().owners(at).of(replica.buckets.replication(bucket));
+    let previous = owners.lists().next().map(|list| list.to_vec()).unwrap_or_default();
+    let mut horizons = join_all(previous.into_iter().map(horizon_of)).await;
+    horizons.sort_unstable_by(|a, b| b.cmp(a));
+    horizons.get(horizons.len() / 2).copied().unwrap_or(super::UNKNOWN_TIME)
+}
+
+async fn request_page(
+    replica: &LocalReplica,
+    peer: NodeId,
+    bucket: BucketId,
+    scan: MarkerScan,
+) -> Option<MarkerScanReply> {
+    let cluster = &replica.cluster;
+    let envelope = cluster.envelope_for(replica.clock.now() + HOP_TIMEOUT, 0, bucket);
+    let call = cluster.transport.call(peer, Channel::Bulk, envelope, Request::Markers(scan));
+    let (_, reply) = tokio::time::timeout(HOP_TIMEOUT, call).await.ok()?.ok()?;
+    if let Reply::Markers(page) = reply { Some(page) } else { None }
+}
+
+/// Copies a peer's horizon and its markers of a partition. Returns the time of its last wipe.
 async fn copy(
     replica: &LocalReplica,
     peer: NodeId,
     bucket: BucketId,
     partition: Option<Partition>,
-) -> Option<()> {
+) -> Option<u64> {
     let partition = partition.filter(|_| !mutation::is_on(Mutation::FeedMarkersNotCopied));
-    let (cluster, mut after) = (&replica.cluster, Bytes::new());
+    let mut after = Bytes::new();
     loop {
-        let request = Request::Markers(MarkerScan { partition: partition.map(|at| at.0), after });
-        let envelope = cluster.envelope_for(replica.clock.now() + HOP_TIMEOUT, 0, bucket);
-        let call = cluster.transport.call(peer, Channel::Bulk, envelope, request);
-        let (_, reply) = tokio::time::timeout(HOP_TIMEOUT, call).await.ok()?.ok()?;
-        let Reply::Markers(page) = reply else { return None };
+        let scan = MarkerScan { partition: partition.map(|at| at.0), after };
+        let page = request_page(replica, peer, bucket, scan).await?;
         if !mutation::is_on(Mutation::FeedHorizonNotCopied) {
             replica.feed.raise_horizon(bucket, page.horizon_ms);
         }
@@ -103,7 +139,7 @@ async fn copy(
             replica.disk.in_partition(&row, || add(replica, bucket, &row)).await.ok()?;
         }
         throttle(replica).await.ok()?;
-        let Some(next) = page.next else { return Some(()) };
+        let Some(next) = page.next else { return Some(page.wiped_ms) };
         after = next;
     }
 }

@@ -210,6 +210,25 @@ pub async fn cursor_survives_the_loss_of_one_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_owners_refuse_a_cursor_only_if_a_majority_was_wiped() {
+    for (count, expected) in [(1, Ok(true)), (2, Err(ErrorCode::PositionLost))] {
+        let mut feed = FeedCluster::with(6, 3, Kind::Lww, false).await;
+        feed.put("k", "v").await;
+        let (mut consumer, owners) = (feed.follow_with(one_key("k")).await, feed.owners("k"));
+        owners[..count].iter().for_each(|node| feed.cluster.wipe(*node));
+        feed.cluster.boot_all(&owners[..count]).await;
+        feed.cluster.enable_anti_entropy();
+        sleep(2 * RECOVERY_TIME).await;
+        for node in owners.into_iter().rev() {
+            feed.cluster.propose_change(TopologyChange::Leave { node }).await;
+            feed.cluster.wait_for_moves().await;
+            feed.cluster.crash(node);
+        }
+        assert_eq!(consumer.page(&feed).await.map_err(|failure| failure.code), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn corrupt_index_is_repaired_from_the_records() {
     let mut feed = FeedCluster::start().await;
     feed.put("a", "old").await;

@@ -764,6 +764,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
         (
             MessageKind::Markers,
             Reply::Markers(MarkerScanReply {
+                wiped_ms: 3,
                 horizon_ms: 541,
                 next: Some("b".into()),
                 keys: MarkerScanReply::encode_keys(&["a".into()]),
