@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_antientropy::{Actor, CausalContext, ClusterSecret, CrdtState, DotEvent};
+use atoll_antientropy::{Actor, CausalContext, ClusterSecret, CrdtState, DotEvent, Kind};
 use atoll_node::{
     DiskHistory, FixedMembers, HintLimits, Node, NodeParts, SimulatedClock, SystemClock,
     storage::{
@@ -32,8 +32,8 @@ use atoll_node::{
 use atoll_ring::{ClusterId, Epoch, Member, MemberState, NodeId, Partitions, Token, View};
 use atoll_transport::{BoxFuture, CallError, Transport, memory::Network};
 use atoll_wire::{
-    BucketId, Channel, Envelope, MessageKind, Reply, Request,
-    bucket::Layout,
+    BucketChange, BucketId, Channel, Envelope, MessageKind, RegistryChange, Reply, Request, Role,
+    bucket::{BucketSpec, Layout},
     frame::{encode_reply, encode_request},
     row_key,
 };
@@ -76,9 +76,38 @@ fn row(view: &View, number: u64) -> Bytes {
 
 /// Like [`row`], for the rows of a single key in a sorted bucket.
 fn sorted_row(view: &View, number: u64) -> Bytes {
-    let bucket = BucketId::default_bucket(2).with_layout(&Layout::sorted());
+    let bucket =
+        BucketId::new("rows", Kind::Register.as_str(), 2, 0).with_layout(&Layout::sorted());
     let key = row_key::encode(b"key", format!("{number:012}").as_bytes());
     rows::data(view.partition(bucket.token(&key)), bucket, &key)
+}
+
+/// Creates the bucket of [`sorted_row`]. Nodes do not compare the rows of an unknown bucket.
+async fn create_sorted_bucket(view: &Arc<View>, stores: &[Arc<MemoryStore>]) {
+    let network = Network::new();
+    let nodes = start_in_memory(view, stores, &network, &Arc::default()).await;
+    let (name, (n, datacenters, properties)) = ("rows".into(), Default::default());
+    let (kind, layout) = (Kind::Register, Layout::sorted());
+    let change =
+        RegistryChange::Create(BucketSpec { name, kind, n, datacenters, layout, properties });
+    let request =
+        Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
+    let envelope = Envelope {
+        epoch: Epoch(1),
+        remaining_ms: 1000,
+        operation: 0,
+        bucket: BucketId::default_bucket(2),
+        trace: false,
+        role: Role::Operator,
+    };
+    let reply =
+        network.port(NodeId(1000)).call(NodeId(1), Channel::Request, envelope, request).await;
+    assert!(matches!(reply, Ok((_, Reply::BucketChanged(_)))), "{reply:?}");
+    tokio::time::sleep(Duration::from_secs(10)).await; // The nodes now rebuild their trees.
+    for (node, writer) in nodes {
+        node.halt();
+        writer.abort();
+    }
 }
 
 /// A transport that counts comparison frames until the first key is fetched, at which point the
@@ -182,6 +211,28 @@ async fn start(
     node
 }
 
+/// Starts a node and its disk writer on each store, with anti-entropy paused.
+async fn start_in_memory(
+    view: &Arc<View>,
+    stores: &[Arc<MemoryStore>],
+    network: &Arc<Network>,
+    counters: &Arc<TrafficCounters>,
+) -> Vec<(Arc<Node>, tokio::task::JoinHandle<()>)> {
+    let mut nodes = Vec::new();
+    for (id, store) in (1..).zip(stores) {
+        let sync = Duration::from_millis(2);
+        let (disk, writer) =
+            CommitQueue::on_task(store.clone(), sync, None).expect("the store opens");
+        nodes.push((start(id, view, network, disk, counters, true).await, writer));
+    }
+    // Startup recovery, during which both nodes fetch keys, is not measured.
+    nodes.iter().for_each(|(node, _)| node.pause_anti_entropy(true));
+    for (node, _) in &nodes {
+        node.start_serving().await.expect("the in-memory store does not fail");
+    }
+    nodes
+}
+
 /// The comparison finds exactly the differing keys and costs no more than the trie.
 #[tokio::test(start_paused = true)]
 #[ignore = "a measurement that .ci/full runs"]
@@ -192,6 +243,7 @@ async fn measure_bytes_to_identify_differing_keys() {
         "{:>7} {:>11} {:>9} {:>7} {:>9} {:>6}",
         "d", "partitions", "bytes", "frames", "per key", "trie"
     );
+    let mut bytes_for_keys = BTreeMap::new();
     for (partitions, is_sorted) in [(1, false), (64, false), (1024, false), (1024, true)] {
         let row = if is_sorted { sorted_row } else { row };
         if is_sorted {
@@ -221,6 +273,9 @@ async fn measure_bytes_to_identify_differing_keys() {
                 .and_then(|()| store.sync())
                 .expect("the in-memory store does not fail");
         }
+        if is_sorted {
+            create_sorted_bucket(&view, &stores).await;
+        }
         for ((d, trie), version) in TRIE.into_iter().filter(|(d, _)| *d * 20 <= keys).zip(1..) {
             let changed = (0..d).map(|index| index * (keys / d));
             let writes = changed.flat_map(|number| build_writes(number, version));
@@ -231,26 +286,22 @@ async fn measure_bytes_to_identify_differing_keys() {
                 .apply(&writes.chain(trees).collect::<Vec<_>>())
                 .expect("the in-memory store does not fail");
             let (network, counters) = (Network::new(), Arc::new(TrafficCounters::default()));
-            let mut nodes = Vec::new();
-            for (id, store) in (1..).zip(&stores) {
-                let sync = Duration::from_millis(2);
-                let (disk, writer) =
-                    CommitQueue::on_task(store.clone(), sync, None).expect("the store opens");
-                nodes.push((start(id, &view, &network, disk, &counters, true).await, writer));
-            }
-            // Startup recovery, during which both nodes fetch keys, is not measured.
-            nodes.iter().for_each(|(node, _)| node.pause_anti_entropy(true));
-            for (node, _) in &nodes {
-                node.start_serving().await.expect("the in-memory store does not fail");
-            }
+            let nodes = start_in_memory(&view, &stores, &network, &counters).await;
             nodes.iter().for_each(|(node, _)| node.pause_anti_entropy(false));
+            let started_at = tokio::time::Instant::now();
             while counters.fetched.load(Ordering::Relaxed) == 0 {
+                assert!(started_at.elapsed().as_secs() < 600, "the nodes found no difference");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let bytes = counters.bytes.load(Ordering::Relaxed);
             let frames = counters.frames.load(Ordering::Relaxed);
             println!("{d:>7} {partitions:>11} {bytes:>9} {frames:>7} {:>9} {trie:>6}", bytes / d);
-            assert!(bytes <= trie || keys != 1_000_000, "more than the trie");
+            if is_sorted {
+                assert!(bytes <= 2 * bytes_for_keys[&d], "rows cost over twice as much as keys");
+            } else {
+                assert!(bytes <= trie || keys != 1_000_000, "more than the trie");
+                bytes_for_keys.insert(d, bytes);
+            }
             tokio::time::sleep(Duration::from_secs(20)).await;
             assert_eq!(counters.fetched.load(Ordering::Relaxed), d, "exactly the keys that differ");
             for (node, writer) in nodes {
