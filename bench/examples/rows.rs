@@ -6,8 +6,10 @@
 //!   cargo run --release -p atoll-bench --example rows -- 1000000
 //! ```
 //!
-//! The argument is the number of elements of the large set. The operations take turns in five
-//! rounds, with 32 in flight and values of 1 KiB, and the output shows the median of each.
+//! The first argument is the number of elements of the large set. Further arguments select lines of
+//! the output, such as `Page` or `feed`, which is useful under a profiler. The operations take
+//! turns in five rounds, with 32 in flight and values of 1 KiB, and the output shows the median of
+//! each.
 
 use std::{cell::Cell, env, error::Error, time::Duration};
 
@@ -29,7 +31,7 @@ const DRAINED_ROWS: u32 = 1000 * KEYS;
 const LAG_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Work {
     Get,
     Put,
@@ -64,7 +66,9 @@ fn name(number: u32) -> String {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let elements: u32 = env::args().nth(1).ok_or("usage: rows ELEMENTS")?.parse()?;
+    let elements: u32 = env::args().nth(1).ok_or("usage: rows ELEMENTS [NAME...]")?.parse()?;
+    let names: Vec<String> = env::args().skip(2).collect();
+    let is_selected = |name: &str| names.is_empty() || names.iter().any(|given| given == name);
     let client = Client::connect(&Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?).await?;
     let fixture = Fixture { client, value: rand::random_iter::<u8>().take(1024).collect() };
     fixture.load(elements).await?;
@@ -81,6 +85,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         BatchOf100Rows,
     ];
     all.extend([SetAdd, SetContains].into_iter().flat_map(|work| [work(100), work(elements)]));
+    all.retain(|work| is_selected(&format!("{work:?}")));
     let mut samples = vec![Vec::new(); all.len()];
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
@@ -91,11 +96,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
     samples.iter_mut().for_each(|samples| samples.sort_by(f64::total_cmp));
     let medians: Vec<f64> = samples.iter().map(|samples| samples[ROUNDS / 2]).collect();
     for (work, micros) in all.iter().zip(&medians) {
-        let (work, gets, puts) = (format!("{work:?}"), micros / medians[0], micros / medians[1]);
-        println!("{work:24} {micros:8.1} µs {gets:7.2} gets {puts:7.2} puts");
+        print!("{:24} {micros:8.1} µs", format!("{work:?}"));
+        for (unit, name) in [(Get, "gets"), (Put, "puts")] {
+            if let Some(index) = all.iter().position(|work| *work == unit) {
+                print!(" {:7.2} {name}", micros / medians[index]);
+            }
+        }
+        println!();
     }
-    fixture.measure_drain().await?;
-    Ok(fixture.measure_lag().await?)
+    if is_selected("feed") {
+        fixture.measure_drain().await?;
+        fixture.measure_lag().await?;
+    }
+    Ok(())
 }
 
 fn median(mut samples: Vec<Duration>) -> Duration {
@@ -121,6 +134,10 @@ impl Fixture {
             }
         }
         for size in [100, 1000, elements] {
+            let last = Range::prefix(name(size - 1));
+            if !self.client.range(name(size), &last, &options("set")).await?.rows.is_empty() {
+                continue; // An earlier run has loaded the set.
+            }
             eprintln!("loading a set of {size} elements");
             for first in (0..size).step_by(1000) {
                 let add = |element| RowChange::new(name(element), Operation::Enable);

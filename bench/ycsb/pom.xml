@@ -1,0 +1,19 @@
+<!-- The libraries that bench/ycsb.sh downloads. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>atoll</groupId>
+  <artifactId>ycsb</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>site.ycsb</groupId>
+      <artifactId>core</artifactId>
+      <version>0.17.0</version>
+    </dependency>
+    <dependency>
+      <groupId>redis.clients</groupId>
+      <artifactId>jedis</artifactId>
+      <version>8.0.2</version>
+    </dependency>
+  </dependencies>
+</project>
