@@ -36,14 +36,17 @@ pub(crate) struct Notifications {
 #[derive(Default)]
 struct Waiters {
     count: usize,
-    /// The channel and the number of requests of each filter.
-    by_filter: BTreeMap<(BucketId, FeedFilter), (watch::Sender<()>, usize)>,
+    next_id: u64,
+    /// The channels of the requests of each filter, by ID. A shared channel would wake its
+    /// receivers in random order, so a seed would not determine a simulation.
+    by_filter: BTreeMap<(BucketId, FeedFilter), BTreeMap<u64, watch::Sender<()>>>,
 }
 
 /// The registration of a waiting request.
 pub(crate) struct Waiter<'a> {
     notifications: &'a Notifications,
     name: (BucketId, FeedFilter),
+    id: u64,
     /// Changes at each notification.
     pub(crate) notified: watch::Receiver<()>,
 }
@@ -121,22 +124,25 @@ impl Notifications {
             return Err(Failure { retry_after_ms: 100, ..failure });
         }
         waiters.count += 1;
-        let name = (bucket, filter.clone());
-        let (sender, count) = waiters.by_filter.entry(name.clone()).or_default();
-        *count += 1;
-        Ok(Waiter { notifications: self, name, notified: sender.subscribe() })
+        waiters.next_id += 1;
+        let (name, id) = ((bucket, filter.clone()), waiters.next_id);
+        let (sender, notified) = watch::channel(());
+        waiters.by_filter.entry(name.clone()).or_default().insert(id, sender);
+        Ok(Waiter { notifications: self, name, id, notified })
     }
 
     /// Wakes the requests that wait with this filter.
     pub(crate) fn wake(&self, bucket: BucketId, filter: FeedFilter) {
-        if let Some((sender, _)) = self.waiters.lock().by_filter.get(&(bucket, filter)) {
-            sender.send_replace(());
+        if let Some(senders) = self.waiters.lock().by_filter.get(&(bucket, filter)) {
+            senders.values().for_each(|sender| sender.send_replace(()));
         }
     }
 
     /// Wakes all waiting requests, so that they notice a drain.
     pub(crate) fn wake_all(&self) {
-        self.waiters.lock().by_filter.values().for_each(|(sender, _)| sender.send_replace(()));
+        for sender in self.waiters.lock().by_filter.values().flat_map(BTreeMap::values) {
+            sender.send_replace(());
+        }
     }
 }
 
@@ -144,9 +150,9 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut waiters = self.notifications.waiters.lock();
         waiters.count -= 1;
-        let (_, count) = waiters.by_filter.get_mut(&self.name).expect("the waiter is registered");
-        *count -= 1;
-        if *count == 0 {
+        let senders = waiters.by_filter.get_mut(&self.name).expect("the waiter is registered");
+        senders.remove(&self.id);
+        if senders.is_empty() {
             waiters.by_filter.remove(&self.name);
         }
     }
