@@ -71,6 +71,8 @@ pub struct SimCluster {
     pub log: Arc<SeededLog>,
     /// The initial members, and the distance between datacenters.
     pub layout: Layout,
+    /// The time at which the clocks of the initial members started.
+    created_at: tokio::time::Instant,
     /// Hint limits for nodes started from now on.
     hint_limits: HintLimits,
     /// Tombstone GC period for nodes started from now on. `None` disables GC.
@@ -168,6 +170,7 @@ impl SimCluster {
             log: SeededLog::new(view, rng.next_u64()),
             engine_seeds: None,
             layout,
+            created_at: tokio::time::Instant::now(),
             hint_limits,
             gc_period: None,
             unverified_start: UnverifiedStart::Serve,
@@ -268,7 +271,14 @@ impl SimCluster {
 
     /// Adds a machine for a new member, with the current view as its initial view.
     pub fn add_machine(&mut self, id: NodeId) {
-        let before = self.machines.insert(id, SimMachine::new(id, self.head()));
+        let mut machine = SimMachine::new(id, self.head());
+        // By default, the new clock lags by the age of the cluster. A change feed relies on the
+        // clocks of a majority, which the new members can soon be.
+        if self.feed_retention_ms.is_some() {
+            let age_ms = self.created_at.elapsed().as_millis() as u64;
+            machine.clock = Arc::new(SimulatedClock::starting_at(WALL_MS + age_ms));
+        }
+        let before = self.machines.insert(id, machine);
         assert!(before.is_none(), "node ID {id} is already in use");
     }
 
