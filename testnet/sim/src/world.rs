@@ -8,7 +8,7 @@ use std::{
 use atoll_antientropy::{Actor, CrdtState, Dot, GcWatermark};
 use atoll_check::{HistoryEvent, Op, RegisterReplica, ValueId, convert};
 use atoll_node::storage::{Keyspace, Store as _, rows};
-use atoll_ring::{NodeId, PartitionOwners};
+use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::DotParts;
 use bytes::Bytes;
@@ -147,8 +147,11 @@ impl SimWorld {
         let minority = (members.len() - 1) / 2;
         let affected = members.iter().filter(has_lost_data).count();
         // If two of three owners lose data, the committed values are unknown and an operator must
-        // decide.
-        let others_are_intact = self.recovering.keys().all(|other| *other == node);
+        // decide. A joining node stops recovering before it has confirmed its partitions.
+        let is_confirmed =
+            |other: NodeId| other == node || self.unconfirmed_partitions(other).is_empty();
+        let others_are_intact = self.recovering.keys().all(|other| *other == node)
+            && self.cluster.nodes().into_iter().all(is_confirmed);
         (self.strong_keys.is_empty() || others_are_intact)
             && (affected < minority || self.recovering.contains_key(&node))
             && self.has_other_verified_owner(node)
@@ -158,22 +161,21 @@ impl SimWorld {
     /// Describes the partitions whose strong keys a node has not yet synchronized with all other
     /// owners.
     pub fn describe_unconfirmed(&self) -> String {
-        let cluster = &self.cluster;
         let mut text = String::new();
-        for node in cluster.nodes() {
-            let rows = cluster.machine(node).store.scan(
-                Keyspace::Meta,
-                rows::UNCONFIRMED,
-                None,
-                usize::MAX,
-            );
-            for (row, _) in rows.expect("in-memory store cannot fail") {
-                if let Some(partition) = rows::partition_of_unconfirmed(&row) {
-                    text += &format!("{node} has not synchronized {partition} with all owners; ");
-                }
+        for node in self.cluster.nodes() {
+            for partition in self.unconfirmed_partitions(node) {
+                text += &format!("{node} has not synchronized {partition} with all owners; ");
             }
         }
         text
+    }
+
+    /// Returns the partitions that a node's disk lists as not yet synchronized with all owners.
+    fn unconfirmed_partitions(&self, node: NodeId) -> Vec<Partition> {
+        let store = &self.cluster.machine(node).store;
+        let rows = store.scan(Keyspace::Meta, rows::UNCONFIRMED, None, usize::MAX);
+        let rows = rows.expect("in-memory store cannot fail");
+        rows.iter().filter_map(|(row, _)| rows::partition_of_unconfirmed(row)).collect()
     }
 
     /// Accepts data loss, as an operator would, for partitions that contain no strong keys but
