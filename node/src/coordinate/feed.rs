@@ -12,7 +12,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Coordinator;
 use crate::{
@@ -26,8 +26,8 @@ mod row;
 
 use answers::{Answers, ChangedRow, Coverage};
 
-/// The delay between a notification and the next pass. It lets the other owners store the change,
-/// so that the pass sees all their entries and the row is delivered once.
+/// The longest wait, after one owner's notification, for those of the other owners. The next pass
+/// then sees all their entries, so the row is delivered once.
 const LINGER: Duration = Duration::from_millis(5);
 
 /// The delay before a pass that has found too few owners is repeated.
@@ -55,11 +55,11 @@ async fn try_changes(
     ctx: RequestContext,
 ) -> Result<FeedReply, Failure> {
     let (replica, view) = (&coordinator.replica, coordinator.cluster.view());
-    let filter =
-        request.filter(&replica.buckets.active(ctx.bucket)?.definition, view.partitions())?;
+    let bucket = &replica.buckets.active(ctx.bucket)?.definition;
+    let filter = request.filter(bucket, view.partitions())?;
     let scope = PageToken::scope(view.cluster(), ctx.bucket);
-    let cursor =
-        (!request.cursor.is_empty()).then(|| FeedCursor::decode(&request.cursor, scope, &filter));
+    let cursor = (!request.cursor.is_empty())
+        .then(|| FeedCursor::decode(&request.cursor, bucket.name.as_str(), scope, request));
     let mut cursor = cursor.transpose()?;
 
     let started = coordinator.clock.now();
@@ -71,7 +71,7 @@ async fn try_changes(
     let mut waiter = waiter.transpose()?;
     let may_wait = waiter.is_some() && cursor.as_ref().is_some_and(|cursor| cursor.caught_up);
     loop {
-        waiter.iter_mut().for_each(|waiter| waiter.notified.mark_unchanged());
+        let notified = waiter.as_mut().map_or(0, |waiter| *waiter.notified.borrow_and_update());
         replica.watches.check_not_draining()?;
         let deadline = ctx.deadline.min(coordinator.clock.now() + pass_time);
         let ctx = RequestContext { deadline, ..ctx };
@@ -94,14 +94,15 @@ async fn try_changes(
             Some(waiter) => {
                 let until = (started + wait).min(coordinator.clock.now() + POLL_INTERVAL);
                 if timeout_at(until, waiter.notified.changed()).await.is_ok() {
-                    sleep(LINGER).await;
+                    let all = notified + u64::from(view.replica_count(bucket.replication()));
+                    drop(timeout(LINGER, waiter.notified.wait_for(|count| *count >= all)).await);
                 }
                 give_up_at = coordinator.clock.now() + pass_time / 2;
                 coordinator.clock.now() >= started + wait
             }
         };
         if is_done {
-            let cursor = next.encode(scope, &filter);
+            let cursor = next.encode(bucket.name.as_str(), scope, request);
             return Ok(FeedReply { cursor, caught_up: next.caught_up, rows });
         }
         cursor = Some(next);

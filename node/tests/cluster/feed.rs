@@ -19,7 +19,9 @@ use crate::{
 mod consumer;
 mod faults;
 
-use consumer::{Consumer, FeedCluster, GC_TIME, RETENTION, all_rows, change_bucket, one_key};
+use consumer::{
+    Consumer, FeedCluster, GC_TIME, RETENTION, all_rows, change_bucket, create_bucket, one_key,
+};
 
 #[tokio::test(start_paused = true)]
 async fn empty_cursor_delivers_each_row_once_and_then_the_changes() {
@@ -182,6 +184,17 @@ async fn dropped_bucket_and_bucket_without_a_feed_have_no_index_rows() {
     feed.cluster.settle().await;
     assert_eq!(consumer.refusal(&feed).await, ErrorCode::BucketDropped);
     assert_eq!(feed.rows(Keyspace::Feed), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_of_a_recreated_bucket_is_a_lost_position() {
+    let mut feed = FeedCluster::start().await;
+    let mut consumer = feed.follow().await;
+    change_bucket(&feed.cluster, RegistryChange::Drop(feed.bucket)).await;
+    for (name, code) in [("followed", ErrorCode::PositionLost), ("other", ErrorCode::BadPage)] {
+        feed.bucket = create_bucket(&feed.cluster, name, Kind::Lww, false).await;
+        assert_eq!(consumer.refusal(&feed).await, code);
+    }
 }
 
 #[tokio::test(start_paused = true)]

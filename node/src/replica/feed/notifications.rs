@@ -39,7 +39,7 @@ struct Waiters {
     next_id: u64,
     /// The channels of the requests of each filter, by ID. A shared channel would wake its
     /// receivers in random order, so a seed would not determine a simulation.
-    by_filter: BTreeMap<(BucketId, FeedFilter), BTreeMap<u64, watch::Sender<()>>>,
+    by_filter: BTreeMap<(BucketId, FeedFilter), BTreeMap<u64, watch::Sender<u64>>>,
 }
 
 /// The registration of a waiting request.
@@ -47,8 +47,8 @@ pub(crate) struct Waiter<'a> {
     notifications: &'a Notifications,
     name: (BucketId, FeedFilter),
     id: u64,
-    /// Changes at each notification.
-    pub(crate) notified: watch::Receiver<()>,
+    /// The number of notifications so far.
+    pub(crate) notified: watch::Receiver<u64>,
 }
 
 impl Notifications {
@@ -126,7 +126,7 @@ impl Notifications {
         waiters.count += 1;
         waiters.next_id += 1;
         let (name, id) = ((bucket, filter.clone()), waiters.next_id);
-        let (sender, notified) = watch::channel(());
+        let (sender, notified) = watch::channel(0);
         waiters.by_filter.entry(name.clone()).or_default().insert(id, sender);
         Ok(Waiter { notifications: self, name, id, notified })
     }
@@ -134,14 +134,14 @@ impl Notifications {
     /// Wakes the requests that wait with this filter.
     pub(crate) fn wake(&self, bucket: BucketId, filter: FeedFilter) {
         if let Some(senders) = self.waiters.lock().by_filter.get(&(bucket, filter)) {
-            senders.values().for_each(|sender| sender.send_replace(()));
+            senders.values().for_each(|sender| sender.send_modify(|count| *count += 1));
         }
     }
 
     /// Wakes all waiting requests, so that they notice a drain.
     pub(crate) fn wake_all(&self) {
         for sender in self.waiters.lock().by_filter.values().flat_map(BTreeMap::values) {
-            sender.send_replace(());
+            sender.send_modify(|count| *count += 1);
         }
     }
 }

@@ -47,16 +47,7 @@ impl FeedCluster {
         cluster.crash_all(&all);
         cluster.boot_all(&all).await;
         cluster.settle().await;
-        let feed_retention_ms = Some(RETENTION.as_secs() * 1000);
-        let spec = BucketSpec {
-            name: "followed".into(),
-            kind,
-            n: None,
-            datacenters: Vec::new(),
-            layout: Layout { sorted, feed: true, ..Layout::default() },
-            properties: Properties { feed_retention_ms, ..Properties::default() },
-        };
-        FeedCluster { bucket: change_bucket(&cluster, RegistryChange::Create(spec)).await, cluster }
+        FeedCluster { bucket: create_bucket(&cluster, "followed", kind, sorted).await, cluster }
     }
 
     pub fn client(&self) -> TestClient {
@@ -152,6 +143,24 @@ pub async fn change_bucket(cluster: &TestCluster, change: RegistryChange) -> Buc
         Ok(Reply::BucketChanged(changed)) => changed.bucket,
         other => panic!("unexpected reply to a bucket change: {other:?}"),
     }
+}
+
+pub async fn create_bucket(
+    cluster: &TestCluster,
+    name: &str,
+    kind: Kind,
+    sorted: bool,
+) -> BucketId {
+    let feed_retention_ms = Some(RETENTION.as_secs() * 1000);
+    let spec = BucketSpec {
+        name: name.into(),
+        kind,
+        n: None,
+        datacenters: Vec::new(),
+        layout: Layout { sorted, feed: true, ..Layout::default() },
+        properties: Properties { feed_retention_ms, ..Properties::default() },
+    };
+    change_bucket(cluster, RegistryChange::Create(spec)).await
 }
 
 pub fn all_rows() -> FeedRequest {

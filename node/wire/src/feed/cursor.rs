@@ -30,29 +30,47 @@ pub struct FeedCursor {
 }
 
 impl FeedCursor {
-    /// Encodes the cursor. `scope` is the result of [`PageToken::scope`](crate::PageToken::scope).
-    pub fn encode(&self, scope: BucketId, filter: &FeedFilter) -> Bytes {
-        let body = postcard::to_stdvec(self).expect("serializing to memory cannot fail");
-        [&checksum(scope, filter, &body)[..], &body].concat().into()
+    /// Encodes the cursor for the bucket called `name`. `scope` is the result of
+    /// [`PageToken::scope`](crate::PageToken::scope).
+    pub fn encode(&self, name: &str, scope: BucketId, request: &FeedRequest) -> Bytes {
+        let body = postcard::to_stdvec(&(scope, self)).expect("serializing to memory cannot fail");
+        [&checksum(name, request, &body)[..], &body].concat().into()
     }
 
     /// Decodes a cursor.
     ///
     /// # Errors
-    /// `BadPage` if it is damaged or was encoded with another scope or filter.
-    pub fn decode(bytes: &[u8], scope: BucketId, filter: &FeedFilter) -> Result<Self, Failure> {
+    /// `BadPage` if it is damaged or was encoded with another name or filter, and `PositionLost` if
+    /// only its scope differs.
+    pub fn decode(
+        bytes: &[u8],
+        name: &str,
+        scope: BucketId,
+        request: &FeedRequest,
+    ) -> Result<Self, Failure> {
         let parts = bytes.split_first_chunk::<CHECKSUM_BYTES>();
-        let intact = parts.filter(|(sum, body)| **sum == checksum(scope, filter, body));
-        intact.and_then(|(_, body)| postcard::from_bytes(body).ok()).ok_or_else(|| {
-            let detail = "the cursor is damaged or belongs to another cluster, bucket, key, prefix \
-                          or part; omit it to read the feed from the start";
-            Failure::refused(ErrorCode::BadPage, detail)
-        })
+        let intact = parts.filter(|(sum, body)| **sum == checksum(name, request, body));
+        match intact.and_then(|(_, body)| postcard::from_bytes::<(BucketId, Self)>(body).ok()) {
+            Some((issued_in, cursor)) if issued_in == scope => Ok(cursor),
+            Some(_) => {
+                let detail = format!(
+                    "the cursor belongs to an earlier bucket `{name}` or to another cluster. \
+                     Discard your copy and read the feed again without a cursor"
+                );
+                Err(Failure::refused(ErrorCode::PositionLost, detail))
+            }
+            None => {
+                let detail = "the cursor is damaged or belongs to another bucket, key, prefix or \
+                              part; omit it to read the feed from the start";
+                Err(Failure::refused(ErrorCode::BadPage, detail))
+            }
+        }
     }
 }
 
-fn checksum(scope: BucketId, filter: &FeedFilter, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let input = postcard::to_stdvec(&(scope, filter, body));
+fn checksum(name: &str, request: &FeedRequest, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let part = request.part.unwrap_or((1, 1));
+    let input = postcard::to_stdvec(&(name, &request.key, &request.prefix, part, body));
     let hash = blake3::hash(&input.expect("serializing to memory cannot fail"));
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
