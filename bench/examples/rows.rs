@@ -71,7 +71,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let is_selected = |name: &str| names.is_empty() || names.iter().any(|given| given == name);
     let client = Client::connect(&Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?).await?;
     let fixture = Fixture { client, value: rand::random_iter::<u8>().take(1024).collect() };
-    fixture.load(elements).await?;
     use Work::*;
     let mut all = vec![
         Get,
@@ -85,7 +84,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         BatchOf100Rows,
     ];
     all.extend([SetAdd, SetContains].into_iter().flat_map(|work| [work(100), work(elements)]));
+    let known: Vec<_> = all.iter().map(|work| format!("{work:?}")).chain(["feed".into()]).collect();
+    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        return Err(format!("unknown operation {name}; use {}", known.join(", ")).into());
+    }
     all.retain(|work| is_selected(&format!("{work:?}")));
+    fixture.load(elements).await?;
     let mut samples = vec![Vec::new(); all.len()];
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");

@@ -21,10 +21,10 @@ fn settings() -> SimSettings {
 }
 
 /// Runs a seed in a child process and returns the hash of its trace.
-fn trace_hash_from_subprocess(seed: u64, faults: &str) -> String {
+fn trace_hash_from_subprocess(seed: u64, profile: &str, faults: &str) -> String {
     let file = std::env::temp_dir().join(format!("atoll-sim-{}-{seed}.trace", std::process::id()));
     let run = Command::new(env!("CARGO_BIN_EXE_atoll-sim"))
-        .args(["--seeds", &seed.to_string(), "--faults", faults, "--trace"])
+        .args(["--seeds", &seed.to_string(), "--profile", profile, "--faults", faults, "--trace"])
         .arg(&file)
         .output()
         .expect("the program");
@@ -39,8 +39,15 @@ fn trace_hash_from_subprocess(seed: u64, faults: &str) -> String {
 /// every message, must still be identical.
 #[test]
 fn same_seed_gives_the_same_trace_in_two_processes() {
-    for (seed, faults) in [(2, "all"), (5, "all"), (9, "all"), (2, "ring"), (5, "ring")] {
-        let hash = || trace_hash_from_subprocess(seed, faults);
+    for (seed, profile, faults) in [
+        (2, "basic", "all"),
+        (5, "basic", "all"),
+        (9, "basic", "all"),
+        (2, "basic", "ring"),
+        (5, "basic", "ring"),
+        (8, "feed", "loss,majorities"),
+    ] {
+        let hash = || trace_hash_from_subprocess(seed, profile, faults);
         assert_eq!(hash(), hash(), "seed {seed}, {faults}");
     }
 }
