@@ -114,12 +114,10 @@ async fn delete_range(session: &SessionClient, key: &ByteName, range: Range) -> 
         let page = session.retry_while_overloaded(delete).await.map_err(|error| {
             // The effect of the last request does not describe the whole command.
             let class = if is_strong { RequestClass::StrongRead } else { RequestClass::Read };
+            let error = error.after_deleting(total);
             let mut failed = receipt::failure(class, &error);
-            if total > 0
-                || failed.exit != Exit::Refused
-                || error.effect() != WriteEffect::NotApplied
-            {
-                failed.message += &format!("\n  at least {total} rows were deleted");
+            if error.effect() != WriteEffect::NotApplied {
+                failed.message += "\n  the range may be partly deleted";
                 failed.exit = if failed.exit == Exit::Refused { Exit::Other } else { failed.exit };
                 failed =
                     failed.hint("correct the cause, then repeat the command to delete the rest");

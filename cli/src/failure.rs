@@ -276,7 +276,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             (Exit::Refused, "pass --context with the value from `atoll get KEY -o json`")
         }
         E::WrongKind
-            if ["--sort", "--index", "`atoll "]
+            if ["--sort", "--index", "--kind", "`atoll "]
                 .iter()
                 .any(|step| failure.detail.contains(step)) =>
         {

@@ -137,6 +137,30 @@ fn strong_rows_support_transactions_watches_and_snapshots() {
 }
 
 #[test]
+fn range_delete_of_a_log_is_refused() {
+    let logs = CommandBucket::create(ProcessTestnet::shared(3), "rows-logs", "strong --sorted");
+    logs.plain("log append jobs first");
+    let entries = logs.plain("log read jobs");
+    for bounds in ["--all", "--prefix 0", "--from a"] {
+        logs.fails(&format!("del jobs {bounds}"), 2, "atoll log trim");
+    }
+    assert_eq!(logs.plain("log read jobs"), entries);
+    logs.plain("tx -e 'put quote 7 --sort high' -e 'put quote 5 --sort last'");
+    assert_eq!(logs.plain("del quote --all"), "2\n");
+}
+
+#[test]
+fn range_delete_that_one_row_refuses_reports_the_deleted_rows() {
+    let pages = CommandBucket::create(ProcessTestnet::shared(3), "rows-fenced", "strong --sorted");
+    pages.plain("put site v --sort a --fencing-token 2001");
+    pages.plain("put site v --sort b");
+    let output = pages.run("del site --all --fencing-token 1001");
+    assert!(output.code != 0 && !output.stderr.contains("nothing was changed"), "{output:?}");
+    assert!(output.stderr.contains("deleted 1 other row"), "{output:?}");
+    assert_eq!(pages.plain("range site"), "a\tv\n");
+}
+
+#[test]
 fn bulk_and_diagnostic_commands_show_keys_and_sort_keys_separately() {
     let testnet = ProcessTestnet::shared(1);
     let [source, copy] = ["rows-source", "rows-copy"]

@@ -137,6 +137,30 @@ impl RequestError {
         RequestError::Failed(Box::new(Failure::refused(code, detail)))
     }
 
+    /// Converts the error of one step of a range delete whose other steps have deleted `rows` rows.
+    /// Unless that number is 0, the effect becomes unknown.
+    #[must_use]
+    pub fn after_deleting(self, rows: u64) -> Self {
+        if rows == 0 {
+            return self;
+        }
+        let plural = if rows == 1 { "" } else { "s" };
+        let progress = format!("the range delete has deleted {rows} other row{plural}");
+        match self {
+            RequestError::Failed(mut failure) => {
+                let cause = failure.detail.replace("nothing was changed", "the row was kept");
+                failure.detail = format!("{cause}; {progress}");
+                failure.effect = WriteEffect::Unknown;
+                RequestError::Failed(failure)
+            }
+            other if other.effect() == WriteEffect::NotApplied => RequestError::Lost {
+                node: "the cluster".into(),
+                reason: format!("{other}; {progress}"),
+            },
+            other => other,
+        }
+    }
+
     /// Returns the error code, if the request was rejected with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {

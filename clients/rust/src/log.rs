@@ -9,13 +9,13 @@
 //!   first    the offset before which entries were trimmed
 //!   gaps     ranges of offsets that were skipped, one `FROM TO` per line
 //!   high     the high watermark, negated
-//!   last     the last offset that was allocated
+//!   log-end  the last offset that was allocated
 //!   op-ID    the offset that the append with this operation ID has written
 //! ```
 //!
 //! An offset is never used for two entries. After an event that may have lost entries, the
 //! cluster's minimum revision ([`MinRevision`]) is above all offsets issued so far. The next append
-//! finds `last` below that minimum, moves it above, and records the gap. A reader whose
+//! finds `log-end` below that minimum, moves it above, and records the gap. A reader whose
 //! position is inside a gap has seen entries that are lost, and gets [`ErrorCode::PositionLost`].
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
@@ -35,6 +35,9 @@ mod layout;
 
 /// The number of entries that are checked or deleted in one batch.
 const BATCH_SIZE: u64 = 100;
+
+/// The sort key of the last allocated offset. This row also identifies its key as a log.
+const LOG_END: &str = "log-end";
 
 /// A handle to a log; see [`Client::log`].
 pub struct Log<'a> {
@@ -89,6 +92,24 @@ impl Client {
         let (only_if, ttl) = (Default::default(), Ttl::Forever);
         let options = Options { operation: None, only_if, ttl, ..options.clone() };
         Log { client: self, name: name.to_owned(), options }
+    }
+
+    /// Refuses a range delete if the key of a sorted strong bucket holds a log. Readers would take
+    /// the deleted entries for unused offsets, and writers would allocate offsets again.
+    pub(crate) async fn check_not_a_log(
+        &self,
+        key: &[u8],
+        options: &Options,
+    ) -> Result<(), RequestError> {
+        if revisioned_value(&self.read(Row::new(key, LOG_END), options).await?)?.1.is_none() {
+            return Ok(());
+        }
+        let detail = format!(
+            "cannot delete a range of `{}`: it is a log (it has the row `{LOG_END}`), whose readers \
+             would miss entries; remove them with `atoll log trim`",
+            String::from_utf8_lossy(key)
+        );
+        Err(RequestError::refused(ErrorCode::WrongKind, detail))
     }
 }
 

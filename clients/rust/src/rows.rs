@@ -91,7 +91,8 @@ impl Client {
             return Ok(());
         }
         let detail = format!(
-            "bucket `{}` is sorted, so the request needs a sort key (--sort), which may be empty",
+            "bucket `{}` is sorted, so the request needs a sort key, which may be empty (--sort \
+             in the CLI, `sort` in HTTP and Python)",
             bucket.definition().name
         );
         Err(RequestError::refused(ErrorCode::WrongKind, detail))

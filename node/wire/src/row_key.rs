@@ -91,7 +91,8 @@ pub fn check(record_key: &[u8], bucket: &Definition) -> Result<(), Failure> {
     let escaped = escaped_key(record_key);
     let Some(sort_key) = record_key[escaped.len()..].strip_prefix(&ROW) else {
         let detail = format!(
-            "bucket `{}` is sorted, so the request needs a sort key (--sort), which may be empty",
+            "bucket `{}` is sorted, so the request needs a sort key, which may be empty (--sort \
+             in the CLI, `sort` in HTTP and Python)",
             bucket.name
         );
         return Err(Failure::refused(ErrorCode::WrongKind, detail));

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    BATCH_SIZE, Log, invalid_log_error,
+    BATCH_SIZE, LOG_END, Log, invalid_log_error,
     layout::{Gap, Layout},
     parse_number, revisioned_value, sort_key,
 };
@@ -184,7 +184,7 @@ impl Log<'_> {
     async fn allocate(&self) -> Result<Option<(u64, u64)>, RequestError> {
         let next = Operation::Increment(Increment::Once(1));
         let options = self.only_if(ChangeCondition::AtLeastMinRevision);
-        match self.client.change(self.key("last"), &next, None, &options).await {
+        match self.client.change(self.key(LOG_END), &next, None, &options).await {
             Err(error) if error.revision().is_some() => {
                 self.skip_to_min_revision().await.map(|()| None)
             }
@@ -271,24 +271,26 @@ impl Log<'_> {
         }
     }
 
-    /// Moves `last` above the minimum revision and records the gap, unless another writer
+    /// Moves `log-end` above the minimum revision and records the gap, unless another writer
     /// does.
     async fn skip_to_min_revision(&self) -> Result<(), RequestError> {
         // The rejected increment took a step above the minimum revision, and this read reports that
         // step.
-        let last = self.client.read(self.key("last"), &self.options).await?;
+        let last = self.client.read(self.key(LOG_END), &self.options).await?;
         let step = last.context.as_ref().and_then(|context| step_of(context.as_bytes()));
         let (last_revision, last) = parse_number(&last, 1)?;
         let high = self.high_watermark().await?;
         let (layout, [_, gaps_revision]) = self.layout_with(last.max(high)).await?;
         // Writers that were rejected at the same time must not each add a gap.
-        let check =
-            self.client.transaction().check(&self.key("last"), ChangeCondition::AtLeastMinRevision);
+        let check = self
+            .client
+            .transaction()
+            .check(&self.key(LOG_END), ChangeCondition::AtLeastMinRevision);
         match check.commit(&self.options).await {
             Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
             done => return done.map(drop),
         }
-        // If `last` has lost changes, gaps and entries beyond it may have survived.
+        // If `log-end` has lost changes, gaps and entries beyond it may have survived.
         let mut from = layout.last.max(layout.gaps.last().map_or(0, |gap| gap.to));
         while let Some((offset, _)) = self
             .entries(from + 1..=from + BATCH_SIZE)
@@ -305,7 +307,7 @@ impl Log<'_> {
         let jump = self
             .client
             .transaction()
-            .put(&self.key("last"), to.to_string())
+            .put(&self.key(LOG_END), to.to_string())
             .only_if(ChangeCondition::Revision(last_revision))
             .put(&self.key("gaps"), Gap::encode(&gaps))
             .only_if(ChangeCondition::Revision(gaps_revision));

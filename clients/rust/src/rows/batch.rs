@@ -3,7 +3,7 @@
 use atoll_antientropy::{ContextToken, Kind, Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
 use atoll_wire::{
-    ErrorCode, Receipt, Reply, Request, WriteRequest,
+    ErrorCode, Receipt, Reply, Request, WriteEffect, WriteRequest,
     bucket::Definition,
     range::RangeContent,
     row_batch::{self, BatchRow},
@@ -136,7 +136,8 @@ impl Client {
     ) -> Result<u64, RequestError> {
         let (key, mut range, mut total) = (key.as_ref().to_vec(), range.clone(), 0);
         loop {
-            let page = self.delete_page(&key, &range, options).await?;
+            let page = self.delete_page(&key, &range, options).await;
+            let page = page.map_err(|error| error.after_deleting(total))?;
             total += page.deleted;
             if page.next.is_none() {
                 return Ok(total);
@@ -149,7 +150,8 @@ impl Client {
     /// read. A row that is written meanwhile survives, except that `lww` values go by their time.
     ///
     /// # Errors
-    /// See [`Client::range`] and [`Client::batch`].
+    /// See [`Client::range`] and [`Client::batch`]. A key that holds a log is refused with
+    /// `wrong kind`.
     pub async fn delete_page(
         &self,
         key: &[u8],
@@ -162,11 +164,17 @@ impl Client {
         let page = self.range(key, &range, options).await?;
         let mut deleted = 0;
         if bucket.definition().kind == Kind::Strong {
+            Box::pin(self.check_not_a_log(key, options)).await?;
             for rows in page.rows.chunks(MAX_CONCURRENT_STRONG_WRITES) {
                 let deletes: Vec<_> =
                     rows.iter().map(|row| self.delete_unchanged(key, row, options)).collect();
-                for outcome in join_all(deletes).await {
-                    deleted += u64::from(outcome?);
+                let outcomes = join_all(deletes).await;
+                deleted += outcomes.iter().filter(|it| matches!(it, Ok(true))).count() as u64;
+                // A row with an unknown outcome matters more than one that was refused.
+                let errors = outcomes.into_iter().filter_map(Result::err);
+                if let Some(error) = errors.min_by_key(|it| it.effect() == WriteEffect::NotApplied)
+                {
+                    return Err(error.after_deleting(deleted));
                 }
             }
         } else if !page.rows.is_empty() {

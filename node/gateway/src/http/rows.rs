@@ -10,8 +10,7 @@
 //! `next` of their response is null.
 
 use atoll_client::{
-    ContextToken, ErrorCode, Failure, Kind, Range, RangeContent, RequestError, RowChange,
-    public_kind,
+    ContextToken, ErrorCode, Failure, Range, RangeContent, RequestError, RowChange, public_kind,
 };
 use atoll_output::{options::parse_context, rows};
 use atoll_wire::{Right, limits::ROWS_MAX};
@@ -75,12 +74,7 @@ pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpPro
     let (started, mut deleted) = (Instant::now(), 0);
     loop {
         let page = client.delete_page(key.as_bytes(), &range, &query.options).await;
-        let page = page.map_err(|error| {
-            // The rows of a strong page are deleted individually.
-            let is_invalid = matches!(error.code(), Some(ErrorCode::BadRange | ErrorCode::BadPage));
-            let is_partial = deleted > 0 || (request.bucket().kind == Kind::Strong && !is_invalid);
-            if is_partial { problem(error).with_unknown_effect() } else { problem(error) }
-        })?;
+        let page = page.map_err(|error| problem(error.after_deleting(deleted)))?;
         deleted += page.deleted;
         if page.next.is_none() || started.elapsed() >= SCAN_TIME {
             return Ok(document(&rows::deleted(&key, deleted, page.next.as_ref())));
