@@ -26,7 +26,7 @@ pub trait Clock: Send + Sync {
     /// Returns the wall clock time in milliseconds since 1970. It may jump.
     fn wall_ms(&self) -> u64;
 
-    /// Returns the average busy time per worker thread since the current runtime started.
+    /// Returns the time for which the calling thread has been busy since its runtime started.
     fn busy_time(&self) -> Duration;
 }
 
@@ -61,10 +61,7 @@ impl Clock for SystemClock {
     }
 
     fn busy_time(&self) -> Duration {
-        let metrics = Handle::current().metrics();
-        let per_worker =
-            (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker));
-        per_worker.sum::<Duration>() / metrics.num_workers() as u32
+        Handle::current().metrics().worker_total_busy_duration(0)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     clock::Clock,
     storage::{StoreError, commit::CommitQueue},
     tasks::Tasks,
-    threads::Scope,
+    threads::{PerThread, Scope},
 };
 
 pub(crate) mod access_barrier;
@@ -52,7 +52,8 @@ pub(crate) struct Cluster {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Arc<Tasks>,
     disk: Arc<CommitQueue>,
-    view: RwLock<Arc<View>>,
+    /// Each thread has its own copy, because a request takes many references to it.
+    view: PerThread<RwLock<Arc<View>>>,
     /// The same in all views.
     partitions: Partitions,
     pub(crate) view_confirmation: ViewConfirmation,
@@ -65,6 +66,10 @@ pub(crate) struct Cluster {
     isolated: IsolationTracker,
     batches: BatchQueues,
     datacenter_links: DatacenterLinks,
+}
+
+fn copy_for(thread: usize, view: &Arc<View>) -> Arc<View> {
+    if thread == 0 { view.clone() } else { Arc::new(View::clone(view)) }
 }
 
 impl Cluster {
@@ -100,19 +105,25 @@ impl Cluster {
             batches: BatchQueues::default(),
             datacenter_links: DatacenterLinks::default(),
             disk,
-            view: RwLock::new(view),
+            view: PerThread::new(|thread| RwLock::new(copy_for(thread, &view))),
         })
     }
 
     /// Returns the current view.
     pub(crate) fn view(&self) -> Arc<View> {
-        self.view.read().clone()
+        self.view.local().read().clone()
     }
 
     /// Installs a view and returns the previous one. The caller must update all subsystems in the
     /// same step.
     pub(crate) fn replace_view(&self, next: Arc<View>) -> Arc<View> {
-        std::mem::replace(&mut *self.view.write(), next)
+        let previous = self.view();
+        // All copies change at once, also for a reader outside the scopes.
+        let mut views: Vec<_> = self.view.iter().map(RwLock::write).collect();
+        for (thread, view) in views.iter_mut().enumerate() {
+            **view = copy_for(thread, &next);
+        }
+        previous
     }
 
     /// Returns the IDs of all other members.
@@ -123,7 +134,7 @@ impl Cluster {
 
     /// Returns true if the node pings its peers according to [`probe_schedule`].
     pub(crate) fn is_large(&self) -> bool {
-        probe_schedule::is_large(&self.view.read())
+        probe_schedule::is_large(&self.view.local().read())
     }
 
     /// Returns the number of other members that have acknowledged this node's start, and the total

@@ -293,7 +293,7 @@ struct NodeConfigFile {
     /// The time limit for finishing the accepted requests after SIGTERM. Requests that are still
     /// running then end with an unknown outcome. Default: `20s`.
     drain_timeout: Option<Duration>,
-    /// The number of request threads, 1 to 1024. Default: one per core.
+    /// The number of request threads, 1 to 255. Default: one per core.
     threads: Option<usize>,
     /// The algorithm that limits the rate at which the node sends. `bbr` is much faster on long
     /// links that lose packets, but overloads narrow ones. Default: `cubic`.
@@ -334,8 +334,7 @@ struct NodeConfigFile {
 }
 }
 
-/// Maximum number of request threads. A larger value is assumed to be a typo.
-pub const THREADS_MAX: usize = 1024;
+pub use atoll_transport::threads::THREADS_MAX;
 
 /// Validates a thread count.
 ///
@@ -564,7 +563,7 @@ mod tests {
             ("format = 1", "format = 1\ndatacenter = \"EU West\"", "datacenter name"),
             ("format = 1", "format = 1\npartitions = 7", "partitions"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
-            ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),
+            ("format = 1", "format = 1\nthreads = 4000", "1 to 255"),
             ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve` or `wait`"),
             ("format = 1", "format = 1\nscrub_days = 0", "scrub_days"),
             ("format = 1", "format = 1\nscrub_days = 0.5", "scrub_days"),

@@ -130,7 +130,7 @@ pub struct Node {
     request_outcomes: Arc<RequestOutcomes>,
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
-    fair_shares: Arc<FairShares>,
+    fair_shares: crate::threads::PerThread<Arc<FairShares>>,
     /// Serializes the adoption of views.
     adoption_lock: Semaphore,
     certificate: Arc<CertificateState>,
@@ -261,7 +261,7 @@ impl Node {
             request_outcomes: Arc::default(),
             activity,
             load_shedder,
-            fair_shares: Arc::default(),
+            fair_shares: Default::default(),
             history: Default::default(),
             adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,

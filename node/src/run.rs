@@ -24,7 +24,7 @@ use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use crate::{
     audit::AuditLog,
     clock::{Clock, SystemClock},
-    config::{ConfigError, NodeConfig},
+    config::{ConfigError, NodeConfig, THREADS_MAX},
     listen::{self, BindError},
     membership::{MembershipLog as _, raft::RaftLog},
     node::{LocalNode, Node, NodeMonitor, NodeParts},
@@ -155,8 +155,10 @@ pub fn run(
     stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
-    let threads = config.threads.unwrap_or(cores);
+    let threads =
+        config.threads.unwrap_or(cores.min(NonZeroUsize::new(THREADS_MAX).expect("not 0")));
     tracing::info!(threads, cores, "node process started");
+    crate::storage::directory::raise_open_file_limit();
     let serving = serve(config, first_start, faults, monitor, stop).boxed_local();
     threads::block_on(threads, serving).map_err(NodeRunError::Threads)?
 }
@@ -168,7 +170,6 @@ async fn serve(
     monitor: Arc<NodeMonitor>,
     mut stop: LocalBoxFuture<'static, ()>,
 ) -> Result<(), NodeRunError> {
-    crate::storage::directory::raise_open_file_limit();
     let secret = config.read_secret()?;
     let report_waiting = |reason: &str| monitor.set_starting(reason);
     let start = tokio::select! { biased;

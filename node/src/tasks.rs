@@ -10,14 +10,15 @@ use std::{
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::task::AbortHandle;
+use tokio::{runtime::Handle, task::AbortHandle};
 
-use crate::threads::Scope;
+use crate::threads::{self, PerThread, Scope};
 
 /// The set of running background tasks, shared by all subsystems of a node.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    table: Mutex<TaskTable>,
+    /// The tasks that each thread has spawned.
+    tables: PerThread<Arc<Mutex<TaskTable>>>,
     /// The number of [`AcceptedWork`] guards.
     accepted: Arc<AtomicUsize>,
 }
@@ -45,22 +46,27 @@ impl Tasks {
         self.spawn_in(Scope::Background, work);
     }
 
-    /// Like `spawn`, but in the given scope.
+    /// Like `spawn`, but in the given scope. Work for requests stays on the calling thread.
     pub(crate) fn spawn_in(
         self: &Arc<Self>,
         scope: Scope,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let mut tasks = self.table.lock();
+        let table = self.tables.local();
+        let mut tasks = table.lock();
         if tasks.stopped {
             return;
         }
         let task_id = tasks.next_id;
         tasks.next_id += 1;
-        let registry = Arc::downgrade(self);
-        let task = tokio::spawn(scope.wrap(work).map(move |()| {
-            if let Some(registry) = registry.upgrade() {
-                registry.table.lock().running.remove(&task_id);
+        let table = Arc::downgrade(table);
+        let runtime = match scope {
+            Scope::Background | Scope::Node => threads::main_runtime(),
+            Scope::Shared | Scope::Partition(_) => Handle::current(),
+        };
+        let task = runtime.spawn(scope.wrap(work).map(move |()| {
+            if let Some(table) = table.upgrade() {
+                table.lock().running.remove(&task_id);
             }
         }));
         tasks.running.insert(task_id, task.abort_handle());
@@ -91,10 +97,12 @@ impl Tasks {
 
     /// Aborts all running tasks and ignores any that are spawned later.
     pub(crate) fn abort_all(&self) {
-        let mut tasks = self.table.lock();
-        tasks.stopped = true;
-        for task in std::mem::take(&mut tasks.running).into_values() {
-            task.abort();
+        for table in self.tables.iter() {
+            let mut tasks = table.lock();
+            tasks.stopped = true;
+            for task in std::mem::take(&mut tasks.running).into_values() {
+                task.abort();
+            }
         }
     }
 }

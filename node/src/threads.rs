@@ -1,5 +1,8 @@
 //! The threads of a node, and the rules for which tasks may run concurrently.
 //!
+//! Requests run on the thread of their connection ([`atoll_transport::threads`]), and background
+//! tasks on the main thread.
+//!
 //! Node code is written in **steps**: the code between two awaits, during which no other task
 //! modifies the state that the step accesses. With one thread this holds automatically. With
 //! several, each task declares a [`Scope`], whose lock is held while the task is polled:
@@ -38,25 +41,38 @@ use std::{
 };
 
 use atoll_ring::Partition;
+pub(crate) use atoll_transport::threads::{PerThread, index, runtime};
+use atoll_transport::threads::{RequestThreads, request_thread_count};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 
-/// Runs a node's main future on a runtime with the given number of threads. A single-threaded
-/// runtime uses the calling thread.
+/// Runs a node's main future on the calling thread. If `threads` is 1, that thread also serves the
+/// requests. Otherwise it runs only background work, beside this number of request threads.
 pub(crate) fn block_on<T>(threads: NonZeroUsize, main: impl Future<Output = T>) -> io::Result<T> {
     let is_parallel = threads.get() > 1;
-    let mut builder =
-        if is_parallel { Builder::new_multi_thread() } else { Builder::new_current_thread() };
-    let init_thread = move || THREAD.with_borrow_mut(|thread| thread.is_parallel = is_parallel);
-    init_thread();
-    builder.worker_threads(threads.get()).thread_name("atoll-worker").on_thread_start(init_thread);
-    Ok(builder.enable_all().build()?.block_on(Scope::Node.wrap(main)))
+    let init: fn() = match is_parallel {
+        true => || THREAD.with_borrow_mut(|thread| thread.is_parallel = true),
+        false => || THREAD.with_borrow_mut(|thread| thread.is_parallel = false),
+    };
+    init();
+    let mut builder = Builder::new_current_thread();
+    let runtime = builder.thread_name("atoll-worker").on_thread_start(init).enable_all().build()?;
+    let start = || RequestThreads::start(runtime.handle(), threads.get(), init);
+    let _request_threads = is_parallel.then(start).transpose()?;
+    Ok(runtime.block_on(Scope::Node.wrap(main)))
 }
 
-/// Returns true if the calling node runs on more than one thread.
-pub(crate) fn is_multi_threaded() -> bool {
-    THREAD.with_borrow(|thread| thread.is_parallel)
+/// Returns the runtime of the main thread, which runs the background tasks.
+pub(crate) fn main_runtime() -> Handle {
+    runtime(0)
+}
+
+/// Waits until each request thread has run a task.
+pub(crate) async fn ping_request_threads() {
+    for thread in 1..=request_thread_count() {
+        let _ = runtime(thread).spawn(async {}).await;
+    }
 }
 
 /// Waits until every partition step that is running on another thread has ended. Later steps see
@@ -71,7 +87,7 @@ pub(crate) fn wait_for_steps() {
                 return;
             }
             let own = thread.stripe.as_ref().map(MutexGuard::mutex);
-            for Stripe(lock) in &STRIPES {
+            for Padded(lock) in &STRIPES {
                 if own.is_none_or(|own| !std::ptr::eq(own, lock)) {
                     drop(lock.lock());
                 }
@@ -189,7 +205,7 @@ struct ThreadScope {
     is_parallel: bool,
     held: Option<HeldScopes>,
     background: Option<MutexGuard<'static, ()>>,
-    exclusive: Option<RwLockWriteGuard<'static, ()>>,
+    exclusive: Option<Vec<RwLockWriteGuard<'static, ()>>>,
     shared: Option<RwLockReadGuard<'static, ()>>,
     stripe: Option<MutexGuard<'static, ()>>,
 }
@@ -210,11 +226,11 @@ impl ThreadScope {
             self.shared = None;
             self.background.get_or_insert_with(|| BACKGROUND.lock());
         } else {
-            self.shared.get_or_insert_with(|| NODE.read());
+            self.shared.get_or_insert_with(|| NODE[index() % NODE.len()].0.read());
             self.background = None;
         }
         match scope {
-            Scope::Node => self.exclusive = Some(NODE.write()),
+            Scope::Node => self.exclusive = Some(NODE.iter().map(|part| part.0.write()).collect()),
             Scope::Partition(partition) => {
                 self.stripe = Some(STRIPES[partition.index() % STRIPES.len()].0.lock());
             }
@@ -231,15 +247,16 @@ thread_local! {
 static BACKGROUND: Mutex<()> = Mutex::new(());
 
 /// The node-wide lock; a process runs only one node. The lock is eventually fair, so requests and
-/// view changes cannot starve each other.
-static NODE: RwLock<()> = RwLock::new(());
+/// view changes cannot starve each other. A reader locks only the part of its thread, and a writer
+/// locks all parts.
+static NODE: [Padded<RwLock<()>>; 64] = [const { Padded(RwLock::new(())) }; _];
 
 /// One lock per partition of the default ring. In a larger ring, partitions share locks.
-static STRIPES: [Stripe; 1024] = [const { Stripe(Mutex::new(())) }; _];
+static STRIPES: [Padded<Mutex<()>>; 1024] = [const { Padded(Mutex::new(())) }; _];
 
 /// A lock padded to its own cache line.
 #[repr(align(64))]
-struct Stripe(Mutex<()>);
+struct Padded<T>(T);
 
 #[cfg(test)]
 mod tests {
@@ -270,9 +287,9 @@ mod tests {
     fn nested_scopes_neither_deadlock_nor_lose_updates() {
         let _alone = ALONE.lock();
         let numbers = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
-        let work = |outer: Scope| {
+        let work = |(thread, outer): (usize, Scope)| {
             let numbers = numbers.clone();
-            tokio::spawn(outer.wrap(async move {
+            runtime(thread).spawn(outer.wrap(async move {
                 for _ in 0..200 {
                     A.run(|| add(&numbers[0]));
                     B.run(|| add(&numbers[1]));
@@ -284,7 +301,8 @@ mod tests {
             }))
         };
         let all = async {
-            for task in [A, B, Scope::Shared, Scope::Background, Scope::Node].map(work) {
+            let scopes = [Scope::Background, A, B, Scope::Shared, Scope::Node];
+            for task in Vec::from_iter(scopes.into_iter().enumerate().map(work)) {
                 task.await.expect("no panic");
             }
         };
@@ -298,7 +316,7 @@ mod tests {
         THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         Scope::Partition(Partition(7)).run(|| {
             assert!(STRIPES[7].0.is_locked() && !STRIPES[8].0.is_locked());
-            assert!(NODE.try_read_recursive().is_some() && NODE.try_write().is_none());
+            assert!(NODE[0].0.try_read_recursive().is_some() && NODE[0].0.try_write().is_none());
         });
     }
 
@@ -307,10 +325,10 @@ mod tests {
         let _alone = ALONE.lock();
         THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         Scope::Background.run(|| {
-            assert!(NODE.try_read().is_some());
-            Scope::Node.run(|| assert!(NODE.try_read().is_none()));
+            assert!(NODE[0].0.try_read().is_some());
+            Scope::Node.run(|| assert!(NODE[0].0.try_read().is_none()));
             Scope::Partition(Partition(9)).run(|| assert!(STRIPES[9].0.is_locked()));
-            assert!(BACKGROUND.is_locked() && NODE.try_read().is_some());
+            assert!(BACKGROUND.is_locked() && NODE[0].0.try_read().is_some());
         });
     }
 

@@ -23,12 +23,16 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{cluster::Cluster, fast_paths, threads::Scope};
+use crate::{
+    cluster::Cluster,
+    fast_paths,
+    threads::{PerThread, Scope},
+};
 
 type BatchCallResult = Result<(Epoch, Reply), CallError>;
 
-/// The requests waiting for the next flush; `None` once the node has stopped.
-pub(crate) struct BatchQueues(Mutex<Option<QueuedByPeer>>);
+/// The requests waiting for each thread's next flush; `None` once the node has stopped.
+pub(crate) struct BatchQueues(PerThread<Mutex<Option<QueuedByPeer>>>);
 
 type QueuedByPeer = BTreeMap<(Destination, BatchClass), Vec<QueuedRequest>>;
 
@@ -36,14 +40,14 @@ type Destination = (NodeId, Channel);
 
 impl Default for BatchQueues {
     fn default() -> Self {
-        BatchQueues(Mutex::new(Some(QueuedByPeer::new())))
+        BatchQueues(PerThread::new(|_| Mutex::new(Some(QueuedByPeer::new()))))
     }
 }
 
 impl BatchQueues {
     /// Stops batching and fails all queued requests.
     pub(crate) fn close(&self) {
-        self.0.lock().take();
+        self.0.iter().for_each(|queues| drop(queues.lock().take()));
     }
 }
 
@@ -112,7 +116,7 @@ impl Cluster {
         };
         let to = (node, channel);
         let (reply_sender, reply_receiver) = oneshot::channel();
-        let is_first = match &mut *self.batches.0.lock() {
+        let is_first = match &mut *self.batches.0.local().lock() {
             Some(queue) => {
                 let queue = queue.entry((to, class)).or_default();
                 queue.push(QueuedRequest { envelope, request, reply_sender });
@@ -134,7 +138,7 @@ impl Cluster {
     async fn flush_batch(self: Arc<Self>, to: Destination, class: BatchClass) {
         tokio::task::yield_now().await; // Let all ready tasks queue their requests.
         let mut queue = {
-            let mut all = self.batches.0.lock();
+            let mut all = self.batches.0.local().lock();
             let queue = all.as_mut().and_then(|all| all.get_mut(&(to, class)));
             queue.map(std::mem::take).unwrap_or_default()
         };

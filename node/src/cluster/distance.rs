@@ -61,7 +61,7 @@ impl Cluster {
 
     /// Returns the datacenter of a member if it is not that of this node.
     pub(crate) fn remote_datacenter(&self, node: NodeId) -> Option<DatacenterId> {
-        let view = self.view.read();
+        let view = self.view.local().read();
         if view.datacenters().len() == 1 {
             return None;
         }

@@ -126,6 +126,7 @@ impl Node {
                         if matches!(*monitor.state.borrow(), NodeState::Starting(_)) {
                             monitor.set_starting(node.startup_activity());
                         }
+                        crate::threads::ping_request_threads().await;
                         let _ = reply.send(());
                     }
                     MonitorQuery::Metrics(reply) => drop(reply.send(node.metrics())),

@@ -39,7 +39,6 @@ use crate::{
     staleness::responder::handle_poll,
     strong::{self, transact::transact},
     testing::faults,
-    threads,
 };
 
 impl Handler for Node {
@@ -228,12 +227,19 @@ impl Node {
                     return self.admit_and_serve(None, caller, envelope, request, ctx);
                 }
                 let keeps_up = self.load_shedder.keeps_up();
-                let admission = match self.fair_shares.request(caller.holder.id, keeps_up, now) {
-                    Admission::Now(share) => {
-                        return self.admit_and_serve(Some(share), caller, envelope, request, ctx);
-                    }
-                    admission => admission,
-                };
+                let admission =
+                    match self.fair_shares.local().request(caller.holder.id, keeps_up, now) {
+                        Admission::Now(share) => {
+                            return self.admit_and_serve(
+                                Some(share),
+                                caller,
+                                envelope,
+                                request,
+                                ctx,
+                            );
+                        }
+                        admission => admission,
+                    };
                 HandlerReply::Deferred(Box::pin(async move {
                     let Some(share) = admission.wait(ctx.deadline).await else {
                         return failed(deadline_failure());
@@ -650,9 +656,9 @@ impl Node {
     }
 
     /// Returns true if a read starts inline instead of in its own task. A task is queued, which
-    /// lets the node measure and shed excess load and lets another thread run it.
+    /// lets the node measure and shed excess load.
     fn reads_inline(&self) -> bool {
-        fast_paths::are_on() && !threads::is_multi_threaded() && self.load_shedder.keeps_up()
+        fast_paths::are_on() && self.load_shedder.keeps_up()
     }
 
     /// Serves a request for a key. If this node does not know the bucket or is behind the view that

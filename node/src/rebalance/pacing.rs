@@ -121,7 +121,7 @@ impl WorkSlice<'_> {
             return;
         }
         let now = pacer.clock.now();
-        let pause = match pacer.load_shedder.keeps_up() {
+        let pause = match pacer.load_shedder.all_keep_up(now) {
             true => pause_after(ready - started_at, now - ready, pacer.load()),
             false => PAUSE_MAX,
         };

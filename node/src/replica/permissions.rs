@@ -40,7 +40,7 @@ const EMBEDDED_REDIS_BUCKET: &str = "redis";
 pub(crate) struct Permissions {
     buckets: Arc<BucketCatalog>,
     /// The users' rights to buckets, as looked up since the grants last changed.
-    cache: Mutex<RightsCache>,
+    cache: crate::threads::PerThread<Mutex<RightsCache>>,
     /// The names and serial numbers of the certificates that have connected since the start.
     connected: Mutex<BTreeSet<CertificateSelector>>,
     /// Set only if the node runs as its own process.
@@ -137,7 +137,7 @@ pub(crate) fn check_right(
     }
     let access = permissions.buckets.access().borrow().clone();
     permissions.check_current(&access)?;
-    let mut cache = permissions.cache.lock();
+    let mut cache = permissions.cache.local().lock();
     if !Arc::ptr_eq(&cache.access, &access) || cache.rights.len() >= CACHE_ENTRIES_MAX {
         *cache = RightsCache { access: access.clone(), rights: BTreeMap::new() };
     }

@@ -26,7 +26,11 @@ impl Activity {
     /// Records a client request that arrived directly or through another coordinator.
     pub(crate) fn record_request(&self, now: Instant) {
         let ms = now.saturating_duration_since(self.started).as_millis();
-        self.served_ms.store(u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
+        let served_ms = u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1;
+        // A store would take the cache line from the other threads at every request.
+        if self.served_ms.load(Ordering::Relaxed) != served_ms {
+            self.served_ms.store(served_ms, Ordering::Relaxed);
+        }
     }
 
     /// Returns true if the node has served clients recently.

@@ -30,8 +30,9 @@ pub const USER_CONCURRENCY: usize = 8;
 /// Time after a user's last request for which that user still counts as active.
 const CONTENTION_WINDOW: Duration = Duration::from_millis(100);
 
-/// The in-flight and queued requests of each user.
+/// The in-flight and queued requests of each user on one thread.
 #[derive(Default)]
+#[repr(align(128))]
 pub(crate) struct FairShares(Mutex<FairShareState>);
 
 #[derive(Default)]

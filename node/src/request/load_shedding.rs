@@ -13,10 +13,8 @@
 //! one that is never idle has a growing queue. CoDel applies the same test to routers: was the
 //! queue empty at any time in the last 100 ms? (Nichols and Jacobson, "Controlling queue delay",
 //! 2012.) A thread that shares its core, e.g. while the engine writes SSTables, may be busy for a
-//! few hundred milliseconds and then catch up, so only a longer busy period counts. Multiple
-//! threads steal work from each other, so their average is used. If the task that reads the socket
-//! is the bottleneck, the other threads are idle and nothing is rejected; QUIC flow control slows
-//! the senders instead.
+//! few hundred milliseconds and then catch up, so only a longer busy period counts. Each request
+//! thread has its own queue, and therefore its own limit.
 //!
 //! Only client requests are rejected. Requests from other nodes belong to requests that were
 //! already admitted.
@@ -28,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::fair_share::UserPermit;
-use crate::clock::Clock;
+use crate::{clock::Clock, threads::PerThread};
 
 /// Interval at which a node checks whether it keeps up. An overloaded node admits as much work as
 /// it completes in this time.
@@ -61,8 +59,9 @@ pub const IN_FLIGHT_LIMIT_MIN: usize = 32;
 const IN_FLIGHT_LIMIT_MAX: usize = 4096;
 
 /// Tracks the in-flight client requests and their limit.
-pub(crate) struct LoadShedder(Mutex<ShedderState>);
+pub(crate) struct LoadShedder(PerThread<Arc<Mutex<ShedderState>>>);
 
+#[repr(align(128))]
 struct ShedderState {
     in_flight: usize,
     /// Maximum number of in-flight requests; `usize::MAX` while the node keeps up.
@@ -82,41 +81,50 @@ struct ShedderState {
 
 /// The permit of an admitted request. Dropping it completes the request.
 pub(crate) struct AdmissionPermit {
-    shedder: Arc<LoadShedder>,
+    state: Arc<Mutex<ShedderState>>,
     /// `None` for a forwarded request, which was already queued on the forwarding node.
     _share: Option<UserPermit>,
 }
 
 impl LoadShedder {
     pub(crate) fn new(clock: &dyn Clock) -> Self {
-        let (sampled_at, busy_time) = (clock.now(), clock.busy_time());
-        LoadShedder(Mutex::new(ShedderState {
-            in_flight: 0,
-            limit: usize::MAX,
-            completed: 0,
-            sampled_at,
-            busy_since: None,
-            peak_throughput: 0,
-            recently_overloaded_until: sampled_at,
-            busy_time,
+        let sampled_at = clock.now();
+        LoadShedder(PerThread::new(|thread| {
+            Arc::new(Mutex::new(ShedderState {
+                in_flight: 0,
+                limit: usize::MAX,
+                completed: 0,
+                sampled_at,
+                busy_since: None,
+                peak_throughput: 0,
+                recently_overloaded_until: sampled_at,
+                busy_time: if thread == 0 { clock.busy_time() } else { Duration::ZERO },
+            }))
         }))
     }
 
-    /// Returns true if the thread was idle recently.
+    /// Returns true if the calling thread was idle recently.
     pub(crate) fn keeps_up(&self) -> bool {
-        self.0.lock().busy_since.is_none()
+        self.0.local().lock().busy_since.is_none()
+    }
+
+    /// Returns true unless a thread that still receives requests has not been idle recently.
+    pub(crate) fn all_keep_up(&self, now: Instant) -> bool {
+        self.0.iter().map(|state| state.lock()).all(|state| {
+            state.busy_since.is_none() || now > state.sampled_at + RECENT_OVERLOAD_WINDOW
+        })
     }
 
     /// Admits or rejects a client request that has passed fair queueing. `waiting_reads` requests
     /// wait for the disk; they need no thread and do not count against the limit.
     pub(crate) fn admit(
-        self: &Arc<Self>,
+        &self,
         share: Option<UserPermit>,
         waiting_reads: usize,
         clock: &dyn Clock,
     ) -> Result<AdmissionPermit, Failure> {
         let now = clock.now();
-        let mut state = self.0.lock();
+        let mut state = self.0.local().lock();
         if now >= state.sampled_at + SAMPLE_INTERVAL {
             state.sample(now, clock.busy_time());
         }
@@ -125,7 +133,7 @@ impl LoadShedder {
         }
         state.in_flight += 1;
         drop(state);
-        Ok(AdmissionPermit { shedder: self.clone(), _share: share })
+        Ok(AdmissionPermit { state: self.0.local().clone(), _share: share })
     }
 }
 
@@ -169,7 +177,7 @@ impl ShedderState {
 
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        let mut state = self.shedder.0.lock();
+        let mut state = self.state.lock();
         state.in_flight -= 1;
         state.completed += 1;
     }

@@ -8,8 +8,8 @@
 //!
 //! The writer is a thread in a real node ([`CommitQueue::on_thread`]) and a task on virtual time in
 //! a simulated one ([`CommitQueue::on_task`]). Both use the same code to apply, sync and
-//! acknowledge. Only the thread lingers, and it wakes waiters through a runtime task: a
-//! cross-thread wakeup takes a system call, so this costs one per commit instead of one per write.
+//! acknowledge. Only the thread lingers.
+//!
 //! After the first error the writer never touches the store again: all pending and later writes
 //! fail, and the node stops.
 //!
@@ -53,12 +53,14 @@ mod pause;
 mod queued;
 mod sender;
 mod steps;
+mod wakeups;
 
 use io_pool::IoPool;
 pub use io_pool::{ColdReads, ReadCounts};
 use sender::BatchSender;
 use steps::RowTurns;
 pub(crate) use steps::{DiskTimeout, begin_changes};
+use wakeups::{Waiter, Wakeups};
 
 /// Maximum number of batches per sync: enough to amortize the sync while keeping memory use small.
 const GROUP_MAX: usize = 1024;
@@ -105,8 +107,8 @@ struct CommitState {
     fsynced: Mutex<u64>,
     sync_times: Histogram,
     mark: Option<DurableMark>,
-    /// The channel to the task that wakes a commit's waiters. Set only if the writer is a thread.
-    wakes: OnceLock<mpsc::UnboundedSender<Vec<Waiter>>>,
+    /// Set only if the writer is a thread.
+    wakes: OnceLock<Wakeups>,
     failure: OnceLock<StoreError>,
     failed: Notify,
     /// Held by the writer while it applies a group, and by [`CommitQueue::pause`].
@@ -126,9 +128,6 @@ struct QueuedBatch {
     /// The next batches, if they must be in the same commit.
     followers: Vec<QueuedBatch>,
 }
-
-/// The sender that wakes a task waiting for a write.
-type Waiter = oneshot::Sender<()>;
 
 /// A handle for waiting until a write has reached the requested durability.
 pub struct CommitTicket {
@@ -165,14 +164,8 @@ impl CommitQueue {
     ) -> Result<(Self, std::thread::JoinHandle<()>), StoreError> {
         let (disk, mut queue) = Self::new(store, mark)?;
         let shared = disk.shared.clone();
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (wakes, mut groups) = mpsc::unbounded_channel::<Vec<Waiter>>();
-            let _ = shared.wakes.set(wakes);
-            runtime.spawn(async move {
-                while let Some(group) = groups.recv().await {
-                    group.into_iter().for_each(wake);
-                }
-            });
+        if tokio::runtime::Handle::try_current().is_ok() {
+            let _ = shared.wakes.set(Wakeups::start());
         }
         let writer = std::thread::Builder::new()
             .name("atoll-commit".into())
@@ -314,7 +307,7 @@ impl CommitQueue {
     /// Queues an atomic batch of writes. The ticket completes when they reach the level `ack`.
     pub fn write(&self, writes: Vec<RowWrite>, ack: AckLevel) -> CommitTicket {
         let shared = &self.shared;
-        let (sender, receiver) = oneshot::channel();
+        let (sender, receiver) = Waiter::new();
         for write in &writes {
             scope_of(write.space, &write.row).assert_held();
             shared.pool.simulate_caching(write.space, &write.row);
@@ -588,13 +581,8 @@ impl CommitState {
     /// Wakes the waiters of a commit.
     fn wake(&self, waiting: impl Iterator<Item = Waiter>) {
         match self.wakes.get() {
-            None => waiting.for_each(wake),
-            Some(wakes) => {
-                let waiting: Vec<Waiter> = waiting.collect();
-                if !waiting.is_empty() {
-                    let _ = wakes.send(waiting); // If the runtime has stopped, no task is waiting.
-                }
-            }
+            None => waiting.for_each(Waiter::wake),
+            Some(wakes) => wakes.wake(waiting),
         }
     }
 
@@ -623,10 +611,6 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
         Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)
-}
-
-fn wake(waiter: Waiter) {
-    let _ = waiter.send(()); // The waiter may have been dropped.
 }
 
 /// A group that is applied and not yet synced.

@@ -3,6 +3,7 @@
 //! An inbound connection stays on the socket at which it arrived. On a wildcard socket, quinn sends
 //! each reply from the destination address of the request (`IP_PKTINFO`), as firewalls and NATs
 //! require. An outbound connection uses the socket that the routing table prefers for the peer.
+//! A node has one socket per address and thread ([`steering`]).
 
 use std::{
     io,
@@ -13,7 +14,11 @@ use std::{
 use futures_util::future::{join_all, select_all};
 use quinn::Runtime as _;
 
-use crate::{DialError, LinkFaults, faulty_socket::FaultySocket};
+use crate::{DialError, LinkFaults, faulty_socket::FaultySocket, threads};
+
+pub(crate) mod steering;
+
+use steering::{SteeredSocket, ThreadIds};
 
 pub(crate) const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
@@ -26,6 +31,8 @@ struct BoundEndpoint {
     address: SocketAddr,
     /// True for an IPv6 wildcard that also carries IPv4.
     is_dual_stack: bool,
+    /// The thread that reads the socket.
+    thread: usize,
 }
 
 /// An address that cannot be bound.
@@ -41,34 +48,55 @@ pub struct BindError {
 impl Endpoints {
     /// Binds all addresses, of which there must be at least one. `[::]` includes IPv4, unless an
     /// IPv4 address with the same port is listed. On a system without IPv6, it means `0.0.0.0`.
+    /// `id_key` lets a restarted process recognize the connection IDs of its predecessor.
     pub(crate) fn bind(
         addresses: &[SocketAddr],
         config: &quinn::EndpointConfig,
+        id_key: u64,
         server: Option<&quinn::ServerConfig>,
         faults: Option<&Arc<LinkFaults>>,
     ) -> Result<Self, BindError> {
         assert!(!addresses.is_empty(), "an endpoint needs an address");
-        let bind = |address: SocketAddr| {
+        let request_threads = server.map_or(0, |_| threads::request_thread_count());
+        let runtime_of =
+            |thread| threads::runtime(if server.is_some() { thread } else { threads::index() });
+        let mut bound = Vec::new();
+        let mut bind = |address: SocketAddr| {
             let is_ipv4_twin =
                 |other: &SocketAddr| other.is_ipv4() && other.port() == address.port();
             let is_dual_stack =
                 address.ip() == Ipv6Addr::UNSPECIFIED && !addresses.iter().any(is_ipv4_twin);
-            let socket = open_socket(address, is_dual_stack)?;
-            let address = socket.local_addr()?;
-            let runtime = Arc::new(quinn::TokioRuntime);
-            let mut socket = runtime.wrap_udp_socket(socket)?;
-            if let Some(faults) = faults {
-                socket = Arc::new(FaultySocket::new(socket, faults.clone()));
+            let mut sockets = Vec::new();
+            for socket in open_sockets(address, is_dual_stack, request_threads)? {
+                let runtime = runtime_of(sockets.len());
+                let _entered = runtime.enter();
+                sockets.push(quinn::TokioRuntime.wrap_udp_socket(socket)?);
             }
-            let (config, server) = (config.clone(), server.cloned());
-            let endpoint =
-                quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
-            Ok(BoundEndpoint { endpoint, address, is_dual_stack })
+            if request_threads > 0 {
+                sockets = SteeredSocket::group(sockets, id_key);
+            }
+            for (thread, mut socket) in sockets.into_iter().enumerate() {
+                let (runtime, address) = (runtime_of(thread), socket.local_addr()?);
+                let _entered = runtime.enter();
+                if let Some(faults) = faults {
+                    socket = Arc::new(FaultySocket::new(socket, faults.clone()));
+                }
+                let (mut config, tokio) = (config.clone(), Arc::new(quinn::TokioRuntime));
+                config.cid_generator(move || Box::new(ThreadIds::new(id_key, thread)));
+                let endpoint = quinn::Endpoint::new_with_abstract_socket(
+                    config,
+                    server.cloned(),
+                    socket,
+                    tokio,
+                )?;
+                bound.push(BoundEndpoint { endpoint, address, is_dual_stack, thread });
+            }
+            Ok(())
         };
-        let bound = addresses
-            .iter()
-            .map(|&address| bind(address).map_err(|source| BindError { address, source }));
-        bound.collect::<Result<_, _>>().map(Endpoints)
+        for &address in addresses {
+            bind(address).map_err(|source| BindError { address, source })?;
+        }
+        Ok(Endpoints(bound.into()))
     }
 
     /// Creates an outbound-only endpoint on a wildcard socket.
@@ -77,14 +105,14 @@ impl Endpoints {
         let config = quinn::EndpointConfig::default();
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
         let is_dual_stack = address.is_ipv6();
-        Ok(Endpoints(Arc::new([BoundEndpoint { endpoint, address, is_dual_stack }])))
+        Ok(Endpoints(Arc::new([BoundEndpoint { endpoint, address, is_dual_stack, thread: 0 }])))
     }
 
     fn all(&self) -> impl Iterator<Item = &quinn::Endpoint> {
         self.0.iter().map(|bound| &bound.endpoint)
     }
 
-    /// Returns the endpoint from which to dial an address.
+    /// Returns the endpoint from which the calling thread dials an address.
     pub(crate) fn toward(&self, to: SocketAddr) -> Result<&quinn::Endpoint, DialError> {
         let usable = self.0.iter().filter(|bound| {
             bound.address.is_ipv4() == to.is_ipv4() || (bound.is_dual_stack && to.is_ipv4())
@@ -92,7 +120,13 @@ impl Endpoints {
         let source = if self.0.len() > 1 { source_address(to) } else { None };
         let best = usable.min_by_key(|bound| {
             let ip = bound.address.ip();
-            (Some(ip) != source, !ip.is_unspecified(), ip.is_loopback() != to.ip().is_loopback())
+            let is_mismatch = ip.is_loopback() != to.ip().is_loopback();
+            (
+                Some(ip) != source,
+                !ip.is_unspecified(),
+                is_mismatch,
+                bound.thread != threads::index(),
+            )
         });
         best.map(|bound| &bound.endpoint).ok_or_else(|| {
             let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
@@ -100,11 +134,18 @@ impl Endpoints {
         })
     }
 
-    /// Waits for a connection attempt. Returns `None` once the endpoints are closed.
-    pub(crate) async fn accept(&self) -> Option<quinn::Incoming> {
-        let mut accepts: Vec<_> = self.all().map(|endpoint| Box::pin(endpoint.accept())).collect();
+    /// Returns the number of request threads that have endpoints.
+    pub(crate) fn request_threads(&self) -> usize {
+        self.0.last().map_or(0, |bound| bound.thread)
+    }
+
+    /// Waits for a connection attempt at one thread. Returns `None` once the endpoints are closed.
+    pub(crate) async fn accept(&self, thread: usize) -> Option<quinn::Incoming> {
+        let own = self.0.iter().filter(|bound| bound.thread == thread);
+        let mut accepts: Vec<_> = own.map(|bound| Box::pin(bound.endpoint.accept())).collect();
         // Vary the order, so that a flood on one socket cannot starve the others.
-        accepts.rotate_left(self.open_connections() % self.0.len());
+        let first = self.open_connections() % accepts.len();
+        accepts.rotate_left(first);
         select_all(accepts).await.0
     }
 
@@ -140,20 +181,46 @@ impl Endpoints {
     }
 }
 
-fn open_socket(address: SocketAddr, is_dual_stack: bool) -> io::Result<UdpSocket> {
-    let domain = socket2::Domain::for_address(address);
-    let socket = match socket2::Socket::new(domain, socket2::Type::DGRAM, None) {
-        Err(_) if is_dual_stack => {
-            return open_socket((Ipv4Addr::UNSPECIFIED, address.port()).into(), false);
+/// Binds one socket for the main thread and one for each request thread.
+fn open_sockets(
+    address: SocketAddr,
+    is_dual_stack: bool,
+    request_threads: usize,
+) -> io::Result<Vec<UdpSocket>> {
+    let create =
+        || socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::DGRAM, None);
+    let bind = |socket: socket2::Socket, to: &socket2::SockAddr| {
+        if address.is_ipv6() {
+            socket.set_only_v6(!is_dual_stack)?;
         }
-        socket => socket?,
+        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
+        socket.bind(to).map(|()| socket)
     };
-    if address.is_ipv6() {
-        socket.set_only_v6(!is_dual_stack)?;
+    // The first socket does not share its port yet, so it fails if another process has the port.
+    let socket = match create() {
+        Err(_) if is_dual_stack => {
+            return open_sockets(
+                (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+                false,
+                request_threads,
+            );
+        }
+        socket => bind(socket?, &address.into())?,
+    };
+    let share_port = || {
+        let other = create()?;
+        socket.set_reuse_port(true)?;
+        other.set_reuse_port(true)?;
+        bind(other, &socket.local_addr()?)
+    };
+    let others = (0..request_threads).map(|_| share_port().or_else(|_| socket.try_clone()));
+    let others = others.collect::<io::Result<Vec<_>>>()?;
+    if request_threads > 0
+        && let Err(error) = steering::attach_filter(&socket, request_threads)
+    {
+        tracing::info!(%error, "the kernel cannot steer datagrams; the threads will forward them");
     }
-    socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
-    socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
-    socket.bind(&address.into())?;
     // The kernel silently caps the size and reports twice the granted amount.
     if socket.recv_buffer_size()? < SOCKET_BUFFER_BYTES {
         tracing::warn!(
@@ -162,7 +229,7 @@ fn open_socket(address: SocketAddr, is_dual_stack: bool) -> io::Result<UdpSocket
              4 MiB"
         );
     }
-    Ok(socket.into())
+    Ok(std::iter::once(socket).chain(others).map(UdpSocket::from).collect())
 }
 
 /// Returns the local IP address from which the routing table reaches `to`, or `None` if there is no

@@ -6,6 +6,7 @@
 //!
 //! - [`link`]: one outbound connection, with its channels and pending requests
 //! - [`serve`]: inbound connections
+//! - [`threads`]: the request threads of a node
 //! - [`drain`]: the graceful end of inbound connections
 //! - [`relay`]: connections through another node
 //! - [`admission`]: limits on connections and memory
@@ -61,6 +62,7 @@ mod signing_key;
 mod simulated_wan;
 pub mod small_file;
 mod streams;
+pub mod threads;
 pub mod tls;
 mod traffic;
 mod trust;

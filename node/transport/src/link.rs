@@ -38,6 +38,7 @@ use crate::{
     validity::Validity,
 };
 
+mod lanes;
 mod pending;
 pub(crate) mod silence;
 
@@ -62,6 +63,9 @@ pub struct Link {
     /// The relay that carries the connection, if any.
     relay: Option<Arc<Relay>>,
     address: Address,
+    /// The number of the peer's request threads.
+    peer_threads: u8,
+    lanes: Option<Box<lanes::Lanes>>,
 }
 
 /// The close code for an expired certificate.
@@ -143,6 +147,7 @@ impl Link {
         connection: quinn::Connection,
         role: Role,
         me: Option<NodeId>,
+        is_lane: bool,
         expires: SystemTime,
         trust: watch::Receiver<Arc<Trust>>,
         book: &AddressBook,
@@ -184,6 +189,7 @@ impl Link {
                 protocol: PROTOCOL,
                 address: me.filter(|_| channel == Channel::Control).and_then(|_| book.advertised()),
                 trusted: trusted.clone(),
+                is_lane,
             };
             let envelope = Envelope {
                 epoch: Epoch(0),
@@ -247,6 +253,8 @@ impl Link {
             expires,
             holder,
             relay: None,
+            peer_threads: hello_reply.request_threads,
+            lanes: None,
         })
     }
 
@@ -281,6 +289,18 @@ impl Link {
         self.holder.as_ref().is_none_or(|holder| holder.is_revoked(access))
     }
 
+    /// Waits until the peer's certificate is revoked.
+    pub(crate) async fn revoked(&self, access: Option<watch::Receiver<Arc<AccessControl>>>) {
+        let is_revoked = |access: &Arc<AccessControl>| self.is_revoked(access);
+        let was_revoked = match access {
+            Some(mut access) => access.wait_for(is_revoked).await.is_ok(),
+            None => false,
+        };
+        if !was_revoked {
+            std::future::pending().await
+        }
+    }
+
     /// Returns the node ID that the peer reported. It was verified against the certificate only if
     /// a specific node was expected.
     pub fn node(&self) -> NodeId {
@@ -313,6 +333,14 @@ impl Link {
         envelope: &Envelope,
         request: &Request,
     ) -> Result<(Epoch, Reply), CallError> {
+        let lanes = self.lanes.as_ref().filter(|_| channel == Channel::Request);
+        let selected = lanes.map(|lanes| lanes.select(self));
+        if let Some(lane) = selected.as_ref().and_then(|selected| selected.link.as_ref()) {
+            let result = lane.send(channel, envelope, request).await;
+            if !matches!(result, Err(CallError::Down(_))) {
+                return result;
+            }
+        }
         let Some(relay) = &self.relay else { return self.send(channel, envelope, request).await };
         // An entry in the carrier's table keeps a draining carrier open, and fails when it closes.
         let carrier = relay.carrier();
@@ -367,7 +395,8 @@ impl Link {
 
     /// Returns the last time at which the transfer of a large, unanswered request made progress.
     pub fn last_progress(&self, operation: u128) -> Option<Instant> {
-        self.large_frames.last_progress(operation)
+        let on_lanes = self.open_lanes().filter_map(|lane| lane.last_progress(operation));
+        on_lanes.max().max(self.large_frames.last_progress(operation))
     }
 
     /// Waits until the link accepts no further requests, and returns the reason. After
@@ -384,8 +413,9 @@ impl Link {
         }
     }
 
-    /// Closes the connection.
+    /// Closes the connection and its lanes.
     pub fn close(&self) {
+        self.open_lanes().for_each(|lane| lane.close());
         close(&self.guard.connection, 0, b"done");
     }
 

@@ -58,9 +58,12 @@ pub struct Peers {
     /// Signals that the existing links must be replaced.
     outdated: watch::Sender<()>,
     /// The source of revocations. Set only on nodes.
-    access: OnceLock<watch::Receiver<Arc<AccessControl>>>,
+    access: RevocationSource,
     weak_self: Weak<Peers>,
 }
+
+/// The access control state, once [`Peers::enforce_revocations`] has provided it.
+pub(crate) type RevocationSource = Arc<OnceLock<watch::Receiver<Arc<AccessControl>>>>;
 
 struct PeerSlot {
     /// True if the peer is not in the member list; see [`Transport::add_provisional_peer`].
@@ -163,7 +166,7 @@ impl Peers {
             slots,
             changed: Notify::new(),
             outdated: watch::Sender::new(()),
-            access: OnceLock::new(),
+            access: Arc::default(),
             weak_self: weak_self.clone(),
         })
     }

@@ -43,6 +43,7 @@ use crate::{
     link::{EXPIRED, REVOKED, UNTRUSTED, silence::NodeConnections},
     relay,
     streams::{LargeFrames, prioritize_channel, send_on_new_stream},
+    threads,
     tls::{DIAL_TIMEOUT, gateway},
     traffic::PeerTraffic,
     trust::{PeerChain, Side, Trust},
@@ -82,18 +83,13 @@ pub(crate) async fn accept(
         handshakes: Mutex::default(),
         node_connections: Arc::default(),
         traffic,
+        endpoint,
     });
-    while let Some(incoming) = endpoint.accept().await {
-        if endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
-            incoming.ignore();
-        } else if listener.handshakes.lock().needs_address_validation()
-            && !incoming.remote_address_validated()
-        {
-            let _ = incoming.retry(); // Fails only if the address is already validated.
-        } else {
-            listener.start_handshake(incoming);
-        }
+    let mut others = JoinSet::new();
+    for thread in 1..=listener.endpoint.request_threads() {
+        others.spawn_on(listener.clone().accept(thread), &threads::runtime(thread));
     }
+    listener.accept(0).await;
 }
 
 /// Maximum number of connections in the QUIC endpoint: admitted ones, pending handshakes, and as
@@ -111,9 +107,24 @@ struct Listener {
     handshakes: Mutex<Handshakes>,
     node_connections: Arc<NodeConnections>,
     traffic: Arc<PeerTraffic>,
+    endpoint: Endpoints,
 }
 
 impl Listener {
+    async fn accept(self: Arc<Self>, thread: usize) {
+        while let Some(incoming) = self.endpoint.accept(thread).await {
+            if self.endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
+                incoming.ignore();
+            } else if self.handshakes.lock().needs_address_validation()
+                && !incoming.remote_address_validated()
+            {
+                let _ = incoming.retry(); // Fails only if the address is already validated.
+            } else {
+                self.start_handshake(incoming);
+            }
+        }
+    }
+
     fn start_handshake(self: &Arc<Self>, incoming: quinn::Incoming) {
         let mut handshakes = self.handshakes.lock(); // Hold the lock until the task is registered.
         let handshake_id = handshakes.next_id(incoming.remote_address().ip());
@@ -490,7 +501,9 @@ impl InboundConnection {
             }
             // The other channels report the same node.
             if self.node.set(node).is_ok() {
-                self.node_connections.add(node, &self.connection);
+                if !hello.is_lane {
+                    self.node_connections.add(node, &self.connection);
+                }
                 self.traffic.track(node, &self.connection);
             }
         }
@@ -506,6 +519,7 @@ impl InboundConnection {
             role,
             protocol: PROTOCOL,
             addresses,
+            request_threads: u8::try_from(threads::request_thread_count()).unwrap_or(u8::MAX),
         }))
     }
 

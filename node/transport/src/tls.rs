@@ -15,10 +15,11 @@
 //! The certificate and the trusted CAs can be replaced at run time with [`Quic::renew`].
 
 use std::{
+    hash::{BuildHasher as _, RandomState},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
+        Arc, LazyLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
 };
@@ -37,7 +38,7 @@ use crate::{
     admission::PeerClass,
     congestion::{CongestionControl, Controllers},
     drain::{DRAINING, highest_dispatched},
-    endpoints::{BindError, Endpoints},
+    endpoints::{BindError, Endpoints, steering},
     identity::{node_name, role_name},
     inbound_trust::InboundTrust,
     link::REVOKED,
@@ -70,6 +71,10 @@ pub struct Quic {
     is_gateway: bool,
     pub(crate) traffic: Arc<PeerTraffic>,
     controllers: Arc<Controllers>,
+    /// Selects the peer's thread for the connections that it dials; see [`steering`].
+    pub(crate) selector: u8,
+    /// True if it dials additional connections of an existing link.
+    is_lane: bool,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
@@ -143,7 +148,7 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 ///
 /// Ten datagrams are passed to the kernel at once and must total less than 64 KiB. At 8,952, all
 /// are dropped without an error (quinn #1457 and #2199).
-const DATAGRAM_BYTES_MAX: u16 = 4096;
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 4096;
 const _: () = assert!(10 * (DATAGRAM_BYTES_MAX as usize) < (64 << 10) - 28);
 
 impl Quic {
@@ -195,10 +200,13 @@ impl Quic {
             source: std::io::Error::other(error),
         })?;
         let server = listens.then_some(&server);
-        let endpoint =
-            Endpoints::bind(addresses, &endpoint_config(identity), server, faults.as_ref())?;
+        let (settings, id_key) = endpoint_config(identity);
+        let endpoint = Endpoints::bind(addresses, &settings, id_key, server, faults.as_ref())?;
         let client_identity = ClientIdentity { config, expires: identity.expires() };
         Ok(Quic {
+            // The main threads of two nodes exchange pings and background work.
+            selector: if endpoint.request_threads() > 0 { 0 } else { next_selector() },
+            is_lane: false,
             endpoint,
             listens,
             book: AddressBook::new(faults.filter(|_| listens)),
@@ -269,6 +277,11 @@ impl Quic {
     /// Sets whether later dials through this clone open quiet links, which send no keep-alives.
     pub(crate) fn with_quiet_links(self, is_quiet: bool) -> Quic {
         Quic { is_quiet, ..self }
+    }
+
+    /// Returns a clone that dials a lane to the peer's thread with this selector.
+    pub(crate) fn for_lane(&self, selector: u8) -> Quic {
+        Quic { selector, is_lane: true, is_quiet: false, answered: None, ..self.clone() }
     }
 
     /// Returns true if this is the endpoint of a node.
@@ -374,6 +387,8 @@ impl Quic {
         if self.is_quiet {
             config.transport_config(Arc::new(quiet_transport_config(&self.controllers)));
         }
+        let selector = self.selector;
+        config.initial_dst_cid_provider(Arc::new(move || steering::initial_id(selector)));
         let mut timeout_error = DialError::NoResponse;
         let dial = async {
             let mut connecting = self
@@ -385,7 +400,16 @@ impl Quic {
             timeout_error = DialError::Busy;
             self.answered.iter().for_each(|answered| answered.store(true, Ordering::Relaxed));
             let connection = connecting.await.map_err(handshake_error)?;
-            Link::open(connection, role, me, expires, self.trust.subscribe(), &self.book).await
+            Link::open(
+                connection,
+                role,
+                me,
+                self.is_lane,
+                expires,
+                self.trust.subscribe(),
+                &self.book,
+            )
+            .await
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
         let link = result.unwrap_or(Err(timeout_error))?;
@@ -424,6 +448,14 @@ impl Quic {
     pub fn release_ports(&self) -> std::io::Result<()> {
         self.endpoint.release_ports()
     }
+}
+
+/// Returns the selector of a request thread. The clients of one process get consecutive ones, and
+/// the first is random.
+pub(crate) fn next_selector() -> u8 {
+    static NEXT: LazyLock<AtomicU64> =
+        LazyLock::new(|| AtomicU64::new(RandomState::new().hash_one(())));
+    1 + (NEXT.fetch_add(1, Ordering::Relaxed) % u64::from(u8::MAX)) as u8
 }
 
 /// The close reason of an endpoint that shuts down.
@@ -517,17 +549,14 @@ impl quinn::crypto::HmacKey for ResetKey {
 /// Derives both keys from the private key, so that a restarted process can reset the connections of
 /// its predecessor. It must recognize their connection IDs, or it would drop the packets, and it
 /// must reproduce the reset tokens that the peers hold.
-fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
+fn endpoint_config(identity: &Identity) -> (quinn::EndpointConfig, u64) {
     let secret = &identity.reset_secret;
     let reset = ResetKey(blake3::derive_key("atoll 2026 quic reset key", secret));
     let ids = blake3::derive_key("atoll 2026 quic connection id key", secret);
     let ids = u64::from_le_bytes(ids[..8].try_into().expect("eight bytes"));
     let mut config = quinn::EndpointConfig::new(Arc::new(reset));
-    config
-        .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(ids)))
-        .max_udp_payload_size(DATAGRAM_BYTES_MAX)
-        .expect("from 1,200 to 65,527");
-    config
+    config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("from 1,200 to 65,527");
+    (config, ids)
 }
 
 fn configs(

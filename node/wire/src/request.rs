@@ -65,6 +65,8 @@ pub struct Hello {
     pub address: Option<Address>,
     /// The CAs that the caller trusts; see [`crate::TrustStatus`].
     pub trusted: Vec<crate::CaId>,
+    /// True if the connection is an additional one, which does not replace the caller's others.
+    pub is_lane: bool,
 }
 
 /// A heartbeat.

@@ -215,12 +215,13 @@ impl CommitQueue {
                 }
                 return Ok(work(&job.0));
             }
-            tokio::task::spawn_blocking(move || {
-                let (job, _permit) = (job, permit);
-                lower_thread_priority();
-                work(&job.0)
-            })
-            .await
+            crate::threads::main_runtime()
+                .spawn_blocking(move || {
+                    let (job, _permit) = (job, permit);
+                    lower_thread_priority();
+                    work(&job.0)
+                })
+                .await
         });
         let _cancel = AbortOnDrop(task.abort_handle());
         match task.await.flatten() {

@@ -7,7 +7,6 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::AccessControl;
 use tokio::sync::watch;
 
 use super::{LinkDown, PeerControl, Peers, REPLACE_BEFORE_EXPIRY};
@@ -75,7 +74,7 @@ async fn maintain_link(peers: &Weak<Peers>, node: NodeId, control: &Arc<PeerCont
                     tokio::select! { biased;
                         close_reason = link.closed() => break close_reason.to_string(),
                         // The next iteration reports the revocation.
-                        () = wait_for_revocation(&link, access) => {}
+                        () = link.revoked(access) => {}
                         replacement = dial_replacement(&link, &dial) => link = replacement,
                         renewed = dial_when_outdated(&mut outdated, &dial) => link = renewed,
                     }
@@ -118,11 +117,14 @@ async fn dial_peer(
     let quic = quic.with_quiet_links(is_large && strong.quic.listens());
     drop(strong);
     let dial = Box::pin(quic.dial(control.address(), ExpectedPeer::Node(node), role, me));
-    match is_presumed_up {
+    let link = match is_presumed_up {
         _ if !is_large => dial.await,
         true => limits.handshake(dial, &has_responded).await,
         false => limits.retry(dial, &has_responded).await,
-    }
+    }?;
+    let Some(peers) = peers.upgrade() else { return Ok(link) };
+    let members = peers.slots.lock().len();
+    Ok(link.with_lanes(quic, role, me, peers.access.clone(), members))
 }
 
 /// Dials, and starts a second dial in parallel if the peer becomes active meanwhile. An unanswered
@@ -144,18 +146,6 @@ async fn dial_with_redial(
     tokio::select! { biased;
         Ok(link) = &mut first => Ok(link),
         result = dial_peer(peers, node, control, true) => result,
-    }
-}
-
-/// Waits until the peer's certificate is revoked.
-async fn wait_for_revocation(link: &Link, access: Option<watch::Receiver<Arc<AccessControl>>>) {
-    let is_revoked = |access: &Arc<AccessControl>| link.is_revoked(access);
-    let was_revoked = match access {
-        Some(mut access) => access.wait_for(is_revoked).await.is_ok(),
-        None => false,
-    };
-    if !was_revoked {
-        std::future::pending().await
     }
 }
 

@@ -33,9 +33,16 @@ impl Quic {
     pub fn for_embedded_gateway(&self) -> io::Result<Quic> {
         let mut config = quinn::EndpointConfig::default();
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("from 1,200 to 65,527");
-        let bound = Endpoints::bind(&[(Ipv6Addr::UNSPECIFIED, 0).into()], &config, None, None);
+        let bound = Endpoints::bind(&[(Ipv6Addr::UNSPECIFIED, 0).into()], &config, 0, None, None);
         let (endpoint, book) = (bound.map_err(|error| error.source)?, AddressBook::new(None));
-        Ok(Quic { endpoint, book, listens: false, is_gateway: true, ..self.clone() })
+        Ok(Quic {
+            endpoint,
+            book,
+            listens: false,
+            is_gateway: true,
+            selector: super::next_selector(),
+            ..self.clone()
+        })
     }
 
     /// Returns a receiver that is notified after each [`Quic::renew`].

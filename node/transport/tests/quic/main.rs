@@ -25,3 +25,4 @@ mod revocation;
 mod roles;
 mod small_file;
 mod support;
+mod threads;

@@ -104,6 +104,7 @@ impl RawChannel {
             role: Role::Node,
             protocol,
             addresses: Vec::new(),
+            request_threads: 0,
         };
         self.reply(MessageKind::Hello, hello.id, &Reply::Welcome(reply)).await;
     }
@@ -145,6 +146,7 @@ impl RawChannel {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
+            is_lane: false,
         };
         let frame = encode_request(1, &envelope(role), &Request::Hello(hello)).unwrap();
         opened.send.write_all(&frame.concat()).await.unwrap();

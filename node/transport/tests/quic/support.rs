@@ -111,6 +111,8 @@ pub struct StubNode {
     requests: Mutex<Vec<(Role, MessageKind, Caller)>>,
     /// Requests for [`BLOCKING_KEY`] wait here for a permit.
     pub gate: Semaphore,
+    /// The threads that have handled a request.
+    pub threads: Mutex<std::collections::BTreeSet<usize>>,
     in_flight: AtomicUsize,
     peak_in_flight: AtomicUsize,
     /// The access control state.
@@ -131,6 +133,7 @@ impl StubNode {
             id: NodeId(id),
             requests: Mutex::default(),
             gate: Semaphore::new(0),
+            threads: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             peak_in_flight: AtomicUsize::new(0),
             access: watch::channel(Arc::default()).0,
@@ -327,6 +330,7 @@ impl Handler for StubNode {
         request: Request,
     ) -> HandlerReply {
         self.requests.lock().unwrap().push((envelope.role, request.kind(), caller));
+        self.threads.lock().unwrap().insert(atoll_transport::threads::index());
         let waits = match &request {
             Request::Write(write) => write.key == BLOCKING_KEY,
             Request::Fetch(fetch) => fetch.key == BLOCKING_KEY,
@@ -485,6 +489,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
+            is_lane: false,
         }),
         MessageKind::Ping => ping(),
         MessageKind::View => Request::View(ViewQuery { known_epoch: 0 }),

@@ -699,6 +699,7 @@ fn request() -> impl Strategy<Value = Request> {
                 protocol,
                 address: node.map(|node| (node.to_be_bytes(), protocol).into()),
                 trusted: cluster.iter().map(|id| atoll_wire::CaId([id[0]; 8])).collect(),
+                is_lane: protocol % 2 == 1,
             })
         ),
         (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {
@@ -1212,7 +1213,14 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
     let welcome = (any::<u32>(), any::<[u8; 16]>(), select(&Role::ALL[..]), any::<u16>()).prop_map(
         |(node, cluster, role, protocol)| {
             let addresses = vec![(atoll_ring::NodeId(node), (cluster, protocol).into())];
-            Reply::Welcome(HelloReply { node, cluster, role, protocol, addresses })
+            Reply::Welcome(HelloReply {
+                node,
+                cluster,
+                role,
+                protocol,
+                addresses,
+                request_threads: cluster[0],
+            })
         },
     );
     let pong = (any::<(u32, u64, u64)>(), any::<(u64, u32)>(), roots()).prop_map(

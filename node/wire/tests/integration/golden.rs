@@ -241,6 +241,7 @@ fn requests() -> Vec<Request> {
     vec![
         Request::Hello(Hello {
             trusted: vec![atoll_wire::CaId([0x63; 8])],
+            is_lane: true,
             channel: Channel::Bulk,
             node: Some(7),
             cluster: Some([0xc1; 16]),
@@ -479,6 +480,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 role: Role::Client,
                 protocol: 300,
                 addresses: vec![(atoll_ring::NodeId(3), "[fd00::3]:7400".parse().unwrap())],
+                request_threads: 4,
             }),
         ),
         (
