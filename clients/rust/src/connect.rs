@@ -52,6 +52,11 @@ pub struct Client {
 }
 
 impl Client {
+    /// Returns the node in whose process this client runs.
+    pub(crate) fn host_node(&self) -> Option<NodeId> {
+        self.host.as_ref().map(|host| host.id)
+    }
+
     /// Returns the newest strong context that this client has received.
     pub(crate) fn strong_context(&self) -> Bytes {
         self.strong_context.lock().clone()

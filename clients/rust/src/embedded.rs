@@ -10,7 +10,7 @@ use crate::{Client, ConnectError, connect::unreachable, discovery::Dialer, seeds
 
 /// The node in whose process a client runs.
 pub(crate) struct HostNode {
-    id: NodeId,
+    pub(crate) id: NodeId,
     /// Its advertised address may be unreachable from its own host, e.g. behind NAT.
     local_address: Address,
 }

@@ -82,6 +82,13 @@ impl InFlight {
         self.1.lock().insert(node, Instant::now() + retry_after);
     }
 
+    /// Returns true if a node at no distance is neither silent nor overloaded.
+    pub(crate) fn is_responsive(&self, node: NodeId, now: Instant) -> bool {
+        let is_silent = |load: &NodeInFlight| now > load.last_activity + UNRESPONSIVE_AFTER;
+        let is_silent = self.0.lock().get(&node).is_some_and(is_silent);
+        !is_silent && self.1.lock().get(&node).is_none_or(|until| *until <= now)
+    }
+
     /// Orders nodes for a request: the near ones randomly, then the others by distance, then the
     /// unresponsive and overloaded ones. Of two equal nodes in front, the less loaded comes first.
     pub(crate) fn order(

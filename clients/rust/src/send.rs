@@ -264,7 +264,11 @@ impl Client {
                             return Ok(NodeResponse { node, epoch, reply, latency });
                         }
                     };
-                    if affects_all_requests(&failure, node, &view) {
+                    // Otherwise the host would get every first attempt and use up the retry budget.
+                    let is_failing_host = self.host_node() == Some(node)
+                        && accepted
+                        && is_node_specific(failure.code);
+                    if is_failing_host || affects_all_requests(&failure, node, &view) {
                         // It rejects requests immediately, so it would always appear least loaded.
                         self.routes.suspect(node);
                     }

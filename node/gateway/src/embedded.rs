@@ -53,8 +53,8 @@ pub fn spawn<F: Future<Output = ()>>(
     Ok(handle)
 }
 
-/// Returns true if the calling thread runs only code of the embedded gateways, which shares no
-/// mutable state with the node.
+/// Returns true if the calling thread runs only code of the embedded gateways, which shares only
+/// queues with the node.
 pub fn is_gateway_thread() -> bool {
     IS_GATEWAY_THREAD.get()
 }

@@ -143,7 +143,7 @@ pub fn metric_descriptions() -> [Vec<MetricDescription>; 4] {
 
 /// Makes a panic abort the process before it unwinds. A node that continued could acknowledge
 /// writes from state that was left half-updated. The threads of the embedded gateways are exempt:
-/// they reach the node only through a socket, and a panic there ends one connection.
+/// they reach the node only through queues, and a panic there ends one connection.
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

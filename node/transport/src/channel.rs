@@ -30,15 +30,7 @@ pub(crate) async fn write<Permit>(
     mut queue: mpsc::Receiver<(EncodedFrame, Permit)>,
 ) -> Result<(), quinn::WriteError> {
     let mut batch = Vec::with_capacity(GATHER_FRAMES);
-    let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    while queue.recv_many(&mut batch, GATHER_FRAMES).await > 0 {
-        // A multi-threaded runtime runs a task right after its waker, which would give each frame
-        // its own packet.
-        if is_multi_threaded && batch.len() < GATHER_FRAMES {
-            tokio::task::yield_now().await;
-            let free_slots = GATHER_FRAMES - batch.len();
-            batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(free_slots));
-        }
+    while gather(&mut queue, &mut batch).await {
         let total_bytes = batch.iter().map(|(frame, _)| size(frame)).sum::<usize>();
         let mut out = BytesMut::with_capacity(total_bytes.min(GATHER_BYTES));
         let mut permits = Vec::with_capacity(batch.len());
@@ -57,6 +49,26 @@ pub(crate) async fn write<Permit>(
     }
     let _ = stream.finish();
     Ok(())
+}
+
+/// Passes the items of a queue to another thread in batches, until either side closes.
+pub(crate) async fn forward_batches<T>(mut queue: mpsc::Receiver<T>, to: mpsc::Sender<Vec<T>>) {
+    let mut batch = Vec::new();
+    while gather(&mut queue, &mut batch).await && to.send(std::mem::take(&mut batch)).await.is_ok()
+    {
+    }
+}
+
+/// Waits for the next items of a queue. Returns false once it is closed and empty.
+async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>) -> bool {
+    let count = queue.recv_many(batch, GATHER_FRAMES).await;
+    // A multi-threaded runtime runs a task right after its waker, which would give each frame its
+    // own packet.
+    if count < GATHER_FRAMES && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::yield_now().await;
+        batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(GATHER_FRAMES - count));
+    }
+    count > 0
 }
 
 /// Returns the size of a frame in bytes.

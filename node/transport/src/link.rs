@@ -32,6 +32,7 @@ use crate::{
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     drain::{DRAINING, highest_dispatched},
     relay::Relay,
+    serve::in_process::InProcessQueues,
     streams::{LargeFrames, prioritize_channel},
     tls::hello_error,
     trust::{PeerChain, Side, Trust},
@@ -256,6 +257,24 @@ impl Link {
             peer_threads: hello_reply.request_threads,
             lanes: None,
         })
+    }
+
+    /// Replaces the request channel by queues to a node in this process.
+    pub(crate) fn use_queues(
+        &mut self,
+        InProcessQueues { requests, mut replies }: InProcessQueues,
+    ) {
+        let ((queue, frames), pending) = (mpsc::channel(QUEUE_FRAMES_MAX), self.pending.clone());
+        let stream = std::mem::replace(&mut self.channels[Channel::Request as usize], queue);
+        self.guard.tasks.push(tokio::spawn(channel::forward_batches(frames, requests)));
+        self.guard.tasks.push(tokio::spawn(async move {
+            while let Some(batch) = replies.recv().await {
+                for (id, epoch, reply) in batch {
+                    pending.deliver(id, || Ok((epoch, reply)));
+                }
+            }
+            drop(stream); // The end of the unused stream closes the link.
+        }));
     }
 
     /// Records the address or name through which the peer was found.

@@ -50,6 +50,10 @@ use crate::{
     validity::Validity,
 };
 
+pub(crate) mod in_process;
+
+use in_process::OfferedQueues;
+
 /// Maximum number of in-flight requests per channel class on one connection.
 pub const IN_FLIGHT_MAX: usize = 1024;
 
@@ -73,6 +77,7 @@ pub(crate) async fn accept(
     book: Arc<AddressBook>,
     inbound_trust: Arc<InboundTrust>,
     traffic: Arc<PeerTraffic>,
+    offered: Arc<OfferedQueues>,
 ) {
     let listener = Arc::new(Listener {
         book,
@@ -84,6 +89,7 @@ pub(crate) async fn accept(
         node_connections: Arc::default(),
         traffic,
         endpoint,
+        offered,
     });
     let mut others = JoinSet::new();
     for thread in 1..=listener.endpoint.request_threads() {
@@ -108,6 +114,7 @@ struct Listener {
     node_connections: Arc<NodeConnections>,
     traffic: Arc<PeerTraffic>,
     endpoint: Endpoints,
+    offered: Arc<OfferedQueues>,
 }
 
 impl Listener {
@@ -195,6 +202,9 @@ impl Listener {
             hello_received: Semaphore::new(0),
             in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
         });
+        if inbound.holder.host == Some(self.handler.node()) {
+            inbound.clone().offer_queues(self.offered.clone());
+        }
         inbound.run(chain, access).await;
     }
 }

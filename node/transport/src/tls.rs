@@ -69,6 +69,7 @@ pub struct Quic {
     renewals: watch::Sender<()>,
     /// Set by [`Quic::for_embedded_gateway`].
     is_gateway: bool,
+    offered: Arc<serve::in_process::OfferedQueues>,
     pub(crate) traffic: Arc<PeerTraffic>,
     controllers: Arc<Controllers>,
     /// Selects the peer's thread for the connections that it dials; see [`steering`].
@@ -218,6 +219,7 @@ impl Quic {
             cluster: Arc::default(),
             renewals: watch::Sender::new(()),
             is_gateway: false,
+            offered: Arc::default(),
             traffic: Arc::default(),
             controllers,
         })
@@ -329,6 +331,7 @@ impl Quic {
             self.book.clone(),
             self.inbound_trust.clone(),
             self.traffic.clone(),
+            self.offered.clone(),
         )
         .await;
     }
@@ -412,7 +415,12 @@ impl Quic {
             .await
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
-        let link = result.unwrap_or(Err(timeout_error))?;
+        let mut link = result.unwrap_or(Err(timeout_error))?;
+        if self.is_gateway
+            && let Some(queues) = self.offered.take(link.connection())
+        {
+            link.use_queues(queues);
+        }
         if let (ExpectedPeer::Node(node), Some(_)) = (expected, me) {
             self.traffic.track(node, link.connection());
         }

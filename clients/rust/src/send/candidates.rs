@@ -138,7 +138,12 @@ impl Client {
             self.in_flight.order(nodes, distance_to, &mut rand::rng());
         };
         if !has_proposer && !is_returning {
-            order(&mut first);
+            // An embedded gateway reaches its own node without the network.
+            let host = self.host_node().filter(|host| self.in_flight.is_responsive(*host, now));
+            match first.iter().position(|node| Some(*node) == host) {
+                Some(index) => first.swap(0, index),
+                None => order(&mut first),
+            }
         }
         order(&mut rest);
         order(&mut remote);

@@ -1,9 +1,10 @@
 //! The table of a link's pending requests.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use atoll_ring::Epoch;
 use atoll_wire::{ErrorCode, Frame, Reply};
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -81,20 +82,27 @@ impl PendingRequests {
         self.table.lock().is_silent
     }
 
-    /// Delivers a reply. A request that a draining node has refused is reported as not sent.
+    /// Decodes and delivers a reply.
     pub(super) fn complete(&self, frame: &Frame) {
+        self.deliver(frame.id, || {
+            frame.reply().map_err(|error| CallError::Lost(error.to_string()))
+        });
+    }
+
+    /// Delivers a reply. A request that a draining node has refused is reported as not sent.
+    pub(super) fn deliver(&self, id: u64, decode: impl FnOnce() -> CallResult) {
         let sender = {
             let mut table = self.table.lock();
             table.has_unanswered = false;
-            table.by_id.remove(&frame.id)
+            table.by_id.remove(&id)
         };
         let Some(sender) = sender else { return };
-        let result = match frame.reply() {
+        let result = match decode() {
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Draining => {
                 self.start_draining();
                 Err(draining())
             }
-            decoded => decoded.map_err(|error| CallError::Lost(error.to_string())),
+            decoded => decoded,
         };
         let _ = sender.send(result); // The caller may have been cancelled.
     }
