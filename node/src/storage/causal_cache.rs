@@ -8,14 +8,26 @@
 use atoll_antientropy::{CausalPart, CrdtState, Digest};
 use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
+use smallvec::SmallVec;
 
 use super::{record::LocalNote, summary::RecordSummary};
 
 /// Maximum size of the cache, including row keys: about 60,000 keys.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Overhead per entry: two allocations and a table slot.
-const ENTRY_BYTES: u64 = 128;
+/// The size of an entry and its table slot.
+const ENTRY_BYTES: u64 = 256;
+
+/// Typical keys and summaries are stored inline, so a lookup follows no pointer.
+pub(super) type CachedRowKey = SmallVec<[u8; 48]>;
+struct EncodedSummary(SmallVec<[u8; 160]>);
+
+impl Clone for EncodedSummary {
+    /// `SmallVec` would clone byte by byte.
+    fn clone(&self) -> Self {
+        EncodedSummary(SmallVec::from_slice(&self.0))
+    }
+}
 
 /// Larger summaries, such as those of counters with many sessions, are not cached.
 const SUMMARY_BYTES_MAX: usize = 1 << 10;
@@ -33,20 +45,22 @@ pub struct CausalSummary {
 }
 
 /// Causal summaries by row key.
-pub(super) struct CausalCache(Cache<Box<[u8]>, Bytes, CacheWeigher>);
+pub(super) struct CausalCache(Cache<CachedRowKey, EncodedSummary, CacheWeigher>);
 
 #[derive(Clone)]
 struct CacheWeigher;
 
-impl Weighter<Box<[u8]>, Bytes> for CacheWeigher {
-    fn weight(&self, row: &Box<[u8]>, causal_summary: &Bytes) -> u64 {
-        ENTRY_BYTES + (row.len() + causal_summary.len()) as u64
+impl Weighter<CachedRowKey, EncodedSummary> for CacheWeigher {
+    fn weight(&self, row: &CachedRowKey, EncodedSummary(summary): &EncodedSummary) -> u64 {
+        let spilled =
+            usize::from(row.spilled()) * row.len() + usize::from(summary.spilled()) * summary.len();
+        ENTRY_BYTES + spilled as u64
     }
 }
 
 impl Default for CausalCache {
     fn default() -> Self {
-        let items = (BYTES_MAX / (2 * ENTRY_BYTES)) as usize;
+        let items = (BYTES_MAX / ENTRY_BYTES) as usize;
         CausalCache(Cache::with_weighter(items, BYTES_MAX, CacheWeigher))
     }
 }
@@ -54,18 +68,23 @@ impl Default for CausalCache {
 impl CausalCache {
     pub(super) fn get(&self, row: &[u8]) -> Option<CausalSummary> {
         // An undecodable entry counts as a miss, so the record is read instead.
-        CausalSummary::decode(&self.0.get(row)?)
+        CausalSummary::decode(&Bytes::copy_from_slice(&self.0.get(row)?.0))
     }
 
     /// Returns only the cached digest.
     pub(super) fn digest(&self, row: &[u8]) -> Option<Digest> {
-        self.0.get(row).and_then(|causal_summary| Some(Digest(*causal_summary.first_chunk()?)))
+        self.0.get(row).and_then(|causal_summary| Some(Digest(*causal_summary.0.first_chunk()?)))
     }
 
     pub(super) fn insert(&self, row: &[u8], causal_summary: &CausalSummary) {
         let causal_summary = causal_summary.encode();
         if causal_summary.len() <= SUMMARY_BYTES_MAX {
-            self.0.insert(row.into(), causal_summary.into());
+            self.0.insert(
+                SmallVec::from_slice(row),
+                EncodedSummary(SmallVec::from_slice(&causal_summary)),
+            );
+        } else {
+            self.remove(row);
         }
     }
 
@@ -104,7 +123,6 @@ impl CausalSummary {
             note.encode_into(&mut out);
         }
         self.part.encode_into(&mut out);
-        out.shrink_to_fit();
         out
     }
 

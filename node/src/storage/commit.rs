@@ -18,7 +18,7 @@
 //! is opened ([`CommitQueue::lost`]). The engine detects neither.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, hash_map::Entry},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -30,6 +30,7 @@ use atoll_antientropy::Digest;
 use atoll_metrics::Histogram;
 use atoll_wire::AckLevel;
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -170,18 +171,17 @@ impl CommitQueue {
         let writer = std::thread::Builder::new()
             .name("atoll-commit".into())
             .spawn(move || {
-                let mut busy = false;
                 while let Some(first) = queue.blocking_recv() {
-                    if busy {
-                        std::thread::sleep(LINGER);
-                    }
                     let gate = shared.gate.blocking_lock();
                     let group = gather(first, &mut queue);
-                    busy = group.len() >= BUSY_FROM;
+                    let is_busy = group.len() >= BUSY_FROM;
                     let applied = shared.apply(group);
                     drop(gate);
                     if applied.and_then(|applied| shared.sync_and_acknowledge(applied)).is_err() {
                         return;
+                    }
+                    if is_busy {
+                        std::thread::sleep(LINGER); // Writes that arrive meanwhile need no wake-up.
                     }
                 }
             })
@@ -268,7 +268,9 @@ impl CommitQueue {
         scope_of(space, row).assert_held();
         steps::check_not_abandoned()?;
         let pending = self.shared.pending.lock();
-        if let Some((_, value)) = pending.get(&(space, row.clone())) {
+        if !pending.is_empty()
+            && let Some((_, value)) = pending.get(&(space, row.clone()))
+        {
             return Ok(value.clone());
         }
         drop(pending);
@@ -536,6 +538,7 @@ impl CommitState {
         // Apply these first, so that queued writes take precedence.
         let mut writes: Vec<RowWrite> = piggybacked.into_values().collect();
         let piggybacked_count = writes.len();
+        writes.reserve(2 + group.iter().map(|queued| queued.writes.len()).sum::<usize>());
         writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
         let bytes: usize = writes[piggybacked_count..].iter().map(RowWrite::bytes).sum();
         let commit = *self.fsynced.lock() + 1;
@@ -547,9 +550,10 @@ impl CommitState {
         {
             let mut pending = self.pending.lock();
             for write in writes {
-                let name = (write.space, write.row);
-                if pending.get(&name).is_some_and(|(number, _)| *number <= last) {
-                    pending.remove(&name);
+                if let Entry::Occupied(row) = pending.entry((write.space, write.row))
+                    && row.get().0 <= last
+                {
+                    row.remove();
                 }
             }
         }
@@ -623,7 +627,7 @@ fn gather(
     first: QueuedBatch,
     queue: &mut mpsc::UnboundedReceiver<QueuedBatch>,
 ) -> Vec<QueuedBatch> {
-    let (mut group, mut next) = (Vec::new(), Some(first));
+    let (mut group, mut next) = (Vec::with_capacity(GROUP_MAX.min(1 + queue.len())), Some(first));
     while let Some(mut batch) = next {
         let followers = std::mem::take(&mut batch.followers);
         group.push(batch);

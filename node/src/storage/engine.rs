@@ -27,9 +27,12 @@ use super::{
 };
 use crate::mutation::{self, Mutation};
 
+mod row_cache;
+
 /// The store of a node.
 pub struct EngineStore {
     engine: Engine,
+    records: row_cache::RowCache,
     /// `None` if the files are not on a real file system.
     path: Option<PathBuf>,
 }
@@ -84,7 +87,8 @@ impl EngineStore {
         } else if mutation::is_on(Mutation::HideDamagedBlock) {
             settings.mutation = Some(atoll_engine::EngineMutation::HideDamagedBlock);
         }
-        Ok(EngineStore { engine: Engine::open(dir, settings).map_err(to_store_error)?, path: None })
+        let engine = Engine::open(dir, settings).map_err(to_store_error)?;
+        Ok(EngineStore { engine, records: Default::default(), path: None })
     }
 
     /// Runs one step of background work for a store that was opened without threads. Returns
@@ -135,7 +139,11 @@ impl Store for EngineStore {
     }
 
     fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
-        self.engine.get_cached(&engine_key(space, row))?.ok()
+        let load = || self.engine.get_cached(&engine_key(space, row))?.ok();
+        match space {
+            Keyspace::Data => self.records.get_or_load(row, self.engine.damage_count(), load),
+            _ => load(),
+        }
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
@@ -172,7 +180,16 @@ impl Store for EngineStore {
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         let changes = writes.iter().map(RowChange::from).collect();
-        self.engine.apply(changes).map_err(to_store_error)
+        let damage_count = self.engine.damage_count();
+        let applied = self.engine.apply(changes).map_err(to_store_error);
+        for write in writes.iter().filter(|write| write.space == Keyspace::Data) {
+            self.records.update(
+                &write.row,
+                damage_count,
+                write.value.as_ref().filter(|_| applied.is_ok()),
+            );
+        }
+        applied
     }
 
     fn sync(&self) -> Result<(), StoreError> {

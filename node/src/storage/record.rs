@@ -231,9 +231,10 @@ impl StoredRecord {
     ) -> EncodedRecord {
         let encoded = state.encode();
         let summary = RecordSummary::from_encoded(state, &encoded);
-        let compressed = (encoded.len() > UNCOMPRESSED_BYTES_MAX && may_compress())
-            .then(|| lz4_flex::compress_prepend_size(&encoded))
-            .filter(|compressed| compressed.len() <= encoded.len() - encoded.len() / 8);
+        let compressed =
+            (encoded.len() > UNCOMPRESSED_BYTES_MAX && !looks_random(&encoded) && may_compress())
+                .then(|| lz4_flex::compress_prepend_size(&encoded))
+                .filter(|compressed| compressed.len() <= encoded.len() - encoded.len() / 8);
         let head = RecordHead::new(state, summary);
         let value = match &compressed {
             Some(compressed) => assemble(row, head, COMPRESSED, note, compressed),
@@ -267,6 +268,20 @@ impl StoredRecord {
     pub fn summary(&self) -> RecordSummary {
         RecordSummary::from_encoded(&self.state, &self.bytes)
     }
+}
+
+/// Returns true if a short state appears to be compressed or encrypted already. Of 128 random
+/// bytes, about 101 are distinct; in text, at most 70 are. For a long state, LZ4 gives up by itself.
+fn looks_random(state: &[u8]) -> bool {
+    const SAMPLES: usize = 128;
+    const DISTINCT_IF_RANDOM: std::ops::RangeInclusive<u32> = 88..=112;
+    const STATE_BYTES_MAX: usize = 4 << 10;
+    let mut seen = [0_u64; 4];
+    for byte in (0..SAMPLES).map(|sample| state[sample * state.len() / SAMPLES]) {
+        seen[usize::from(byte / 64)] |= 1 << (byte % 64);
+    }
+    state.len() <= STATE_BYTES_MAX
+        && DISTINCT_IF_RANDOM.contains(&seen.map(u64::count_ones).iter().sum())
 }
 
 /// Verifies a record and returns its head and its encoded state, without decoding the state.

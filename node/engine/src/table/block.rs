@@ -8,6 +8,8 @@
 //! a second stretch that equals the previous key, eight bytes later; it compresses keys that have a
 //! hash in the middle. A block has few rows, so a lookup searches it linearly.
 
+use std::cmp::Ordering;
+
 use crate::key::EncodedValue;
 
 /// The number of key bytes between the shared prefix and a run.
@@ -57,6 +59,12 @@ impl<'a> BlockReader<'a> {
     }
 
     pub fn next_row(&mut self) -> Option<(&[u8], EncodedValue<'a>)> {
+        self.advance().map(|(_, value)| (&self.key[..], value))
+    }
+
+    /// Decodes the next key. Returns the length of its shared prefix, and its value.
+    #[inline]
+    fn advance(&mut self) -> Option<(usize, EncodedValue<'a>)> {
         let first = (!self.rest.is_empty()).then(|| self.number())?;
         let mut at = first / 2;
         if first % 2 == 1 {
@@ -71,14 +79,25 @@ impl<'a> BlockReader<'a> {
         self.key.extend_from_slice(suffix);
         let value;
         (value, self.rest) = EncodedValue::split(self.rest);
-        Some((self.key, value))
+        Some((first / 2, value))
     }
 
+    /// Returns the value of a key. The lengths of the shared prefixes decide most comparisons.
     pub fn find(mut self, wanted: &[u8]) -> Option<EncodedValue<'a>> {
+        // The previous key is smaller than `wanted`, and equals it in this many leading bytes.
+        let mut matched = 0;
         loop {
-            let (key, value) = self.next_row()?;
-            if key >= wanted {
-                return (key == wanted).then_some(value);
+            let (shared, value) = self.advance()?;
+            if shared < matched {
+                return None;
+            } else if shared == matched {
+                let pairs = self.key[matched..].iter().zip(&wanted[matched..]);
+                matched += pairs.take_while(|(left, right)| left == right).count();
+                match self.key.get(matched).cmp(&wanted.get(matched)) {
+                    Ordering::Less => {}
+                    Ordering::Equal => return Some(value),
+                    Ordering::Greater => return None,
+                }
             }
         }
     }
