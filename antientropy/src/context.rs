@@ -18,6 +18,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::{
     Actor, Dot, DotEvent,
@@ -28,7 +29,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
     /// Sorted by (actor, lo). Intervals of one actor are disjoint and not adjacent.
-    intervals: Vec<DotInterval>,
+    intervals: SmallVec<[DotInterval; 3]>,
 }
 
 /// All events of `actor` on this key with a counter in (lo, hi].
@@ -49,7 +50,7 @@ const LINEAR_SEARCH_MAX: usize = 8;
 impl CausalContext {
     /// Creates an empty context.
     pub const fn new() -> CausalContext {
-        CausalContext { intervals: Vec::new() }
+        CausalContext { intervals: SmallVec::new_const() }
     }
 
     /// Returns true if the context contains no events.
@@ -101,7 +102,8 @@ impl CausalContext {
         let touched = &self.intervals[start..end];
         let lo = touched.first().map_or(lo, |first| lo.min(first.lo));
         let hi = touched.last().map_or(hi, |last| hi.max(last.hi));
-        self.intervals.splice(start..end, [DotInterval { actor, lo, hi }]);
+        self.intervals.drain(start..end);
+        self.intervals.insert(start, DotInterval { actor, lo, hi });
     }
 
     /// Adds all events of `other`, in linear time.
@@ -110,7 +112,7 @@ impl CausalContext {
             return; // the common case: the record already covers the request's context
         }
         let local = std::mem::take(&mut self.intervals);
-        self.intervals.reserve(local.len() + other.intervals.len());
+        self.intervals.reserve(local.len().max(other.intervals.len()));
         let (mut local, mut remote) = (local.iter().peekable(), other.intervals.iter().peekable());
         while let Some(next) = match (local.peek(), remote.peek()) {
             (Some(a), Some(b)) if (b.actor, b.lo) < (a.actor, a.lo) => remote.next(),
@@ -123,7 +125,7 @@ impl CausalContext {
 
     /// Returns the events that are not in `other`, in linear time.
     pub fn without(&self, other: &CausalContext) -> CausalContext {
-        let mut rest = Vec::new();
+        let mut rest = SmallVec::new();
         let mut others = other.intervals.as_slice();
         for interval in &self.intervals {
             let passed =

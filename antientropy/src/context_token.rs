@@ -22,7 +22,7 @@ use std::{fmt, sync::LazyLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::CausalContext;
+use crate::{CausalContext, digest::keyed_hash};
 
 /// The maximum number of intervals in a client's token. Replicas store contexts indefinitely, and a
 /// legitimate context has about one interval per coordinator of the key. If a record exceeds the
@@ -84,7 +84,8 @@ impl ContextToken {
         key: &[u8],
         context: &CausalContext,
     ) -> ContextToken {
-        let mut token = vec![FORMAT];
+        let mut token = Vec::with_capacity(HEADER_BYTES + 1 + 16 * context.intervals() + TAG_BYTES);
+        token.push(FORMAT);
         token.extend_from_slice(&cluster_fingerprint(cluster));
         token.extend_from_slice(&key_fingerprint(bucket, key));
         context.encode_into(&mut token);
@@ -170,12 +171,9 @@ fn tag(
     key: &[u8],
     context: &[u8],
 ) -> [u8; TAG_BYTES] {
-    let mut hasher = blake3::Hasher::new_keyed(&secret.0);
-    hasher.update(&[FORMAT]).update(cluster).update(bucket);
     // The length prefix makes the boundary between key and context unambiguous.
-    hasher.update(&(key.len() as u64).to_be_bytes()).update(key);
-    hasher.update(context);
-    first_bytes(&hasher.finalize())
+    let length = (key.len() as u64).to_be_bytes();
+    first_bytes(&keyed_hash(&secret.0, &[&[FORMAT], cluster, bucket, &length, key, context]))
 }
 
 /// Pre-initialized hashers, because key derivation is half of the work and always the same.

@@ -23,3 +23,12 @@ impl fmt::Debug for Digest {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
+
+/// Returns the keyed hash of the concatenated parts. For short input, one call costs much less than
+/// an incremental hasher.
+#[inline]
+pub(crate) fn keyed_hash(key: &[u8; 32], parts: &[&[u8]]) -> blake3::Hash {
+    let mut input = smallvec::SmallVec::<[u8; 192]>::new();
+    parts.iter().for_each(|part| input.extend_from_slice(part));
+    blake3::keyed_hash(key, &input)
+}

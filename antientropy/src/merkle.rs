@@ -53,10 +53,9 @@ impl FingerprintKey {
     /// Returns a key's fingerprint: the first 8 bytes of the keyed BLAKE3 hash of its name and
     /// digest. Never returns 0, which represents an absent key.
     pub fn fingerprint(&self, name: &[u8], digest: &Digest) -> u64 {
-        let mut hash = blake3::Hasher::new_keyed(&self.0);
-        hash.update(name);
-        hash.update(&digest.0); // the fixed length makes the end of the name unambiguous
-        let first = *hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes");
+        // The fixed length of the digest makes the end of the name unambiguous.
+        let hash = crate::digest::keyed_hash(&self.0, &[name, &digest.0]);
+        let first = *hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
         u64::from_le_bytes(first).max(1)
     }
 }

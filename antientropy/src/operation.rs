@@ -251,7 +251,9 @@ impl Operation {
     ///  12 resumed increment    as 2
     /// ```
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(
+            32 + if let Operation::Put { value, .. } = self { value.len() } else { 0 },
+        );
         self.encode_into(&mut out);
         out
     }

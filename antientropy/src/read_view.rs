@@ -66,6 +66,9 @@ impl CrdtState {
     /// counter whose increments sum to 0 has a value; a reset counter and a disabled flag do not.
     pub fn has_value(&self, now_ms: u64) -> bool {
         let store = self.unexpired_store(now_ms);
+        if let ValueStore::Register(values) = &*store {
+            return values.iter().any(|(_, cell)| cell.is_visible(now_ms));
+        }
         store.is_alive() && !store.read(now_ms).is_absent()
     }
 }
@@ -74,9 +77,11 @@ impl ValueStore {
     fn read(&self, now_ms: u64) -> ReadValue {
         match self {
             ValueStore::Register(values) => {
-                let (mut operations, mut siblings) = (BTreeSet::new(), Vec::new());
+                let (mut operations, mut siblings) = (BTreeSet::new(), Vec::with_capacity(1));
+                let has_siblings = values.iter().nth(1).is_some();
                 for (dot, cell) in values.iter() {
-                    let is_duplicate = cell.operation != 0
+                    let is_duplicate = has_siblings
+                        && cell.operation != 0
                         && cell.is_visible(now_ms)
                         && !operations.insert((cell.operation, &cell.payload));
                     if !is_duplicate {
@@ -202,7 +207,8 @@ impl ReadValue {
     ///   strong     revision | 0, or 1 | value
     /// ```
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![self.kind().number()];
+        let mut out = Vec::with_capacity(64);
+        out.push(self.kind().number());
         self.encode_into(&mut out);
         out
     }

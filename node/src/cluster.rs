@@ -114,6 +114,11 @@ impl Cluster {
         self.view.local().read().clone()
     }
 
+    /// Reads the current view without taking a reference to it.
+    pub(crate) fn with_view<T>(&self, read: impl FnOnce(&View) -> T) -> T {
+        read(&self.view.local().read())
+    }
+
     /// Installs a view and returns the previous one. The caller must update all subsystems in the
     /// same step.
     pub(crate) fn replace_view(&self, next: Arc<View>) -> Arc<View> {

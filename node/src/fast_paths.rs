@@ -4,6 +4,7 @@
 //! | fast path | instead of |
 //! |---|---|
 //! | a read that need not wait is handled inline | spawning a task |
+//! | a read that needs only the local owner is answered directly | tracking a quorum |
 //! | a change uses the cached causal part | reading the record |
 //! | a read sends its digest to the other owners | fetching their values |
 //! | messages between nodes are batched | one message per key |

@@ -58,6 +58,10 @@ impl OwnerList {
     /// Returns the owners that store a bucket with this replication.
     #[must_use]
     pub fn of(&self, replication: Replication) -> OwnerList {
+        let is_included = |id: &DatacenterId| replication.datacenters.contains(*id);
+        if self.len <= replication.n && self.datacenters[..self.len()].iter().all(is_included) {
+            return *self;
+        }
         let stores = |index: &usize| {
             replication.datacenters.contains(self.datacenters[*index])
                 && self.rank_at(*index) <= replication.n

@@ -103,10 +103,11 @@ impl RegisterRecord {
             }
         });
         let history = (self.max_evicted_step, entries.collect::<Vec<_>>(), self.before);
+        let out = Vec::with_capacity(64 + 24 * self.recent_operations.len());
         let bytes = if self.token == 0 && self.transactions == Transactions::default() {
-            postcard::to_stdvec(&history)
+            postcard::to_extend(&history, out)
         } else {
-            postcard::to_stdvec(&(history, self.token, &self.transactions))
+            postcard::to_extend(&(history, self.token, &self.transactions), out)
         };
         bytes.expect("plain data")
     }

@@ -108,7 +108,11 @@ async fn try_get(
         } else {
             let quorum = super::quorum(&get.quorum, &route)?;
             let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
-            match read(coordinator, route, options, ctx).await {
+            if let Some(response) = local::read_alone(coordinator, &route, &options, ctx) {
+                coordinator.request_stats.count_read();
+                return Ok(response);
+            }
+            match Box::pin(read(coordinator, route, options, ctx)).await {
                 Ok((read, joined)) => {
                     coordinator.request_stats.count_read();
                     return Ok(read.into_reply(joined));
@@ -232,6 +236,7 @@ impl ReadOptions {
 }
 
 /// The outcome of one attempt at a read.
+#[expect(clippy::large_enum_variant, reason = "boxing would add an allocation to every read")]
 enum ReadAttemptOutcome {
     /// The quorum was met. Contains the joined state.
     Read(Box<QuorumRead>, WatermarkedState),

@@ -459,8 +459,12 @@ impl Replication {
         tokio::select! { biased;
             Some(step) = self.steps.next() => ReplicationEvent::Response(step),
             Some(event) = remote_event => ReplicationEvent::Remote(event),
-            () = tokio::time::sleep_until(self.ctx.deadline) => ReplicationEvent::Deadline,
-            () = tokio::time::sleep_until(self.give_up_at) => ReplicationEvent::ResponseTimeout,
+            () = tokio::time::sleep_until(self.give_up_at.min(self.ctx.deadline)) => {
+                match Instant::now() >= self.ctx.deadline {
+                    true => ReplicationEvent::Deadline,
+                    false => ReplicationEvent::ResponseTimeout,
+                }
+            }
         }
     }
 

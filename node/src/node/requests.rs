@@ -51,7 +51,7 @@ impl Handler for Node {
     }
 
     fn epoch(&self) -> Epoch {
-        self.view().epoch()
+        self.cluster.with_view(atoll_ring::View::epoch)
     }
 
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {

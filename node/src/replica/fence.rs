@@ -50,7 +50,7 @@ pub(crate) fn check_local_plan(
 }
 
 fn check(cluster: &Cluster, partition: Partition, planned: Epoch) -> Result<(), Failure> {
-    let changed = cluster.view().last_changed(partition);
+    let changed = cluster.with_view(|view| view.last_changed(partition));
     if planned >= changed {
         return Ok(());
     }

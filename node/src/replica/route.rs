@@ -125,7 +125,7 @@ impl KeyRoute {
 
     /// Returns true if the partition has changed since, according to the current view.
     pub(crate) fn is_stale(&self, cluster: &Cluster) -> bool {
-        self.epoch() < cluster.view().last_changed(self.partition)
+        self.epoch() < cluster.with_view(|view| view.last_changed(self.partition))
     }
 
     /// Returns the envelope for a message planned with this route.

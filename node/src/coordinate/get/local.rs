@@ -4,20 +4,25 @@
 //! uncached one is awaited like a remote response. The other owners then read their disks at the
 //! same time, and a slow local disk is hedged like a slow peer.
 
-use atoll_antientropy::GcWatermark;
-use atoll_wire::{RecoveryStatus, TraceEvent};
+use atoll_antientropy::{CrdtState, GcWatermark};
+use atoll_ring::{NodeId, PartitionOwners, QuorumOutcome, QuorumTally, ReplicaVote};
+use atoll_wire::{
+    ReadResponse, Receipt, RecoveryStatus, ReplicaOutcome, ReplicaReport, TraceEvent,
+};
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    QuorumRead, ReadTarget,
+    QuorumRead, ReadOptions, ReadTarget,
     fetch::{EncodedState, FetchOutcome},
     large::LARGE_BYTES,
+    reply::response,
 };
 use crate::{
     coordinate::Coordinator,
+    fast_paths,
     replica::{self, KeyState, fence, route::KeyRoute, watermarks::KeyWatermark},
-    request::{RequestContext, peer_latency::Hop},
+    request::{RequestContext, micros, peer_latency::Hop},
     storage::record::StoredRecord,
 };
 
@@ -69,10 +74,54 @@ impl QuorumRead {
     }
 }
 
-fn record_local_read(coordinator: &Coordinator, ctx: RequestContext, started_at: Instant) {
+/// Answers a read without the state of a [`QuorumRead`] if the local owner alone meets its quorum,
+/// with a record that is cached and verified.
+pub(super) fn read_alone(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    options: &ReadOptions,
+    ctx: RequestContext,
+) -> Option<ReadResponse> {
+    let (me, quorum) = (coordinator.cluster.id, &options.quorum);
+    if quorum.r() > 1 || options.durable() || !fast_paths::are_on() {
+        return None;
+    }
+    let owners = route.owners(quorum.n());
+    let PartitionOwners::One(list) = &owners else { return None };
+    let mut tally = QuorumTally::new(owners, quorum.read_requirements(), quorum.sloppy());
+    if !tally.counts(me) || tally.add(me, ReplicaVote::Durable) != QuorumOutcome::Reached {
+        return None;
+    }
+    let started_at = coordinator.clock.now();
+    let read = || read_local(coordinator, route, ReadTarget::Owner(me), false);
+    let Ok((FetchOutcome::State(_), local)) = coordinator.replica.disk.try_step(read) else {
+        return None;
+    };
+    let elapsed = micros(started_at, record_local_read(coordinator, ctx, started_at));
+    coordinator.traces.record(ctx, TraceEvent::Decided);
+    let report = |owner: &NodeId| {
+        let (outcome, micros) = match *owner == me {
+            true => (ReplicaOutcome::Current, elapsed),
+            false => (ReplicaOutcome::NotContacted, 0),
+        };
+        ReplicaReport { node: owner.0, fallback_for: None, outcome, micros }
+    };
+    let receipt =
+        Receipt::for_read(&route.view, owners, quorum, me, list.iter().map(report).collect());
+    let state = local.map_or_else(|| CrdtState::unknown(route.kind), |local| local.state);
+    Some(response(coordinator, route, &state, &options.required_context, receipt))
+}
+
+/// Records the end of a local read and returns its time.
+fn record_local_read(
+    coordinator: &Coordinator,
+    ctx: RequestContext,
+    started_at: Instant,
+) -> Instant {
     coordinator.traces.record(ctx, TraceEvent::LocalRead);
-    let elapsed = coordinator.clock.now() - started_at;
-    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, elapsed);
+    let now = coordinator.clock.now();
+    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, now - started_at);
+    now
 }
 
 /// Returns the local replica's response, and the decoded state if this node is an owner.

@@ -119,9 +119,10 @@ impl QuorumRead {
                 Some((target, fetched)) = self.in_flight.next() => {
                     self.record_response(target, fetched);
                 }
-                () = tokio::time::sleep_until(self.ctx.deadline) => return,
-                () = tokio::time::sleep_until(next) => {
-                    if self.distant.wait_until.take_if(|at| *at <= next).is_some() {
+                () = tokio::time::sleep_until(next.min(self.ctx.deadline)) => {
+                    if Instant::now() >= self.ctx.deadline {
+                        return;
+                    } else if self.distant.wait_until.take_if(|at| *at <= next).is_some() {
                         self.stop_waiting_for_digest();
                     } else if hedge_at.take_if(|at| *at <= next).is_some() {
                         hedge_at = self.hedge();

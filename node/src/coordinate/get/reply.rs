@@ -2,16 +2,44 @@
 
 use std::borrow::Cow;
 
-use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
+use atoll_antientropy::{CausalContext, CrdtState, Dot, GcWatermark, WatermarkedState};
 use atoll_ring::{ConsistencyLevel, NodeId, PartitionOwners, QuorumTally};
 use atoll_wire::{
     ErrorCode, Failure, ReadRepairMode, ReadResponse, Receipt, ReplicaOutcome, ReplicaReport,
     Shortfall, WriteEffect,
 };
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{QuorumRead, ReadTarget, encoded};
-use crate::coordinate::{STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX};
+use crate::{
+    coordinate::{Coordinator, STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX},
+    replica::route::KeyRoute,
+};
+
+/// Builds the response that shows a state to a session that has observed `required`.
+pub(super) fn response(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    state: &CrdtState,
+    required: &CausalContext,
+    receipt: Receipt,
+) -> ReadResponse {
+    let now_ms = coordinator.clock.wall_ms();
+    let live_dots: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
+    // Keep garbage-collected events in the session's context, as one interval per actor.
+    let mut context = Cow::Borrowed(state.context());
+    if !context.covers(required) {
+        let collected = GcWatermark::covering(&required.without(&context));
+        context.to_mut().join(collected.context());
+    }
+    ReadResponse {
+        context: route.seal_context(&coordinator.cluster, &context, &live_dots),
+        receipt,
+        expires_ms: state.expires_ms(now_ms),
+        reading: state.read(now_ms).encode().into(),
+    }
+}
 
 impl QuorumRead {
     /// Returns the owners whose state differs from `state` or whose record is corrupt. Hints are
@@ -75,21 +103,8 @@ impl QuorumRead {
             }
         };
 
-        let now_ms = self.coordinator.clock.wall_ms();
-        let value = joined.state.read(now_ms);
-        let live_dots: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
-        // Keep garbage-collected events in the session's context, as one interval per actor.
-        let mut context = Cow::Borrowed(joined.state.context());
-        if !context.covers(&self.options.required_context) {
-            let collected = GcWatermark::covering(&self.options.required_context.without(&context));
-            context.to_mut().join(collected.context());
-        }
-        let response = ReadResponse {
-            context: self.route.seal_context(&self.coordinator.cluster, &context, &live_dots),
-            receipt,
-            expires_ms: joined.state.expires_ms(now_ms),
-            reading: value.encode().into(),
-        };
+        let required = &self.options.required_context;
+        let response = response(&self.coordinator, &self.route, &joined.state, required, receipt);
         if let Some(permit) = permit {
             let coordinator = self.coordinator.clone();
             coordinator.tasks.spawn_for_request(

@@ -87,8 +87,11 @@ fn accept_or_copy(
     let record = StrongState(incoming.state.clone());
     check_ownership(replica, row)?;
     // Accepting a copy stores it again, so its value must be read.
-    let is_copy = holds_copy(replica, row);
-    let local = read_prior(replica, row, |part| part.for_join(&record.0).filter(|_| !is_copy));
+    let mut local = read_prior(replica, row, |part| part.for_join(&record.0));
+    let is_copy = matches!(local, Ok(Some(PriorCopy { note: Some(LocalNote::Copied(_)), .. })));
+    if is_copy {
+        local = read_prior(replica, row, |_| None);
+    }
     let (summary, mut acceptor) =
         build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
     let watermark = watermark_of(replica, row);

@@ -222,11 +222,18 @@ impl Registry {
 
     /// Returns the live definitions with this name. The first is the one that the name resolves to.
     pub fn live_entries(&self, name: &str) -> Vec<(BucketId, &Arc<RegistryEntry>)> {
-        let is_match =
-            |entry: &RegistryEntry| !entry.dropped && entry.definition.name.as_str() == name;
-        let mut live: Vec<_> = self.entries().filter(|(_, entry)| is_match(entry)).collect();
-        live.sort_by_key(|(id, _)| (*id != self.default, *id));
+        let mut live: Vec<_> = self.live(name).collect();
+        live.sort_by_key(|(id, _)| self.precedence(*id));
         live
+    }
+
+    fn live(&self, name: &str) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
+        self.entries()
+            .filter(move |(_, entry)| !entry.dropped && entry.definition.name.as_str() == name)
+    }
+
+    fn precedence(&self, id: BucketId) -> (bool, BucketId) {
+        (id != self.default, id)
     }
 
     /// Resolves `name` or `name@id` to a bucket. The ID may be a unique prefix of at least eight
@@ -239,8 +246,8 @@ impl Registry {
         text: &str,
     ) -> Result<(BucketId, &Arc<RegistryEntry>), ResolveBucketError> {
         let Some((name, digits)) = text.rsplit_once('@') else {
-            if let Some(first) = self.live_entries(text).first() {
-                return Ok(*first);
+            if let Some(first) = self.live(text).min_by_key(|(id, _)| self.precedence(*id)) {
+                return Ok(first);
             }
             let existed = self.entries().any(|(_, entry)| entry.definition.name.as_str() == text);
             let name = text.to_owned();
