@@ -32,9 +32,9 @@ const CACHE_ENTRIES_MAX: usize = 1 << 14;
 /// ([`atoll_wire::limits::BUCKETS_MAX`]), so only operators can use more than an eighth.
 const BUCKETS_PER_GRANT_MAX: usize = 128;
 
-/// The default bucket of the Redis gateway. An embedded gateway that may write it may also create
+/// The default buckets of the Redis gateway. An embedded gateway that may write one may also create
 /// it, so that enabling Redis needs no further step.
-const EMBEDDED_REDIS_BUCKET: &str = "redis";
+const EMBEDDED_REDIS_BUCKETS: [&str; 2] = ["redis", "redis-large"];
 
 /// Checks the permissions of users, and records denials in the audit log.
 pub(crate) struct Permissions {
@@ -200,7 +200,7 @@ pub(crate) fn check_bucket_change(
                 return Ok(());
             }
             if holder.host.is_some()
-                && name == EMBEDDED_REDIS_BUCKET
+                && EMBEDDED_REDIS_BUCKETS.contains(&name)
                 && access.right(&holder.name, name) >= Some(Right::Write)
             {
                 return Ok(());
