@@ -42,7 +42,8 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Periodically sweeps the partitions that need it. Returns only if storage fails.
 pub(crate) async fn sweep_loop(collector: Arc<GarbageCollector>, period: Duration) {
-    let mut sweeper = GcSweeper { collector: &collector, postponed: BTreeMap::new() };
+    let (postponed, promises) = Default::default();
+    let mut sweeper = GcSweeper { collector: &collector, postponed, promises };
     drop(sweeper.run(period).await); // Storage failed; the node is stopping.
 }
 
@@ -50,6 +51,29 @@ struct GcSweeper<'a> {
     collector: &'a GarbageCollector,
     /// Buckets with tombstones whose timestamps have not passed, and the time of their next scan.
     postponed: BTreeMap<(Partition, BucketId), Instant>,
+    promises: RecentPromises,
+}
+
+/// The strong rows that held only a promise in this pass, and in the previous one.
+///
+/// Every new key is in that state between its prepare and its accept. A GC round for it would raise
+/// the promise of all keys, and the next write of each would then need a prepare.
+#[derive(Default)]
+struct RecentPromises {
+    current: BTreeSet<Bytes>,
+    previous: BTreeSet<Bytes>,
+}
+
+impl RecentPromises {
+    /// More rows than this are not writes in progress, so the rest counts as old.
+    const ROWS_MAX: usize = 4096;
+
+    /// Records a row and returns true unless the previous pass has seen it.
+    fn is_new(&mut self, row: &Bytes) -> bool {
+        self.current.len() < Self::ROWS_MAX
+            && self.current.insert(row.clone())
+            && !self.previous.contains(row)
+    }
 }
 
 /// The fate of one tombstone in a sweep.
@@ -72,6 +96,7 @@ impl GcSweeper<'_> {
         }
         loop {
             let now = collector.clock.now();
+            self.promises.previous = std::mem::take(&mut self.promises.current);
             self.postponed.retain(|_, until| *until > now);
             for partition in collector.cluster.view().partitions().all() {
                 self.sweep_partition(partition).await?;
@@ -125,8 +150,8 @@ impl GcSweeper<'_> {
             replica.disk.prefetch(data_rows.clone()).await;
             let past_ms = majority_time_ms(&collector.cluster);
             for row in &data_rows {
-                let outcome =
-                    Scope::Partition(partition).run(|| collect(replica, row, past_ms, required))?;
+                let outcome = Scope::Partition(partition)
+                    .run(|| collect(replica, row, past_ms, required, &mut self.promises))?;
                 has_remaining |= outcome != SweepOutcome::Done;
                 postponed = postponed.saturating_add((outcome == SweepOutcome::Postponed).into());
             }
@@ -176,6 +201,7 @@ fn collect(
     row: &Bytes,
     past_ms: Option<u64>,
     required: &mut ShardWatermarks,
+    promises: &mut RecentPromises,
 ) -> Result<SweepOutcome, StoreError> {
     // The rows of a dropped bucket are purged together with their index rows.
     if !lifetimes::check_entry(replica, row, Lifetime::Tombstone)?
@@ -188,6 +214,7 @@ fn collect(
     let Some(shard) = shard else { return Ok(SweepOutcome::Postponed) }; // It will be handed off.
     let record =
         replica::read(replica, row)?.filter(|local| local.state.latest_stamp_ms() <= past_ms);
+    let is_promise = record.as_ref().is_some_and(horizon::holds_only_promise);
     let Some(needed) = record.and_then(|local| horizon::watermark_to_remove(&local)) else {
         return Ok(SweepOutcome::Postponed);
     };
@@ -200,7 +227,9 @@ fn collect(
         replica.count_collected();
         return Ok(SweepOutcome::Done);
     }
-    required.entry(shard).or_default().join(&needed);
+    if !(is_promise && promises.is_new(row)) {
+        required.entry(shard).or_default().join(&needed);
+    }
     Ok(SweepOutcome::NeedsRound)
 }
 

@@ -54,3 +54,9 @@ pub(crate) fn watermark_to_remove(record: &StoredRecord) -> Option<GcWatermark> 
     }
     Some(needed)
 }
+
+/// Returns true if a row has a promise, but has never accepted a record.
+pub(crate) fn holds_only_promise(record: &StoredRecord) -> bool {
+    matches!(record.note, Some(LocalNote::Promise(_)))
+        && super::owner::is_absent(&super::StrongState(record.state.clone()))
+}
