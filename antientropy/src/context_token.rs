@@ -17,8 +17,12 @@
 //! hashes that allow a more helpful error than "forged" when a token is used with the wrong key or
 //! cluster.
 
-use std::{fmt, sync::LazyLock};
+use std::{
+    fmt,
+    sync::{LazyLock, OnceLock},
+};
 
+use blake3::hazmat::{ContextKey, HasherExt as _, hash_derive_key_context};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -176,18 +180,24 @@ fn tag(
     first_bytes(&keyed_hash(&secret.0, &[&[FORMAT], cluster, bucket, &length, key, context]))
 }
 
-/// Pre-initialized hashers, because key derivation is half of the work and always the same.
-static CLUSTER_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("atoll context token, cluster fingerprint"));
-static KEY_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("atoll context token, key fingerprint"));
+/// Computed once, because key derivation is half of the work and always the same.
+static KEY_CONTEXT: LazyLock<ContextKey> =
+    LazyLock::new(|| hash_derive_key_context("atoll context token, key fingerprint"));
 
 fn cluster_fingerprint(cluster: &[u8; 16]) -> [u8; 4] {
-    first_bytes(&CLUSTER_HASHER.clone().update(cluster).finalize())
+    // A process normally serves one cluster.
+    static FIRST: OnceLock<([u8; 16], [u8; 4])> = OnceLock::new();
+    let compute = || {
+        first_bytes(&blake3::derive_key("atoll context token, cluster fingerprint", cluster).into())
+    };
+    let (first, fingerprint) = FIRST.get_or_init(|| (*cluster, compute()));
+    if first == cluster { *fingerprint } else { compute() }
 }
 
 fn key_fingerprint(bucket: &[u8; 16], key: &[u8]) -> [u8; 8] {
-    first_bytes(&KEY_HASHER.clone().update(bucket).update(key).finalize())
+    first_bytes(
+        &blake3::Hasher::new_from_context_key(&KEY_CONTEXT).update(bucket).update(key).finalize(),
+    )
 }
 
 fn first_bytes<const N: usize>(hash: &blake3::Hash) -> [u8; N] {

@@ -95,6 +95,7 @@ impl PaxosRecord {
     /// ```
     pub(crate) fn encode(record: Option<&PaxosRecord>, out: &mut Vec<u8>) {
         let Some(record) = record else { return out.push(0) };
+        out.reserve(64 + record.operations.len() + record.value.as_ref().map_or(0, Bytes::len));
         record.encode_digest(out);
         write_varint(out, record.revision);
         if let Some(value) = &record.value {

@@ -38,7 +38,7 @@ pub struct AckHistory {
 #[derive(Clone, Debug, Default)]
 struct KeyAcks {
     /// Writes that no later acknowledged write has superseded.
-    current: Vec<AckedWrite>,
+    current: smallvec::SmallVec<[AckedWrite; 1]>,
     /// Writes that a later acknowledged write has superseded.
     replaced: VecDeque<AckedWrite>,
 }
@@ -90,7 +90,8 @@ impl AckHistory {
         now: Duration,
     ) {
         let KeyAcks { current, replaced } = &mut self.keys[key as usize];
-        replaced.extend(current.extract_if(.., |older| context.contains(&older.dot)));
+        replaced.extend(current.iter().filter(|older| context.contains(&older.dot)).cloned());
+        current.retain(|older| !context.contains(&older.dot));
         current.push(AckedWrite { dot, at: now, origin });
         if current.len() > SIBLINGS_MAX {
             replaced.push_back(current.remove(0));

@@ -29,10 +29,12 @@
 //! oldest first. The limit is in the report. An evicted key is not checked, so eviction never
 //! causes a false violation.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use atoll_antientropy::{CausalContext, Dot};
+use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// The tracked history of one session.
 #[derive(Debug)]
@@ -41,7 +43,7 @@ pub(crate) struct SessionHistory {
     written: FifoMap<Dot>,
     /// The values that later operations must cover, by key: the siblings of the last read, and any
     /// that it missed.
-    returned: FifoMap<VecDeque<Dot>>,
+    returned: FifoMap<SmallVec<[Dot; 1]>>,
 }
 
 /// The dots that an operation must cover to satisfy the session guarantees.
@@ -148,14 +150,14 @@ const VALUES_PER_KEY_MAX: usize = 8;
 /// A map with a limited number of keys and FIFO eviction.
 #[derive(Debug)]
 struct FifoMap<T> {
-    by_key: BTreeMap<u32, Option<T>>,
+    by_key: HashMap<u32, Option<T>>,
     arrival: VecDeque<u32>,
     keys_max: usize,
 }
 
 impl<T> FifoMap<T> {
     fn new(keys_max: usize) -> FifoMap<T> {
-        FifoMap { by_key: BTreeMap::new(), arrival: VecDeque::new(), keys_max }
+        FifoMap { by_key: HashMap::default(), arrival: VecDeque::new(), keys_max }
     }
 
     fn get(&self, key: u32) -> Option<&T> {

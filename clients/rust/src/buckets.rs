@@ -77,6 +77,13 @@ impl BucketCache {
         self.cached.lock().clone()
     }
 
+    /// Resolves a name unless the definitions are too old.
+    fn resolve(&self, name: &str) -> Option<ResolvedBucket> {
+        let (registry, fetched_at) = &*self.cached.lock();
+        let (id, entry) = registry.resolve(name).ok()?;
+        (fetched_at.elapsed() < CACHE_TTL).then(|| ResolvedBucket { id, entry: entry.clone() })
+    }
+
     fn merge(&self, registry: &Registry) {
         let mut cached = self.cached.lock();
         let mut joined = Registry::clone(&cached.0);
@@ -96,14 +103,10 @@ impl Client {
     /// # Errors
     /// The name is unknown, even after refreshing the definitions from a node.
     pub(crate) async fn bucket(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
-        let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let (registry, fetched_at) = self.buckets.cached();
-        if fetched_at.elapsed() < CACHE_TTL
-            && let Ok((id, entry)) = registry.resolve(name)
-        {
-            return Ok(ResolvedBucket { id, entry: entry.clone() });
+        match self.buckets.resolve(options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET)) {
+            Some(bucket) => Ok(bucket),
+            None => Box::pin(self.refresh_bucket(options)).await,
         }
-        self.refresh_bucket(options).await
     }
 
     /// Returns the ID and definition of the bucket with this name.

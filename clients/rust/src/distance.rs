@@ -102,9 +102,10 @@ impl Distances {
     pub(crate) fn get(
         &self,
         node: NodeId,
+        now: Instant,
         sample: impl FnOnce() -> Option<Distance>,
     ) -> Option<Distance> {
-        let (mut estimates, now) = (self.0.lock(), Instant::now());
+        let mut estimates = self.0.lock();
         let is_current = |estimate: &Estimate| now - estimate.sampled_at < SAMPLE_INTERVAL;
         if !estimates.get(&node).is_some_and(is_current)
             && let Some(sample) = sample()
@@ -146,7 +147,8 @@ mod tests {
             tokio::time::advance(Duration::from_millis(100)).await;
             for (node, (minimum, smoothed)) in (1..).zip(links) {
                 let [propagation, smoothed] = [*minimum, *smoothed].map(Duration::from_micros);
-                distances.get(NodeId(node), || Some(Distance { propagation, smoothed }));
+                distances
+                    .get(NodeId(node), Instant::now(), || Some(Distance { propagation, smoothed }));
             }
         }
         distances.take_distant().iter().map(|node| node.0).collect()

@@ -445,7 +445,7 @@ impl Client {
                 Err(RequestError::Failed(failure)) if is_bucket_error(&failure) => failure,
                 outcome => return outcome,
             };
-            let refreshed = self.refresh_bucket(options).await?;
+            let refreshed = Box::pin(self.refresh_bucket(options)).await?;
             // The same bytes name another record if only one of the buckets is sorted.
             if refreshed.id == bucket.id || refreshed.id.is_sorted() != bucket.id.is_sorted() {
                 return Err(RequestError::Failed(refused));

@@ -179,7 +179,7 @@ impl Routes {
     fn connected(&self) -> Vec<NodeId> {
         let members = self.state.lock().members.clone();
         let mut connected = self.up(&members);
-        connected.sort_by_key(|node| self.suspected_until(*node));
+        self.move_suspects_last(&mut connected, Instant::now());
         connected
     }
 
@@ -263,6 +263,12 @@ impl Routes {
     /// Returns the end of a node's suspicion. As a sort key, it puts the latest suspect last.
     pub(crate) fn suspected_until(&self, node: NodeId) -> Option<Instant> {
         self.state.lock().suspects.get(&node).copied().filter(|until| *until > Instant::now())
+    }
+
+    /// Moves the suspects to the end, the latest one last, and keeps the order of the other nodes.
+    pub(crate) fn move_suspects_last(&self, nodes: &mut [NodeId], now: Instant) {
+        let suspects = &self.state.lock().suspects;
+        nodes.sort_by_key(|node| suspects.get(node).filter(|until| **until > now));
     }
 
     /// Returns true if a node recently timed out or is not serving.

@@ -12,7 +12,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Epoch, NodeId, View};
+use atoll_ring::{Epoch, NodeId, OwnerSet, View};
 use atoll_transport::{CallError, Link};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, ReplicaOutcome, ReplicaReport, Reply,
@@ -79,10 +79,11 @@ impl Client {
         }
         self.retries.deposit();
         let timeout_ms = options.timeout_ms(&bucket.definition().properties);
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
+        let mut started_at = Instant::now();
+        let deadline = started_at + Duration::from_millis(timeout_ms.into());
         let (mut options, mut pause) = (Cow::Borrowed(options), RESTART_PAUSE_MIN);
         loop {
-            let answer = self.send_to_any(bucket, key, request, &options).await;
+            let answer = self.send_to_any(bucket, key, request, &options, started_at).await;
             let Err(error) = &answer else { return answer };
             let remaining = deadline.saturating_duration_since(Instant::now() + pause);
             let is_final = is_rejection_final(request) && !error.is_draining();
@@ -95,6 +96,7 @@ impl Client {
             }
             self.routes.redial(self.view().members().iter().map(|member| member.id));
             tokio::time::sleep(pause).await;
+            started_at = Instant::now();
             pause = RESTART_PAUSE_MAX.min(pause * 2);
             options.to_mut().timeout = Some(remaining);
         }
@@ -108,10 +110,11 @@ impl Client {
         key: &Bytes,
         request: &Request,
         options: &Options,
+        started_at: Instant,
     ) -> Result<NodeResponse, RequestError> {
-        let started_at = Instant::now();
-        let mut contacted = Vec::new();
-        let answer = self.send_to_connected(bucket, key, request, options, &mut contacted).await;
+        let mut contacted = OwnerSet::new();
+        let answer =
+            self.send_to_connected(bucket, key, request, options, started_at, &mut contacted).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
             if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
         let is_restarting = answer.as_ref().is_err_and(RequestError::is_restarting);
@@ -137,7 +140,10 @@ impl Client {
                 return answer;
             }
             let options = Options { timeout: Some(remaining), ..options.clone() };
-            match self.send_to_connected(bucket, key, request, &options, &mut contacted).await {
+            match self
+                .send_to_connected(bucket, key, request, &options, Instant::now(), &mut contacted)
+                .await
+            {
                 Err(RequestError::Unreachable { .. }) => {} // The rejection is more informative.
                 retried => return retried,
             }
@@ -153,10 +159,11 @@ impl Client {
         key: &Bytes,
         request: &Request,
         options: &Options,
-        contacted: &mut Vec<NodeId>,
+        started_at: Instant,
+        contacted: &mut OwnerSet,
     ) -> Result<NodeResponse, RequestError> {
         let timeout_ms = options.timeout_ms(&bucket.definition().properties);
-        let mut deadline = Instant::now() + Duration::from_millis(u64::from(timeout_ms));
+        let mut deadline = started_at + Duration::from_millis(u64::from(timeout_ms));
         let (channel, repeatable) = channel_and_retry_policy(request);
         let role = match (self.node_identity, Role::Client.may_send_request(request)) {
             (Some(_), _) => Role::Node,
@@ -179,7 +186,8 @@ impl Client {
             self.candidates(bucket, key, request, options, &mut deadline, &mut tried).await;
         candidates.retain(|node| !contacted.contains(node));
         for (index, node) in candidates.iter().copied().enumerate() {
-            let remaining = deadline.saturating_duration_since(Instant::now());
+            let sent_at = Instant::now();
+            let remaining = deadline.saturating_duration_since(sent_at);
             let envelope = Envelope {
                 epoch: view.epoch(),
                 remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(timeout_ms).max(1),
@@ -197,7 +205,6 @@ impl Client {
             };
             contacted.push(node);
             let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
-            let sent_at = Instant::now();
             let is_last = index + 1 == candidates.len();
             // A healthy coordinator fills a page of a listing for more than half of the timeout, so
             // only a probe can distinguish it from a failed one.
@@ -208,7 +215,7 @@ impl Client {
             let is_probed = !is_last && (is_strong || (is_listing && self.retries.has_retry()));
             // A suspect node gets more time, in case the links to all nodes are slow.
             let probe_after = match (remaining / 4).max(PROBE_TIMEOUT_MIN) {
-                long if long > PROBE_TIMEOUT_MAX && !self.routes.is_suspect(node) => {
+                long if is_probed && long > PROBE_TIMEOUT_MAX && !self.routes.is_suspect(node) => {
                     PROBE_TIMEOUT_MAX
                 }
                 probe_after => probe_after,
@@ -227,7 +234,7 @@ impl Client {
             // An unresponsive coordinator of a read must not use up the time for the next one.
             let may_retry = repeatable && !is_listing && !is_last && self.retries.has_retry();
             let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
-            let mut answer = tokio::time::timeout(attempt_timeout, &mut call).await;
+            let mut answer = tokio::time::timeout_at(sent_at + attempt_timeout, &mut call).await;
             if answer.is_err() && may_retry {
                 self.routes.suspect(node);
                 if self.retries.try_withdraw() {
@@ -249,7 +256,9 @@ impl Client {
                 }
                 Ok(Ok((epoch, reply))) => {
                     let latency = sent_at.elapsed();
-                    self.catch_up(&link, epoch).await;
+                    if epoch > view.epoch() {
+                        Box::pin(self.catch_up(&link, epoch)).await;
+                    }
                     let accepted = !is_overloaded(&reply);
                     if channel == Channel::Request {
                         self.throttle.record_reply(accepted);

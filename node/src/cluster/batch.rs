@@ -140,7 +140,10 @@ impl Cluster {
         let mut queue = {
             let mut all = self.batches.0.local().lock();
             let queue = all.as_mut().and_then(|all| all.get_mut(&(to, class)));
-            queue.map(std::mem::take).unwrap_or_default()
+            let take = |queue: &mut Vec<_>| {
+                std::mem::replace(queue, Vec::with_capacity(queue.len().min(BATCH_MAX)))
+            };
+            queue.map(take).unwrap_or_default()
         };
         let mut groups = Vec::with_capacity(1);
         while !queue.is_empty() {
@@ -208,7 +211,7 @@ impl BatchGroup {
     /// Takes as many requests from the front as fit. Their frame IDs are their indexes within this
     /// batch.
     fn take_first(queue: &mut Vec<QueuedRequest>) -> Self {
-        let (mut frames, mut bytes) = (Vec::new(), 0);
+        let (mut frames, mut bytes) = (Vec::with_capacity(queue.len().min(BATCH_MAX)), 0);
         for (id, queued) in (0..).zip(queue.iter().take(BATCH_MAX)) {
             let Ok([head, tail]) = encode_request(id, &queued.envelope, &queued.request) else {
                 break; // Sending it individually reports the error.

@@ -291,9 +291,11 @@ impl<'a> ProposerRound<'a> {
                 drop(owner::promise(&strong.replica, &key_id.row, ballot)?);
                 (ballot, local.record().clone(), None)
             }
-            ProposalPlan::Prepare(ballot) => {
-                (ballot, self.prepare(&route, &local, ballot, ctx, &mut reports).await?, None)
-            }
+            ProposalPlan::Prepare(ballot) => (
+                ballot,
+                Box::pin(self.prepare(&route, &local, ballot, ctx, &mut reports)).await?,
+                None,
+            ),
         };
         let local = match local {
             Some(local) => local,

@@ -403,15 +403,8 @@ pub(super) fn on_committed(
             // empty round to drop it.
             tokio::time::sleep(FORGET_AFTER).await;
             if coordinator.proposers.has_finished(&route.row, transaction.id) {
-                drop(
-                    proposer::decide(
-                        &coordinator,
-                        &route,
-                        None,
-                        background_context(&coordinator.cluster, &route),
-                    )
-                    .await,
-                );
+                let ctx = background_context(&coordinator.cluster, &route);
+                drop(Box::pin(proposer::decide(&coordinator, &route, None, ctx)).await);
             }
         }
     });

@@ -227,13 +227,16 @@ impl Peers {
     }
 
     /// Starts to dial those of `nodes` that are not being dialed yet, without waiting for them.
-    pub fn connect(&self, nodes: &[NodeId]) {
-        let mut slots = self.slots.lock();
+    /// Returns true if all of them are connected.
+    pub fn connect(&self, nodes: &[NodeId]) -> bool {
+        let (mut slots, mut connected) = (self.slots.lock(), 0);
         for node in nodes {
             if let Some(slot) = slots.get_mut(node) {
                 slot.connect();
+                connected += usize::from(slot.link.is_ok());
             }
         }
+        connected == nodes.len()
     }
 
     /// Closes all connections.

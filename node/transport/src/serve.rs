@@ -339,7 +339,8 @@ impl InboundConnection {
                         let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
                         drop((frame, memory));
                         if channel::is_large(&reply) {
-                            inbound.reply_on_new_stream(channel_class, reply, guard).await;
+                            Box::pin(inbound.reply_on_new_stream(channel_class, reply, guard))
+                                .await;
                         } else {
                             let _ = queue.send((reply, guard)).await;
                         }

@@ -31,7 +31,12 @@ impl Routes {
 
     /// Returns the distance to a node, or `None` if it has never been connected.
     pub(crate) fn distance(&self, node: NodeId) -> Option<Distance> {
-        self.distances.get(node, || {
+        self.distance_at(node, Instant::now())
+    }
+
+    /// Like [`Routes::distance`], for a caller that has read the clock.
+    pub(crate) fn distance_at(&self, node: NodeId, now: Instant) -> Option<Distance> {
+        self.distances.get(node, now, || {
             let link = self.peek(node)?;
             let (propagation, smoothed) = (link.min_round_trip_time(), link.round_trip_time());
             Some(Distance { propagation, smoothed })

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Datacenter, NodeId, Partition, Replication, View};
+use atoll_ring::{Datacenter, NodeId, OwnerSet, Partition, Replication, View};
 use atoll_transport::{CallError, Link, tls::DIAL_TIMEOUT};
 use atoll_wire::{Channel, Request};
 use bytes::Bytes;
@@ -81,10 +81,11 @@ impl Client {
         if is_confined {
             remote.clear();
         }
-        let all: Vec<NodeId> = first.iter().chain(&rest).chain(&remote).copied().collect();
-        self.routes.peers.connect(&first);
-        let mut connected = self.routes.up(&first);
-        if connected.len() < first.len() {
+        let all: OwnerSet = first.iter().chain(&rest).chain(&remote).copied().collect();
+        if !self.routes.peers.connect(&first)
+            && let connected = self.routes.up(&first)
+            && connected.len() < first.len()
+        {
             let is_initial = connected.is_empty() && is_initial(&all);
             let wait = async {
                 // Other nodes can forward the request, so leave them time for that.
@@ -104,11 +105,10 @@ impl Client {
             if is_initial {
                 *deadline = Instant::now() + remaining;
             }
-            connected = self.routes.up(&first);
+            first = self.routes.up(&first);
         }
-        (first, rest) = (connected, self.routes.up(&rest));
-        if !remote.is_empty() {
-            remote = self.routes.up(&remote);
+        for nodes in [&mut rest, &mut remote].into_iter().filter(|nodes| !nodes.is_empty()) {
+            *nodes = self.routes.up(nodes);
         }
         let is_up = |node: &NodeId| [&first, &rest, &remote].iter().any(|up| up.contains(node));
         for node in all.iter().filter(|node| !is_up(node)) {
@@ -134,7 +134,7 @@ impl Client {
         // Increments that share a coordinator return distinct sums.
         let is_returning = matches!(request, Request::Write(write) if write.returning);
         let order = |nodes: &mut [NodeId]| {
-            let distance_to = |node| self.routes.distance(node).unwrap_or_default();
+            let distance_to = |node| self.routes.distance_at(node, now).unwrap_or_default();
             self.in_flight.order(nodes, distance_to, &mut rand::rng());
         };
         if !has_proposer && !is_returning {
@@ -148,8 +148,7 @@ impl Client {
         order(&mut rest);
         order(&mut remote);
         first.extend(rest.into_iter().chain(remote));
-        // The sort is stable. A suspect node comes last even if it is an owner.
-        first.sort_by_key(|node| self.routes.suspected_until(*node));
+        self.routes.move_suspects_last(&mut first, now); // Even if they are owners.
         first
     }
 

@@ -10,12 +10,16 @@ mod stream;
 use std::{
     collections::{BTreeSet, VecDeque},
     io,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    stream::{FuturesUnordered, unfold},
+};
 use tokio::{
     task::consume_budget,
     time::{Instant, sleep_until},
@@ -93,14 +97,19 @@ pub(crate) async fn serve(
         parser: RespParser::default(),
     };
     let mut closing = gateway.closing.subscribe();
-    let mut token_changes = gateway.tokens.changes();
     let mut auth_deadline = Instant::now() + AUTH_TIMEOUT;
+    // These stay registered between commands, because all connections share their lists of waiters.
+    let mut closed = pin!(closing.wait_for(|is_closing| *is_closing).map(drop));
+    let mut token_changes = pin!(unfold(gateway.tokens.changes(), |mut changes| async {
+        let _ = changes.changed().await;
+        Some(((), changes))
+    }));
     while connection.is_open() && !connection.stream.is_at_end() {
         let is_unauthenticated = connection.session.login.is_none();
         tokio::select! { biased;
-            () = closing.wait_for(|is_closing| *is_closing).map(drop) => break,
-            () = sleep_until(auth_deadline), if is_unauthenticated => return Ok(()),
-            _ = token_changes.changed() => {
+            () = &mut closed => break,
+            () = async { sleep_until(auth_deadline).await }, if is_unauthenticated => return Ok(()),
+            _ = token_changes.next() => {
                 if connection.session.has_token_ended() {
                     return connection.stream.close(Some(TOKEN_ENDED)).await;
                 }
@@ -140,6 +149,10 @@ impl RedisConnection<'_> {
             let looked_up = self.session.look_up_token(&argv).await;
             match looked_up.and_then(|()| self.session.admit(argv)) {
                 Ok(call) if call.is_data_command() && self.session.multi.is_none() => {
+                    if batch.order.is_empty() && self.stream.input.is_empty() {
+                        self.run_single(call).await?;
+                        continue;
+                    }
                     let keys = call.keys().cloned().collect();
                     if !batch.accepts(&keys, call.writes()) {
                         self.run_batch(&mut batch).await?;
@@ -167,11 +180,28 @@ impl RedisConnection<'_> {
         self.stream.update_reservation(0)
     }
 
+    /// Runs a data command that is not part of a pipeline, and therefore needs no lanes.
+    async fn run_single(&mut self, call: CommandCall) -> RedisResult<()> {
+        let RedisConnection { session, parser, stream } = self;
+        stream
+            .track(session, parser.bytes + call.arguments().iter().map(Bytes::len).sum::<usize>());
+        let (calls, started) = ([Arc::new(call)], Instant::now());
+        let mut replies = stream.transfer_during(pin!(session.run_leading(&calls))).await;
+        let reply = RespReply::from(replies.pop().expect("one reply per command"));
+        let is_error = matches!(reply, RespReply::Error(_));
+        GATEWAY_METRICS.record_command(calls[0].right(), is_error, started.elapsed());
+        stream.push(&reply, calls[0].is_evaluation())?;
+        stream.wait_for_capacity().await
+    }
+
     /// Runs and empties a batch. If the client goes away, no further command starts.
     async fn run_batch(&mut self, batch: &mut CommandBatch) -> RedisResult<()> {
         let CommandBatch { lanes, order, bytes } = std::mem::take(batch);
         let RedisConnection { session, parser, stream } = self;
         stream.track(session, parser.bytes + bytes);
+        if order.is_empty() {
+            return Ok(());
+        }
         let (session, lanes) = (&*session, &lanes);
         let mut progress: Vec<_> = lanes.iter().map(|_| LaneProgress::default()).collect();
         let (mut running, started) = (FuturesUnordered::new(), Instant::now());

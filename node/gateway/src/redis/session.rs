@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -194,7 +195,7 @@ impl<'a> RedisSession<'a> {
         let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
         let calls = &calls[..alike];
         let right = calls.iter().filter_map(|call| call.right()).max();
-        let run = async { self.store(&calls[0]).await?.run_leading(calls).await };
+        let run = pin!(async { self.store(&calls[0]).await?.run_leading(calls).await });
         let outcome = self.while_permitted(right, run).await;
         self.record_replies(outcome.iter().flatten());
         outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())

@@ -66,7 +66,8 @@ pub(crate) struct DatabaseHandle<'a> {
 /// The keys of a command and the reads that loaded them.
 pub(crate) struct LoadedKeys<'a> {
     pub(crate) keys: KeySet<'a>,
-    /// The whole values or, in a database of rows, the heads if no elements were selected.
+    /// The whole values or, in a database of rows, the heads if no elements were selected. Outside a
+    /// strong bucket, they are kept only for a write.
     reads: BTreeMap<Bytes, ReadReply>,
     rows: BTreeMap<Bytes, StoredRows>,
     _memory: LoadBudget,
@@ -85,7 +86,7 @@ impl<'a> DatabaseHandle<'a> {
         calls: &[Arc<CommandCall>],
     ) -> RedisResult<Vec<RedisResult<RespReply>>> {
         if self.kind == Kind::Strong {
-            return self.run_leading_strong(calls).await;
+            return Box::pin(self.run_leading_strong(calls)).await;
         }
         if calls[0].writes() {
             return Ok(vec![Box::pin(self.merge(&calls[0])).await]);
@@ -124,10 +125,13 @@ impl<'a> DatabaseHandle<'a> {
         let (mut slots, mut reads, mut rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let budget = Mutex::new(LoadBudget::new(MemoryReservation::new(self.connection)));
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
-            let loads = names
+            let mut loads = names
                 .iter()
                 .map(|name| self.load_key(name, selection, is_for_write, now_ms, &budget));
-            let loaded = try_join_all(loads).await?;
+            let loaded = match names.len() {
+                1 => vec![loads.next().expect("one key").await?],
+                _ => try_join_all(loads).await?,
+            };
             for (&name, (mut slot, read, stored)) in names.iter().zip(loaded) {
                 if let Some(entry) = slot.entry.as_mut().filter(|_| self.kind != Kind::Strong) {
                     // The coordinator's clock decides, because it also decides for the write.
@@ -135,6 +139,7 @@ impl<'a> DatabaseHandle<'a> {
                 }
                 let slot = KeySlot { selected: slot.selected, ..KeySlot::new(slot.entry, now_ms) };
                 slots.insert(name.clone(), slot);
+                let read = read.filter(|_| is_for_write || self.kind == Kind::Strong);
                 reads.extend(read.map(|read| (name.clone(), read)));
                 rows.extend(stored.filter(|_| is_for_write).map(|stored| (name.clone(), stored)));
             }
@@ -153,7 +158,7 @@ impl<'a> DatabaseHandle<'a> {
         budget: &Mutex<LoadBudget>,
     ) -> RedisResult<(KeySlot, Option<ReadReply>, Option<StoredRows>)> {
         let read = if self.kind == Kind::Strong {
-            let read = self.read_unexpired(key, now_ms).await?;
+            let read = Box::pin(self.read_unexpired(key, now_ms)).await?;
             self.history.lock().record_read(self.sequence, &read.receipt);
             Some(read)
         } else if !self.has_rows() || *selection == Selection::NoElements {
@@ -203,7 +208,12 @@ impl<'a> DatabaseHandle<'a> {
         let key = &self.record_key(key);
         let read = match last_write {
             Some(last_write) => {
-                self.gateway.client.read_in_session(key, &last_write.context, &self.options).await
+                Box::pin(self.gateway.client.read_in_session(
+                    key,
+                    &last_write.context,
+                    &self.options,
+                ))
+                .await
             }
             None => self.gateway.client.read(key, &self.options).await,
         };

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf},
@@ -245,6 +245,12 @@ impl<'a> ClientStream<'a> {
 
 /// Writes and flushes `output`. Cancel-safe: unwritten bytes remain in `output`.
 async fn send(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
-    writer.write_all_buf(output).await?;
+    // `write_all_buf` would use `writev`, which costs more than `send`.
+    while !output.is_empty() {
+        match writer.write(output).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            sent => output.advance(sent),
+        }
+    }
     writer.flush().await
 }
