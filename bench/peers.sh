@@ -6,6 +6,7 @@
 #
 # With PAGES=1, a read returns a page of 100 rows, and Cassandra takes the place of Redis.
 # CASSANDRA_LIB must then be the directory with the JAR files of Cassandra 5, which needs Java 17.
+# With TRANSACTIONS=1, a write is a transaction of three keys, and only etcd is compared.
 #
 # Builds bench/peers first, which requires protoc, unless ATOLL_PEERS is the path of atoll-peers.
 set -euo pipefail
@@ -16,6 +17,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 if [ -n "${PAGES:-}" ]; then
     cassandra_lib=$(realpath -e "${CASSANDRA_LIB:?PAGES=1 requires CASSANDRA_LIB}")
     programs=(java etcd) config=pages.toml KEYS=${KEYS:-500} READS=${READS:-1}
+elif [ -n "${TRANSACTIONS:-}" ]; then
+    programs=(etcd) config=transactions.toml KEYS=${KEYS:-5k} READS=0
 else
     programs=(redis-server redis-cli etcd) config=peers.toml
 fi
@@ -130,7 +133,7 @@ END
     done
 }
 
-if [ -n "${PAGES:-}" ]; then start_cassandra; else start_redis; fi
+if [ -n "${PAGES:-}" ]; then start_cassandra; elif [ -z "${TRANSACTIONS:-}" ]; then start_redis; fi
 etcd_members=e1=http://127.0.0.1:17421,e2=http://127.0.0.1:17422,e3=http://127.0.0.1:17423
 for number in 1 2 3; do
     start "etcd$number" etcd --name "e$number" --data-dir . --quota-backend-bytes 8589934592 \

@@ -106,6 +106,13 @@ impl PeerStore for Atoll {
         Ok(())
     }
 
+    async fn transact(&mut self, keys: &[Vec<u8>], value: Bytes) -> Result<(), PeerError> {
+        let all =
+            keys.iter().fold(self.client.transaction(), |all, key| all.put(key, value.clone()));
+        all.commit(&self.options).await?;
+        Ok(())
+    }
+
     async fn put_row(&mut self, key: &[u8], row: u8, value: Bytes) -> Result<(), PeerError> {
         self.client.put(Row::new(key, [row]), value, None, &self.options).await?;
         Ok(())

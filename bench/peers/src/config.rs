@@ -103,8 +103,12 @@ impl Config {
             "keys" => run.keys = parse::count(value)?,
             "value" => run.value_bytes = parse::bytes(value)?,
             "reads" => run.read_ratio = value.parse()?,
-            "pages" if value.parse()? => run.requests = Requests::Scans,
-            "pages" => run.requests = Requests::GetPut,
+            "pages" | "transactions" if !value.parse::<bool>()? => {}
+            "pages" | "transactions" if run.requests != Requests::GetPut => {
+                return Err("`pages` and `transactions` cannot be used together".into());
+            }
+            "pages" => run.requests = Requests::Scans,
+            "transactions" => run.requests = Requests::Transfers { accounts: 3 },
             "dist" => run.distribution = parse::distribution(value)?,
             "concurrency" => run.pace = LoadPace::Closed(Some(value.parse()?)),
             "for" => run.length = parse_duration(value)?,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use etcd_client::{Client, ConnectOptions, GetOptions};
+use etcd_client::{Client, ConnectOptions, GetOptions, Txn, TxnOp};
 use serde::Deserialize;
 
 use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee};
@@ -60,6 +60,12 @@ impl PeerStore for Etcd {
 
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
         self.client.put(key, value, None).await?;
+        Ok(())
+    }
+
+    async fn transact(&mut self, keys: &[Vec<u8>], value: Bytes) -> Result<(), PeerError> {
+        let puts: Vec<_> = keys.iter().map(|key| TxnOp::put(&key[..], &value[..], None)).collect();
+        self.client.txn(Txn::new().and_then(puts)).await?;
         Ok(())
     }
 

@@ -46,6 +46,11 @@ pub trait PeerStore {
     /// Returns the length of a key's value, or `None` if the key does not exist.
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError>;
 
+    /// Sets several keys to one value atomically.
+    async fn transact(&mut self, _keys: &[Vec<u8>], _value: Bytes) -> Result<(), PeerError> {
+        Err(PeerError("this store does not support `transactions`".into()))
+    }
+
     /// Replaces the value of a row, whose sort key is its number.
     async fn put_row(&mut self, _key: &[u8], _row: u8, _value: Bytes) -> Result<(), PeerError> {
         Err(PeerError("this store does not support `pages`".into()))

@@ -161,10 +161,13 @@ impl SharedLoad {
         row: u8,
         value: bytes::Bytes,
     ) -> Result<(), PeerError> {
-        if self.has_pages() {
-            peer.put_row(key, row, value).await
-        } else {
-            peer.put(key, value).await
+        match self.run.requests {
+            Requests::Scans => peer.put_row(key, row, value).await,
+            Requests::Transfers { accounts } => {
+                let name = |index| [key, &b"+".repeat(index)].concat();
+                peer.transact(&Vec::from_iter((0..accounts.into()).map(name)), value).await
+            }
+            _ => peer.put(key, value).await,
         }
     }
 
