@@ -271,7 +271,8 @@ impl StoredRecord {
 }
 
 /// Returns true if a short state appears to be compressed or encrypted already. Of 128 random
-/// bytes, about 101 are distinct; in text, at most 70 are. For a long state, LZ4 gives up by itself.
+/// bytes, about 101 are distinct; in text, at most 70 are. For a long state, LZ4 gives up by
+/// itself.
 fn looks_random(state: &[u8]) -> bool {
     const SAMPLES: usize = 128;
     const DISTINCT_IF_RANDOM: std::ops::RangeInclusive<u32> = 88..=112;

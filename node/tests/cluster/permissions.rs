@@ -71,6 +71,18 @@ pub fn change_request(change: RegistryChange) -> Request {
     Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() })
 }
 
+fn create(name: String) -> Request {
+    let (kind, properties) = (Kind::Register, Properties::default());
+    change_request(RegistryChange::Create(BucketSpec {
+        name,
+        kind,
+        n: None,
+        datacenters: Vec::new(),
+        layout: Default::default(),
+        properties,
+    }))
+}
+
 pub fn grant(text: &str) -> Grant {
     let fields: Vec<&str> = text.split(' ').collect();
     let right = atoll_wire::Right::ALL.into_iter().find(|right| right.as_str() == fields[1]);
@@ -228,17 +240,6 @@ async fn removed_grant_propagates_to_a_disconnected_node_and_persists() {
 #[tokio::test(start_paused = true)]
 async fn one_user_cannot_exhaust_the_bucket_limit() {
     let cluster = TestCluster::start(3).await;
-    let create = |name: String| {
-        let (kind, properties) = (Kind::Register, Properties::default());
-        change_request(RegistryChange::Create(BucketSpec {
-            name,
-            kind,
-            n: None,
-            datacenters: Vec::new(),
-            layout: Default::default(),
-            properties,
-        }))
-    };
     let refused =
         send_as(&cluster, N1, &ann(), create("shop-1".into())).await.expect_err("no grant");
     assert!(refused.detail.contains("grant ann manage shop-1"), "{}", refused.detail);
@@ -283,5 +284,16 @@ async fn dangerous_revocations_are_rejected_with_advice() {
         };
         let registry = Registry::decode(&reply.registry, 3).expect("a registry");
         assert_eq!(registry.access().revoked().count(), visible, "{}", holder.name);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn embedded_gateway_may_create_only_the_default_redis_buckets() {
+    let cluster = TestCluster::start(3).await;
+    let user = CertificateHolder::named("embedded-gateway", Roles::new(&[Role::Client]));
+    let gateway = Arc::new(CertificateHolder { host: Some(N1), ..(*user).clone() });
+    for (name, is_permitted) in [("redis", true), ("redis-large", true), ("redis-other", false)] {
+        let reply = send_as(&cluster, N1, &gateway, create(name.into())).await;
+        assert_eq!(reply.is_ok(), is_permitted, "{name}: {reply:?}");
     }
 }

@@ -584,3 +584,26 @@ async fn a_free_lock_takes_two_round_trips_and_its_release_one() {
     assert_eq!(lock_and_release(owners[0]).await, (2, 1));
     assert_eq!(lock_and_release(owners[1]).await, (3, 2), "forwarded to the proposer");
 }
+
+/// A key holds only a promise while it is being inserted. A GC round for it would raise the promise
+/// of the other keys in its partition.
+#[tokio::test(start_paused = true)]
+async fn inserts_do_not_force_a_prepare_on_other_keys() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.gc_period = Some(atoll_node::GC_PERIOD);
+    cluster.crash_all(&N[..3]);
+    for node in &N[..3] {
+        cluster.boot_slow(*node, Duration::from_millis(50)).await;
+    }
+    cluster.settle().await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let keys = |batch: u32| (0..32).map(move |index| format!("{batch}-{index}"));
+    for batch in 0..40 {
+        join_all(keys(batch).map(async |key| bucket.apply(N[0], &key, put("new")).await)).await;
+    }
+    tokio::time::sleep(atoll_node::GC_PERIOD * 4).await;
+    for key in keys(0) {
+        let stored = bucket.change(N[0], &key, put("again")).await.expect("the owners are up");
+        assert_eq!(stored.receipt.consensus.expect("a strong key").round_trips, 1, "{key}");
+    }
+}

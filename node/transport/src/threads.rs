@@ -1,8 +1,8 @@
 //! The request threads of a node, each with its own runtime, sockets and connections.
 //!
 //! A task stays on the thread that has spawned it, so a request is received, coordinated and
-//! answered by one thread. Thread 0 is the *main thread*, and the request threads are numbered from
-//! 1. A process without request threads, such as a client or the simulator, has only thread 0.
+//! answered by one thread. Thread 0 is the *main thread*, and the request threads follow it. A
+//! process without request threads, such as a client or the simulator, has only thread 0.
 
 use std::{
     cell::{Cell, RefCell},
@@ -44,7 +44,8 @@ pub fn runtime(index: usize) -> Handle {
     RUNTIMES.with_borrow(|all| all.as_ref().map_or_else(Handle::current, |all| all[index].clone()))
 }
 
-/// The running request threads. Dropping this on the main thread cancels their tasks and joins them.
+/// The running request threads. Dropping this on the main thread cancels their tasks and joins
+/// them.
 pub struct RequestThreads {
     stops: Vec<oneshot::Sender<()>>,
     threads: Vec<JoinHandle<()>>,

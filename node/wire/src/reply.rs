@@ -122,7 +122,8 @@ pub struct HelloReply {
     /// that have reported another address to it than the one in its view.
     #[serde(deserialize_with = "atoll_ring::bounded_list::<_, _, HELLO_ADDRESSES_MAX>")]
     pub addresses: Vec<(NodeId, Address)>,
-    /// The number of threads among which a caller can spread connections; 0 if the node has only one.
+    /// The number of threads among which a caller can spread connections; 0 if the node has only
+    /// one.
     pub request_threads: u8,
 }
 

@@ -66,8 +66,8 @@ pub(crate) struct DatabaseHandle<'a> {
 /// The keys of a command and the reads that loaded them.
 pub(crate) struct LoadedKeys<'a> {
     pub(crate) keys: KeySet<'a>,
-    /// The whole values or, in a database of rows, the heads if no elements were selected. Outside a
-    /// strong bucket, they are kept only for a write.
+    /// The whole values or, in a database of rows, the heads if no elements were selected. Outside
+    /// a strong bucket, they are kept only for a write.
     reads: BTreeMap<Bytes, ReadReply>,
     rows: BTreeMap<Bytes, StoredRows>,
     _memory: LoadBudget,

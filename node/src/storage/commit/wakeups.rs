@@ -1,7 +1,8 @@
 //! Wakes the tasks that wait for a commit.
 //!
-//! Waking a task from the writer thread takes a system call. The writer therefore passes all waiters
-//! of one thread to a task on that thread, which costs one call per commit instead of one per write.
+//! Waking a task from the writer thread takes a system call. The writer therefore passes all
+//! waiters of one thread to a task on that thread, which costs one call per commit instead of one
+//! per write.
 
 use tokio::sync::{mpsc, oneshot};
 

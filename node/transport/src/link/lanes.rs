@@ -154,7 +154,8 @@ impl Lanes {
         best
     }
 
-    /// Returns a lane if it is open. Otherwise counts a miss, which may start a dial on this thread.
+    /// Returns a lane if it is open. Otherwise counts a miss, which may start a dial on this
+    /// thread.
     fn open_or_dial(&self, index: usize, parent: &Link) -> Option<Arc<Link>> {
         let lane = self.all.get(index).filter(|_| index > 0)?;
         let link = lane.link.lock().clone();
