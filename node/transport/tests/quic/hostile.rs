@@ -123,8 +123,8 @@ async fn hello_with_unknown_channel_is_malformed() {
         is_lane: false,
     });
     let [mut frame, _] = encoded(&hello).map(|part| part.to_vec());
-    let offset = frame.len() - 6; // The channel and five fields of one byte each.
-    assert_eq!(frame[offset..], [2, 0, 0, u8::try_from(PROTOCOL).expect("below 128"), 0, 0]);
+    let offset = frame.len() - 7; // The channel and six fields of one byte each.
+    assert_eq!(frame[offset..], [2, 0, 0, u8::try_from(PROTOCOL).expect("below 128"), 0, 0, 0]);
     for unknown in [3, 9, 0xff] {
         frame[offset] = unknown;
         channel.send.write_all(&frame).await.unwrap();
