@@ -3,7 +3,7 @@
 
 Each section replaces the text between its markers in results.md. All ratios are medians of pairs
 that were measured in turn. Requires Linux, etcd, Redis and protoc; `costs` also requires root and
-perf. All sections together take about ten minutes.
+perf. All sections together take about 15 minutes.
 
 Examples:
   bench/report.py target/release/atoll
