@@ -39,8 +39,8 @@ use crate::{
     validity::Validity,
 };
 
-mod lanes;
 mod pending;
+mod pool;
 pub(crate) mod silence;
 
 use pending::{CallResult, PendingReply, PendingRequests};
@@ -66,7 +66,7 @@ pub struct Link {
     address: Address,
     /// The number of the peer's request threads.
     peer_threads: u8,
-    lanes: Option<Box<lanes::Lanes>>,
+    pool: Option<Box<pool::ConnectionPool>>,
 }
 
 /// The close code for an expired certificate.
@@ -148,7 +148,7 @@ impl Link {
         connection: quinn::Connection,
         role: Role,
         me: Option<NodeId>,
-        is_lane: bool,
+        is_pooled: bool,
         expires: SystemTime,
         trust: watch::Receiver<Arc<Trust>>,
         book: &AddressBook,
@@ -190,7 +190,7 @@ impl Link {
                 protocol: PROTOCOL,
                 address: me.filter(|_| channel == Channel::Control).and_then(|_| book.advertised()),
                 trusted: trusted.clone(),
-                is_lane,
+                is_pooled,
             };
             let envelope = Envelope {
                 epoch: Epoch(0),
@@ -255,7 +255,7 @@ impl Link {
             holder,
             relay: None,
             peer_threads: hello_reply.request_threads,
-            lanes: None,
+            pool: None,
         })
     }
 
@@ -352,10 +352,10 @@ impl Link {
         envelope: &Envelope,
         request: &Request,
     ) -> Result<(Epoch, Reply), CallError> {
-        let lanes = self.lanes.as_ref().filter(|_| channel == Channel::Request);
-        let selected = lanes.map(|lanes| lanes.select(self));
-        if let Some(lane) = selected.as_ref().and_then(|selected| selected.link.as_ref()) {
-            let result = lane.send(channel, envelope, request).await;
+        let pool = self.pool.as_ref().filter(|_| channel == Channel::Request);
+        let selected = pool.map(|pool| pool.select(self));
+        if let Some(pooled) = selected.as_ref().and_then(|selected| selected.link.as_ref()) {
+            let result = pooled.send(channel, envelope, request).await;
             if !matches!(result, Err(CallError::Down(_))) {
                 return result;
             }
@@ -414,8 +414,8 @@ impl Link {
 
     /// Returns the last time at which the transfer of a large, unanswered request made progress.
     pub fn last_progress(&self, operation: u128) -> Option<Instant> {
-        let on_lanes = self.open_lanes().filter_map(|lane| lane.last_progress(operation));
-        on_lanes.max().max(self.large_frames.last_progress(operation))
+        let in_pool = self.pooled_links().filter_map(|pooled| pooled.last_progress(operation));
+        in_pool.max().max(self.large_frames.last_progress(operation))
     }
 
     /// Waits until the link accepts no further requests, and returns the reason. After
@@ -432,9 +432,9 @@ impl Link {
         }
     }
 
-    /// Closes the connection and its lanes.
+    /// Closes the connection and its pooled connections.
     pub fn close(&self) {
-        self.open_lanes().for_each(|lane| lane.close());
+        self.pooled_links().for_each(|pooled| pooled.close());
         close(&self.guard.connection, 0, b"done");
     }
 

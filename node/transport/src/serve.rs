@@ -512,7 +512,7 @@ impl InboundConnection {
             }
             // The other channels report the same node.
             if self.node.set(node).is_ok() {
-                if !hello.is_lane {
+                if !hello.is_pooled {
                     self.node_connections.add(node, &self.connection);
                 }
                 self.traffic.track(node, &self.connection);

@@ -75,7 +75,7 @@ pub struct Quic {
     /// Selects the peer's thread for the connections that it dials; see [`steering`].
     pub(crate) selector: u8,
     /// True if it dials additional connections of an existing link.
-    is_lane: bool,
+    is_pooled: bool,
 }
 
 /// The TLS configuration for outbound connections, and the expiry time of its certificate.
@@ -207,7 +207,7 @@ impl Quic {
         Ok(Quic {
             // The main threads of two nodes exchange pings and background work.
             selector: if endpoint.request_threads() > 0 { 0 } else { next_selector() },
-            is_lane: false,
+            is_pooled: false,
             endpoint,
             listens,
             book: AddressBook::new(faults.filter(|_| listens)),
@@ -281,9 +281,9 @@ impl Quic {
         Quic { is_quiet, ..self }
     }
 
-    /// Returns a clone that dials a lane to the peer's thread with this selector.
-    pub(crate) fn for_lane(&self, selector: u8) -> Quic {
-        Quic { selector, is_lane: true, is_quiet: false, answered: None, ..self.clone() }
+    /// Returns a clone that dials a pooled connection to the peer's thread with this selector.
+    pub(crate) fn for_pool(&self, selector: u8) -> Quic {
+        Quic { selector, is_pooled: true, is_quiet: false, answered: None, ..self.clone() }
     }
 
     /// Returns true if this is the endpoint of a node.
@@ -407,7 +407,7 @@ impl Quic {
                 connection,
                 role,
                 me,
-                self.is_lane,
+                self.is_pooled,
                 expires,
                 self.trust.subscribe(),
                 &self.book,

@@ -66,7 +66,7 @@ pub struct Hello {
     /// The CAs that the caller trusts; see [`crate::TrustStatus`].
     pub trusted: Vec<crate::CaId>,
     /// True if the connection is an additional one, which does not replace the caller's others.
-    pub is_lane: bool,
+    pub is_pooled: bool,
 }
 
 /// A heartbeat.

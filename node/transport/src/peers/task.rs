@@ -124,7 +124,7 @@ async fn dial_peer(
     }?;
     let Some(peers) = peers.upgrade() else { return Ok(link) };
     let members = peers.slots.lock().len();
-    Ok(link.with_lanes(quic, role, me, peers.access.clone(), members))
+    Ok(link.with_pool(quic, role, me, peers.access.clone(), members))
 }
 
 /// Dials, and starts a second dial in parallel if the peer becomes active meanwhile. An unanswered

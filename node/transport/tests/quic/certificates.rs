@@ -177,7 +177,7 @@ async fn another_cluster_in_the_hello_is_refused() {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
-            is_lane: false,
+            is_pooled: false,
         });
         match send(&link, Channel::Control, &hello).await.unwrap() {
             Reply::Welcome(_) => assert!(is_accepted),

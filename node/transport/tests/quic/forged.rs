@@ -172,7 +172,7 @@ async fn valid_certificate_with_wrong_identity_is_not_permitted() {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
-            is_lane: false,
+            is_pooled: false,
         });
         for request in
             [hello, sample_request(MessageKind::Get), sample_request(MessageKind::Replicate)]
@@ -215,7 +215,7 @@ fn hello() -> Vec<u8> {
         protocol: PROTOCOL,
         address: None,
         trusted: Vec::new(),
-        is_lane: false,
+        is_pooled: false,
     });
     encode_request(1, &envelope(Role::Client), &hello).unwrap().concat()
 }

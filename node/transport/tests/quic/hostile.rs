@@ -31,7 +31,7 @@ async fn requests_before_hello_are_rejected() {
         protocol: PROTOCOL,
         address: None,
         trusted: Vec::new(),
-        is_lane: false,
+        is_pooled: false,
     };
     let wrong_cluster = Hello {
         channel: Channel::Request,
@@ -40,7 +40,7 @@ async fn requests_before_hello_are_rejected() {
         protocol: PROTOCOL,
         address: None,
         trusted: Vec::new(),
-        is_lane: false,
+        is_pooled: false,
     };
     for kind in MessageKind::ALL.into_iter().filter(|kind| *kind != MessageKind::Hello) {
         assert_eq!(
@@ -120,7 +120,7 @@ async fn hello_with_unknown_channel_is_malformed() {
         protocol: PROTOCOL,
         address: None,
         trusted: Vec::new(),
-        is_lane: false,
+        is_pooled: false,
     });
     let [mut frame, _] = encoded(&hello).map(|part| part.to_vec());
     let offset = frame.len() - 7; // The channel and six fields of one byte each.

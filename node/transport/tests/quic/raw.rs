@@ -146,7 +146,7 @@ impl RawChannel {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
-            is_lane: false,
+            is_pooled: false,
         };
         let frame = encode_request(1, &envelope(role), &Request::Hello(hello)).unwrap();
         opened.send.write_all(&frame.concat()).await.unwrap();

@@ -489,7 +489,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             protocol: PROTOCOL,
             address: None,
             trusted: Vec::new(),
-            is_lane: false,
+            is_pooled: false,
         }),
         MessageKind::Ping => ping(),
         MessageKind::View => Request::View(ViewQuery { known_epoch: 0 }),

@@ -1,4 +1,4 @@
-//! Request threads, lanes, and the queues of an embedded gateway.
+//! Request threads, pooled connections, and the queues of an embedded gateway.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ async fn client_uses_one_thread_until_its_connection_is_full_and_then_all() {
 }
 
 #[tokio::test]
-async fn each_thread_of_a_node_gets_a_lane_and_a_drain_loses_no_reply() {
+async fn each_thread_of_a_node_gets_a_connection_and_a_drain_loses_no_reply() {
     let (_threads, pki) = (start_threads(2), TestPki::new());
     let (server, quic) = (serve(&pki, 1), Quic::bind(loopback(), &pki.node(2)).unwrap());
     let peers = Peers::new(quic, Role::Node, Some(NodeId(2)));

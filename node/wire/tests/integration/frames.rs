@@ -699,7 +699,7 @@ fn request() -> impl Strategy<Value = Request> {
                 protocol,
                 address: node.map(|node| (node.to_be_bytes(), protocol).into()),
                 trusted: cluster.iter().map(|id| atoll_wire::CaId([id[0]; 8])).collect(),
-                is_lane: protocol % 2 == 1,
+                is_pooled: protocol % 2 == 1,
             })
         ),
         (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {

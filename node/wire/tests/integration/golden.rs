@@ -241,7 +241,7 @@ fn requests() -> Vec<Request> {
     vec![
         Request::Hello(Hello {
             trusted: vec![atoll_wire::CaId([0x63; 8])],
-            is_lane: true,
+            is_pooled: true,
             channel: Channel::Bulk,
             node: Some(7),
             cluster: Some([0xc1; 16]),

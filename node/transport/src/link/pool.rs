@@ -1,9 +1,10 @@
-//! Lanes: additional connections of a link, which spread its requests over the threads of a node.
+//! The connection pool: additional connections of a link, which spread its requests over the
+//! threads of a node.
 //!
-//! Each request thread of a node uses its own lane to a peer. Any other caller uses one connection
-//! until that is full, because requests that share packets cost less. Lanes carry only
-//! [`Channel::Request`](atoll_wire::Channel::Request). They are dialed on demand, and no request
-//! waits for a dial. They close when they are idle, and with their link.
+//! Each request thread of a node uses its own pooled connection to a peer. Any other caller uses
+//! one connection until that is full, because requests that share packets cost less. Pooled
+//! connections carry only [`Channel::Request`](atoll_wire::Channel::Request). They are dialed on
+//! demand, and no request waits for a dial. They close when they are idle, and with their link.
 
 use std::{
     sync::{
@@ -29,24 +30,24 @@ const FULL_REQUESTS: usize = 32;
 /// The maximum number of connections from one client to one node.
 const CLIENT_CONNECTIONS_MAX: usize = 8;
 
-/// The number of requests that must have missed a lane before it is worth a handshake.
+/// The number of requests that must have missed a pooled connection before it is worth a handshake.
 const MISSES_BEFORE_DIAL: usize = 32;
 
-/// A lane closes after an interval of this length without a request.
+/// A pooled connection closes after an interval of this length without a request.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The minimum time between the end of a lane, or a failed dial, and the next dial.
+/// The minimum time between the end of a pooled connection, or a failed dial, and the next dial.
 const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The lanes of one link.
-pub(super) struct Lanes {
+/// The pooled connections of one link.
+pub(super) struct ConnectionPool {
     quic: Quic,
     role: Role,
     me: Option<NodeId>,
     access: RevocationSource,
     is_per_thread: bool,
     /// The first element stands for the link's own connection and is never dialed.
-    all: Vec<Arc<Lane>>,
+    all: Vec<Arc<PoolSlot>>,
     /// The index of the connection that is being filled.
     current: AtomicUsize,
     tasks: Mutex<JoinSet<()>>,
@@ -54,7 +55,7 @@ pub(super) struct Lanes {
 
 #[derive(Default)]
 #[repr(align(128))]
-struct Lane {
+struct PoolSlot {
     selector: u8,
     link: Mutex<Option<Arc<Link>>>,
     pending: AtomicUsize,
@@ -63,22 +64,23 @@ struct Lane {
 }
 
 /// The connection that was selected for a request, which counts as pending until this is dropped.
-pub(super) struct SelectedLane<'a> {
-    lane: &'a Lane,
+pub(super) struct SelectedSlot<'a> {
+    slot: &'a PoolSlot,
     /// `None` for the link's own connection.
     pub(super) link: Option<Arc<Link>>,
 }
 
-impl Drop for SelectedLane<'_> {
+impl Drop for SelectedSlot<'_> {
     fn drop(&mut self) {
-        self.lane.pending.fetch_sub(1, Relaxed);
+        self.slot.pending.fetch_sub(1, Relaxed);
     }
 }
 
 impl Link {
-    /// Allows a link that `quic` has dialed to open lanes. The lanes of all `members` together use
-    /// at most half of the connections that a node reserves for its peers.
-    pub(crate) fn with_lanes(
+    /// Allows a link that `quic` has dialed to open pooled connections. The pooled connections of
+    /// all `members` together use at most half of the connections that a node reserves for its
+    /// peers.
+    pub(crate) fn with_pool(
         mut self,
         quic: Quic,
         role: Role,
@@ -94,12 +96,12 @@ impl Link {
         };
         let count = me.map_or(wanted, |_| wanted.min(CONNECTIONS_FOR_NODES / 2 / members.max(1)));
         if count > 0 {
-            let lane = |index| {
+            let slot = |index| {
                 let selector = 1 + ((usize::from(first) - 1 + index) % peer_threads) as u8;
-                Arc::new(Lane { selector, ..Lane::default() })
+                Arc::new(PoolSlot { selector, ..PoolSlot::default() })
             };
-            let (all, (current, tasks)) = ((0..=count).map(lane).collect(), Default::default());
-            self.lanes = Some(Box::new(Lanes {
+            let (all, (current, tasks)) = ((0..=count).map(slot).collect(), Default::default());
+            self.pool = Some(Box::new(ConnectionPool {
                 quic,
                 role,
                 me,
@@ -113,25 +115,25 @@ impl Link {
         self
     }
 
-    /// Returns the open lanes.
-    pub(super) fn open_lanes(&self) -> impl Iterator<Item = Arc<Link>> {
-        self.lanes.iter().flat_map(|lanes| &lanes.all).filter_map(|lane| lane.link.lock().clone())
+    /// Returns the open pooled connections.
+    pub(super) fn pooled_links(&self) -> impl Iterator<Item = Arc<Link>> {
+        self.pool.iter().flat_map(|pool| &pool.all).filter_map(|slot| slot.link.lock().clone())
     }
 }
 
-impl Lanes {
+impl ConnectionPool {
     /// Selects the connection for a request on `parent`.
-    pub(super) fn select(&self, parent: &Link) -> SelectedLane<'_> {
+    pub(super) fn select(&self, parent: &Link) -> SelectedSlot<'_> {
         let index = match (self.is_per_thread, threads::index()) {
             (true, 0) => 0,
             (true, thread) => 1 + (thread - 1) % (self.all.len() - 1),
             (false, _) => self.select_by_load(parent),
         };
         let link = self.open_or_dial(index, parent);
-        let lane = &self.all[if link.is_some() { index } else { 0 }];
-        lane.pending.fetch_add(1, Relaxed);
-        lane.is_used.store(true, Relaxed);
-        SelectedLane { lane, link }
+        let slot = &self.all[if link.is_some() { index } else { 0 }];
+        slot.pending.fetch_add(1, Relaxed);
+        slot.is_used.store(true, Relaxed);
+        SelectedSlot { slot, link }
     }
 
     /// Keeps the current connection until it is full. Then takes the first that is not, or else the
@@ -154,22 +156,22 @@ impl Lanes {
         best
     }
 
-    /// Returns a lane if it is open. Otherwise counts a miss, which may start a dial on this
-    /// thread.
+    /// Returns a pooled connection if it is open. Otherwise counts a miss, which may start a dial
+    /// on this thread.
     fn open_or_dial(&self, index: usize, parent: &Link) -> Option<Arc<Link>> {
-        let lane = self.all.get(index).filter(|_| index > 0)?;
-        let link = lane.link.lock().clone();
-        if link.is_none() && lane.misses.fetch_add(1, Relaxed) == MISSES_BEFORE_DIAL {
+        let slot = self.all.get(index).filter(|_| index > 0)?;
+        let link = slot.link.lock().clone();
+        if link.is_none() && slot.misses.fetch_add(1, Relaxed) == MISSES_BEFORE_DIAL {
             let mut tasks = self.tasks.lock();
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(self.run(lane.clone(), parent));
+            tasks.spawn(self.run(slot.clone(), parent));
         }
         link
     }
 
-    /// Returns the task that dials a lane and keeps it until it is idle or closed.
-    fn run(&self, lane: Arc<Lane>, parent: &Link) -> impl Future<Output = ()> + use<> {
-        let (quic, role, me) = (self.quic.for_lane(lane.selector), self.role, self.me);
+    /// Returns the task that dials a pooled connection and keeps it until it is idle or closed.
+    fn run(&self, slot: Arc<PoolSlot>, parent: &Link) -> impl Future<Output = ()> + use<> {
+        let (quic, role, me) = (self.quic.for_pool(slot.selector), self.role, self.me);
         let (node, access, parent) =
             (parent.node, self.access.get().cloned(), parent.connection().clone());
         async move {
@@ -179,10 +181,10 @@ impl Lanes {
                 && parent.close_reason().is_none()
             {
                 let link = Arc::new(link);
-                *lane.link.lock() = Some(link.clone());
+                *slot.link.lock() = Some(link.clone());
                 let idle = async {
-                    lane.is_used.store(true, Relaxed);
-                    while lane.is_used.swap(false, Relaxed) {
+                    slot.is_used.store(true, Relaxed);
+                    while slot.is_used.swap(false, Relaxed) {
                         sleep(IDLE_INTERVAL).await;
                     }
                 };
@@ -191,10 +193,10 @@ impl Lanes {
                     () = link.revoked(access) => link.close(),
                     () = idle => {}
                 }
-                lane.link.lock().take(); // It closes after its pending requests.
+                slot.link.lock().take(); // It closes after its pending requests.
             }
             sleep(REDIAL_PAUSE).await;
-            lane.misses.store(0, Relaxed);
+            slot.misses.store(0, Relaxed);
         }
     }
 }
