@@ -15,10 +15,15 @@
 //! An overloaded node is also tried last, for the retry delay that it requested. It rejects
 //! requests faster than other nodes serve them, so it would otherwise always appear least loaded
 //! and attract even more traffic.
+//!
+//! A burst of reads with the same owners goes to one node, so that they share packets, system calls
+//! and wake-ups, as with Kafka's sticky partitioner (KIP-480). The burst ends when that node has
+//! half of the client's requests. Writes form no bursts, because a crash would leave more of them
+//! with an unknown outcome.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::NodeId;
+use atoll_ring::{NodeId, OwnerSet};
 use parking_lot::Mutex;
 use rand::{Rng, seq::SliceRandom as _};
 use tokio::time::Instant;
@@ -36,6 +41,12 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(30);
 /// silent: a read before a write, the write, and the same again as a margin.
 const REPLICA_ROUND_TRIPS: u32 = 4;
 
+/// The longest pause between two requests of a burst.
+const BURST_GAP: Duration = Duration::from_micros(100);
+
+/// The maximum number of requests in a burst. Longer bursts save little more.
+const BURST_REQUESTS_MAX: u32 = 32;
+
 /// A node and the properties by which it is ordered.
 struct Candidate {
     node: NodeId,
@@ -48,10 +59,22 @@ struct Candidate {
 
 /// The in-flight requests of each node.
 #[derive(Clone, Default)]
-pub(crate) struct InFlight(Arc<Mutex<BTreeMap<NodeId, NodeInFlight>>>, Arc<Mutex<OverloadedUntil>>);
+pub(crate) struct InFlight(Arc<Mutex<InFlightState>>);
 
-/// The overloaded nodes, and the time until which each is avoided.
-type OverloadedUntil = BTreeMap<NodeId, Instant>;
+#[derive(Default)]
+struct InFlightState {
+    loads: BTreeMap<NodeId, NodeInFlight>,
+    /// The overloaded nodes, and the time until which each is avoided.
+    overloaded: BTreeMap<NodeId, Instant>,
+    burst: Option<Burst>,
+}
+
+/// Consecutive reads that share one order of their owners.
+struct Burst {
+    order: OwnerSet,
+    requests: u32,
+    last_request: Instant,
+}
 
 /// The in-flight requests of one node.
 struct NodeInFlight {
@@ -69,7 +92,7 @@ pub(crate) struct InFlightGuard {
 impl InFlight {
     /// Records that a request was sent to a node.
     pub(crate) fn send(&self, node: NodeId) -> InFlightGuard {
-        let mut loads = self.0.lock();
+        let loads = &mut self.0.lock().loads;
         loads
             .entry(node)
             .or_insert_with(|| NodeInFlight { requests: 0, last_activity: Instant::now() })
@@ -79,14 +102,14 @@ impl InFlight {
 
     /// Records that a node rejected a request as overloaded, and avoids it for `retry_after`.
     pub(crate) fn mark_overloaded(&self, node: NodeId, retry_after: Duration) {
-        self.1.lock().insert(node, Instant::now() + retry_after);
+        self.0.lock().overloaded.insert(node, Instant::now() + retry_after);
     }
 
     /// Returns true if a node at no distance is neither silent nor overloaded.
     pub(crate) fn is_responsive(&self, node: NodeId, now: Instant) -> bool {
         let is_silent = |load: &NodeInFlight| now > load.last_activity + UNRESPONSIVE_AFTER;
-        let is_silent = self.0.lock().get(&node).is_some_and(is_silent);
-        !is_silent && self.1.lock().get(&node).is_none_or(|until| *until <= now)
+        let is_silent = self.0.lock().loads.get(&node).is_some_and(is_silent);
+        !is_silent && self.0.lock().overloaded.get(&node).is_none_or(|until| *until <= now)
     }
 
     /// Orders nodes for a request: the near ones randomly, then the others by distance, then the
@@ -119,6 +142,22 @@ impl InFlight {
         }
     }
 
+    /// Orders nodes for a read like the previous read if both belong to one burst. Otherwise calls
+    /// `order`, and starts a new burst.
+    pub(crate) fn order_read(
+        &self,
+        nodes: &mut [NodeId],
+        now: Instant,
+        order: impl FnOnce(&mut [NodeId]),
+    ) {
+        if nodes.len() < 2 || self.0.lock().try_join_burst(nodes, now) {
+            return;
+        }
+        order(nodes);
+        let order = nodes.iter().copied().collect();
+        self.0.lock().burst = Some(Burst { order, requests: 1, last_request: now });
+    }
+
     fn assess(&self, nodes: &[NodeId], distance_to: impl Fn(NodeId) -> Distance) -> Vec<Candidate> {
         let candidate = |node: &NodeId| {
             let (node, distance) = (*node, distance_to(*node));
@@ -127,7 +166,7 @@ impl InFlight {
         let mut candidates: Vec<Candidate> = nodes.iter().map(candidate).collect();
         let farthest = candidates.iter().map(|candidate| candidate.distance.propagation).max();
         let replication_time = REPLICA_ROUND_TRIPS * farthest.unwrap_or_default();
-        let (loads, mut overloaded, now) = (self.0.lock(), self.1.lock(), Instant::now());
+        let (InFlightState { loads, overloaded, .. }, now) = (&mut *self.0.lock(), Instant::now());
         overloaded.retain(|_, until| now < *until);
         for candidate in &mut candidates {
             if let Some(NodeInFlight { requests, last_activity }) = loads.get(&candidate.node) {
@@ -141,10 +180,28 @@ impl InFlight {
     }
 }
 
+impl InFlightState {
+    fn try_join_burst(&mut self, nodes: &mut [NodeId], now: Instant) -> bool {
+        let Some(burst) = &mut self.burst else { return false };
+        let total = || self.loads.values().map(|load| load.requests).sum::<u32>();
+        let joins = burst.requests < BURST_REQUESTS_MAX
+            && now <= burst.last_request + BURST_GAP
+            && burst.order.len() == nodes.len()
+            && nodes.iter().all(|node| burst.order.contains(node))
+            && !self.overloaded.contains_key(&burst.order[0])
+            && self.loads.get(&burst.order[0]).is_some_and(|load| 2 * load.requests < total());
+        if joins {
+            (burst.requests, burst.last_request) = (burst.requests + 1, now);
+            nodes.copy_from_slice(&burst.order);
+        }
+        joins
+    }
+}
+
 impl InFlightGuard {
     /// Records that the node replied, whether with success or with a failure.
     pub(crate) fn record_reply(&self) {
-        let mut loads = self.tracker.0.lock();
+        let loads = &mut self.tracker.0.lock().loads;
         if let Some(entry) = loads.get_mut(&self.node) {
             entry.last_activity = Instant::now();
         }
@@ -153,7 +210,7 @@ impl InFlightGuard {
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut loads = self.tracker.0.lock();
+        let loads = &mut self.tracker.0.lock().loads;
         match loads.get_mut(&self.node) {
             Some(entry) if entry.requests > 1 => entry.requests -= 1,
             Some(_) | None => drop(loads.remove(&self.node)),
@@ -237,7 +294,10 @@ mod tests {
         }
         assert!((21..=26).contains(&stuck.len()), "{}", stuck.len());
         drop((stuck, answering));
-        assert!(in_flight.0.lock().is_empty(), "nodes without in-flight requests are removed");
+        assert!(
+            in_flight.0.lock().loads.is_empty(),
+            "nodes without in-flight requests are removed"
+        );
     }
 
     /// A node dies with ten reads and ten writes in flight. After the reads are abandoned it has by
@@ -292,6 +352,31 @@ mod tests {
             tokio::time::advance(Duration::from_millis(1)).await;
         }
         assert!((5..=10).contains(&refused), "{refused}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn burst_ends_at_its_limits_and_at_a_pause_other_owners_or_overload() {
+        // Counts the reads that follow a first one to node 2, while node 1 has `others` requests.
+        let followers = |others, gap, owners: [u32; 2], is_overloaded| {
+            let (in_flight, now) = (InFlight::default(), Instant::now());
+            let mut sent: Vec<_> = (0..others).map(|_| in_flight.send(NodeId(1))).collect();
+            in_flight.order_read(&mut [1, 2].map(NodeId), now, <[_]>::reverse);
+            if is_overloaded {
+                in_flight.mark_overloaded(NodeId(2), Duration::from_secs(1));
+            }
+            let follows = |_: &u32| {
+                sent.push(in_flight.send(NodeId(2)));
+                let mut nodes = owners.map(NodeId);
+                in_flight.order_read(&mut nodes, now + gap, |_| ());
+                nodes[0] == NodeId(2)
+            };
+            (0..100).take_while(follows).count()
+        };
+        assert_eq!(followers(10, BURST_GAP, [1, 2], false), 9);
+        assert_eq!(followers(99, BURST_GAP, [1, 2], false), BURST_REQUESTS_MAX as usize - 1);
+        assert_eq!(followers(10, 2 * BURST_GAP, [1, 2], false), 0);
+        assert_eq!(followers(10, BURST_GAP, [3, 2], false), 0);
+        assert_eq!(followers(10, BURST_GAP, [1, 2], true), 0);
     }
 
     #[tokio::test(start_paused = true)]

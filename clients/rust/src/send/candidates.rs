@@ -142,6 +142,9 @@ impl Client {
             let host = self.host_node().filter(|host| self.in_flight.is_responsive(*host, now));
             match first.iter().position(|node| Some(*node) == host) {
                 Some(index) => first.swap(0, index),
+                None if matches!(request, Request::Get(_)) => {
+                    self.in_flight.order_read(&mut first, now, order);
+                }
                 None => order(&mut first),
             }
         }
