@@ -27,8 +27,9 @@ use crate::{
     version::EngineVersion,
 };
 
-/// The number of sampling units in a full segment. A unit is 4 KiB by default.
-const SAMPLES_PER_SEGMENT: u64 = 16 << 10;
+/// The number of sampling units in a full segment. A unit is 16 KiB by default, and the standard
+/// error of a segment's live bytes is at most 1.6% of a full segment.
+const SAMPLES_PER_SEGMENT: u64 = 4 << 10;
 
 /// The effect of a memtable on the use of disk space.
 #[derive(Default)]
@@ -82,7 +83,7 @@ impl SpaceChanges {
                         *changes.freed.entry(segment).or_default() += sample(old).1;
                     }
                 }
-                changes.add_dead(&range.span, key, dead, 16 * unit);
+                changes.add_dead(&range.span, key, dead, 4 * unit);
             }
         }
         Ok(changes)
