@@ -166,6 +166,11 @@ pub trait Store: Send + Sync {
         0
     }
 
+    /// Returns the size of the record cache in bytes.
+    fn cache_bytes(&self) -> u64 {
+        0
+    }
+
     /// Durably discards corrupt data; see [`atoll_engine::Engine::resolve_damage`]. Unknown IDs are
     /// ignored.
     ///

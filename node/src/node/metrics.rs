@@ -96,6 +96,18 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
             }
         },
     ),
+    gauge(
+        "atoll_record_cache_bytes",
+        "Size of the cache of frequently read records.",
+        |source, out| {
+            out.set(crate::storage::Store::cache_bytes(source.node.disk().guard()));
+        },
+    ),
+    gauge(
+        "atoll_inbound_connections",
+        "Open QUIC connections from clients and other nodes, including pooled connections.",
+        |source, out| out.set(source.node.restart.connections.connection_count()),
+    ),
     gauge("atoll_peers", "Other members, by `state` (up, down).", |source, out| {
         let up = source.status.peers.iter().filter(|peer| peer.up).count();
         out.add(&[("state", "up")], up);

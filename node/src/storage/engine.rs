@@ -209,6 +209,10 @@ impl Store for EngineStore {
         self.path.as_deref().map_or(0, allocated_bytes)
     }
 
+    fn cache_bytes(&self) -> u64 {
+        self.records.bytes()
+    }
+
     fn capacity(&self) -> Option<DiskCapacity> {
         let stats = rustix::fs::statvfs(self.path.as_ref()?).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);

@@ -427,6 +427,10 @@ impl Store for GuardedStore {
         self.inner.disk_bytes()
     }
 
+    fn cache_bytes(&self) -> u64 {
+        self.inner.cache_bytes()
+    }
+
     fn capacity(&self) -> Option<DiskCapacity> {
         self.inner.capacity()
     }

@@ -250,6 +250,10 @@ impl Store for FaultyStore {
         self.store.disk_bytes()
     }
 
+    fn cache_bytes(&self) -> u64 {
+        self.store.cache_bytes()
+    }
+
     fn capacity(&self) -> Option<DiskCapacity> {
         let capacity = self.store.capacity()?;
         let override_bytes = *self.faults.free_bytes.lock();

@@ -73,6 +73,11 @@ impl Drain {
         self.dismissed.send_replace(Dismissed::All);
     }
 
+    /// Returns the number of open inbound connections.
+    pub fn connection_count(&self) -> usize {
+        *self.connections.borrow()
+    }
+
     /// Waits until no inbound connection is open.
     pub async fn closed(&self) {
         let _ = self.connections.subscribe().wait_for(|count| *count == 0).await;

@@ -19,8 +19,8 @@ const ENTRY_BYTES: usize = 128;
 /// A larger value would displace too many others for the one system call that it saves.
 const VALUE_BYTES_MAX: usize = 8 << 10;
 
-/// Only one in this many misses is cached. Otherwise uniformly random reads of a large store would
-/// pay for an insertion and an eviction each.
+/// Once the cache is full, only one in this many misses is cached. Otherwise uniformly random reads
+/// of a large store would pay for an insertion and an eviction each.
 const ADMIT_EVERY: u8 = 4;
 
 /// Values by row key, each with the engine's damage count from before it was read.
@@ -61,7 +61,7 @@ impl RowCache {
         let mut misses = self.lock_of(row).lock();
         *misses = misses.wrapping_add(1);
         let value = load()?;
-        if misses.is_multiple_of(ADMIT_EVERY) {
+        if misses.is_multiple_of(ADMIT_EVERY) || self.bytes() < BYTES_MAX - BYTES_MAX / 16 {
             self.set(row, damage_count, value.as_ref());
         }
         Some(value)
@@ -73,6 +73,11 @@ impl RowCache {
         if self.rows.contains_key(row) {
             self.set(row, damage_count, value);
         }
+    }
+
+    /// Returns the size of all entries.
+    pub(super) fn bytes(&self) -> u64 {
+        self.rows.weight()
     }
 
     fn set(&self, row: &[u8], damage_count: u64, value: Option<&Bytes>) {
@@ -109,6 +114,13 @@ mod tests {
             cache.update(b"row", 0, written);
             assert_eq!(cached(0).as_ref(), expected);
         }
+    }
+
+    #[test]
+    fn first_read_is_cached_while_there_is_room() {
+        let (cache, value) = (RowCache::default(), Some(Some(Bytes::from("value"))));
+        cache.get_or_load(b"row", 0, || value.clone());
+        assert_eq!(cache.get_or_load(b"row", 0, || None), value);
     }
 
     #[test]
