@@ -2,8 +2,8 @@
 //! complete.
 //!
 //! Pipelined data commands run in batches. Within a batch, the commands that name the same keys
-//! form a lane and run in order. Lanes run concurrently, and no lane writes a key that another one
-//! uses. Every other command runs alone.
+//! form a group and run in order. Groups run concurrently, and no group writes a key that another
+//! one uses. Every other command runs alone.
 
 mod stream;
 
@@ -21,7 +21,7 @@ use futures_util::{
     stream::{FuturesUnordered, unfold},
 };
 use tokio::{
-    task::consume_budget,
+    task::{consume_budget, yield_now},
     time::{Instant, sleep_until},
 };
 
@@ -44,11 +44,11 @@ use stream::ClientStream;
 /// The maximum number of commands in a batch. It bounds the work done for a client that has gone.
 const BATCH_COMMANDS_MAX: usize = 256;
 
-/// The maximum number of keys in a batch of several lanes.
+/// The maximum number of keys in a batch of several groups.
 const BATCH_KEYS_MAX: usize = 32;
 
-/// A lane pauses while this many bytes of its replies wait for the replies of other lanes.
-const LANE_REPLY_BYTES_MAX: usize = 64 << 10;
+/// A group pauses while this many bytes of its replies wait for the replies of other groups.
+const GROUP_REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// The time limit of a connection without a valid token.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,23 +61,23 @@ struct RedisConnection<'a> {
 
 #[derive(Default)]
 struct CommandBatch {
-    lanes: Vec<CommandLane>,
-    /// The lane of each command, in request order.
+    groups: Vec<CommandGroup>,
+    /// The group of each command, in request order.
     order: Vec<usize>,
     /// The total size of the arguments.
     bytes: usize,
 }
 
 #[derive(Default)]
-struct CommandLane {
+struct CommandGroup {
     keys: BTreeSet<Bytes>,
     writes: bool,
     calls: Vec<Arc<CommandCall>>,
 }
 
-/// The progress of a [`CommandLane`].
+/// The progress of a [`CommandGroup`].
 #[derive(Default)]
-struct LaneProgress {
+struct GroupProgress {
     is_running: bool,
     /// The number of commands that have run.
     completed: usize,
@@ -122,6 +122,11 @@ pub(crate) async fn serve(
         }
         if let Err(fatal) = connection.process_input().await {
             return connection.stream.close(Some(fatal)).await;
+        }
+        // As in Redis, all ready connections run their commands before any of them sends its
+        // replies. A client with several connections then wakes up only once.
+        if connection.stream.has_output() {
+            yield_now().await;
         }
     }
     connection.stream.close(None).await
@@ -180,7 +185,7 @@ impl RedisConnection<'_> {
         self.stream.update_reservation(0)
     }
 
-    /// Runs a data command that is not part of a pipeline, and therefore needs no lanes.
+    /// Runs a data command that is not part of a pipeline, and therefore needs no groups.
     async fn run_single(&mut self, call: CommandCall) -> RedisResult<()> {
         let RedisConnection { session, parser, stream } = self;
         stream
@@ -196,33 +201,33 @@ impl RedisConnection<'_> {
 
     /// Runs and empties a batch. If the client goes away, no further command starts.
     async fn run_batch(&mut self, batch: &mut CommandBatch) -> RedisResult<()> {
-        let CommandBatch { lanes, order, bytes } = std::mem::take(batch);
+        let CommandBatch { groups, order, bytes } = std::mem::take(batch);
         let RedisConnection { session, parser, stream } = self;
         stream.track(session, parser.bytes + bytes);
         if order.is_empty() {
             return Ok(());
         }
-        let (session, lanes) = (&*session, &lanes);
-        let mut progress: Vec<_> = lanes.iter().map(|_| LaneProgress::default()).collect();
+        let (session, groups) = (&*session, &groups);
+        let mut progress: Vec<_> = groups.iter().map(|_| GroupProgress::default()).collect();
         let (mut running, started) = (FuturesUnordered::new(), Instant::now());
         for next in order {
             while progress[next].replies.is_empty() && !stream.is_gone() {
-                for (index, lane) in progress.iter_mut().enumerate() {
-                    let calls = &lanes[index].calls[lane.completed..];
-                    if !lane.is_running && !calls.is_empty() && !lane.is_full() {
-                        lane.is_running = true;
+                for (index, group) in progress.iter_mut().enumerate() {
+                    let calls = &groups[index].calls[group.completed..];
+                    if !group.is_running && !calls.is_empty() && !group.is_full() {
+                        group.is_running = true;
                         running.push(async move { (index, session.run_leading(calls).await) });
                     }
                 }
                 let (index, replies) =
-                    stream.transfer_during(running.next()).await.expect("lane `next` is running");
+                    stream.transfer_during(running.next()).await.expect("group `next` is running");
                 progress[index].complete(replies);
             }
-            let lane = &mut progress[next];
-            let position = lane.completed - lane.replies.len();
-            let Some(reply) = lane.replies.pop_front() else { break };
+            let group = &mut progress[next];
+            let position = group.completed - group.replies.len();
+            let Some(reply) = group.replies.pop_front() else { break };
             let (call, is_error) =
-                (&lanes[next].calls[position], matches!(reply, RespReply::Error(_)));
+                (&groups[next].calls[position], matches!(reply, RespReply::Error(_)));
             GATEWAY_METRICS.record_command(call.right(), is_error, started.elapsed());
             stream.push(&reply, call.is_evaluation())?;
             if stream.is_full() {
@@ -242,26 +247,26 @@ impl RedisConnection<'_> {
 impl CommandBatch {
     /// Returns true if a command with these keys may join the batch.
     fn accepts(&self, keys: &BTreeSet<Bytes>, writes: bool) -> bool {
-        let others = || self.lanes.iter().filter(|lane| lane.keys != *keys);
-        let total = keys.len() + others().map(|lane| lane.keys.len()).sum::<usize>();
+        let others = || self.groups.iter().filter(|group| group.keys != *keys);
+        let total = keys.len() + others().map(|group| group.keys.len()).sum::<usize>();
         let conflicts =
-            |lane: &CommandLane| (writes || lane.writes) && !lane.keys.is_disjoint(keys);
+            |group: &CommandGroup| (writes || group.writes) && !group.keys.is_disjoint(keys);
         self.order.len() < BATCH_COMMANDS_MAX && total <= BATCH_KEYS_MAX && !others().any(conflicts)
     }
 
     fn push(&mut self, keys: BTreeSet<Bytes>, call: CommandCall) {
-        let index = self.lanes.iter().position(|lane| lane.keys == keys).unwrap_or_else(|| {
-            self.lanes.push(CommandLane { keys, ..CommandLane::default() });
-            self.lanes.len() - 1
+        let index = self.groups.iter().position(|group| group.keys == keys).unwrap_or_else(|| {
+            self.groups.push(CommandGroup { keys, ..CommandGroup::default() });
+            self.groups.len() - 1
         });
         self.bytes += call.arguments().iter().map(Bytes::len).sum::<usize>();
-        self.lanes[index].writes |= call.writes();
-        self.lanes[index].calls.push(Arc::new(call));
+        self.groups[index].writes |= call.writes();
+        self.groups[index].calls.push(Arc::new(call));
         self.order.push(index);
     }
 }
 
-impl LaneProgress {
+impl GroupProgress {
     fn complete(&mut self, replies: Vec<RedisResult<RespReply>>) {
         self.is_running = false;
         self.completed += replies.len();
@@ -269,6 +274,6 @@ impl LaneProgress {
     }
 
     fn is_full(&self) -> bool {
-        self.replies.iter().map(RespReply::bytes).sum::<usize>() > LANE_REPLY_BYTES_MAX
+        self.replies.iter().map(RespReply::bytes).sum::<usize>() > GROUP_REPLY_BYTES_MAX
     }
 }

@@ -120,6 +120,11 @@ impl<'a> ClientStream<'a> {
         self.is_at_end
     }
 
+    /// Returns true if replies wait to be sent.
+    pub(super) fn has_output(&self) -> bool {
+        !self.is_flushed
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.output.len() >= OUTPUT_PAUSE_BYTES
     }
