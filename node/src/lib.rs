@@ -58,6 +58,7 @@ mod tasks;
 pub mod testing;
 mod threads;
 
+pub use atoll_transport::threads::is_in_direct_call;
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
     CLOCK_BOUND, ConfigError, GC_PERIOD, HintLimits, NodeConfig, RECOVERY_DELAY, SCRUB_PERIOD,

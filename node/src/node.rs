@@ -131,6 +131,8 @@ pub struct Node {
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: crate::threads::PerThread<Arc<FairShares>>,
+    /// True if scopes take locks, so that an embedded gateway may run requests on its threads.
+    uses_locks: bool,
     /// Serializes the adoption of views.
     adoption_lock: Semaphore,
     certificate: Arc<CertificateState>,
@@ -262,6 +264,7 @@ impl Node {
             activity,
             load_shedder,
             fair_shares: Default::default(),
+            uses_locks: crate::threads::uses_locks(),
             history: Default::default(),
             adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,

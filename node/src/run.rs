@@ -159,8 +159,9 @@ pub fn run(
         config.threads.unwrap_or(cores.min(NonZeroUsize::new(THREADS_MAX).expect("not 0")));
     tracing::info!(threads, cores, "node process started");
     crate::storage::directory::raise_open_file_limit();
+    let has_gateway = config.server.http.is_some() || config.server.redis.is_some();
     let serving = serve(config, first_start, faults, monitor, stop).boxed_local();
-    threads::block_on(threads, serving).map_err(NodeRunError::Threads)?
+    threads::block_on(threads, has_gateway, serving).map_err(NodeRunError::Threads)?
 }
 
 async fn serve(

@@ -28,9 +28,9 @@
 //! therefore ends a step, just as an await does. A background step keeps the background lock in
 //! all nested scopes, so it remains atomic with respect to other background and `Node` steps.
 //!
-//! **Single-threaded checks.** With one thread no locks are taken, but scopes are still tracked. In
-//! tests and in the simulator, every row access and every node-wide change asserts its scope
-//! ([`Scope::assert_held`]), so a missing lock is detected without a race.
+//! **Single-threaded checks.** With one thread and no embedded gateway, scopes are tracked but take
+//! no locks. In tests and in the simulator, every row access and every node-wide change asserts its
+//! scope ([`Scope::assert_held`]), so a missing lock is detected without a race.
 
 use std::{
     cell::RefCell,
@@ -42,16 +42,21 @@ use std::{
 
 use atoll_ring::Partition;
 pub(crate) use atoll_transport::threads::{PerThread, index, runtime};
-use atoll_transport::threads::{RequestThreads, request_thread_count};
+use atoll_transport::threads::{RequestThreads, is_in_direct_call, request_thread_count};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::{Builder, Handle};
 
 /// Runs a node's main future on the calling thread. If `threads` is 1, that thread also serves the
 /// requests. Otherwise it runs only background work, beside this number of request threads.
-pub(crate) fn block_on<T>(threads: NonZeroUsize, main: impl Future<Output = T>) -> io::Result<T> {
+/// `has_gateway` enables the locks even for one thread, because a gateway runs steps too.
+pub(crate) fn block_on<T>(
+    threads: NonZeroUsize,
+    has_gateway: bool,
+    main: impl Future<Output = T>,
+) -> io::Result<T> {
     let is_parallel = threads.get() > 1;
-    let init: fn() = match is_parallel {
+    let init: fn() = match is_parallel || has_gateway {
         true => || THREAD.with_borrow_mut(|thread| thread.is_parallel = true),
         false => || THREAD.with_borrow_mut(|thread| thread.is_parallel = false),
     };
@@ -61,6 +66,11 @@ pub(crate) fn block_on<T>(threads: NonZeroUsize, main: impl Future<Output = T>) 
     let start = || RequestThreads::start(runtime.handle(), threads.get(), init);
     let _request_threads = is_parallel.then(start).transpose()?;
     Ok(runtime.block_on(Scope::Node.wrap(main)))
+}
+
+/// Returns true if the scopes of the calling thread take locks.
+pub(crate) fn uses_locks() -> bool {
+    THREAD.with_borrow(|thread| thread.is_parallel)
 }
 
 /// Returns the runtime of the main thread, which runs the background tasks.
@@ -213,6 +223,7 @@ struct ThreadScope {
 impl ThreadScope {
     fn switch_to(&mut self, held: Option<HeldScopes>) {
         self.held = held;
+        self.is_parallel = self.is_parallel || is_in_direct_call();
         if !self.is_parallel {
             return;
         }
@@ -306,7 +317,7 @@ mod tests {
                 task.await.expect("no panic");
             }
         };
-        block_on(FOUR_THREADS, all).expect("threads");
+        block_on(FOUR_THREADS, false, all).expect("threads");
         assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [2000, 2000]);
     }
 

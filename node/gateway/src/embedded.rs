@@ -53,8 +53,7 @@ pub fn spawn<F: Future<Output = ()>>(
     Ok(handle)
 }
 
-/// Returns true if the calling thread runs only code of the embedded gateways, which shares only
-/// queues with the node.
+/// Returns true if the calling thread belongs to the embedded gateways.
 pub fn is_gateway_thread() -> bool {
     IS_GATEWAY_THREAD.get()
 }

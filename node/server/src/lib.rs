@@ -142,13 +142,13 @@ pub fn metric_descriptions() -> [Vec<MetricDescription>; 4] {
 }
 
 /// Makes a panic abort the process before it unwinds. A node that continued could acknowledge
-/// writes from state that was left half-updated. The threads of the embedded gateways are exempt:
-/// they reach the node only through queues, and a panic there ends one connection.
+/// writes from state that was left half-updated. The threads of the embedded gateways are exempt
+/// unless they are running the node's code. A panic in a gateway ends one connection.
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print_message(panic);
-        if !atoll_gateway::embedded::is_gateway_thread() {
+        if !atoll_gateway::embedded::is_gateway_thread() || atoll_node::is_in_direct_call() {
             std::process::abort();
         }
     }));

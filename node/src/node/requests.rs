@@ -2,12 +2,12 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use atoll_ring::{Address, ClusterId, Epoch, NodeId, Partition};
+use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition};
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
-    AccessControl, BucketChange, Envelope, ErrorCode, Failure, Ping, Pong, RaftReply, RaftRequest,
-    RegistryChange as BucketChangeKind, Reply, Request, Right, Role, RootsDigest, TraceEvent,
-    ViewReply,
+    AccessControl, BucketChange, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply,
+    RaftRequest, RegistryChange as BucketChangeKind, Reply, Request, Right, Role, RootsDigest,
+    TraceEvent, ViewReply,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
@@ -75,6 +75,18 @@ impl Handler for Node {
         if let Some(log) = self.permissions.audit() {
             log.record_rejection(holder, Some(from), "connect", reason);
         }
+    }
+
+    fn accepts_direct_read(&self, envelope: &Envelope, get: &GetRequest) -> bool {
+        let buckets = &self.replica.buckets;
+        let r = || get.quorum.r.or_else(|| buckets.entry(envelope.bucket)?.definition.properties.r);
+        self.uses_locks
+            && get.session.is_none()
+            && (get.max_staleness_ms.is_some()
+                || matches!(r(), Some(ConsistencyLevel::Count(1) | ConsistencyLevel::LocalOne))
+                || buckets.replication(envelope.bucket).n == 1)
+            && !replica::strong::is_strong(&self.replica, envelope.bucket)
+            && self.reads_inline()
     }
 
     fn handle(

@@ -166,6 +166,11 @@ pub trait Handler: Send + Sync {
     /// Reports a connection or request that the transport rejected, with the certificate, address
     /// and reason.
     fn on_rejected(&self, _holder: &CertificateHolder, _from: SocketAddr, _reason: &str) {}
+    /// Returns true if an embedded gateway should pass this read to [`Handler::handle`] on its own
+    /// thread, because the reply is likely to be ready at once.
+    fn accepts_direct_read(&self, _envelope: &Envelope, _get: &atoll_wire::GetRequest) -> bool {
+        false
+    }
     /// Handles a request. The transport has already checked that the certificate contains the
     /// envelope's role and that this role may send the request.
     fn handle(

@@ -32,7 +32,7 @@ use crate::{
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     drain::{DRAINING, highest_dispatched},
     relay::Relay,
-    serve::in_process::InProcessQueues,
+    serve::in_process::{DirectCaller, DirectReply, InProcessQueues},
     streams::{LargeFrames, prioritize_channel},
     tls::hello_error,
     trust::{PeerChain, Side, Trust},
@@ -67,6 +67,8 @@ pub struct Link {
     /// The number of the peer's request threads.
     peer_threads: u8,
     pool: Option<Box<pool::ConnectionPool>>,
+    /// Set if the peer is a node in this process.
+    direct: Option<DirectCaller>,
 }
 
 /// The close code for an expired certificate.
@@ -256,14 +258,16 @@ impl Link {
             relay: None,
             peer_threads: hello_reply.request_threads,
             pool: None,
+            direct: None,
         })
     }
 
     /// Replaces the request channel by queues to a node in this process.
     pub(crate) fn use_queues(
         &mut self,
-        InProcessQueues { requests, mut replies }: InProcessQueues,
+        InProcessQueues { requests, mut replies, direct }: InProcessQueues,
     ) {
+        self.direct = Some(direct);
         let ((queue, frames), pending) = (mpsc::channel(QUEUE_FRAMES_MAX), self.pending.clone());
         let stream = std::mem::replace(&mut self.channels[Channel::Request as usize], queue);
         self.guard.tasks.push(tokio::spawn(channel::forward_batches(frames, requests)));
@@ -352,6 +356,18 @@ impl Link {
         envelope: &Envelope,
         request: &Request,
     ) -> Result<(Epoch, Reply), CallError> {
+        if let Some(direct) = &self.direct
+            && channel == Channel::Request
+            && self.pending.is_open()
+            && let Some(reply) = direct.try_call(envelope, request)
+        {
+            return self.pending.note_draining(match reply {
+                DirectReply::Ready(epoch, reply) => Ok((epoch, reply)),
+                DirectReply::Spawned(task) => {
+                    task.await.map_err(|_| CallError::Lost("the node has stopped".into()))
+                }
+            });
+        }
         let pool = self.pool.as_ref().filter(|_| channel == Channel::Request);
         let selected = pool.map(|pool| pool.select(self));
         if let Some(pooled) = selected.as_ref().and_then(|selected| selected.link.as_ref()) {

@@ -449,19 +449,27 @@ impl InboundConnection {
     /// Authorizes and dispatches a request. `channel_class` is set once the channel's hello has
     /// been accepted.
     fn dispatch(&self, frame: &Frame, channel_class: &mut Option<Channel>) -> HandlerReply {
-        let (envelope, request) = match frame.request() {
-            Ok(decoded) => decoded,
-            Err(error) => return refuse(ErrorCode::Malformed, error.to_string()),
-        };
-        let role = envelope.role;
+        match frame.request() {
+            Ok((envelope, request)) => self.dispatch_decoded(envelope, request, channel_class),
+            Err(error) => refuse(ErrorCode::Malformed, error.to_string()),
+        }
+    }
+
+    fn dispatch_decoded(
+        &self,
+        envelope: atoll_wire::Envelope,
+        request: Request,
+        channel_class: &mut Option<Channel>,
+    ) -> HandlerReply {
+        let (role, kind) = (envelope.role, request.kind());
         if !self.holder.roles.contains(role) {
             let reason = format!("the certificate does not have the role {role}");
             self.handler.on_rejected(&self.holder, self.connection.remote_address(), &reason);
             return refuse(ErrorCode::NotPermitted, reason);
         }
         let reason = match () {
-            () if !role.may_send(frame.kind) => {
-                Some(format!("the role {role} may not send {:?} requests", frame.kind))
+            () if !role.may_send(kind) => {
+                Some(format!("the role {role} may not send {kind:?} requests"))
             }
             () if !role.may_send_request(&request) => {
                 Some(format!("the role {role} may not make this change; see `atoll bucket --help`"))

@@ -22,6 +22,7 @@ pub const THREADS_MAX: usize = u8::MAX as usize;
 thread_local! {
     static INDEX: Cell<usize> = const { Cell::new(0) };
     static RUNTIMES: RefCell<Option<Arc<[Handle]>>> = const { RefCell::new(None) };
+    static IS_IN_DIRECT_CALL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns the number of the calling thread, or 0 if it is not a request thread.
@@ -42,6 +43,40 @@ pub fn request_thread_count() -> usize {
 /// There is no such thread, or the caller is outside a runtime.
 pub fn runtime(index: usize) -> Handle {
     RUNTIMES.with_borrow(|all| all.as_ref().map_or_else(Handle::current, |all| all[index].clone()))
+}
+
+/// Returns true while a thread of an embedded gateway runs code of its node.
+pub fn is_in_direct_call() -> bool {
+    IS_IN_DIRECT_CALL.get()
+}
+
+/// The number and the runtime of one of a node's threads, for use by a thread outside the node.
+pub(crate) struct ThreadContext {
+    index: usize,
+    runtime: Handle,
+    runtimes: Option<Arc<[Handle]>>,
+}
+
+impl ThreadContext {
+    /// Returns the context of the calling thread.
+    pub(crate) fn current() -> Self {
+        let runtimes = RUNTIMES.with_borrow(Clone::clone);
+        ThreadContext { index: index(), runtime: Handle::current(), runtimes }
+    }
+
+    /// Runs `call` on the calling thread. Its tasks, timers and [`PerThread`] values are those of
+    /// this context. A panic must abort the process; see [`is_in_direct_call`].
+    pub(crate) fn run<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _runtime = self.runtime.enter();
+        let (index, runtimes) =
+            (INDEX.replace(self.index), RUNTIMES.replace(self.runtimes.clone()));
+        IS_IN_DIRECT_CALL.set(true);
+        let result = call();
+        IS_IN_DIRECT_CALL.set(false);
+        INDEX.set(index);
+        RUNTIMES.set(runtimes);
+        result
+    }
 }
 
 /// The running request threads. Dropping this on the main thread cancels their tasks and joins

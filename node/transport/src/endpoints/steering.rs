@@ -173,17 +173,17 @@ impl SteeredSocket {
 
     /// Forwards the datagrams of other threads and removes them from a received buffer.
     fn retain_own(&self, buffer: &mut [u8], meta: &mut RecvMeta) {
-        let (stride, mut kept) = (meta.stride.max(1), 0);
+        let (stride, mut retained) = (meta.stride.max(1), 0);
         for start in (0..meta.len).step_by(stride) {
             let range = start..meta.len.min(start + stride);
             let inboxes = match self.thread_of(&buffer[range.clone()]) {
                 Some(thread) if thread != self.ids.thread.into() => &self.inboxes[thread..=thread],
                 None if self.may_broadcast() => &self.inboxes[..],
                 Some(_) | None => {
-                    if kept < start {
-                        buffer.copy_within(range.clone(), kept);
+                    if retained < start {
+                        buffer.copy_within(range.clone(), retained);
                     }
-                    kept += range.len();
+                    retained += range.len();
                     continue;
                 }
             };
@@ -193,7 +193,7 @@ impl SteeredSocket {
                 inboxes.iter().for_each(|inbox| drop(inbox.try_send((single, datagram.clone()))));
             }
         }
-        meta.len = kept;
+        meta.len = retained;
     }
 
     fn may_broadcast(&self) -> bool {

@@ -97,14 +97,24 @@ impl PendingRequests {
             table.by_id.remove(&id)
         };
         let Some(sender) = sender else { return };
-        let result = match decode() {
+        let _ = sender.send(self.note_draining(decode())); // The caller may have been cancelled.
+    }
+
+    /// Starts draining if the result is a draining node's refusal, which counts as not sent.
+    pub(super) fn note_draining(&self, result: CallResult) -> CallResult {
+        match result {
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Draining => {
                 self.start_draining();
                 Err(draining())
             }
-            decoded => decoded,
-        };
-        let _ = sender.send(result); // The caller may have been cancelled.
+            result => result,
+        }
+    }
+
+    /// Returns true if new requests are accepted.
+    pub(super) fn is_open(&self) -> bool {
+        let table = self.table.lock();
+        !table.is_draining && table.close_reason.is_none()
     }
 
     pub(super) fn fail_all(&self, reason: &str) {

@@ -1,21 +1,28 @@
 //! Passes the requests of an embedded gateway to its own node without a socket.
 //!
 //! The gateway still opens a QUIC connection, which authenticates it and ends at a drain or a
-//! revocation. Two queues then replace the request channel of that connection, under the same
-//! checks and limits. Both ends derive the name of these queues from the TLS session (RFC 5705).
-//! Requests and replies cross between the threads in batches, with one wake-up each.
+//! revocation. Both ends derive a name from the TLS session (RFC 5705), under which the node offers
+//! two replacements for the request channel. They have the same checks and limits as that channel.
+//!
+//! - A read that needs only the local replica is a [direct call](DirectCaller) of the handler.
+//! - Any other request waits for the disk or for other nodes, whose events arrive on the node's
+//!   threads. It crosses to that thread through a queue, in a batch that shares one wake-up.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
 
 use atoll_ring::Epoch;
-use atoll_wire::{Channel, Frame, Reply, frame::EncodedFrame};
+use atoll_wire::{Channel, Envelope, Frame, Reply, Request, frame::EncodedFrame};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::InboundConnection;
 use crate::{
     HandlerReply,
     channel::{QUEUE_FRAMES_MAX, forward_batches},
+    threads::ThreadContext,
 };
 
 /// The maximum number of batches that wait for the other thread.
@@ -25,6 +32,47 @@ const BATCHES_MAX: usize = 64;
 pub(crate) struct InProcessQueues {
     pub(crate) requests: mpsc::Sender<Vec<(EncodedFrame, ())>>,
     pub(crate) replies: mpsc::Receiver<Vec<(u64, Epoch, Reply)>>,
+    pub(crate) direct: DirectCaller,
+}
+
+/// Calls the handler of a node on the thread of its gateway.
+pub(crate) struct DirectCaller {
+    inbound: Weak<InboundConnection>,
+    thread: ThreadContext,
+}
+
+/// The reply to a direct call.
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every immediate reply")]
+pub(crate) enum DirectReply {
+    Ready(Epoch, Reply),
+    /// The read had to wait, and continues on the node's thread.
+    Spawned(JoinHandle<(Epoch, Reply)>),
+}
+
+impl DirectCaller {
+    /// Starts a request. Returns `None` if it must use the queue instead.
+    pub(crate) fn try_call(&self, envelope: &Envelope, request: &Request) -> Option<DirectReply> {
+        let Request::Get(get) = request else { return None };
+        self.thread.run(|| {
+            let inbound = self.inbound.upgrade()?;
+            if !inbound.handler.accepts_direct_read(envelope, get)
+                || inbound.connection.close_reason().is_some()
+            {
+                return None;
+            }
+            let in_flight = inbound.in_flight[Channel::Request as usize].clone();
+            let permits = (in_flight.try_acquire_owned().ok()?, inbound.requests.begin(0)?);
+            let channel = &mut Some(Channel::Request);
+            Some(match inbound.dispatch_decoded(envelope.clone(), request.clone(), channel) {
+                HandlerReply::Ready(reply) => DirectReply::Ready(inbound.handler.epoch(), reply),
+                HandlerReply::Deferred(reply) => DirectReply::Spawned(tokio::spawn(async move {
+                    let reply = reply.await;
+                    drop(permits);
+                    (inbound.handler.epoch(), reply)
+                })),
+            })
+        })
+    }
 }
 
 /// The queues that a node has opened and that its gateway has not taken yet.
@@ -51,7 +99,9 @@ impl InboundConnection {
         let ((requests, incoming), (outgoing, replies)) =
             (mpsc::channel(BATCHES_MAX), mpsc::channel(BATCHES_MAX));
         let name = session_name(&self.connection);
-        offered.0.lock().insert(name, InProcessQueues { requests, replies });
+        let direct =
+            DirectCaller { inbound: Arc::downgrade(&self), thread: ThreadContext::current() };
+        offered.0.lock().insert(name, InProcessQueues { requests, replies, direct });
         let (queue, queued) = mpsc::channel(QUEUE_FRAMES_MAX);
         tokio::spawn(forward_batches(queued, outgoing));
         tokio::spawn(async move {

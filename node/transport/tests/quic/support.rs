@@ -322,6 +322,10 @@ impl Handler for StubNode {
         self.rejections.lock().unwrap().push((holder.name.clone(), reason.into()));
     }
 
+    fn accepts_direct_read(&self, _: &Envelope, _: &atoll_wire::GetRequest) -> bool {
+        true
+    }
+
     /// Answers gets asynchronously, and other unblocked requests immediately.
     fn handle(
         self: Arc<Self>,

@@ -8,7 +8,7 @@ use atoll_transport::{
     threads::{self, RequestThreads},
 };
 use atoll_wire::{Channel, ErrorCode, Reply, Role};
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use tokio::runtime::Handle;
 
 use crate::support::{
@@ -123,4 +123,23 @@ async fn embedded_gateway_needs_no_packets_but_keeps_its_role_and_ends_with_its_
     let (lost, ()) =
         tokio::join!(with_timeout(call(Role::Client, put(BLOCKING_KEY, "v".into()))), close);
     assert!(lost.is_err_and(|error| !error.not_sent()));
+}
+
+#[tokio::test]
+async fn direct_read_reaches_the_handler_at_once_but_not_with_another_role_or_after_a_close() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let quic = server.quic.for_embedded_gateway().unwrap();
+    let link = quic.dial(server.address, ExpectedPeer::Node(SERVER), Role::Client, None).await;
+    let link = link.unwrap();
+    // No other task runs during a single poll.
+    let is_handled = |role| {
+        link.call(Channel::Request, &envelope(role), &get(1)).now_or_never();
+        server.stub.threads.lock().unwrap().pop_first().is_some()
+    };
+    assert!(is_handled(Role::Client));
+    assert!(!is_handled(Role::Node));
+    server.quic.close(std::time::Duration::ZERO).await;
+    link.closed().await;
+    assert!(!is_handled(Role::Client));
 }
