@@ -196,7 +196,7 @@ def costs(options, cleanup):
             "CPU time of the load generator, µs": report["load_generator"]["cpu_us_per_op"],
         }
         # Probes slow the nodes down and thus enlarge the batches, so they have their own run.
-        for events, count in [(counters.KERNEL_EVENTS, 30_000), (probes, 1500)]:
+        for events, count in [(counters.KERNEL_EVENTS, 30_000), (probes, 10_000)]:
             command = [options.atoll, "bench", "run", *load.split()]
             command += f"--keys 64 --warmup 0s --timeout 30s --ops {count}".split()
             totals = counters.count(events, pids, command, net.environment)
