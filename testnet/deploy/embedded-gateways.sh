@@ -20,7 +20,8 @@ refuses 127.0.0.1:7480 --http 127.0.0.1:7480 --redis 127.0.0.1:7480
 
 start() {
     node "h$1" "c/n$1" --listen 0.0.0.0:7400 --advertise "10.0.0.$1:7400" --http 0.0.0.0:7480 \
-        --redis '[::]:6379' --gateway-plaintext --gateway-hosts "10.0.0.$1" --drain-delay 2s "${@:2}"
+        --redis '[::]:6379' --gateway-plaintext --gateway-hosts "10.0.0.$1" --drain-delay 2s \
+        --threads "$1" "${@:2}"
     pid[$1]=$last
 }
 get() { on app curl -sS --noproxy '*' -m 20 "$@"; }
@@ -45,6 +46,13 @@ get http://10.0.0.1:7400/metrics >body
 promtool check metrics <body || fail "promtool rejects the metrics"
 grep -qx 'atoll_gateway_http_requests_total{method="PUT",code="200"} 1' body || fail "not counted"
 
+# A read with R = 1 is a direct call of the coordinator.
+answers 200 1 "$KEY-all?w=3" -X PUT -d c || fail "write to all owners: $(cat body)"
+for i in 1 2 3; do
+    within 20 answers 200 "$i" "$KEY-all?r=1" && answers 404 "$i" "$KEY-absent?r=1" ||
+        fail "direct read with $i threads: $(cat body)"
+done
+
 link=$(on app atoll console --http http://10.0.0.2:7480 --print) || fail "atoll console"
 get -fL -c cookies "$link" | grep -qi '<html' || fail "the console is not served"
 get -f -b cookies http://10.0.0.2:7480/v1/status >/dev/null || fail "the console login failed"
@@ -66,6 +74,7 @@ wait "$load" || fail "$(tail -n 3 load.log)"
 # The gateways are subject to the grants, and a revoked node's gateway cannot reach other nodes.
 on app atoll cluster ungrant @everybody write '*' >/dev/null 2>&1 || fail "ungrant"
 within 20 answers 403 1 "$KEY" && grep -q embedded-gateway body || fail "no grant: $(cat body)"
+answers 403 1 "$KEY?r=1" || fail "direct read without a grant: $(cat body)"
 on app atoll cluster grant embedded-gateway read '*' >/dev/null 2>&1 || fail "grant"
 within 20 answers 200 1 "$KEY" || fail "read with a grant: $(cat body)"
 answers 403 1 "$KEY" -X PUT -d c || fail "write with a grant to read: $(cat body)"
