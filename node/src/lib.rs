@@ -58,7 +58,6 @@ mod tasks;
 pub mod testing;
 mod threads;
 
-pub use atoll_transport::threads::is_in_direct_call;
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
     CLOCK_BOUND, ConfigError, GC_PERIOD, HintLimits, NodeConfig, RECOVERY_DELAY, SCRUB_PERIOD,
@@ -78,3 +77,4 @@ pub use run::recovery::{QuorumRecovery, RecoveryError};
 pub use run::{NodeRunError, run};
 pub use testing::faults::ActiveFaults;
 pub use testing::faulty_store::StoreFaults;
+pub use threads::is_in_direct_call;

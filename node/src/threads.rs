@@ -41,8 +41,9 @@ use std::{
 };
 
 use atoll_ring::Partition;
+pub use atoll_transport::threads::is_in_direct_call;
 pub(crate) use atoll_transport::threads::{PerThread, index, runtime};
-use atoll_transport::threads::{RequestThreads, is_in_direct_call, request_thread_count};
+use atoll_transport::threads::{RequestThreads, request_thread_count};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::{Builder, Handle};
