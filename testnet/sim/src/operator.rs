@@ -428,6 +428,9 @@ impl Operator {
         nodes.sort_by_key(|node| (*node < first, *node));
         let mut response = None;
         for via in nodes {
+            if would_elect_non_voter(&world.borrow(), via) {
+                continue;
+            }
             response = self.send_to(world, command, via).await;
             let is_not_leader = |reply: &Reply| matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen);
             if !response.as_ref().is_some_and(is_not_leader) {
@@ -503,6 +506,12 @@ fn members_in(view: &View, datacenter: Datacenter) -> DatacenterMembers {
         joining: in_state(MemberState::Joining),
         replicas: view.datacenter_id(datacenter).map_or(0, |id| view.replicas_in(id)),
     }
+}
+
+/// Returns true if a proposal would make a node the leader that Raft cannot elect. Without a
+/// leader, the simulated log elects the next proposer, even one that no other member knows yet.
+fn would_elect_non_voter(world: &SimWorld, via: NodeId) -> bool {
+    world.cluster.log.leader().is_none() && !world.cluster.head().voters().contains(&via)
 }
 
 /// Returns true if any move is in progress or planned.
