@@ -2,7 +2,8 @@
 //!
 //! The gateway still opens a QUIC connection, which authenticates it and ends at a drain or a
 //! revocation. Both ends derive a name from the TLS session (RFC 5705), under which the node offers
-//! two replacements for the request channel. They have the same checks and limits as that channel.
+//! two replacements for the request channel. Both have its checks and its limit on requests in
+//! flight. A direct call has no frame, and therefore reserves no memory for one.
 //!
 //! - A read that needs only the local replica is a [direct call](DirectCaller) of the handler.
 //! - Any other request waits for the disk or for other nodes, whose events arrive on the node's
