@@ -137,8 +137,7 @@ fn writes_on_both_sides_of_a_partition_merge_and_are_visible_to_their_connection
     let (mut ann, mut ben) = (gateway.client(), gateway.client());
     ann.check(&[("ATOLL.USE w all", "+OK"), ("SADD s a b", ":2"), ("HSET h n 10 f 1", ":2")]);
     // If n2 also acknowledged a write, the read via n3 would need two owners.
-    testnet.ok(&["testnet", "fault", "add", "isolate", "n2"]);
-    testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
+    testnet.ok(&["testnet", "fault", "add", "partition", "n1", "n2", "n3"]);
     ann.check(&[
         ("ATOLL.USE via n1 r 1 w 1", "+OK"),
         ("SADD s a c", ":1"),
