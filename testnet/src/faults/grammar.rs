@@ -48,6 +48,7 @@ NODES is a comma-separated list of n3, all, minority, majority, a datacenter, zo
 owners-of:KEY. `isolate eu` cuts the nodes and clients of datacenter eu off from all other nodes.
 LINKS is NODES (all their links) or NODES NODES (the links between them) [default: all links].
 `in` and `out` restrict a fault to the traffic to or from the first NODES.
+A fault that cuts links replaces the previous cut; use `partition` for more than two groups.
 Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repeat it.";
 
 /// Parses a fault and its optional schedule.
