@@ -214,9 +214,10 @@ impl Fixture {
     }
 
     /// Writes distinct rows as fast as possible, and then reads them from the feed. Duplicates are
-    /// counted as the nodes send them, before a follower would drop any.
+    /// counted twice: as the nodes send them, and as a follower returns them.
     async fn measure_drain(&self) -> Result<(), RequestError> {
-        let (mut cursor, started_at) = (self.feed_end().await?, Instant::now());
+        let start = self.feed_end().await?;
+        let (mut cursor, started_at) = (start.clone(), Instant::now());
         let writer = async |key| {
             for row in 0..DRAINED_ROWS / KEYS {
                 self.put("feed", key, row).await?;
@@ -234,11 +235,20 @@ impl Fixture {
                 break;
             }
         }
-        let duplicates = 100.0 * (delivered as f64 / f64::from(DRAINED_ROWS) - 1.0);
         let drain_rate = rate(started_at);
-        println!(
-            "feed: {put_rate:.0} puts/s, {drain_rate:.0} changes/s, {duplicates:.2}% duplicates"
-        );
+        let (mut follower, mut returned) =
+            (self.client.follow(&filter, Some(start), &options("feed")), 0);
+        loop {
+            let page = follower.next().await?;
+            returned += page.changes.len();
+            if page.caught_up {
+                break;
+            }
+        }
+        let [sent, returned] =
+            [delivered, returned].map(|rows| 100.0 * (rows as f64 / f64::from(DRAINED_ROWS) - 1.0));
+        println!("feed: {put_rate:.0} puts/s, {drain_rate:.0} changes/s");
+        println!("feed: {sent:.2}% duplicates from the nodes, {returned:.2}% from a follower");
         Ok(())
     }
 
