@@ -108,6 +108,20 @@ async fn removed_testnet_is_restored_from_a_backup_taken_under_load() {
     testnet.ok(&["cluster", "alter", "n2", "--weight", "2", "--yes", "--wait"]);
 }
 
+/// The testnet lists a node that was removed with `cluster leave` until the next `testnet up`.
+#[test]
+fn testnet_is_restored_from_a_backup_taken_after_a_node_left() {
+    let testnet = ProcessTestnet::up_with_partitions(4, 30_800, 16);
+    let (_dir, backup) = backup_location();
+    testnet.ok(&["put", "key", "value", "-w", "all"]);
+    testnet.ok(&["cluster", "leave", "n3", "--yes", "--wait"]);
+    testnet.until_ok(&["cluster", "backup", path(&backup)]);
+    testnet.ok(&["testnet", "down"]);
+    testnet.ok(&["cluster", "restore", path(&backup), "--set-aside"]);
+    testnet.ok(&["testnet", "up"]);
+    assert!(testnet.until_ok(&["get", "key", "-o", "plain"]).contains("value"));
+}
+
 #[test]
 fn restored_node_catches_up_with_writes_made_after_the_backup() {
     let testnet = ProcessTestnet::up(3, 30_200);

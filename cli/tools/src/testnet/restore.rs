@@ -99,7 +99,15 @@ fn check_nodes(
         }
         Ok(config)
     };
-    testnet.nodes().into_iter().map(check_node).collect()
+    remaining_nodes(testnet, set).into_iter().map(check_node).collect()
+}
+
+/// Returns the nodes of the testnet without those that left the ring before the backup. The testnet
+/// lists a node that was removed with `atoll cluster leave` until its next start.
+fn remaining_nodes(testnet: &Testnet, set: &BackupSet) -> Vec<TestnetNode> {
+    let mut nodes = testnet.nodes();
+    nodes.retain(|node| set.view().removal_epoch(node.id).is_none());
+    nodes
 }
 
 /// Fails if the testnet is running or does not match the backup.
@@ -120,7 +128,8 @@ fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult<()> {
             );
         }
     }
-    let current_nodes: Vec<NodeId> = testnet.nodes().iter().map(|node| node.id).collect();
+    let current_nodes: Vec<NodeId> =
+        remaining_nodes(testnet, set).iter().map(|node| node.id).collect();
     let backup_nodes: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
     if current_nodes != backup_nodes {
         let message = format!("the membership of testnet {name} has changed since the backup");
