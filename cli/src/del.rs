@@ -92,7 +92,12 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
             count => print_deleted(&args.key.key, count, format),
         };
     }
-    let deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
+    let mut deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
+    let is_sorted = async || session.bucket().await.is_ok_and(|it| it.layout.sorted);
+    if is_whole_key && deleted.is_err() && is_sorted().await {
+        let hint = "use --sort for one row, --from, --to or --prefix for a range, or --all";
+        deleted = deleted.map_err(|failed| failed.hint(hint));
+    }
     session.close().await;
     put::print_write_result(
         "atoll.del/v1",

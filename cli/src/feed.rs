@@ -14,6 +14,7 @@ use atoll_pki::files;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
+use rustix::fs::Access;
 
 use crate::{
     exit::{CliError, CliResult, Exit},
@@ -82,7 +83,12 @@ pub struct ChangesArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: ChangesArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(
+    mut args: ChangesArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    args.cursor = args.cursor.as_deref().map(resolve_cursor_file).transpose()?;
     let cursor = args.cursor.as_deref().map(load_cursor).transpose()?.flatten();
     let client = connect(cluster).await?;
     // On a terminal, the changes themselves show the progress.
@@ -151,6 +157,22 @@ async fn print_pages(
         count += page.changes.len();
         progress.set_message(format!("{count} changes"));
     }
+}
+
+/// Returns the file that `path` names after following symbolic links, even if it does not exist
+/// yet. Fails if the file could not be replaced, so that no page is printed without a saved cursor.
+fn resolve_cursor_file(path: &Path) -> CliResult<PathBuf> {
+    const LINKS_MAX: usize = 40; // A cycle is reported when the file is read.
+    let follow = |link: &PathBuf| Some(files::parent_dir(link).join(fs::read_link(link).ok()?));
+    let chain = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX);
+    let file = chain.last().unwrap_or_else(|| path.to_owned());
+    let dir = files::parent_dir(&file);
+    rustix::fs::access(dir, Access::WRITE_OK).map_err(|error| {
+        let (path, dir) = (path.display(), dir.display());
+        CliError::refused(format!("cannot write the cursor file {path} in {dir}: {error}"))
+            .hint("name a file in a writable directory")
+    })?;
+    Ok(file)
 }
 
 fn load_cursor(path: &Path) -> CliResult<Option<Bytes>> {
