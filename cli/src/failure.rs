@@ -165,6 +165,8 @@ fn advice(request_class: RequestClass, error: &RequestError) -> (Exit, Option<St
         | RequestError::NoSuchNode { .. } => (Exit::Refused, String::new()),
     };
     let may_be_applied = request_class.writes() && error.effect() != WriteEffect::NotApplied;
+    // `Refused` promises that nothing was changed, which is false if an earlier step succeeded.
+    let exit = if may_be_applied && exit == Exit::Refused { Exit::Other } else { exit };
     let retry = if may_be_applied { retry_advice(request_class) } else { "" };
     let parts: Vec<&str> = [&hint, retry].into_iter().filter(|part| !part.is_empty()).collect();
     (exit, (!parts.is_empty()).then(|| parts.join("; ")))

@@ -58,7 +58,7 @@ pub enum LogCommand {
     Trim {
         #[command(flatten)]
         selector: LogSelector,
-        /// Number of the first entry to keep
+        /// Number of the first entry to keep; one more than the last entry deletes all entries
         before: u64,
     },
 }
@@ -105,10 +105,7 @@ pub async fn run(
         }
         LogCommand::Read { range, .. } => read(&log, range, format).await,
         LogCommand::Follow { range, .. } => follow(&log, range, format).await,
-        LogCommand::Trim { before, .. } => log
-            .trim(*before)
-            .await
-            .map_err(|error| receipt::failure(RequestClass::StrongWrite, &error)),
+        LogCommand::Trim { before, .. } => trim(&log, *before, format).await,
     };
     client.close().await;
     result
@@ -147,6 +144,15 @@ async fn append(
     let document = object! { schema: "atoll.log-append/v1", number };
     output::print_result(format, &document, number, format!("appended as entry {number}"));
     stdio::check_output(format!("appended as entry {number}"))
+}
+
+async fn trim(log: &Log<'_>, before: u64, format: OutputFormat) -> CliResult<()> {
+    let deleted = log.trim(before).await;
+    let deleted = deleted.map_err(|error| receipt::failure(RequestClass::StrongWrite, &error))?;
+    let summary = format!("deleted {deleted} {}", if deleted == 1 { "entry" } else { "entries" });
+    let document = object! { schema: "atoll.log-trim/v1", before, deleted };
+    output::print_result(format, &document, deleted, format!("OK: {summary}"));
+    stdio::check_output(summary)
 }
 
 async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {

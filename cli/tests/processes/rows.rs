@@ -133,6 +133,7 @@ fn strong_rows_support_transactions_watches_and_snapshots() {
     assert_eq!(seats.json("watch hall --sort 2 --count 1")["text"], "ben");
     assert_eq!(seats.plain("range hall --snapshot"), "1\tann\n2\tben\n");
     seats.fails("range hall --snapshot --limit 1", 2, "snapshot");
+    seats.fails("del hall", 2, "or --all");
     assert_eq!(seats.plain("del hall --all"), "2\n");
 }
 
@@ -147,6 +148,59 @@ fn range_delete_of_a_log_is_refused() {
     assert_eq!(logs.plain("log read jobs"), entries);
     logs.plain("tx -e 'put quote 7 --sort high' -e 'put quote 5 --sort last'");
     assert_eq!(logs.plain("del quote --all"), "2\n");
+}
+
+#[test]
+fn ordinary_rows_in_the_key_of_a_log_do_not_affect_it() {
+    let logs = CommandBucket::create(ProcessTestnet::shared(3), "rows-mixed", "strong --sorted");
+    for sort_key in ["first", "gaps", "high", "log-end"] {
+        logs.plain(&format!("put jobs 7 --sort {sort_key}"));
+        logs.plain(&format!("put prices 7 --sort {sort_key}"));
+    }
+    assert_eq!(logs.plain("log append jobs one"), "1\n");
+    assert_eq!(logs.plain("log read jobs"), "1\tone\n");
+    assert_eq!(logs.plain("del prices --all"), "4\n");
+}
+
+#[test]
+fn append_that_fails_after_writing_its_entry_reports_an_unknown_effect() {
+    let logs = CommandBucket::create(ProcessTestnet::shared(3), "rows-damaged", "strong --sorted");
+    logs.plain("log append jobs one");
+    logs.plain("put jobs text --sort atoll/log/first");
+    logs.fails("log read jobs", 2, "log `jobs`: its row `atoll/log/first`");
+    logs.fails("log append jobs two", 1, "written at offset 2");
+    logs.plain("del jobs --sort atoll/log/first");
+    logs.plain("log append jobs three");
+    assert_eq!(logs.plain("log read jobs"), "1\tone\n2\ttwo\n3\tthree\n");
+}
+
+#[test]
+fn trim_reports_the_deleted_entries_and_refuses_an_offset_beyond_the_end() {
+    let logs = CommandBucket::create(ProcessTestnet::shared(3), "rows-trim", "strong --sorted");
+    for entry in ["one", "two", "three"] {
+        logs.plain(&format!("log append jobs {entry}"));
+    }
+    logs.fails("log trim jobs 5", 2, "ends at offset 3");
+    logs.fails("log trim misspelled 2", 2, "has no entries");
+    let expected = json!({"schema": "atoll.log-trim/v1", "before": 3, "deleted": 2});
+    assert_eq!(logs.json("log trim jobs 3"), expected);
+    assert_eq!(logs.plain("log trim jobs 3"), "0\n");
+    assert_eq!(logs.plain("log trim jobs 4"), "1\n");
+}
+
+#[test]
+fn feed_cursor_file_is_checked_first_and_written_through_a_symbolic_link() {
+    let pages = CommandBucket::create(ProcessTestnet::shared(3), "rows-feed", "lww --feed");
+    let dir = tempfile::tempdir().expect("a directory");
+    let changes = |file: &str| format!("changes --cursor {}/{file}", dir.path().display());
+    pages.plain("put home 1 -w all");
+    let refused = pages.run(&changes("missing/cursor"));
+    assert!(refused.code == 2 && refused.stdout.is_empty(), "{refused:?}");
+
+    std::os::unix::fs::symlink("target", dir.path().join("link")).expect("a writable directory");
+    assert!(pages.plain(&changes("link")).starts_with("put\thome\t1\n"));
+    assert!(dir.path().join("link").is_symlink() && dir.path().join("target").is_file());
+    assert_eq!(dir.path().read_dir().expect("a directory").count(), 2);
 }
 
 #[test]

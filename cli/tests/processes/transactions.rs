@@ -161,7 +161,7 @@ fn log_reader_skips_entry_of_crashed_writer() {
     };
     assert_eq!(log(&["append", "orders", "one"]).trim(), "1");
     // simulates a writer that reserved a number and crashed
-    testnet.ok(&["counter", "incr", "orders", "--sort", "log-end", "--bucket", "logs"]);
+    testnet.ok(&["counter", "incr", "orders", "--sort", "atoll/log/end", "--bucket", "logs"]);
     assert_eq!(log(&["append", "orders", "three"]).trim(), "3");
     assert_eq!(log(&["read", "orders"]), "1\tone\n3\tthree\n");
     assert_eq!(log(&["follow", "orders", "--after", "1", "--count", "1"]), "3\tthree\n");

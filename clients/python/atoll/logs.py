@@ -62,9 +62,13 @@ class Log:
         path = self._url()
         return EventStream(self._transport, path, after, timeout, _entry, restarts_if_lost=False)
 
-    def trim(self, before: int) -> None:
-        """Deletes the entries before an offset."""
-        self._transport.request("DELETE", self._url(before=integer(before)), "atoll.log-trim/")
+    def trim(self, before: int) -> int:
+        """Deletes the entries before an offset and returns their number.
+
+        An offset that is more than one beyond the last entry is refused.
+        """
+        url = self._url(before=integer(before))
+        return int(self._transport.request("DELETE", url, "atoll.log-trim/").document["deleted"])
 
     def _url(self, **query: object) -> str:
         return key_url(self._bucket, "logs", self.name, query)

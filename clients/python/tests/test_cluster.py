@@ -401,7 +401,7 @@ class ClientTest(unittest.TestCase):
         client, _ = self.through_proxy(lambda exchange: exchange.forward(self.url))
         with client.bucket("logs").log("orders").follow(entries[0].offset, timeout=60) as stream:
             self.assertEqual([next(stream), next(stream)], entries[1:])
-        log.trim(entries[2].offset)
+        self.assertEqual(log.trim(entries[2].offset), 2)
         self.assertEqual(list(log.read()), entries[2:])
         self.assertRaises(atoll.PositionTrimmedError, list, log.read(entries[0].offset))
         self.assertRaises(atoll.PositionLostError, next, log.follow(1000))

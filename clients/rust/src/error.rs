@@ -145,7 +145,12 @@ impl RequestError {
             return self;
         }
         let plural = if rows == 1 { "" } else { "s" };
-        let progress = format!("the range delete has deleted {rows} other row{plural}");
+        self.after_partial_write(&format!("the range delete has deleted {rows} other row{plural}"))
+    }
+
+    /// Converts the error of one step of an operation whose other steps have changed data, as
+    /// described by `progress`. The effect becomes unknown.
+    pub(crate) fn after_partial_write(self, progress: &str) -> Self {
         match self {
             RequestError::Failed(mut failure) => {
                 let cause = failure.detail.replace("nothing was changed", "the row was kept");

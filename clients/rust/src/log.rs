@@ -5,20 +5,20 @@
 //! therefore see the same entries at the same offsets, and they never write or wait for a writer.
 //!
 //! ```text
-//!   00…012   an entry, under its offset in 20 digits; deleted if it was trimmed or never written
-//!   first    the offset before which entries were trimmed
-//!   gaps     ranges of offsets that were skipped, one `FROM TO` per line
-//!   high     the high watermark, negated
-//!   log-end  the last offset that was allocated
-//!   op-ID    the offset that the append with this operation ID has written
+//!   00…012           an entry, under its offset in 20 digits; deleted if trimmed or never written
+//!   atoll/log/end    the last offset that was allocated
+//!   atoll/log/first  the offset before which entries were trimmed
+//!   atoll/log/gaps   ranges of offsets that were skipped, one `FROM TO` per line
+//!   atoll/log/high   the high watermark, negated
+//!   atoll/log/op-ID  the offset that the append with this operation ID has written
 //! ```
 //!
 //! An offset is never used for two entries. After an event that may have lost entries, the
 //! cluster's minimum revision ([`MinRevision`]) is above all offsets issued so far. The next append
-//! finds `log-end` below that minimum, moves it above, and records the gap. A reader whose
+//! finds `end` below that minimum, moves it above, and records the gap. A reader whose
 //! position is inside a gap has seen entries that are lost, and gets [`ErrorCode::PositionLost`].
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{collections::BTreeMap, fmt, ops::RangeInclusive};
 
 use atoll_wire::limits::ROWS_MAX;
 use bytes::Bytes;
@@ -26,8 +26,8 @@ use bytes::Bytes;
 pub(crate) use self::append::AppendGroups;
 use self::layout::{Gap, Layout};
 use crate::{
-    Client, ErrorCode, Options, Range, RangeContent, ReadReply, ReadValue, RequestError, Row, Ttl,
-    bucket::MinRevision,
+    Client, ErrorCode, Options, Range, RangeContent, ReadReply, ReadValue, RequestError, Row,
+    RowValue, Ttl, bucket::MinRevision,
 };
 
 mod append;
@@ -36,8 +36,13 @@ mod layout;
 /// The number of entries that are checked or deleted in one batch.
 const BATCH_SIZE: u64 = 100;
 
-/// The sort key of the last allocated offset. This row also identifies its key as a log.
-const LOG_END: &str = "log-end";
+// The sort keys of the control rows. Their prefix is reserved, so that they do not collide with an
+// application's rows. The row `END` also identifies its key as a log.
+const END: &str = "atoll/log/end";
+const FIRST: &str = "atoll/log/first";
+const GAPS: &str = "atoll/log/gaps";
+const HIGH: &str = "atoll/log/high";
+const OPERATION_PREFIX: &str = "atoll/log/op-";
 
 /// A handle to a log; see [`Client::log`].
 pub struct Log<'a> {
@@ -101,11 +106,11 @@ impl Client {
         key: &[u8],
         options: &Options,
     ) -> Result<(), RequestError> {
-        if revisioned_value(&self.read(Row::new(key, LOG_END), options).await?)?.1.is_none() {
+        if revisioned_value(&self.read(Row::new(key, END), options).await?)?.1.is_none() {
             return Ok(());
         }
         let detail = format!(
-            "cannot delete a range of `{}`: it is a log (it has the row `{LOG_END}`), whose readers \
+            "cannot delete a range of `{}`: it is a log (it has the row `{END}`), whose readers \
              would miss entries; remove them with `atoll log trim`",
             String::from_utf8_lossy(key)
         );
@@ -203,12 +208,9 @@ impl Log<'_> {
                 continue;
             }
             let entries = page.rows.iter().map(|row| {
-                let number = std::str::from_utf8(&row.sort_key).ok()?.parse().ok()?;
-                let value = row.bytes().filter(|_| row.sort_key == sort_key(number))?.clone();
-                Some(LogEntry { number, value })
+                parse_entry(row).ok_or_else(|| self.invalid_row(row.sort_key.escape_ascii()))
             });
-            let entries = entries.collect::<Option<_>>().ok_or_else(invalid_log_error)?;
-            return Ok((entries, page.next.is_none()));
+            return Ok((entries.collect::<Result<_, _>>()?, page.next.is_none()));
         }
     }
 
@@ -217,13 +219,13 @@ impl Log<'_> {
     /// # Errors
     /// See [`Log::read`]. It is safe to retry.
     pub async fn wait(&self, mut after: u64, max: usize) -> Result<LogPage, RequestError> {
-        let high = self.client.record_key(self.key("high"), &self.options).await?;
+        let high = self.client.record_key(self.key(HIGH), &self.options).await?;
         let mut watermarks = self.client.watch(&high, None, &self.options);
         loop {
             let high = match watermarks.next().await {
                 // The watermark was rolled back. The next one shows whether `after` is still valid.
                 Err(error) if error.code() == Some(ErrorCode::PositionLost) => continue,
-                reply => parse_number(&reply?, -1)?.1,
+                reply => self.parse_number(HIGH, &reply?)?.1,
             };
             // A watch may lag behind a watermark that this reader has seen.
             let layout = match high < after {
@@ -238,40 +240,72 @@ impl Log<'_> {
         }
     }
 
-    /// Deletes all entries before the offset `before`.
+    /// Deletes all entries before the offset `before`, and returns their number. Concurrent trims
+    /// may count an entry twice.
     ///
     /// # Errors
-    /// See [`RequestError`]. It is safe to retry.
-    pub async fn trim(&self, before: u64) -> Result<(), RequestError> {
+    /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::BadOperation`] and deletes
+    /// nothing if `before` is more than one beyond the last offset.
+    pub async fn trim(&self, before: u64) -> Result<u64, RequestError> {
+        let (layout, _) = self.layout().await?;
+        let end = before.saturating_sub(1);
+        if end > layout.last {
+            let cause = match layout.last {
+                0 => "it has no entries. Check the name".into(),
+                last => format!("it ends at offset {last}. Use {} to delete all entries", last + 1),
+            };
+            let detail =
+                format!("cannot trim the log `{}` before offset {before}: {cause}", self.name);
+            return Err(RequestError::refused(ErrorCode::BadOperation, detail));
+        }
         // `first` moves before a batch is deleted, so that no reader mistakes a trimmed entry
         // for an unused offset. An interrupted trim may therefore have left its last batch behind.
-        let (layout, _) = self.layout().await?;
-        self.delete(layout.trimmed.saturating_sub(BATCH_SIZE) + 1..=layout.trimmed).await?;
-        let end = before.saturating_sub(1).min(layout.last);
+        let last_batch = layout.trimmed.saturating_sub(BATCH_SIZE) + 1..=layout.trimmed;
+        let mut deleted = self.delete(last_batch).await?;
+        let mut has_moved = false;
         loop {
-            let (layout, [first_revision, _]) = self.layout().await?;
-            let offsets = layout.next(layout.trimmed, BATCH_SIZE);
-            let offsets = *offsets.start()..=end.min(*offsets.end());
-            if offsets.is_empty() {
-                return Ok(());
-            }
-            let (key, first) = (self.key("first"), (offsets.end() + 1).to_string());
-            match self.client.compare_and_set(&key, first_revision, first, &self.options).await {
-                Ok(_) => self.delete(offsets).await?,
-                Err(error) if error.revision().is_some() => {} // A concurrent trim.
+            match self.trim_batch(end, &mut has_moved).await {
+                Ok(Some(count)) => deleted += count,
+                Ok(None) => return Ok(deleted),
+                Err(error) if has_moved => {
+                    return Err(error.after_partial_write("the log was partly trimmed"));
+                }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Deletes the entries in a range that are not deleted yet.
-    async fn delete(&self, offsets: RangeInclusive<u64>) -> Result<(), RequestError> {
+    /// Trims the next batch of offsets up to `end`, and returns the number of deleted entries, or
+    /// `None` if no offset remains. Sets `has_moved` once the trim point has moved.
+    async fn trim_batch(
+        &self,
+        end: u64,
+        has_moved: &mut bool,
+    ) -> Result<Option<u64>, RequestError> {
+        let (layout, [first_revision, _]) = self.layout().await?;
+        let offsets = layout.next(layout.trimmed, BATCH_SIZE);
+        let offsets = *offsets.start()..=end.min(*offsets.end());
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let (key, first) = (self.key(FIRST), (offsets.end() + 1).to_string());
+        match self.client.compare_and_set(&key, first_revision, first, &self.options).await {
+            Ok(_) => *has_moved = true,
+            Err(error) if error.revision().is_some() => return Ok(Some(0)), // A concurrent trim.
+            Err(error) => return Err(error),
+        }
+        self.delete(offsets).await.map(Some)
+    }
+
+    /// Deletes the offsets in a range that are not deleted yet. Returns how many held an entry.
+    async fn delete(&self, offsets: RangeInclusive<u64>) -> Result<u64, RequestError> {
         let mut entries = self.entries(offsets).await?;
+        let count = entries.iter().filter(|(_, (_, value))| value.is_some()).count() as u64;
         entries.retain(|(_, (revision, value))| *revision == 0 || value.is_some());
         let deletes = entries.into_iter().map(|(offset, _)| async move {
             self.client.delete(self.key(&sort_key(offset)), None, &self.options).await
         });
-        futures_util::future::try_join_all(deletes).await.map(drop)
+        futures_util::future::try_join_all(deletes).await.map(|_| count)
     }
 
     /// Reads the entries at the given offsets, each with its offset.
@@ -299,7 +333,7 @@ impl Log<'_> {
     }
 
     async fn high_watermark(&self) -> Result<u64, RequestError> {
-        Ok(parse_number(&self.client.read(self.key("high"), &self.options).await?, -1)?.1)
+        Ok(self.parse_number(HIGH, &self.client.read(self.key(HIGH), &self.options).await?)?.1)
     }
 
     /// Reads the layout up to the high watermark. Also returns the revisions of `first` and
@@ -310,18 +344,44 @@ impl Log<'_> {
     }
 
     async fn layout_with(&self, last: u64) -> Result<(Layout, [u64; 2]), RequestError> {
-        let keys = ["first", "gaps"].map(|name| self.key(name).into());
+        let keys = [FIRST, GAPS].map(|name| self.key(name).into());
         let found = self.client.read_many(&keys, &self.options).await;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let ((first_revision, first), (gaps_revision, gaps)) =
-            (parse_number(&found[0], 1)?, revisioned_value(&found[1])?);
-        let gaps = Gap::decode(&gaps.unwrap_or_default()).ok_or_else(invalid_log_error)?;
+            (self.parse_number(FIRST, &found[0])?, revisioned_value(&found[1])?);
+        let gaps = Gap::decode(&gaps.unwrap_or_default()).ok_or_else(|| self.invalid_row(GAPS))?;
         Ok((Layout::new(first, last, gaps), [first_revision, gaps_revision]))
     }
 
     fn key(&self, sort_key: &str) -> Row {
         Row::new(&self.name, sort_key)
     }
+
+    /// Returns the revision of a control row and the offset that it holds, or 0 if it has no value.
+    fn parse_number(&self, row: &str, reply: &ReadReply) -> Result<(u64, u64), RequestError> {
+        let (revision, value) = revisioned_value(reply)?;
+        let Some(value) = value else { return Ok((revision, 0)) };
+        let sign = if row == HIGH { -1 } else { 1 };
+        let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<i64>().ok());
+        let offset = number.and_then(|number| number.checked_mul(sign)?.try_into().ok());
+        Ok((revision, offset.ok_or_else(|| self.invalid_row(row))?))
+    }
+
+    fn invalid_row(&self, sort_key: impl fmt::Display) -> RequestError {
+        let detail = format!(
+            "cannot use the log `{}`: its row `{sort_key}` was written by something other than the \
+             log. Inspect the key with `atoll range`, and restore or delete that row",
+            self.name
+        );
+        RequestError::refused(ErrorCode::WrongKind, detail)
+    }
+}
+
+/// Returns the entry in a row, or `None` if the sort key is not an offset.
+fn parse_entry(row: &RowValue) -> Option<LogEntry> {
+    let number = std::str::from_utf8(&row.sort_key).ok()?.parse().ok()?;
+    let value = row.bytes().filter(|_| row.sort_key == sort_key(number))?.clone();
+    Some(LogEntry { number, value })
 }
 
 /// Returns the sort key of an entry. All of them precede the log's other rows.
@@ -332,26 +392,9 @@ fn sort_key(offset: u64) -> String {
 /// The revision and the value of a strong key.
 type RevisionedValue = (u64, Option<Bytes>);
 
-/// Returns the revision of a strong key and its value times `sign`; no value is 0.
-fn parse_number(reply: &ReadReply, sign: i64) -> Result<(u64, u64), RequestError> {
-    let (revision, value) = revisioned_value(reply)?;
-    let Some(value) = value else { return Ok((revision, 0)) };
-    let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<i64>().ok());
-    Ok((
-        revision,
-        number
-            .and_then(|number| number.checked_mul(sign)?.try_into().ok())
-            .ok_or_else(invalid_log_error)?,
-    ))
-}
-
 fn revisioned_value(reply: &ReadReply) -> Result<RevisionedValue, RequestError> {
     match &reply.value {
         ReadValue::Strong { revision, value, .. } => Ok((*revision, value.clone())),
         other => Err(RequestError::OtherKind(other.kind())),
     }
-}
-
-fn invalid_log_error() -> RequestError {
-    RequestError::Limit("the key of the log has a row that the log did not write".into())
 }

@@ -129,7 +129,7 @@ fn watch_resumes_each_key_separately(testnet: &ProcessTestnet) {
 
 fn reader_passes_failed_and_crashed_writers(testnet: &ProcessTestnet, gateway: &HttpTestClient) {
     let run = |arguments: &[&str]| testnet.run(&[arguments, &["--bucket", "journal"]].concat());
-    let crash = || assert_eq!(run(&["counter", "incr", "jobs", "--sort", "log-end"]).code, 0);
+    let crash = || assert_eq!(run(&["counter", "incr", "jobs", "--sort", "atoll/log/end"]).code, 0);
     gateway.append("jobs", &[], "one");
     gateway
         .request("POST", &format!("{LOGS}jobs"), &[], &[0; 2000])

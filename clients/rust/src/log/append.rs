@@ -18,14 +18,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    BATCH_SIZE, LOG_END, Log, invalid_log_error,
+    BATCH_SIZE, END, GAPS, HIGH, Log, OPERATION_PREFIX,
     layout::{Gap, Layout},
-    parse_number, revisioned_value, sort_key,
+    revisioned_value, sort_key,
 };
 use crate::{
-    ChangeCondition, ErrorCode, Options, RequestError, Ttl,
-    request::check_limits,
-    strong::{into_indeterminate, step_of},
+    ChangeCondition, ErrorCode, Options, RequestError, Ttl, request::check_limits, strong::step_of,
 };
 
 /// The time that a writer waits for the entries before its own. It then seals their offsets.
@@ -109,7 +107,9 @@ impl Log<'_> {
         // Failures here occur after the entry was written.
         while let Err(error) = self.publish(&group, offset).await {
             if attempts == PUBLISH_ATTEMPTS {
-                return Err(into_indeterminate(error));
+                let progress =
+                    format!("the entry was written at offset {offset} and may appear later");
+                return Err(error.after_partial_write(&progress));
             }
             attempts += 1;
         }
@@ -120,7 +120,10 @@ impl Log<'_> {
     async fn write_entry(&self, value: &Bytes, id: Option<u128>) -> Result<u64, RequestError> {
         // The record of an operation is `OFFSET DIGEST`.
         let operation = id.map(|id| {
-            (self.key(&format!("op-{id:032x}")), blake3::hash(value).to_hex()[..16].to_owned())
+            (
+                self.key(&format!("{OPERATION_PREFIX}{id:032x}")),
+                blake3::hash(value).to_hex()[..16].to_owned(),
+            )
         });
         for _ in 0..OFFSETS_MAX {
             if let Some((key, digest)) = &operation
@@ -167,7 +170,8 @@ impl Log<'_> {
         let (_, record) = revisioned_value(&self.client.read(key, &self.options).await?)?;
         let Some(record) = record else { return Ok(None) };
         let fields = std::str::from_utf8(&record).ok().and_then(|text| text.split_once(' '));
-        let (offset, recorded_digest) = fields.ok_or_else(invalid_log_error)?;
+        let invalid = || self.invalid_row(format_args!("{OPERATION_PREFIX}ID"));
+        let (offset, recorded_digest) = fields.ok_or_else(invalid)?;
         if recorded_digest != digest {
             let detail = format!(
                 "cannot append to the log `{}`: the operation ID was used for a different value at \
@@ -176,7 +180,7 @@ impl Log<'_> {
             );
             return Err(RequestError::refused(ErrorCode::OperationIdReused, detail));
         }
-        offset.parse().map(Some).map_err(|_| invalid_log_error())
+        offset.parse().map(Some).map_err(|_| invalid())
     }
 
     /// Allocates an offset and returns it with the revision of the allocation. Returns `None` if
@@ -184,14 +188,15 @@ impl Log<'_> {
     async fn allocate(&self) -> Result<Option<(u64, u64)>, RequestError> {
         let next = Operation::Increment(Increment::Once(1));
         let options = self.only_if(ChangeCondition::AtLeastMinRevision);
-        match self.client.change(self.key(LOG_END), &next, None, &options).await {
+        match self.client.change(self.key(END), &next, None, &options).await {
             Err(error) if error.revision().is_some() => {
                 self.skip_to_min_revision().await.map(|()| None)
             }
             allocated => {
-                let consensus = allocated?.receipt.consensus.ok_or_else(invalid_log_error)?;
+                let consensus =
+                    allocated?.receipt.consensus.ok_or_else(|| self.invalid_row(END))?;
                 let offset = consensus.sum.and_then(|sum| u64::try_from(sum).ok());
-                Ok(Some((offset.ok_or_else(invalid_log_error)?, consensus.revision)))
+                Ok(Some((offset.ok_or_else(|| self.invalid_row(END))?, consensus.revision)))
             }
         }
     }
@@ -254,9 +259,9 @@ impl Log<'_> {
     /// Sets the high watermark unless it is higher. The key stores it negated, so that the
     /// condition "at least" makes this one atomic step, which concurrent writers never repeat.
     async fn raise_high_watermark(&self, offset: u64) -> Result<(), RequestError> {
-        let negated = -i64::try_from(offset).map_err(|_| invalid_log_error())?;
+        let negated = -i64::try_from(offset).map_err(|_| self.invalid_row(END))?;
         let options = self.only_if(ChangeCondition::AtLeast(negated));
-        match self.client.put(self.key("high"), negated.to_string(), None, &options).await {
+        match self.client.put(self.key(HIGH), negated.to_string(), None, &options).await {
             Err(error) if error.revision().is_none() => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -271,26 +276,24 @@ impl Log<'_> {
         }
     }
 
-    /// Moves `log-end` above the minimum revision and records the gap, unless another writer
+    /// Moves the row `END` above the minimum revision and records the gap, unless another writer
     /// does.
     async fn skip_to_min_revision(&self) -> Result<(), RequestError> {
         // The rejected increment took a step above the minimum revision, and this read reports that
         // step.
-        let last = self.client.read(self.key(LOG_END), &self.options).await?;
+        let last = self.client.read(self.key(END), &self.options).await?;
         let step = last.context.as_ref().and_then(|context| step_of(context.as_bytes()));
-        let (last_revision, last) = parse_number(&last, 1)?;
+        let (last_revision, last) = self.parse_number(END, &last)?;
         let high = self.high_watermark().await?;
         let (layout, [_, gaps_revision]) = self.layout_with(last.max(high)).await?;
         // Writers that were rejected at the same time must not each add a gap.
-        let check = self
-            .client
-            .transaction()
-            .check(&self.key(LOG_END), ChangeCondition::AtLeastMinRevision);
+        let check =
+            self.client.transaction().check(&self.key(END), ChangeCondition::AtLeastMinRevision);
         match check.commit(&self.options).await {
             Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
             done => return done.map(drop),
         }
-        // If `log-end` has lost changes, gaps and entries beyond it may have survived.
+        // If the row `END` has lost changes, gaps and entries beyond it may have survived.
         let mut from = layout.last.max(layout.gaps.last().map_or(0, |gap| gap.to));
         while let Some((offset, _)) = self
             .entries(from + 1..=from + BATCH_SIZE)
@@ -307,9 +310,9 @@ impl Log<'_> {
         let jump = self
             .client
             .transaction()
-            .put(&self.key(LOG_END), to.to_string())
+            .put(&self.key(END), to.to_string())
             .only_if(ChangeCondition::Revision(last_revision))
-            .put(&self.key("gaps"), Gap::encode(&gaps))
+            .put(&self.key(GAPS), Gap::encode(&gaps))
             .only_if(ChangeCondition::Revision(gaps_revision));
         match jump.commit(&self.options).await {
             Err(error) if error.code() != Some(ErrorCode::ConditionNotMet) => Err(error),

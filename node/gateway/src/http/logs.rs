@@ -46,8 +46,8 @@ pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProbl
     let before = request.query.before.ok_or_else(|| {
         HttpProblem::bad_request("`before` is required: the offset of the first entry to keep")
     })?;
-    log.trim(before).await.map_err(write_problem)?;
-    Ok(document(&object! { schema: "atoll.log-trim/v1", before }))
+    let deleted = log.trim(before).await.map_err(write_problem)?;
+    Ok(document(&object! { schema: "atoll.log-trim/v1", before, deleted }))
 }
 
 /// Handles the GET request for a page or an event stream.
