@@ -244,8 +244,8 @@ impl Log<'_> {
     /// may count an entry twice.
     ///
     /// # Errors
-    /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::BadOperation`] and deletes
-    /// nothing if `before` is more than one beyond the last offset.
+    /// See [`RequestError`]. It is safe to retry. Fails with [`ErrorCode::BadOperation`] and
+    /// deletes nothing if `before` is more than one beyond the last offset.
     pub async fn trim(&self, before: u64) -> Result<u64, RequestError> {
         let (layout, _) = self.layout().await?;
         let end = before.saturating_sub(1);
