@@ -11,7 +11,7 @@
 //! turns in five rounds, with 32 in flight and values of 1 KiB, and the output shows the median of
 //! each.
 
-use std::{cell::Cell, env, error::Error, time::Duration};
+use std::{cell::Cell, env, error::Error, fmt, time::Duration};
 
 use atoll_client::{
     Client, Filter, Kind, Operation, Options, Profile, Range, RequestError, Row, RowChange,
@@ -28,6 +28,7 @@ const IN_FLIGHT: u32 = 32;
 const KEYS: u32 = 64;
 const ROWS: u32 = 100;
 const DRAINED_ROWS: u32 = 1000 * KEYS;
+const COUNTED_SET: Sets = Sets { count: 1, elements: 1000 };
 const LAG_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -42,9 +43,27 @@ enum Work {
     StrongPage,
     CountOf1000Rows,
     BatchOf100Rows,
-    /// An operation on a set with this number of elements.
-    SetAdd(u32),
-    SetContains(u32),
+    SetAdd(Sets),
+    SetContains(Sets),
+}
+
+/// Sets of equal size, among whose elements an operation picks one at random.
+#[derive(Clone, Copy, PartialEq)]
+struct Sets {
+    count: u32,
+    elements: u32,
+}
+
+impl Sets {
+    fn key(self, set: u32) -> String {
+        format!("{self:?}/{set}")
+    }
+}
+
+impl fmt::Debug for Sets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}x{}", self.count, self.elements)
+    }
 }
 
 struct Fixture {
@@ -83,13 +102,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
         CountOf1000Rows,
         BatchOf100Rows,
     ];
-    all.extend([SetAdd, SetContains].into_iter().flat_map(|work| [work(100), work(elements)]));
+    // The last two have the same number of elements in total, so caches help them equally.
+    let sets = [(1, 100), (elements.div_ceil(100), 100), (1, elements)]
+        .map(|(count, elements)| Sets { count, elements });
+    all.extend([SetAdd, SetContains].into_iter().flat_map(|work| sets.map(work)));
     let known: Vec<_> = all.iter().map(|work| format!("{work:?}")).chain(["feed".into()]).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
         return Err(format!("unknown operation {name}; use {}", known.join(", ")).into());
     }
     all.retain(|work| is_selected(&format!("{work:?}")));
-    fixture.load(elements).await?;
+    fixture.load_buckets().await?;
+    for sets in sets.into_iter().chain([COUNTED_SET]) {
+        fixture.load_sets(sets).await?;
+    }
     let mut samples = vec![Vec::new(); all.len()];
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
@@ -100,7 +125,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     samples.iter_mut().for_each(|samples| samples.sort_by(f64::total_cmp));
     let medians: Vec<f64> = samples.iter().map(|samples| samples[ROUNDS / 2]).collect();
     for (work, micros) in all.iter().zip(&medians) {
-        print!("{:24} {micros:8.1} µs", format!("{work:?}"));
+        print!("{:26} {micros:8.1} µs", format!("{work:?}"));
         for (unit, name) in [(Get, "gets"), (Put, "puts")] {
             if let Some(index) = all.iter().position(|work| *work == unit) {
                 print!(" {:7.2} {name}", micros / medians[index]);
@@ -121,7 +146,7 @@ fn median(mut samples: Vec<Duration>) -> Duration {
 }
 
 impl Fixture {
-    async fn load(&self, elements: u32) -> Result<(), RequestError> {
+    async fn load_buckets(&self) -> Result<(), RequestError> {
         for (bucket, kind, layout) in [
             ("plain", Kind::Lww, Layout::default()),
             ("sorted", Kind::Lww, Layout::sorted()),
@@ -137,16 +162,21 @@ impl Fixture {
                 try_join_all((0..ROWS).map(|row| self.put(bucket, key, row))).await?;
             }
         }
-        for size in [100, 1000, elements] {
-            let last = Range::prefix(name(size - 1));
-            if !self.client.range(name(size), &last, &options("set")).await?.rows.is_empty() {
-                continue; // An earlier run has loaded the set.
-            }
-            eprintln!("loading a set of {size} elements");
-            for first in (0..size).step_by(1000) {
+        Ok(())
+    }
+
+    async fn load_sets(&self, sets: Sets) -> Result<(), RequestError> {
+        let (Sets { count, elements }, options) = (sets, options("set"));
+        let last = Range::prefix(name(elements - 1));
+        if !self.client.range(sets.key(count - 1), &last, &options).await?.rows.is_empty() {
+            return Ok(()); // An earlier run has loaded the sets.
+        }
+        eprintln!("loading {count} set(s) of {elements} elements");
+        for set in 0..count {
+            for first in (0..elements).step_by(1000) {
                 let add = |element| RowChange::new(name(element), Operation::Enable);
-                let changes: Vec<_> = (first..size.min(first + 1000)).map(add).collect();
-                self.client.batch(name(size), &changes, &options("set")).await?;
+                let changes: Vec<_> = (first..elements.min(first + 1000)).map(add).collect();
+                self.client.batch(sets.key(set), &changes, &options).await?;
             }
         }
         Ok(())
@@ -167,7 +197,9 @@ impl Fixture {
             assert_eq!(page.rows.len(), ROWS as usize, "every key fills a page");
             Ok(())
         };
-        let element = |size| Row::new(name(size), name(random_range(0..size)));
+        let element = |sets: Sets| {
+            Row::new(sets.key(random_range(0..sets.count)), name(random_range(0..sets.elements)))
+        };
         match work {
             Work::Get => client.get(&name(key * ROWS + row), &options("plain")).await.map(drop),
             Work::Put => self.put("plain", key, row).await,
@@ -177,18 +209,18 @@ impl Fixture {
             Work::ReversePage => page("sorted", Range::all().reverse()).await,
             Work::StrongPage => page("strong", Range::all()).await,
             Work::CountOf1000Rows => {
-                client.count(name(1000), &Range::all(), &options("set")).await.map(drop)
+                client.count(COUNTED_SET.key(0), &Range::all(), &options("set")).await.map(drop)
             }
             Work::BatchOf100Rows => {
                 let changes: Vec<_> =
                     (0..ROWS).map(|row| RowChange::put(name(row), "a small value")).collect();
                 client.batch(name(KEYS + key), &changes, &options("sorted")).await.map(drop)
             }
-            Work::SetAdd(size) => client
-                .change(element(size), &Operation::Enable, None, &options("set"))
+            Work::SetAdd(sets) => client
+                .change(element(sets), &Operation::Enable, None, &options("set"))
                 .await
                 .map(drop),
-            Work::SetContains(size) => client.read(element(size), &options("set")).await.map(drop),
+            Work::SetContains(sets) => client.read(element(sets), &options("set")).await.map(drop),
         }
     }
 
