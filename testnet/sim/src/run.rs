@@ -599,7 +599,12 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
         ));
     }
     if let Some(node) = cluster.corrupt_node() {
-        return Some(format!("the corrupt files of {node} are not repaired"));
+        let state = cluster.status(node).map_or("it is down".into(), |status| {
+            let (partitions, keys) = (status.unverified_partitions, status.unverified_keys);
+            let ranges = status.quarantined_ranges;
+            format!("unverified: {partitions} partitions, {keys} keys and {ranges} ranges")
+        });
+        return Some(format!("the corrupt files of {node} are not repaired; {state}"));
     }
     let stable_states = [MemberState::Active, MemberState::Joining];
     if let Some(member) =
