@@ -7,12 +7,15 @@
 //! orphaned. Counter reservations are never deleted, so that no counter is assigned twice even if
 //! the partition returns.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, Partition, Replication};
 use atoll_wire::{AckLevel, Channel, CoverageRequest, ReplicateRequest, Reply, Request};
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::{
+    future::select,
+    stream::{self, StreamExt as _},
+};
 
 use crate::{
     cluster::Cluster,
@@ -46,6 +49,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval at which all partitions are rescanned, including those believed to be clean.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Delay before all partitions are rescanned after corruption, so that a burst causes one scan.
+const CORRUPTION_DELAY: Duration = Duration::from_secs(2);
+
 /// A data row key and the digest of its record.
 type DigestedRow = (Bytes, [u8; 16]);
 
@@ -55,7 +61,8 @@ const SURVEY_BATCH: usize = 64;
 /// Partitions without orphaned rows, with the epoch in which each last changed.
 type CleanPartitions = BTreeMap<Partition, Epoch>;
 
-/// Hands off orphaned rows after each view change. Returns only if storage fails.
+/// Hands off orphaned rows after each view change and after corruption. Returns only if storage
+/// fails.
 pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
     let mut clean = CleanPartitions::new();
     let mut pause = SURVEY_INTERVAL;
@@ -63,6 +70,10 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
         let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable(); // Register before scanning so that no change is missed.
+        // Repairing corruption can reveal rows or quarantined keys in a seemingly clean partition.
+        let key_quarantined = pin!(rebalance.replica.quarantine.added.notified());
+        let ranges_changed = pin!(rebalance.replica.disk.guard().changed.notified());
+        let corruption = select(key_quarantined, ranges_changed);
         // A retry is sequential, because an overloaded owner may have timed out.
         let is_concurrent =
             pause != RETRY_DELAY && distance::has_distant_members(&rebalance.cluster);
@@ -73,7 +84,11 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
             Err(_) => return, // Storage failed; the node is stopping.
         };
         tokio::select! { biased;
-            () = changed => {}
+            _ = corruption => {
+                let _ = tokio::time::timeout(CORRUPTION_DELAY, changed).await;
+                clean.clear();
+            }
+            () = &mut changed => {}
             () = tokio::time::sleep(pause) => if pause == SURVEY_INTERVAL { clean.clear() },
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use atoll_antientropy::{Kind, ReadValue};
 use atoll_node::{
     HintLimits,
-    storage::{Keyspace, Store, memory::MemoryStore, rows},
+    storage::{Keyspace, RowWrite, Store, memory::MemoryStore, rows},
 };
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure, ListRequest, RepairRun, Reply, Request};
@@ -127,6 +127,26 @@ async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
             assert_eq!(first, second, "the trees after damage to {lost:?}");
         }
     }
+}
+
+/// Cleanup finds rows by their digests, so a lost digest hides a row until it has been recomputed.
+#[tokio::test(start_paused = true)]
+async fn rows_of_a_former_owner_are_cleaned_up_after_their_digests_were_lost() {
+    let mut left_behind = Vec::new();
+    for is_corrupt in [false, true] {
+        let cluster = TestCluster::start(4).await;
+        cluster.put(NODES[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+        cluster.settle().await;
+        let (row, node) = (cluster.row("k"), cluster.non_owner("k"));
+        let read = |node| cluster.store(node).get(Keyspace::Data, &row).expect("it is readable");
+        let value = if is_corrupt { Some("corrupt".into()) } else { read(cluster.owners("k")[0]) };
+        let write = RowWrite { space: Keyspace::Data, row: row.clone(), value };
+        cluster.store(node).apply(&[write]).expect("the in-memory store does not fail");
+        cluster.store(node).lose_rows(Keyspace::Digests, b"", None, None);
+        sleep(REPAIR_TIME).await;
+        left_behind.push((read(node).is_some(), cluster.status(node).await.unverified_keys));
+    }
+    assert_eq!(left_behind, [(false, 0); 2]);
 }
 
 /// Each range overlaps one on each other replica, and no key is lost everywhere.
