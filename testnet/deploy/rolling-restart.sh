@@ -34,10 +34,20 @@ head -c 1000000 /dev/urandom >large
 for key in a b c; do on app atoll put "$key" - --timeout 10s <large >out 2>&1 || fail "$(cat out)"; done
 spawn app backup.log atoll cluster backup backup --rate 1
 backup=$last
-has_piece() { [ -n "$(find backup -path '*n2*' -type f 2>/dev/null)" ]; }
-within 30 has_piece || fail "the backup does not start"
+has_piece() { [ -n "$(find "$1" -path '*n2*' -type f 2>/dev/null)" ]; }
+within 30 has_piece backup || fail "the backup does not start"
 restart 2
 wait "$backup" || fail "the backup has failed: $(cat backup.log)"
+
+# A snapshot can also vanish without a visible drain, e.g. if a restart falls between two requests.
+# A second backup succeeds only after the nodes have discarded the snapshots of the frozen one.
+spawn app frozen-backup.log atoll cluster backup frozen-backup --rate 1
+backup=$last
+within 30 has_piece frozen-backup || fail "the backup does not start"
+kill -STOP "$backup"
+within 60 on app atoll cluster backup other-backup || fail "$(cat out)"
+kill -CONT "$backup"
+wait "$backup" || fail "the frozen backup has failed: $(cat frozen-backup.log)"
 
 kill "${pid[@]}"
 for i in 1 2 3; do wait "${pid[i]}" || fail "n$i has exited with $?"; done

@@ -4,6 +4,7 @@
 //! [`atoll_node::backup::verify`].
 
 use std::{
+    cell::Cell,
     fs, io,
     num::NonZeroU64,
     path::{Path, PathBuf},
@@ -179,8 +180,11 @@ async fn back_up(
     }
     let max_pause = args.max_pause.unwrap_or(DEFAULT_MAX_PAUSE);
     let rate = NonZeroU64::new(u64::from(args.rate.unwrap_or(DEFAULT_RATE_MIB)) << 20);
+    // A node that is down from the start is an error, but one that disconnects later may return.
+    let has_started = Cell::new(false);
     let copy = async || {
         let mut cut = ConsistentCut::take(client, set.backup, &args.without, max_pause).await?;
+        has_started.set(true);
         let bar = progress_bar("{bar:30} {bytes} of {total_bytes}  {bytes_per_sec}  {eta}");
         let copied = cut.copy(client, &set, rate, |done, total| show(&bar, done, total)).await;
         bar.finish_and_clear();
@@ -202,10 +206,18 @@ async fn back_up(
         else {
             break;
         };
-        if !error.is_draining() {
-            break;
-        }
-        output::warn(format!("{node} is stopping; the backup continues when it has restarted"));
+        let warning = match error {
+            _ if error.is_draining() => "is stopping; the backup continues when it has restarted",
+            RequestError::Lost { .. } | RequestError::Unreachable { .. } if has_started.get() => {
+                "has disconnected; the backup continues when it is back"
+            }
+            // A node refuses the ranges of a snapshot that it does not have as malformed.
+            _ if error.code() == Some(ErrorCode::Malformed) => {
+                "has restarted or discarded its snapshot; continuing with a new one"
+            }
+            _ => break,
+        };
+        output::warn(format!("{node} {warning}"));
         if tokio::time::timeout(RESTART_TIMEOUT, wait_for_restart(&client.0, *node)).await.is_err()
         {
             break;
@@ -225,7 +237,7 @@ async fn back_up(
     })
 }
 
-/// The time for which a backup waits for a node that has drained.
+/// The time for which a backup waits for a node that has drained or disconnected.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until a node serves and has synchronized with its peers.
