@@ -42,7 +42,8 @@ ycsb() {
     done
     java -cp "$work/lib:$work/lib/*" site.ycsb.Client "$phase" -s -db RedisBinding \
         -threads "${THREADS:-32}" "${options[@]}" >"$work/report" \
-        2> >(grep --line-buffered -vE '^(SLF4J|DBWrapper|Command line|YCSB|$)' | cut -c1-100 >&2)
+        2> >(grep --line-buffered -vE '^(SLF4J|DBWrapper|Command line|YCSB|$)' |
+            stdbuf -oL cut -c1-100 >&2)
     awk -F', ' -v name="$name" '
         $2 ~ /^Throughput/ { rate = $3 }
         $2 == "Return=OK" { succeeded += $3 }
