@@ -94,7 +94,8 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
     }
     let mut deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
     let is_sorted = async || session.bucket().await.is_ok_and(|it| it.layout.sorted);
-    if is_whole_key && deleted.is_err() && is_sorted().await {
+    let is_refused = deleted.as_ref().is_err_and(|failed| failed.exit == Exit::Refused);
+    if is_whole_key && is_refused && is_sorted().await {
         let hint = "use --sort for one row, --from, --to or --prefix for a range, or --all";
         deleted = deleted.map_err(|failed| failed.hint(hint));
     }
