@@ -19,7 +19,7 @@
 //! This is multiple granularity locking (Gray, Lorie, Putzolu, "Granularity of locks in a shared
 //! data base", 1975), applied to one step at a time. QUIC, TLS, frame encoding and disk reads run
 //! outside all scopes. State that partitions share (the commit queue, Merkle trees, counters, the
-//! failure detector) has its own briefly held mutexes and may change during a step. A background
+//! failure detector) has its own briefly held [`locks`] and may change during a step. A background
 //! step that changes such state and relies on requests having seen it calls [`wait_for_steps`].
 //!
 //! **Deadlock freedom.** Locks are taken in the order background, node, partition. A thread
@@ -47,6 +47,10 @@ use atoll_transport::threads::{RequestThreads, request_thread_count};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::{Builder, Handle};
+
+mod locks;
+
+pub(crate) use locks::{ReadMostly, Striped};
 
 /// Runs a node's main future on the calling thread. If `threads` is 1, that thread also serves the
 /// requests. Otherwise it runs only background work, beside this number of request threads.

@@ -17,6 +17,8 @@ use atoll_wire::{ErrorCode, LivenessNews, PeerStatus, ReplicaHealth, Reply};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
+use crate::threads::{PerThread, ReadMostly};
+
 /// The number of pings and pongs that carry an observation: those of about three seconds.
 const NEWS_REPEATS: u8 = 72;
 
@@ -25,7 +27,9 @@ const NEWS_MAX: usize = 32;
 
 /// The liveness and latency of each peer.
 pub(crate) struct FailureDetector {
-    peers: Mutex<BTreeMap<NodeId, PeerLiveness>>,
+    peers: ReadMostly<BTreeMap<NodeId, PeerLiveness>>,
+    /// The time of each peer's last write acknowledgement on each thread.
+    write_acks: PerThread<Mutex<BTreeMap<NodeId, Instant>>>,
     /// Notified when a peer comes up.
     pub(crate) peer_up: Notify,
     /// Notified when all peers should be pinged immediately, to spread a change.
@@ -39,8 +43,6 @@ struct PeerLiveness {
     round_trip_micros: u32,
     /// True if the round trip included connection setup, so the next sample replaces it.
     was_connecting: bool,
-    /// The time of its last write acknowledgement.
-    last_write_ack: Option<Instant>,
     /// The latest observation, and the number of messages that have yet to carry it.
     news: Option<(Observation, u8)>,
     /// Notified when there is a reason to doubt `state`.
@@ -61,13 +63,18 @@ enum Liveness {
 }
 
 impl PeerLiveness {
+    /// Returns true if the peer is up and not suspected.
+    fn is_healthy(&self) -> bool {
+        let is_suspected = matches!(self.news, Some((Observation::Suspected, _)));
+        self.state == Liveness::Up && !self.is_unresponsive && !is_suspected
+    }
+
     fn unknown() -> Self {
         PeerLiveness {
             state: Liveness::Unknown,
             is_unresponsive: false,
             round_trip_micros: 0,
             was_connecting: true,
-            last_write_ack: None,
             news: None,
             probe_requested: Arc::default(),
         }
@@ -78,7 +85,8 @@ impl FailureDetector {
     pub(crate) fn new(peers: impl IntoIterator<Item = NodeId>) -> Self {
         let peers = peers.into_iter().map(|node| (node, PeerLiveness::unknown())).collect();
         FailureDetector {
-            peers: Mutex::new(peers),
+            peers: ReadMostly::new(peers),
+            write_acks: PerThread::default(),
             peer_up: Notify::new(),
             ping_now: Notify::new(),
         }
@@ -86,12 +94,13 @@ impl FailureDetector {
 
     /// Sets the peers to track.
     pub(crate) fn set_peers(&self, others: &[NodeId]) {
-        let mut peers = self.peers.lock();
+        let mut peers = self.peers.write();
         peers.retain(|node, _| others.contains(node));
         for other in others {
             peers.entry(*other).or_insert_with(PeerLiveness::unknown);
         }
         drop(peers);
+        self.write_acks.iter().for_each(|acks| acks.lock().retain(|node, _| others.contains(node)));
         self.peer_up.notify_waiters(); // Wake callers that are waiting for a removed peer.
     }
 
@@ -103,14 +112,14 @@ impl FailureDetector {
     /// Requests a ping to a peer ahead of its regular one. This has no effect in a small cluster,
     /// where the regular ping is never far off.
     pub(crate) fn request_probe(&self, node: NodeId) {
-        if let Some(peer) = self.peers.lock().get(&node) {
+        if let Some(peer) = self.peers.read().get(&node) {
             peer.probe_requested.notify_one();
         }
     }
 
     /// Waits for a reason to ping a peer ahead of its regular ping.
     pub(crate) async fn probe_requested(&self, node: NodeId) {
-        let requested = self.peers.lock().get(&node).map(|peer| peer.probe_requested.clone());
+        let requested = self.peers.read().get(&node).map(|peer| peer.probe_requested.clone());
         if let Some(requested) = requested {
             requested.notified().await;
         }
@@ -118,7 +127,7 @@ impl FailureDetector {
 
     /// Records that a ping to the node is overdue, so that other nodes can begin to check it.
     pub(crate) fn suspect(&self, node: NodeId) {
-        if let Some(peer) = self.peers.lock().get_mut(&node)
+        if let Some(peer) = self.peers.write().get_mut(&node)
             && peer.state == Liveness::Up
         {
             peer.is_unresponsive = true;
@@ -128,7 +137,7 @@ impl FailureDetector {
 
     /// Returns the observations for one ping or pong.
     pub(crate) fn take_news(&self) -> LivenessNews {
-        let (mut peers, mut news) = (self.peers.lock(), LivenessNews::default());
+        let (mut peers, mut news) = (self.peers.write(), LivenessNews::default());
         for (node, peer) in peers.iter_mut().filter(|(_, peer)| peer.news.is_some()).take(NEWS_MAX)
         {
             let Some((observation, repeats)) = peer.news else { continue };
@@ -154,13 +163,13 @@ impl FailureDetector {
 
     /// Returns true if the node is known to be down.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         peers.get(&node).is_some_and(|peer| matches!(peer.state, Liveness::Down(_)))
     }
 
     /// Returns true if the node is down for a reason other than that it is starting.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         peers
             .get(&node)
             .is_some_and(|peer| matches!(&peer.state, Liveness::Down(reason) if reason != STARTING))
@@ -168,13 +177,13 @@ impl FailureDetector {
 
     /// Returns true if the node has responded recently.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         peers.get(&node).is_some_and(|peer| peer.state == Liveness::Up)
     }
 
     /// Records that a response from the node is overdue.
     pub(crate) fn mark_unresponsive(&self, node: NodeId) {
-        let mut peers = self.peers.lock();
+        let mut peers = self.peers.write();
         if let Some(peer) = peers.get_mut(&node) {
             peer.is_unresponsive = true;
             peer.probe_requested.notify_one();
@@ -183,26 +192,19 @@ impl FailureDetector {
 
     /// Records that the node has acknowledged a write.
     pub(crate) fn record_write_ack(&self, node: NodeId, now: Instant) {
-        let mut peers = self.peers.lock();
-        if let Some(peer) = peers.get_mut(&node) {
-            peer.last_write_ack = Some(now);
-        }
+        self.write_acks.local().lock().insert(node, now);
     }
 
     /// Returns true if the node has acknowledged any write after `since`. If so, its outstanding
     /// requests are probably only queued.
     pub(crate) fn has_acked_since(&self, node: NodeId, since: Instant) -> bool {
-        let peers = self.peers.lock();
-        peers
-            .get(&node)
-            .and_then(|peer| peer.last_write_ack)
-            .is_some_and(|acked_at| acked_at > since)
+        self.write_acks.iter().any(|acks| acks.lock().get(&node).is_some_and(|at| *at > since))
     }
 
     /// Returns the sort key for contacting peers: up, then unknown or unresponsive, then down, with
     /// ties broken by round-trip time.
     pub(crate) fn rank(&self, node: NodeId) -> (u8, u32) {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         peers.get(&node).map_or((0, 0), |peer| {
             let state = match peer.state {
                 Liveness::Up if !peer.is_unresponsive => 0,
@@ -220,7 +222,7 @@ impl FailureDetector {
 
     /// Returns the node's health and its ping round-trip time in microseconds.
     pub(crate) fn health(&self, node: NodeId) -> (ReplicaHealth, u32) {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         let Some(peer) = peers.get(&node) else { return (ReplicaHealth::Unknown, 0) };
         let health = match &peer.state {
             Liveness::Down(reason) => ReplicaHealth::Down(reason.clone()),
@@ -233,7 +235,11 @@ impl FailureDetector {
 
     /// Records a response from the node.
     pub(crate) fn record_response(&self, node: NodeId, round_trip: Option<Duration>) {
-        let mut peers = self.peers.lock();
+        if round_trip.is_none() && self.peers.read().get(&node).is_none_or(PeerLiveness::is_healthy)
+        {
+            return; // Nothing would change.
+        }
+        let mut peers = self.peers.write();
         let Some(peer) = peers.get_mut(&node) else { return };
         peer.is_unresponsive = false;
         peer.news = match peer.state {
@@ -258,7 +264,7 @@ impl FailureDetector {
 
     /// Records a failed call to the node.
     pub(crate) fn record_failure(&self, node: NodeId, reason: &str) {
-        let mut peers = self.peers.lock();
+        let mut peers = self.peers.write();
         let Some(peer) = peers.get_mut(&node) else { return };
         if !matches!(peer.state, Liveness::Down(_)) {
             tracing::info!(peer = %node, reason, "peer is down");
@@ -284,7 +290,7 @@ impl FailureDetector {
     }
 
     pub(crate) fn status(&self, hints: impl Fn(NodeId) -> u64) -> Vec<PeerStatus> {
-        let peers = self.peers.lock();
+        let peers = self.peers.read();
         peers
             .iter()
             .map(|(node, peer)| PeerStatus {

@@ -19,9 +19,11 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use parking_lot::RwLock;
 
-use crate::mutation::{self, Mutation};
+use crate::{
+    mutation::{self, Mutation},
+    threads::ReadMostly,
+};
 
 /// A token that is at most this far below the known one comes from a delayed reply of the same
 /// process. The tokens of different processes are random and far apart.
@@ -30,7 +32,7 @@ const DELAYED_MAX: u64 = 1 << 16;
 /// This node's fence token and the latest token of each peer.
 pub(crate) struct RestartFence {
     token: AtomicU64,
-    peers: RwLock<BTreeMap<NodeId, u64>>,
+    peers: ReadMostly<BTreeMap<NodeId, u64>>,
     changes: AtomicU64,
 }
 
@@ -41,7 +43,7 @@ pub(crate) struct FenceMark(u64);
 impl RestartFence {
     /// Creates the fence of the process with this random start ID.
     pub(crate) fn new(start_id: u64) -> Self {
-        RestartFence { token: start_id.into(), peers: RwLock::default(), changes: 0.into() }
+        RestartFence { token: start_id.into(), peers: ReadMostly::default(), changes: 0.into() }
     }
 
     /// Returns the token for a vote. Call it after reading or changing the record.

@@ -34,7 +34,6 @@ use atoll_wire::{
     bucket::{MinRevision, Registry, RegistryEntry},
 };
 use bytes::Bytes;
-use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use crate::{
@@ -45,7 +44,7 @@ use crate::{
         commit::{CommitQueue, CommitTicket},
         meta, rows,
     },
-    threads::Scope,
+    threads::{ReadMostly, Scope},
 };
 
 pub(crate) mod gossip;
@@ -55,7 +54,7 @@ pub(crate) mod purge;
 /// A node's bucket registry and access state.
 pub(crate) struct BucketCatalog {
     disk: Arc<CommitQueue>,
-    state: RwLock<CatalogState>,
+    state: ReadMostly<CatalogState>,
     /// The registry's grants and revocations.
     access: watch::Sender<Arc<AccessControl>>,
     /// Receives each change of `access`.
@@ -132,7 +131,7 @@ impl BucketCatalog {
         let (dropped, gossip) = (Notify::new(), gossip::BucketGossip::default());
         let (access, _) = watch::channel(registry.access().clone());
         let any_strong = AtomicBool::new(has_strong(&registry));
-        let state = RwLock::new(CatalogState {
+        let state = ReadMostly::new(CatalogState {
             replications: all_replications(&registry),
             registry,
             digest,

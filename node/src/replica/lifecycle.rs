@@ -11,7 +11,7 @@ use atoll_antientropy::{Actor, ActorState};
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::NodeStart;
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use crate::{
     cluster::Cluster,
@@ -19,7 +19,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::{recovery::StartupRecovery, reservations::CounterReservations},
     storage::{RowWrite, StoreError, commit::CommitQueue, meta, rows},
-    threads::Scope,
+    threads::{ReadMostly, Scope},
 };
 
 /// The known history of a node's data directory before any peer has been contacted.
@@ -66,7 +66,7 @@ pub(crate) struct Lifecycle {
     pub(crate) boot_info: BootInfo,
     pub(crate) disk_history: DiskHistory,
     /// The current incarnation; `None` until the node is serving.
-    incarnation_state: RwLock<Option<Arc<IncarnationState>>>,
+    incarnation_state: ReadMostly<Option<Arc<IncarnationState>>>,
     /// The number of incarnations generated since startup.
     renewals: AtomicU32,
     /// True if the node has detected a data loss since startup.
@@ -98,7 +98,7 @@ impl Lifecycle {
             disk,
             boot_info,
             disk_history,
-            incarnation_state: RwLock::default(),
+            incarnation_state: ReadMostly::default(),
             renewals: AtomicU32::new(0),
             has_lost_data: AtomicBool::new(false),
             startup_status: Mutex::new("initializing".into()),

@@ -20,7 +20,6 @@ use std::{
 use atoll_ring::{Partition, Replication};
 use atoll_wire::AckLevel;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
@@ -35,6 +34,7 @@ use crate::{
         guard::{DamagedRange, RangeLoss, RowRange},
         meta, rows,
     },
+    threads::ReadMostly,
 };
 
 /// The maximum number of individually quarantined keys, whose row keys are kept in memory. Beyond
@@ -48,7 +48,7 @@ const PAGE_ROWS: usize = 64;
 pub(crate) struct Quarantine {
     disk: Arc<CommitQueue>,
     buckets: Arc<BucketCatalog>,
-    state: Mutex<QuarantineState>,
+    state: ReadMostly<QuarantineState>,
     keys_max: usize,
     /// Notified when a key is quarantined or a loss is accepted.
     pub(crate) added: Notify,
@@ -93,7 +93,7 @@ impl Quarantine {
         if !writes.is_empty() {
             drop(disk.write(writes, AckLevel::Written));
         }
-        let (state, added) = (Mutex::new(state), Notify::new());
+        let (state, added) = (ReadMostly::new(state), Notify::new());
         Ok(Quarantine { disk, buckets, state, keys_max: QUARANTINE_MAX, added })
     }
 
@@ -102,7 +102,7 @@ impl Quarantine {
         // Check ranges first: a range is released only after its corrupt keys have been added.
         let ranges = self.disk.guard().ranges(|range| range.rows.contains(row));
         ranges.iter().any(|range| affects(range, self.buckets.replication(bucket_of_row(row)).n))
-            || self.state.lock().keys.contains_key(row)
+            || self.state.read().keys.contains_key(row)
     }
 
     /// Returns true if a quarantined range overlaps `rows` and affects buckets with `copies`
@@ -135,12 +135,12 @@ impl Quarantine {
 
     /// Returns the number of individually quarantined keys.
     pub(crate) fn key_count(&self) -> usize {
-        self.state.lock().keys.len()
+        self.state.read().keys.len()
     }
 
     /// Returns the rows of the individually quarantined keys, with their corruption event IDs.
     pub(crate) fn keys(&self) -> Vec<(Bytes, u64)> {
-        self.state.lock().keys.iter().map(|(row, id)| (row.clone(), *id)).collect()
+        self.state.read().keys.iter().map(|(row, id)| (row.clone(), *id)).collect()
     }
 
     /// Returns up to `limit` rows of a partition's quarantined keys that follow `after`, in order.
@@ -150,7 +150,7 @@ impl Quarantine {
             true => Bound::Excluded(after.clone()),
             false => Bound::Included(Bytes::copy_from_slice(&prefix)),
         };
-        let state = self.state.lock();
+        let state = self.state.read();
         let rows = state.keys.range((from, Bound::Unbounded)).map(|(row, _)| row);
         rows.take_while(|row| row.starts_with(&prefix)).take(limit).cloned().collect()
     }
@@ -185,7 +185,7 @@ impl Quarantine {
     /// quarantined. Returns false if the key limit has been reached.
     pub(crate) fn try_add(&self, row: &Bytes) -> bool {
         scope_of(Keyspace::Quarantine, row).run(|| {
-            if self.state.lock().keys.contains_key(row) {
+            if self.state.read().keys.contains_key(row) {
                 return true;
             }
             let is_added = self.insert(row);
@@ -198,7 +198,7 @@ impl Quarantine {
     }
 
     fn insert(&self, row: &Bytes) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let has_capacity = state.keys.len() < self.keys_max || state.keys.contains_key(row);
         if has_capacity {
             state.last_corruption_id += 1;
@@ -213,11 +213,11 @@ impl Quarantine {
     pub(crate) fn accept_loss(&self, partition: Partition) {
         if self.has_range_in(partition) {
             let next_origin = self.disk.guard().next_origin();
-            self.state.lock().accepted_ranges.insert(partition, next_origin);
+            self.state.write().accepted_ranges.insert(partition, next_origin);
             self.disk.guard().changed.notify_waiters();
         }
         if self.has_keys_of(partition) {
-            self.state.lock().accepted.insert(partition);
+            self.state.write().accepted.insert(partition);
             self.added.notify_waiters();
         }
     }
@@ -229,24 +229,24 @@ impl Quarantine {
     /// Returns true if an operator has accepted the loss of this key.
     pub(crate) fn is_accepted(&self, row: &Bytes) -> bool {
         let partition = rows::partition_of_data(row);
-        partition.is_some_and(|partition| self.state.lock().accepted.contains(&partition))
+        partition.is_some_and(|partition| self.state.read().accepted.contains(&partition))
     }
 
     /// Returns true if an operator has accepted the loss of this range of a partition.
     pub(crate) fn is_range_accepted(&self, partition: Partition, range: &DamagedRange) -> bool {
-        self.state.lock().accepted_ranges.get(&partition).is_some_and(|end| range.origin < *end)
+        self.state.read().accepted_ranges.get(&partition).is_some_and(|end| range.origin < *end)
     }
 
     /// Releases a key once its queued repair is durable. The key stays quarantined if its record
     /// was corrupted again after the event `corruption_id`.
     pub(crate) async fn release(&self, row: &Bytes, corruption_id: u64) -> Result<(), StoreError> {
         let removal = scope_of(Keyspace::Quarantine, row).run(|| {
-            let is_current = self.state.lock().keys.get(row) == Some(&corruption_id);
+            let is_current = self.state.read().keys.get(row) == Some(&corruption_id);
             is_current.then(|| self.disk.write(key_rows(row, None), AckLevel::Durable))
         });
         let Some(removal) = removal else { return Ok(()) };
         removal.done().await?;
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         if state.keys.get(row) == Some(&corruption_id) {
             state.keys.remove(row);
         }
@@ -254,7 +254,7 @@ impl Quarantine {
         if let Some(partition) = rows::partition_of_data(row)
             && !self.has_keys_of(partition)
         {
-            self.state.lock().accepted.remove(&partition);
+            self.state.write().accepted.remove(&partition);
         }
         Ok(())
     }

@@ -16,11 +16,11 @@ use std::{collections::HashMap, sync::Arc};
 use atoll_antientropy::{Actor, CausalContext, CounterReservation, GcWatermark};
 use atoll_ring::Partition;
 use atoll_wire::AckLevel;
-use parking_lot::Mutex;
 
 use crate::{
     mutation::{self, Mutation},
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
+    threads::Striped,
 };
 
 /// Counters reserved per fsync. A crash skips the rest of a block, which is harmless with 64-bit
@@ -57,7 +57,7 @@ pub(crate) struct CounterReservations {
     /// Every counter is greater than this.
     first: u64,
     disk: Arc<CommitQueue>,
-    by_partition: Mutex<HashMap<Partition, CounterReservation>>,
+    by_partition: Striped<HashMap<Partition, CounterReservation>>,
 }
 
 impl CounterReservations {
@@ -68,7 +68,7 @@ impl CounterReservations {
         disk: Arc<CommitQueue>,
     ) -> Result<Self, StoreError> {
         let prefix = rows::reservations_prefix(actor);
-        let mut by_partition = HashMap::new();
+        let by_partition = Striped::<HashMap<_, _>>::default();
         for (row, value) in disk.scan(Keyspace::Meta, &prefix, None, usize::MAX)? {
             let partition = rows::partition_of_reservation(&row).ok_or_else(|| {
                 StoreError("a stored counter reservation has no partition".into())
@@ -77,9 +77,9 @@ impl CounterReservations {
             if mutation::is_on(Mutation::ReuseDot) {
                 end = end.saturating_sub(BLOCK);
             }
-            by_partition.insert(partition, CounterReservation::resume(end));
+            by_partition.lock(partition.index()).insert(partition, CounterReservation::resume(end));
         }
-        Ok(CounterReservations { actor, first, disk, by_partition: Mutex::new(by_partition) })
+        Ok(CounterReservations { actor, first, disk, by_partition })
     }
 
     /// Returns the writes that delete the reservations of all other incarnations. A node never
@@ -98,7 +98,7 @@ impl CounterReservations {
     pub(crate) async fn ready(&self, partition: Partition) -> Result<(), StoreError> {
         loop {
             let end = {
-                let mut by_partition = self.by_partition.lock();
+                let mut by_partition = self.by_partition.lock(partition.index());
                 let reservation = by_partition
                     .entry(partition)
                     .or_insert_with(|| CounterReservation::resume(self.first));
@@ -112,7 +112,7 @@ impl CounterReservations {
             // by a smaller one on disk. In memory the greater one is kept.
             let write = meta::write_number(rows::reservation(self.actor, partition), end);
             self.disk.write(vec![write], AckLevel::Durable).done().await?;
-            let mut by_partition = self.by_partition.lock();
+            let mut by_partition = self.by_partition.lock(partition.index());
             let reservation = by_partition
                 .entry(partition)
                 .or_insert_with(|| CounterReservation::resume(self.first));
@@ -125,7 +125,11 @@ impl CounterReservations {
     /// Returns a watermark that covers the actor's past dots in a partition, and no future one.
     pub(crate) fn issued(&self, partition: Partition) -> GcWatermark {
         let mut dots = CausalContext::new();
-        let last = self.by_partition.lock().get(&partition).map(CounterReservation::issued);
+        let last = self
+            .by_partition
+            .lock(partition.index())
+            .get(&partition)
+            .map(CounterReservation::issued);
         if let Some(last) = last.filter(|last| *last > 0) {
             dots.add_interval(self.actor, 0, last);
         }
@@ -134,7 +138,7 @@ impl CounterReservations {
 
     /// Discards a partition's reservation. Used only by a mutation.
     pub(crate) fn forget(&self, partition: Partition) {
-        self.by_partition.lock().remove(&partition);
+        self.by_partition.lock(partition.index()).remove(&partition);
         let row = rows::reservation(self.actor, partition);
         drop(
             self.disk.write(
@@ -147,7 +151,7 @@ impl CounterReservations {
     /// Returns the next counter, or `None` if the block is used up. [`CounterReservations::ready`]
     /// reserves a new one.
     pub(crate) fn take(&self, partition: Partition) -> Option<u64> {
-        self.by_partition.lock().get_mut(&partition)?.take()
+        self.by_partition.lock(partition.index()).get_mut(&partition)?.take()
     }
 }
 

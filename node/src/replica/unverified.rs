@@ -27,19 +27,18 @@ use atoll_paxos::AcceptorRecovery;
 use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
 use atoll_wire::AckLevel;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
     mutation::{self, Mutation},
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
-    threads,
+    threads::{self, ReadMostly},
 };
 
 /// The partitions in which this node may have lost data.
 pub(crate) struct UnverifiedSet {
     disk: Arc<CommitQueue>,
-    state: Mutex<UnverifiedState>,
+    state: ReadMostly<UnverifiedState>,
     /// A comparison that starts sooner than this after a loss does not end the recovery.
     pub(crate) recovery_delay: Duration,
 }
@@ -82,30 +81,30 @@ impl UnverifiedSet {
                 state.unconfirmed.insert(partition, decode_ids(&meta::open(&row, &value)?));
             }
         }
-        Ok(UnverifiedSet { disk, state: Mutex::new(state), recovery_delay })
+        Ok(UnverifiedSet { disk, state: ReadMostly::new(state), recovery_delay })
     }
 
     /// Returns true if the data row is in an unverified partition.
     pub(crate) fn covers(&self, row: &Bytes) -> bool {
-        let state = self.state.lock();
+        let state = self.state.read();
         rows::partition_of_data(row)
             .is_some_and(|partition| state.partitions.contains_key(&partition))
     }
 
     /// Returns true if the entire partition is unverified.
     pub(crate) fn covers_partition(&self, partition: Partition) -> bool {
-        self.state.lock().partitions.contains_key(&partition)
+        self.state.read().partitions.contains_key(&partition)
     }
 
     /// Returns true if any partition is unverified. Such a node never confirms that replicas are in
     /// sync.
     pub(crate) fn covers_any_partition(&self) -> bool {
-        !self.state.lock().partitions.is_empty()
+        !self.state.read().partitions.is_empty()
     }
 
     /// Returns the partitions that must still be compared with this owner.
     pub(crate) fn to_compare_with(&self, owner: NodeId) -> BTreeSet<Partition> {
-        let state = self.state.lock();
+        let state = self.state.read();
         let partitions = state.partitions.iter().filter(|(_, owners)| owners.contains(&owner));
         partitions.map(|(partition, _)| *partition).collect()
     }
@@ -113,7 +112,7 @@ impl UnverifiedSet {
     /// Returns true if the partition is verified, or was compared with this owner and the owner had
     /// lost no data itself.
     pub(crate) fn has_recovered_from(&self, partition: Partition, owner: NodeId) -> bool {
-        let state = self.state.lock();
+        let state = self.state.read();
         let Some(pending) = state.partitions.get(&partition) else { return true };
         let unconfirmed = state.unconfirmed.get(&partition);
         !pending.contains(&owner)
@@ -124,7 +123,7 @@ impl UnverifiedSet {
     /// Returns the number of unverified partitions. If `any_strong` is true, includes those in
     /// which only strong keys are unverified.
     pub(crate) fn partition_count(&self, any_strong: bool) -> usize {
-        let state = self.state.lock();
+        let state = self.state.read();
         let strong_only =
             state.unconfirmed.keys().filter(|partition| !state.partitions.contains_key(partition));
         state.partitions.len() + if any_strong { strong_only.count() } else { 0 }
@@ -133,14 +132,14 @@ impl UnverifiedSet {
     /// Returns true if the partition is unverified, or if `any_strong` is true and its strong keys
     /// are.
     pub(crate) fn covers_any_of(&self, partition: Partition, any_strong: bool) -> bool {
-        let state = self.state.lock();
+        let state = self.state.read();
         state.partitions.contains_key(&partition)
             || (any_strong && state.unconfirmed.contains_key(&partition))
     }
 
     /// Returns a human-readable reason, or an empty string if no partition is unverified.
     pub(crate) fn reason(&self) -> String {
-        let state = self.state.lock();
+        let state = self.state.read();
         if state.partitions.is_empty() { String::new() } else { state.reason.clone() }
     }
 
@@ -153,7 +152,7 @@ impl UnverifiedSet {
         partitions: impl IntoIterator<Item = (Partition, BTreeSet<NodeId>)>,
         now: Instant,
     ) -> Vec<RowWrite> {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         state.since = Some(now);
         reason.clone_into(&mut state.reason);
         let mut writes =
@@ -183,7 +182,7 @@ impl UnverifiedSet {
         me: NodeId,
         now: Instant,
     ) -> Vec<RowWrite> {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let mut writes = state.follow_unconfirmed(before, next, me);
         for partition in state.partitions.keys().copied().collect::<Vec<_>>() {
             let old_owners = before.owners(partition).all();
@@ -232,7 +231,7 @@ impl UnverifiedSet {
     /// Returns the partitions whose strong keys have not been confirmed by all owners since the
     /// data loss.
     pub(crate) fn unconfirmed(&self) -> Vec<Partition> {
-        self.state.lock().unconfirmed.keys().copied().collect()
+        self.state.read().unconfirmed.keys().copied().collect()
     }
 
     /// Returns true if this node has synchronized with enough of these owners since its data loss
@@ -243,7 +242,7 @@ impl UnverifiedSet {
         partition: Partition,
         owners: PartitionOwners,
     ) -> bool {
-        let state = self.state.lock();
+        let state = self.state.read();
         let Some(unconfirmed) = state.unconfirmed.get(&partition) else { return true };
         let mut recovery = AcceptorRecovery::new(me, owners);
         let confirmed = owners.all().into_iter().filter(|owner| !unconfirmed.contains(owner));
@@ -257,11 +256,11 @@ impl UnverifiedSet {
     /// Records that this node has everything that the verified owner `from` has in these
     /// partitions.
     pub(crate) fn confirm(&self, partitions: impl IntoIterator<Item = Partition>, from: NodeId) {
-        if self.state.lock().unconfirmed.is_empty() {
+        if self.state.read().unconfirmed.is_empty() {
             return;
         }
         threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         for partition in partitions {
             let Some(pending) = state.unconfirmed.get_mut(&partition) else { continue };
             if !pending.remove(&from) {
@@ -294,7 +293,7 @@ impl UnverifiedSet {
         };
         threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
         let ticket = {
-            let mut state = self.state.lock();
+            let mut state = self.state.write();
             if too_early(&state) {
                 return Ok(());
             }
@@ -307,7 +306,7 @@ impl UnverifiedSet {
             self.disk.write(vec![partition_write(partition, &pending)], AckLevel::Durable)
         };
         ticket.done().await?;
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         if too_early(&state) {
             return Ok(()); // The partition was marked as unverified again.
         }
@@ -323,7 +322,7 @@ impl UnverifiedSet {
 
     /// Records an operator's decision to accept the loss of this partition's strong keys.
     pub(crate) fn accept_loss(&self, partition: Partition) {
-        if self.state.lock().unconfirmed.remove(&partition).is_some() {
+        if self.state.write().unconfirmed.remove(&partition).is_some() {
             self.disk.piggyback(node_ids_write(rows::unconfirmed(partition), &BTreeSet::new()));
         }
     }

@@ -16,20 +16,19 @@ use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
 use atoll_ring::{DatacenterSet, NodeId, Partition, View};
 use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure, Shard, ShardWatermarks};
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::LocalReplica;
 use crate::{
     mutation::{self, Mutation},
     replica::buckets::bucket_of_row,
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
-    threads,
+    threads::{self, ReadMostly},
 };
 
 /// A node's GC watermarks, by shard.
 pub(crate) struct WatermarkStore {
     disk: Arc<CommitQueue>,
-    tables: Mutex<WatermarkTables>,
+    tables: ReadMostly<WatermarkTables>,
 }
 
 #[derive(Default)]
@@ -59,7 +58,7 @@ impl KeyWatermark {
     /// Returns the watermarks for a row. Call this after reading the record, since the read may
     /// detect corruption.
     pub(crate) fn for_row(replica: &LocalReplica, row: &Bytes) -> KeyWatermark {
-        let tables = replica.watermarks.tables.lock();
+        let tables = replica.watermarks.tables.read();
         if tables.current.is_empty() && tables.awaited.is_empty() {
             return KeyWatermark::default();
         }
@@ -79,7 +78,7 @@ impl KeyWatermark {
 
     /// Returns the watermark for all keys in the shard of a row, except the quarantined ones.
     pub(crate) fn of_intact_rows(replica: &LocalReplica, row: &Bytes) -> GcWatermark {
-        let current = |shard| replica.watermarks.tables.lock().current.get(&shard).cloned();
+        let current = |shard| replica.watermarks.tables.read().current.get(&shard).cloned();
         shard_of(replica, row).and_then(current).unwrap_or_default()
     }
 
@@ -137,7 +136,7 @@ impl KeyWatermark {
 /// Returns true if a change with this event arrives too late: a GC round has fenced the event and
 /// may have found it on no disk.
 pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> bool {
-    let tables = replica.watermarks.tables.lock();
+    let tables = replica.watermarks.tables.read();
     let both = [&tables.fences, &tables.current];
     both.iter().any(|watermarks| !watermarks.is_empty())
         && shard_of(replica, row).is_some_and(|shard| {
@@ -178,7 +177,7 @@ impl WatermarkStore {
                 }
             }
         }
-        let watermarks = WatermarkStore { disk, tables: Mutex::new(tables) };
+        let watermarks = WatermarkStore { disk, tables: ReadMostly::new(tables) };
         watermarks.follow(view, me);
         Ok(watermarks)
     }
@@ -193,30 +192,30 @@ impl WatermarkStore {
 
     /// Records a corrupt record, which ends this node's participation in the current GC round.
     pub(crate) fn record_corruption(&self) {
-        self.tables.lock().corruptions += 1;
+        self.tables.write().corruptions += 1;
     }
 
     /// Returns the value for [`atoll_wire::GcReply::continuity`].
     pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
         let incarnation_id =
             replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
-        let corruptions = self.tables.lock().corruptions;
+        let corruptions = self.tables.read().corruptions;
         incarnation_id.wrapping_add(corruptions + self.disk.guard().damage_count())
     }
 
     /// Returns the watermarks of the partitions from `first` to `last`.
     pub(crate) fn between(&self, first: Partition, last: Partition) -> ShardWatermarks {
-        let tables = self.tables.lock();
+        let tables = self.tables.read();
         let current = tables.current.range(shards_of(first, last));
         current.map(|(shard, watermark)| (*shard, watermark.clone())).collect()
     }
 
     pub(crate) fn get(&self, shard: Shard) -> GcWatermark {
-        self.tables.lock().current.get(&shard).cloned().unwrap_or_default()
+        self.tables.read().current.get(&shard).cloned().unwrap_or_default()
     }
 
     pub(crate) fn raise(&self, watermarks: ShardWatermarks) {
-        let mut tables = self.tables.lock();
+        let mut tables = self.tables.write();
         let raise = |(shard, watermark)| {
             let current = tables.current.entry(shard).or_default();
             current.join(&watermark);
@@ -231,14 +230,14 @@ impl WatermarkStore {
     /// Writes all watermarks again. Corruption may have destroyed both stored copies of one, and
     /// no round would replace it, because this node still reports it from memory.
     pub(crate) fn rewrite(&self) {
-        let current = self.tables.lock().current.clone();
+        let current = self.tables.read().current.clone();
         self.raise(current);
     }
 
     /// Rejects changes below these watermarks from now on. Steps that have accepted such a change
     /// have ended when this returns.
     pub(crate) fn fence(&self, watermarks: &ShardWatermarks) {
-        let mut tables = self.tables.lock();
+        let mut tables = self.tables.write();
         for (shard, watermark) in watermarks {
             tables.fences.entry(*shard).or_default().join(watermark);
         }
@@ -249,7 +248,7 @@ impl WatermarkStore {
     /// Until the guard is dropped, accepts unknown values below these watermarks only from replicas
     /// that have the watermark.
     pub(crate) fn await_watermarks(&self, watermarks: ShardWatermarks) -> AwaitGuard<'_> {
-        let mut tables = self.tables.lock();
+        let mut tables = self.tables.write();
         tables.attempts += 1;
         let attempt = tables.attempts;
         tables.awaited.insert(attempt, watermarks);
@@ -260,7 +259,7 @@ impl WatermarkStore {
 
     pub(crate) fn drop_where(&self, should_drop: impl Fn(Shard) -> bool) {
         let mut writes = Vec::new();
-        self.tables.lock().current.retain(|shard, _| {
+        self.tables.write().current.retain(|shard, _| {
             if should_drop(*shard) {
                 writes.push(RowWrite {
                     space: Keyspace::Meta,
@@ -288,7 +287,7 @@ pub(crate) struct AwaitGuard<'a> {
 
 impl Drop for AwaitGuard<'_> {
     fn drop(&mut self) {
-        self.watermarks.tables.lock().awaited.remove(&self.attempt);
+        self.watermarks.tables.write().awaited.remove(&self.attempt);
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::request::peer_latency::DecayingHistogram;
+use crate::{request::peer_latency::DecayingHistogram, threads::PerThread};
 
 /// Reads needed to earn one hedge: 5 %.
 const READS_PER_HEDGE: u32 = 20;
@@ -24,10 +24,11 @@ const SAVED_MAX: u32 = 10;
 /// Minimum number of latency samples before any read is hedged.
 pub(super) const SAMPLES_MIN: u16 = 64;
 
-/// The recent response times of all owners in this datacenter, and the hedge budget.
+/// The recent response times of all owners in this datacenter, and the hedge budget. Each thread
+/// has its own, as it has its own connections.
 #[derive(Default)]
 pub(crate) struct HedgePolicy {
-    state: Mutex<HedgeState>,
+    state: PerThread<Mutex<HedgeState>>,
     sent: AtomicU64,
 }
 
@@ -48,24 +49,24 @@ impl HedgePolicy {
 
     /// Adds a read's share to the budget.
     pub(crate) fn count_read(&self) {
-        let mut state = self.state.lock();
+        let mut state = self.state.local().lock();
         state.budget = (state.budget + 1).min(SAVED_MAX * READS_PER_HEDGE);
     }
 
     /// Returns the p95 of all recorded response times, or `None` if there are too few samples.
     pub(crate) fn p95(&self) -> Option<Duration> {
-        self.state.lock().p95()
+        self.state.local().lock().p95()
     }
 
     /// Records an owner's response time.
     pub(crate) fn record_latency(&self, latency: Duration) {
-        let mut state = self.state.lock();
+        let mut state = self.state.local().lock();
         state.latencies.add(latency);
     }
 
     /// Takes one hedge from the budget. Returns false if the budget is exhausted.
     pub(crate) fn try_acquire(&self) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.state.local().lock();
         let Some(remaining) = state.budget.checked_sub(READS_PER_HEDGE) else { return false };
         state.budget = remaining;
         self.sent.fetch_add(1, Ordering::Relaxed);

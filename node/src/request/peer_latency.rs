@@ -24,13 +24,18 @@ use atoll_wire::{
     SparseHistogram,
     histogram::{HISTOGRAM_BUCKETS, bucket, upper_bound},
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::threads::PerThread;
 
 /// Number of samples at which all counts are halved.
 const SAMPLES_MAX: u16 = 1024;
 
+/// The number of samples that a thread collects before it locks the histograms.
+const BUFFERED_MAX: usize = 64;
+
 /// A round trip to one replica within a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hop {
     /// A read of the replica's state.
     Fetch,
@@ -52,19 +57,48 @@ impl From<AckLevel> for Hop {
 /// The latency histograms of all replicas.
 #[derive(Default)]
 pub(crate) struct PeerLatencies {
-    nodes: Mutex<BTreeMap<NodeId, [DecayingHistogram; 3]>>,
+    nodes: Mutex<HistogramsByNode>,
+    /// Locked before `nodes`.
+    buffers: PerThread<Mutex<SampleBuffer>>,
+}
+
+type HistogramsByNode = BTreeMap<NodeId, [DecayingHistogram; 3]>;
+
+/// The samples of one thread that are not in the histograms yet.
+#[derive(Default)]
+struct SampleBuffer {
+    samples: Vec<(NodeId, Hop, Duration)>,
+    /// The results of [`PeerLatencies::p95`] since the last flush.
+    p95s: BTreeMap<(NodeId, Hop), Duration>,
 }
 
 impl PeerLatencies {
     /// Records a replica's response time.
     pub(crate) fn add(&self, node: NodeId, hop: Hop, latency: Duration) {
+        let mut buffer = self.buffers.local().lock();
+        buffer.samples.push((node, hop, latency));
+        if buffer.samples.len() >= BUFFERED_MAX {
+            self.flush(&mut buffer);
+        }
+    }
+
+    fn flush(&self, buffer: &mut SampleBuffer) {
+        buffer.p95s.clear();
         let mut nodes = self.nodes.lock();
-        nodes.entry(node).or_default()[hop as usize].add(latency);
+        for (node, hop, latency) in buffer.samples.drain(..) {
+            nodes.entry(node).or_default()[hop as usize].add(latency);
+        }
+    }
+
+    /// Returns the histograms with the samples of all threads.
+    fn flushed(&self) -> MutexGuard<'_, HistogramsByNode> {
+        self.buffers.iter().for_each(|buffer| self.flush(&mut buffer.lock()));
+        self.nodes.lock()
     }
 
     /// Returns a replica's p50 and p99 for a hop, or `None` if there are no samples.
     pub(crate) fn get(&self, node: NodeId, hop: Hop) -> Option<LatencySummary> {
-        let nodes = self.nodes.lock();
+        let nodes = self.flushed();
         let histogram = &nodes.get(&node)?[hop as usize];
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         Some(LatencySummary {
@@ -74,17 +108,25 @@ impl PeerLatencies {
         })
     }
 
-    /// Returns a replica's p95 for a hop, or `None` if there are too few samples for hedging.
+    /// Returns a replica's p95 for a hop, or `None` if there are too few samples for hedging. It
+    /// may omit the samples that are still buffered.
     pub(crate) fn p95(&self, node: NodeId, hop: Hop) -> Option<Duration> {
+        let mut buffer = self.buffers.local().lock();
+        if let Some(p95) = buffer.p95s.get(&(node, hop)) {
+            return Some(*p95);
+        }
         let nodes = self.nodes.lock();
         let histogram = &nodes.get(&node)?[hop as usize];
-        histogram.tail_quantile(20).filter(|_| histogram.total() >= super::hedge::SAMPLES_MIN)
+        let p95 = histogram.tail_quantile(20);
+        let p95 = p95.filter(|_| histogram.total() >= super::hedge::SAMPLES_MIN)?;
+        buffer.p95s.insert((node, hop), p95);
+        Some(p95)
     }
 
     /// Returns the full histograms. In a large cluster, includes only the nodes with the most
     /// samples.
     pub(crate) fn report(&self) -> HopLatencyReport {
-        let nodes = self.nodes.lock();
+        let nodes = self.flushed();
         let mut busiest: Vec<_> = nodes.iter().collect();
         busiest.sort_by_key(|(_, hops)| Reverse(hops.iter().map(|hop| hop.total()).max()));
         busiest.truncate(HOP_REPORT_NODES_MAX);
@@ -97,7 +139,7 @@ impl PeerLatencies {
 
     /// Drops the histograms of nodes that are no longer members.
     pub(crate) fn follow(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.nodes.lock().retain(|node, _| is_member(*node));
+        self.flushed().retain(|node, _| is_member(*node));
     }
 }
 
@@ -169,6 +211,16 @@ mod tests {
                     "{exact:?} {estimate:?} {one_in}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn cached_p95_follows_new_samples() {
+        let (measured, node) = (PeerLatencies::default(), NodeId(1));
+        for latency in [1, 50].map(Duration::from_millis) {
+            (0..BUFFERED_MAX).for_each(|_| measured.add(node, Hop::Fetch, latency));
+            let p95 = measured.p95(node, Hop::Fetch).expect("there are enough samples");
+            assert!((latency..=latency * 5 / 4).contains(&p95), "{p95:?} after {latency:?}");
         }
     }
 

@@ -21,7 +21,7 @@ use std::{
     collections::{BTreeMap, hash_map::Entry},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -45,7 +45,7 @@ use super::{
 use crate::{
     fast_paths,
     mutation::{self, Mutation},
-    threads::{self, Scope},
+    threads::{self, Scope, Striped},
 };
 
 mod io_pool;
@@ -85,6 +85,7 @@ pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 pub struct CommitQueue {
     shared: Arc<CommitState>,
     queue: Mutex<Option<BatchSender>>,
+    is_closed: AtomicBool,
     lost: Option<String>,
     causal_cache: CausalCache,
     turns: RowTurns,
@@ -96,8 +97,8 @@ struct CommitState {
     journal: TreeJournal,
     /// Rows to include in the next commit, whenever it happens.
     piggybacked: Mutex<BTreeMap<Bytes, RowWrite>>,
-    /// Writes that are queued but not yet applied. Reads check here first.
-    pending: Mutex<HashMap<(Keyspace, Bytes), PendingRow>>,
+    /// Writes that are queued but not yet applied. Reads check here first. See [`stripe_of`].
+    pending: Striped<HashMap<(Keyspace, Bytes), PendingRow>>,
     queued_bytes: AtomicUsize,
     /// Total bytes queued since startup.
     total_queued_bytes: AtomicU64,
@@ -237,7 +238,7 @@ impl CommitQueue {
             pool: IoPool::default(),
             journal,
             piggybacked: Mutex::default(),
-            pending: Mutex::default(),
+            pending: Striped::default(),
             queued_bytes: AtomicUsize::new(0),
             total_queued_bytes: AtomicU64::new(0),
             last_assigned: AtomicU64::new(0),
@@ -253,10 +254,8 @@ impl CommitQueue {
         });
         let (queue, causal_cache) =
             (Mutex::new(Some(BatchSender::new(sender))), CausalCache::default());
-        Ok((
-            CommitQueue { shared, queue, lost, causal_cache, turns: RowTurns::default() },
-            receiver,
-        ))
+        let (is_closed, turns) = Default::default();
+        Ok((CommitQueue { shared, queue, is_closed, lost, causal_cache, turns }, receiver))
     }
 
     /// Returns the value of a row, including queued writes. A row that is not cached abandons a
@@ -267,7 +266,7 @@ impl CommitQueue {
     pub fn get(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
         scope_of(space, row).assert_held();
         steps::check_not_abandoned()?;
-        let pending = self.shared.pending.lock();
+        let pending = self.shared.pending.lock(stripe_of(space, row));
         if !pending.is_empty()
             && let Some((_, value)) = pending.get(&(space, row.clone()))
         {
@@ -327,12 +326,9 @@ impl CommitQueue {
         // Hold the lock from here on, so that batches reach the writer in sequence order.
         let mut queue = self.queue.lock();
         let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
-        {
-            let mut pending = shared.pending.lock();
-            for write in writes.iter().filter(|write| !journal::is_entry(write)) {
-                let name = (write.space, write.row.clone());
-                pending.insert(name, (number, write.value.clone()));
-            }
+        for write in writes.iter().filter(|write| !journal::is_entry(write)) {
+            let mut pending = shared.pending.lock(stripe_of(write.space, &write.row));
+            pending.insert((write.space, write.row.clone()), (number, write.value.clone()));
         }
         let (written, durable) = match ack {
             AckLevel::Written => (Some(sender), None),
@@ -394,8 +390,7 @@ impl CommitQueue {
     /// # Errors
     /// The storage has failed or the queue is closed.
     pub fn check_writable(&self) -> Result<(), StoreError> {
-        let open = self.queue.lock().is_some();
-        if open && self.shared.failure.get().is_none() {
+        if !self.is_closed.load(Ordering::SeqCst) && self.shared.failure.get().is_none() {
             Ok(())
         } else {
             Err(self.shared.failure())
@@ -499,6 +494,7 @@ impl CommitQueue {
 
     /// Stops accepting writes. The writer exits after syncing the queued ones.
     pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
         self.queue.lock().take();
     }
 }
@@ -547,14 +543,12 @@ impl CommitState {
         writes.push(meta::write_numbers(Bytes::from_static(rows::SEQUENCE), &sequence));
         self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
-        {
-            let mut pending = self.pending.lock();
-            for write in writes {
-                if let Entry::Occupied(row) = pending.entry((write.space, write.row))
-                    && row.get().0 <= last
-                {
-                    row.remove();
-                }
+        for write in writes {
+            let mut pending = self.pending.lock(stripe_of(write.space, &write.row));
+            if let Entry::Occupied(row) = pending.entry((write.space, write.row))
+                && row.get().0 <= last
+            {
+                row.remove();
             }
         }
         self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -615,6 +609,14 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
         Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)
+}
+
+/// Returns the stripe of [`CommitState::pending`] that holds a row.
+fn stripe_of(space: Keyspace, row: &[u8]) -> usize {
+    match scope_of(space, row) {
+        Scope::Partition(partition) => partition.index(),
+        Scope::Shared | Scope::Background | Scope::Node => 0,
+    }
 }
 
 /// A group that is applied and not yet synced.
@@ -691,7 +693,10 @@ mod tests {
         first.done().await.expect("memory");
         second.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
-        assert!(disk.shared.pending.lock().is_empty(), "no pending writes remain");
+        assert!(
+            disk.shared.pending.lock_each().all(|stripe| stripe.is_empty()),
+            "no pending writes remain"
+        );
     }
 
     /// Applying a group must not clear writes that were queued after it.

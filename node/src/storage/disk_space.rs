@@ -19,9 +19,11 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_wire::{ErrorCode, Failure};
-use parking_lot::Mutex;
 
-use crate::storage::{DiskCapacity, commit::CommitQueue};
+use crate::{
+    storage::{DiskCapacity, commit::CommitQueue},
+    threads::ReadMostly,
+};
 
 /// Interval between checks of free space. It bounds the delay in noticing changes made by other
 /// processes.
@@ -57,7 +59,7 @@ const RECLAIM_EVERY: u64 = 10;
 /// The free space on a node's disk as of the last check.
 pub(crate) struct DiskSpace {
     disk: Arc<CommitQueue>,
-    usage: Mutex<DiskUsage>,
+    usage: ReadMostly<DiskUsage>,
 }
 
 #[derive(Default)]
@@ -75,14 +77,14 @@ impl DiskSpace {
     /// Creates the monitor and runs the first check, so that a node on a full disk starts
     /// read-only.
     pub(crate) fn new(disk: Arc<CommitQueue>) -> Self {
-        let disk_space = DiskSpace { disk, usage: Mutex::default() };
+        let disk_space = DiskSpace { disk, usage: ReadMostly::default() };
         disk_space.refresh();
         disk_space
     }
 
     /// Checks free space and updates the read-only state.
     pub(crate) fn refresh(&self) {
-        self.refresh_locked(&mut self.usage.lock());
+        self.refresh_locked(&mut self.usage.write());
     }
 
     /// Checks that there is enough free space for a change.
@@ -90,13 +92,15 @@ impl DiskSpace {
     /// # Errors
     /// The node is read-only.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let mut usage = self.usage.lock();
+        let mut usage = self.usage.read();
         let refresh_after = match usage.capacity {
             Some(capacity) => reserve_bytes(capacity.total_bytes) / REFRESH_DIVISOR,
             None => u64::MAX,
         };
         if self.disk.total_queued_bytes() - usage.total_queued_bytes >= refresh_after {
-            self.refresh_locked(&mut usage);
+            drop(usage);
+            self.refresh();
+            usage = self.usage.read();
         }
         match &usage.read_only {
             None => Ok(()),
@@ -106,12 +110,12 @@ impl DiskSpace {
 
     /// Records a deletion, whose space must be reclaimed explicitly if the disk is full.
     pub(crate) fn record_removal(&self) {
-        self.usage.lock().has_unreclaimed_space = true;
+        self.usage.write().has_unreclaimed_space = true;
     }
 
     /// Makes the engine reclaim deleted data if the node is read-only.
     fn reclaim(&self) {
-        let mut usage = self.usage.lock();
+        let mut usage = self.usage.write();
         if usage.read_only.is_some() && std::mem::take(&mut usage.has_unreclaimed_space) {
             self.disk.reclaim();
         }
@@ -119,12 +123,12 @@ impl DiskSpace {
 
     /// Returns the free bytes as of the last check, or 0 if unknown.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.usage.lock().capacity.map_or(0, |capacity| capacity.free_bytes)
+        self.usage.read().capacity.map_or(0, |capacity| capacity.free_bytes)
     }
 
     /// Returns the reason that the node is read-only, or an empty string.
     pub(crate) fn read_only(&self) -> String {
-        self.usage.lock().read_only.clone().unwrap_or_default()
+        self.usage.read().read_only.clone().unwrap_or_default()
     }
 
     /// Queries the file system on the caller's thread. This takes microseconds unless the disk

@@ -38,13 +38,8 @@ impl CommitQueue {
         intervals: Intervals,
     ) -> Result<RowPage, StoreError> {
         // Read the queue first: a row that leaves it afterwards is already in the store.
-        let mut queued: Vec<(Bytes, Option<Bytes>)> = {
-            let pending = self.shared.pending.lock();
-            let included = pending.iter().filter(|((space, row), _)| {
-                *space == scan.space && scan.includes(row) && intervals.contains(row)
-            });
-            included.map(|((_, row), (_, value))| (row.clone(), value.clone())).collect()
-        };
+        let mut queued =
+            self.queued_rows(scan.space, |row| scan.includes(row) && intervals.contains(row));
         let shared = self.shared.clone();
         let (page, scan) = self
             .run_blocking(move || (read_applied(&shared.store, scan.clone(), intervals), scan))

@@ -11,6 +11,21 @@ use super::CommitQueue;
 use crate::storage::{Keyspace, StoreError};
 
 impl CommitQueue {
+    /// Returns the selected rows that are queued, in no particular order. Each row of a batch is
+    /// either included or applied, unless the whole batch is queued later.
+    pub(super) fn queued_rows(
+        &self,
+        space: Keyspace,
+        is_selected: impl Fn(&Bytes) -> bool,
+    ) -> Vec<(Bytes, Option<Bytes>)> {
+        let (_no_new_batch, mut rows) = (self.queue.lock(), Vec::new());
+        for stripe in self.shared.pending.lock_each() {
+            let selected = stripe.iter().filter(|((at, row), _)| *at == space && is_selected(row));
+            rows.extend(selected.map(|((_, row), (_, value))| (row.clone(), value.clone())));
+        }
+        rows
+    }
+
     /// Like [`CommitQueue::scan`], but as if all queued writes had been applied.
     ///
     /// # Errors
@@ -24,17 +39,10 @@ impl CommitQueue {
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         // Read the queue first: anything that the writer applies afterwards appears identically in
         // both.
-        let queued: BTreeMap<Bytes, Option<Bytes>> = {
-            let pending = self.shared.pending.lock();
-            let is_after_cursor = |row: &Bytes| after.is_none_or(|after| row[..] > *after);
-            pending
-                .iter()
-                .filter(|((at, row), _)| {
-                    *at == space && row.starts_with(prefix) && is_after_cursor(row)
-                })
-                .map(|((_, row), (_, value))| (row.clone(), value.clone()))
-                .collect()
-        };
+        let queued = self.queued_rows(space, |row| {
+            row.starts_with(prefix) && after.is_none_or(|after| row[..] > *after)
+        });
+        let queued = BTreeMap::from_iter(queued);
         // Read one extra row for each queued delete.
         let deletions = queued.values().filter(|value| value.is_none()).count();
         let wanted = limit.saturating_add(deletions);
