@@ -1,21 +1,22 @@
 //! Garbage collection of WAL segments, and the reclaiming of space on an idle engine.
 //!
 //! A segment is collected by appending its live values to the WAL, and released once they are
-//! flushed. The counts of [`crate::flush`] select the segment; lookups decide which values are
-//! live.
+//! flushed. The counts of [`crate::flush`] select the segment; lookups, or a scan in a small
+//! store, decide which values are live.
 
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
-    EngineResult, EngineRows, RowChange, ScanOptions,
+    EngineResult, RowChange,
     damage::quarantine_file,
     engine::EngineCore,
     files::BufferedReader,
     flush::SpaceChanges,
     key::{RowKey, StoredValue},
     log::{Segment, SegmentCondition, SegmentFile, read_value},
+    merge::RowMerge,
     recovery::keep_unreplayed,
     version::EngineVersion,
 };
@@ -161,26 +162,51 @@ const SPARE_MAX: usize = 1;
 /// A row whose value is corrupt is reported and stays as it is, so reads of it continue to fail.
 fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool> {
     let (mut reader, mut at, mut is_complete) = (BufferedReader::new(&*segment.file), 0, true);
+    // A scan of tables this small costs less than a lookup for each row of the segment.
+    if core.version().table_bytes <= end && relocate_by_scan(core, segment, &mut reader)? {
+        at = end;
+    }
     while at < end {
         let header = segment.header(&mut reader, SegmentFile::Log, at);
         let batch = header.and_then(|header| Some((header, header.rows(&mut reader, at, false)?)));
         let Some((header, rows)) = batch else {
-            // The directory is corrupt, but the index also knows where the values are.
+            // The directory is corrupt, but the tables also know where the values are.
             segment.degrade(SegmentCondition::Damaged);
-            let options = ScanOptions::default();
-            let mut rows = EngineRows::new(core.version(), &[], Bound::Unbounded, options);
-            while let Some(row) = rows.next_stored() {
-                is_complete &= match row.map(|(key, stored)| (RowKey::new(&key[..]), stored)) {
-                    Ok(row) => relocate_rows(core, segment, &mut reader, vec![row])?,
-                    Err(_) => false,
-                };
-            }
+            is_complete &= relocate_by_scan(core, segment, &mut reader)?;
             break;
         };
-        is_complete &= relocate_rows(core, segment, &mut reader, rows)?;
+        is_complete &= relocate_rows(core, segment, &mut reader, &rows)?;
         at = header.next(SegmentFile::Log, at);
     }
     core.sync().map(|()| is_complete)
+}
+
+/// Relocates the values of a segment that a scan of all rows finds. Returns false if a table has a
+/// hole.
+fn relocate_by_scan(
+    core: &EngineCore,
+    segment: &Segment,
+    reader: &mut BufferedReader,
+) -> EngineResult<bool> {
+    let (version, mut live, mut is_complete) = (core.version(), BTreeMap::new(), true);
+    for range in version.ranges.iter() {
+        let slices = range.slices.iter();
+        let mut rows = RowMerge::new(&version, &version.memtables, slices, &range.span, false);
+        while let Some(row) = rows.next_row() {
+            is_complete &= row.is_ok();
+            if let Ok(row) = row
+                && row.value.segment() == Some(segment.number)
+                && let stored @ StoredValue::Separated(pointer) = &row.value.decode()
+            {
+                live.insert(pointer.offset, (RowKey::new(row.key), stored.clone()));
+            }
+        }
+    }
+    drop(version);
+    for rows in Vec::from_iter(live.into_values()).chunks(RELOCATION_BATCH_SIZE) {
+        is_complete &= relocate_rows(core, segment, reader, rows)?;
+    }
+    Ok(is_complete)
 }
 
 /// The maximum number of rows relocated while the WAL is locked.
@@ -192,7 +218,7 @@ fn relocate_rows(
     core: &EngineCore,
     segment: &Segment,
     reader: &mut BufferedReader,
-    rows: Vec<(RowKey, StoredValue)>,
+    rows: &[(RowKey, StoredValue)],
 ) -> EngineResult<bool> {
     let mut is_complete = true;
     let mut is_current = |version: &EngineVersion, key: &RowKey, stored: &StoredValue| {
@@ -201,15 +227,12 @@ fn relocate_rows(
         current.is_ok_and(|current| current.as_ref() == Some(stored))
     };
     let (version, mut moved) = (core.version(), Vec::new());
-    let is_batch = rows.len() > 1;
     for (key, stored) in rows {
-        if let StoredValue::Separated(pointer) = stored
+        if let StoredValue::Separated(pointer) = *stored
             && pointer.segment == segment.number
-            && is_current(&version, &key, &stored)
+            && is_current(&version, key, stored)
         {
-            // Single rows may come in key order, for which the reader's buffer is of no use.
-            let buffered = is_batch.then(|| read_value(reader, pointer)).flatten();
-            let value = buffered.map(Bytes::copy_from_slice);
+            let value = read_value(reader, pointer).map(Bytes::copy_from_slice);
             let value =
                 value.or_else(|| version.value(key.as_bytes(), stored.clone()).ok().flatten());
             moved.extend(value.map(|value| (key, stored, value)));
@@ -222,7 +245,7 @@ fn relocate_rows(
         let is_flushed = current.flushed_until != version.flushed_until;
         let unchanged = moved.iter().filter(|(key, stored, _)| {
             match current.memtables.iter().find_map(|memtable| memtable.get(key)) {
-                Some(newest) => newest == *stored,
+                Some(newest) => newest == **stored,
                 None => !is_flushed || is_current(&current, key, stored),
             }
         });

@@ -15,6 +15,9 @@ use crate::key::EncodedValue;
 /// The number of key bytes between the shared prefix and a run.
 const GAP_BYTES: usize = 8;
 
+/// A suffix of up to this size is copied with one instruction, together with the bytes after it.
+const SHORT_BYTES: usize = 16;
+
 /// Returns the length of the common prefix.
 pub(super) fn shared_bytes(left: &[u8], right: &[u8]) -> usize {
     let words = left.as_chunks::<8>().0.iter().zip(right.as_chunks::<8>().0);
@@ -49,36 +52,50 @@ fn put_number(mut number: usize, out: &mut Vec<u8>) {
 /// Decodes the rows of a block with a valid checksum. Malformed content at this point is a bug.
 pub(super) struct BlockReader<'a> {
     rest: &'a [u8],
-    key: &'a mut Vec<u8>,
+    /// The current key, followed by arbitrary bytes.
+    buffer: &'a mut Vec<u8>,
+    key_bytes: usize,
 }
 
 impl<'a> BlockReader<'a> {
     /// Takes a whole block, with its length and checksum, and a buffer for the current key.
-    pub fn new(block: &'a [u8], key: &'a mut Vec<u8>) -> BlockReader<'a> {
-        BlockReader { rest: &block[super::LENGTH_BYTES..block.len() - super::CHECKSUM_BYTES], key }
+    pub fn new(block: &'a [u8], buffer: &'a mut Vec<u8>) -> BlockReader<'a> {
+        let rest = &block[super::LENGTH_BYTES..block.len() - super::CHECKSUM_BYTES];
+        BlockReader { rest, buffer, key_bytes: 0 }
     }
 
     pub fn next_row(&mut self) -> Option<(&[u8], EncodedValue<'a>)> {
-        self.advance().map(|(_, value)| (&self.key[..], value))
+        self.advance().map(|(_, value)| (self.key(), value))
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.buffer[..self.key_bytes]
     }
 
     /// Decodes the next key. Returns the length of its shared prefix, and its value.
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self) -> Option<(usize, EncodedValue<'a>)> {
         let first = (!self.rest.is_empty()).then(|| self.number())?;
         let mut at = first / 2;
         if first % 2 == 1 {
             let run = self.number();
             let gap = self.take(GAP_BYTES);
-            self.key[at..at + GAP_BYTES].copy_from_slice(gap);
+            self.buffer[at..at + GAP_BYTES].copy_from_slice(gap);
             at += GAP_BYTES + run;
         }
         let length = self.number();
-        let suffix = self.take(length);
-        self.key.truncate(at);
-        self.key.extend_from_slice(suffix);
+        self.key_bytes = at + length;
+        if self.buffer.len() < self.key_bytes + SHORT_BYTES {
+            self.buffer.resize(self.key_bytes + SHORT_BYTES, 0);
+        }
+        match self.rest.first_chunk::<SHORT_BYTES>() {
+            Some(short) if length <= SHORT_BYTES => {
+                self.buffer[at..at + SHORT_BYTES].copy_from_slice(short);
+            }
+            _ => self.buffer[at..at + length].copy_from_slice(&self.rest[..length]),
+        }
         let value;
-        (value, self.rest) = EncodedValue::split(self.rest);
+        (value, self.rest) = EncodedValue::split(&self.rest[length..]);
         Some((first / 2, value))
     }
 
@@ -91,9 +108,9 @@ impl<'a> BlockReader<'a> {
             if shared < matched {
                 return None;
             } else if shared == matched {
-                let pairs = self.key[matched..].iter().zip(&wanted[matched..]);
+                let pairs = self.key()[matched..].iter().zip(&wanted[matched..]);
                 matched += pairs.take_while(|(left, right)| left == right).count();
-                match self.key.get(matched).cmp(&wanted.get(matched)) {
+                match self.key().get(matched).cmp(&wanted.get(matched)) {
                     Ordering::Less => {}
                     Ordering::Equal => return Some(value),
                     Ordering::Greater => return None,
