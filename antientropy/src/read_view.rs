@@ -207,7 +207,13 @@ impl ReadValue {
     ///   strong     revision | 0, or 1 | value
     /// ```
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(64);
+        let value_bytes = match self {
+            ReadValue::Register(siblings) => siblings.iter().map(|it| it.value.len()).sum(),
+            ReadValue::Lww(Some(Sibling { value, .. }))
+            | ReadValue::Strong { value: Some(value), .. } => value.len(),
+            _ => 0,
+        };
+        let mut out = Vec::with_capacity(64 + value_bytes);
         out.push(self.kind().number());
         self.encode_into(&mut out);
         out

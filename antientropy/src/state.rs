@@ -257,7 +257,11 @@ impl CrdtState {
 
     /// Appends the canonical bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        out.reserve(ESTIMATED_BYTES + self.elements() * ESTIMATED_ELEMENT_BYTES);
+        let value_bytes = match self.paxos_record() {
+            Some(record) => record.operations.len() + record.value.as_ref().map_or(0, Bytes::len),
+            None => self.values().map(|(_, value)| value.len()).sum(),
+        };
+        out.reserve(ESTIMATED_BYTES + self.elements() * ESTIMATED_ELEMENT_BYTES + value_bytes);
         self.encode_contexts(out);
         self.store.encode(out);
     }

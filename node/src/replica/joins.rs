@@ -157,7 +157,6 @@ pub(crate) fn store(
 ) -> CommitTicket {
     let RecordWrites { writes, summary, bytes } =
         record_writes(replica, row, note, before, state, delta);
-    let ticket = replica.disk.write(writes, ack);
-    replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, summary, bytes));
-    ticket
+    let summary = CausalSummary::new(note, state, summary, bytes);
+    replica.disk.write_summarized(writes, summary.map(|summary| (row, summary)), ack)
 }

@@ -307,6 +307,16 @@ impl CommitQueue {
 
     /// Queues an atomic batch of writes. The ticket completes when they reach the level `ack`.
     pub fn write(&self, writes: Vec<RowWrite>, ack: AckLevel) -> CommitTicket {
+        self.write_summarized(writes, None, ack)
+    }
+
+    /// Like [`CommitQueue::write`], and caches the causal summary of one of the records.
+    pub(crate) fn write_summarized(
+        &self,
+        writes: Vec<RowWrite>,
+        summarized: Option<(&Bytes, CausalSummary)>,
+        ack: AckLevel,
+    ) -> CommitTicket {
         let shared = &self.shared;
         let (sender, receiver) = Waiter::new();
         for write in &writes {
@@ -319,9 +329,15 @@ impl CommitQueue {
         let bytes: usize = writes.iter().map(RowWrite::bytes).sum();
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.total_queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let summarized = summarized.filter(|_| fast_paths::are_on());
         let records = writes.iter().filter(|write| write.space == Keyspace::Data);
         for record in records.filter(|_| !mutation::is_on(Mutation::StaleCausalCache)) {
-            self.causal_cache.remove(&record.row);
+            if summarized.as_ref().is_none_or(|(row, _)| **row != record.row) {
+                self.causal_cache.remove(&record.row);
+            }
+        }
+        if let Some((row, summary)) = summarized {
+            self.causal_cache.insert(row, &summary);
         }
         // Hold the lock from here on, so that batches reach the writer in sequence order.
         let mut queue = self.queue.lock();
@@ -371,7 +387,7 @@ impl CommitQueue {
         &self.shared.store
     }
 
-    /// Caches the causal summary of a record that was just queued or read. The next write to the
+    /// Caches the causal summary of a record that was just read. The next write to the
     /// record invalidates it.
     pub fn cache_causal_summary(&self, row: &[u8], causal_summary: Option<CausalSummary>) {
         if let Some(causal_summary) = causal_summary.filter(|_| fast_paths::are_on()) {
