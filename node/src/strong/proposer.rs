@@ -31,7 +31,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ReplicaReports, StrongCoordinator, expiry, proposers::PendingProposal};
+use super::{ReplicaReports, StrongCoordinator, expiry, proposers::PendingProposal, transact};
 use crate::{
     cluster::{Cluster, restart_fence::FenceMark},
     mutation::{self, Mutation},
@@ -297,6 +297,7 @@ impl<'a> ProposerRound<'a> {
                 None,
             ),
         };
+        let has_new_ballot = local.is_none();
         let local = match local {
             Some(local) => local,
             None => {
@@ -351,6 +352,9 @@ impl<'a> ProposerRound<'a> {
             reports.update(me, ReplicaOutcome::Pending, strong.clock.now());
         }
         strong.traces.record(ctx, TraceEvent::Decided);
+        if has_new_ballot {
+            transact::resume_commits(strong, &route, &base);
+        }
         let consensus = ConsensusResult {
             revision: record.revision(),
             previous_revision: None,

@@ -25,6 +25,9 @@ const MAX_BATCH_SIZE: usize = DedupLimits::IN_RECORD;
 /// The maximum total number of operations remembered for idle keys.
 const IDLE_OPERATIONS_MAX: usize = 64 << 10;
 
+/// The maximum number of anchors whose cleanup is deferred. Each has a task of about 1 KiB.
+const DEFERRED_CLEANUPS_MAX: usize = 16 << 10;
+
 /// The state of all keys for which this node is the proposer.
 #[derive(Default)]
 pub(crate) struct Proposers(Mutex<ProposerTable>);
@@ -41,6 +44,17 @@ struct ProposerTable {
     monitored: BTreeSet<Bytes>,
     /// The transactions that this node is coordinating.
     coordinated: BTreeSet<u128>,
+    /// The anchors whose cleanup is deferred, each with its last finished transaction.
+    cleanups: HashMap<Bytes, u128>,
+}
+
+/// The way in which the cleanup of an anchor was deferred.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deferral {
+    /// The caller must run it later, after calling [`Proposers::take_cleanup`].
+    New,
+    /// It is part of a cleanup that was already waiting.
+    Joined,
 }
 
 /// The in-memory proposer state of one key.
@@ -190,9 +204,31 @@ impl Proposers {
 
     /// Records that all keys of a transaction have learned of its commit at this anchor.
     pub(super) fn mark_finished(&self, row: &Bytes, transaction: u128) {
-        if let Some(key) = self.0.lock().keys.get_mut(row) {
+        let mut state = self.0.lock();
+        if !state.keys.contains_key(row) {
+            state.mark_idle(row);
+        }
+        if let Some(key) = state.keys.get_mut(row) {
             key.proposer.mark_finished(transaction);
         }
+    }
+
+    /// Defers the cleanup after a finished transaction. Returns `None` if too many are waiting.
+    pub(super) fn defer_cleanup(&self, row: &Bytes, transaction: u128) -> Option<Deferral> {
+        let cleanups = &mut self.0.lock().cleanups;
+        if let Some(latest) = cleanups.get_mut(row) {
+            *latest = transaction;
+            return Some(Deferral::Joined);
+        }
+        (cleanups.len() < DEFERRED_CLEANUPS_MAX).then(|| {
+            cleanups.insert(row.clone(), transaction);
+            Deferral::New
+        })
+    }
+
+    /// Ends the deferral of a cleanup, and returns the anchor's last finished transaction.
+    pub(super) fn take_cleanup(&self, row: &Bytes) -> Option<u128> {
+        self.0.lock().cleanups.remove(row)
     }
 
     /// Returns true if the key's next record may drop this transaction.

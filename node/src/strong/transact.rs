@@ -12,7 +12,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_paxos::{ChangeCondition, ChangeRequest as ProposalRequest, TransactionPhase};
+use atoll_paxos::{ChangeCondition, CommittedTransaction, TransactionPhase};
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
     ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
@@ -25,21 +25,26 @@ use futures_util::{
     stream::{self, StreamExt as _},
 };
 
-use super::{StrongCoordinator, proposer, read, write};
+use super::{StrongCoordinator, proposer, proposers::Deferral, read, write};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
         route::KeyRoute,
-        strong::{is_strong, owner, steps::PaxosCounters},
+        strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     threads::Scope,
 };
 
-/// The delay after which an otherwise idle anchor drops its commit record.
-const FORGET_AFTER: Duration = Duration::from_secs(1);
+/// The delay after which an otherwise idle anchor drops its commit records in a round of its own.
+/// A change during that time drops them at no cost.
+const CLEANUP_DELAY: Duration = Duration::from_secs(30);
+
+/// That delay for an anchor that may have no value, because commit records keep its tombstone from
+/// being collected. It also applies while too many cleanups are waiting.
+const SHORT_CLEANUP_DELAY: Duration = Duration::from_secs(1);
 
 /// A quarter of a transaction's timeout is reserved for the commit decision.
 const DECISION_TIME_DIVISOR: u32 = 4;
@@ -377,37 +382,77 @@ impl TransactionHandle {
 /// Notifies the other keys of a transaction that committed at an anchor for which this node is the
 /// proposer, regardless of which node coordinated it.
 ///
-/// The other keys finish at a step above `revision`, the anchor's new revision. Backup verification
-/// relies on this to distinguish a key that has forgotten the transaction from one that lacks it.
+/// The other keys finish at a step above `since`, which must be at least the anchor's new revision.
+/// Backup verification relies on this to distinguish a key that has forgotten the transaction from
+/// one that lacks it. `has_value` is true if the anchor is known to have a value.
 pub(super) fn on_committed(
     strong: &Arc<StrongCoordinator>,
     route: &KeyRoute,
-    proposal: &ProposalRequest,
-    revision: u64,
+    (id, since): (u128, u64),
     others: &[Bytes],
+    has_value: bool,
 ) {
     let (route, others) = (route.clone(), others.to_vec());
-    let transaction = TransactionHandle {
-        id: proposal.id,
-        since: proposal.since.max(revision),
-        yields: false,
-        ctx: background_context(&strong.cluster, &route),
-    };
+    let ctx = background_context(&strong.cluster, &route);
+    let transaction = TransactionHandle { id, since, yields: false, ctx };
     let (coordinator, accepted) = (strong.clone(), strong.tasks.accept());
     strong.tasks.spawn_in(route.scope(), async move {
         // Keys that cannot be notified now query the anchor when they are next accessed, or are
-        // notified when the anchor's list of commits is full.
+        // notified by a later cleanup or when the anchor's list of commits is full.
         if transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok() {
-            drop(accepted);
-            // The key's next change drops the commit record. If no change arrives soon, run an
-            // empty round to drop it.
-            tokio::time::sleep(FORGET_AFTER).await;
-            if coordinator.proposers.has_finished(&route.row, transaction.id) {
-                let ctx = background_context(&coordinator.cluster, &route);
-                drop(Box::pin(proposer::decide(&coordinator, &route, None, ctx)).await);
-            }
+            schedule_cleanup(&coordinator, route, id, has_value);
         }
+        drop(accepted);
     });
+}
+
+/// Takes over the commit records of an earlier proposer, which may have stopped before its cleanup.
+/// A majority must have accepted a successor of `inherited`.
+pub(super) fn resume_commits(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    inherited: &StrongState,
+) {
+    for committed in inherited.record().iter().flat_map(|record| record.committed()) {
+        on_committed(strong, route, (committed.id, committed.revision()), &committed.others, false);
+    }
+}
+
+/// Makes sure that an anchor drops the commit record of a finished transaction, even if the key
+/// does not change again.
+fn schedule_cleanup(strong: &Arc<StrongCoordinator>, route: KeyRoute, id: u128, may_defer: bool) {
+    let deferral = may_defer.then(|| strong.proposers.defer_cleanup(&route.row, id)).flatten();
+    if deferral == Some(Deferral::Joined) {
+        return;
+    }
+    let coordinator = strong.clone();
+    strong.tasks.spawn_in(route.scope(), async move {
+        let is_deferred = deferral.is_some();
+        tokio::time::sleep(if is_deferred { CLEANUP_DELAY } else { SHORT_CLEANUP_DELAY }).await;
+        let latest = is_deferred.then(|| coordinator.proposers.take_cleanup(&route.row)).flatten();
+        drop(Box::pin(clean_up(&coordinator, &route, latest.unwrap_or(id))).await);
+    });
+}
+
+/// Runs an empty round if the anchor still has the commit record of a finished transaction.
+async fn clean_up(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    finished: u128,
+) -> Result<(), Failure> {
+    let ctx = background_context(&strong.cluster, route);
+    let load = || owner::load_for_voting(&strong.replica, &route.row);
+    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
+    let Some(position) = record.committed().iter().position(|it| it.id == finished) else {
+        return Ok(());
+    };
+    // The proposer's state may have been evicted in the meantime.
+    strong.proposers.mark_finished(&route.row, finished);
+    let is_unknown = |it: &CommittedTransaction| !strong.proposers.has_finished(&route.row, it.id);
+    if record.committed()[..position].iter().any(is_unknown) {
+        drop(propagate_commits(strong, route, ctx).await);
+    }
+    proposer::decide(strong, route, None, ctx).await.map(drop)
 }
 
 /// Notifies the other keys of all transactions committed at this anchor, so that it can drop their
@@ -419,7 +464,7 @@ pub(super) async fn propagate_commits(
 ) -> Result<(), Failure> {
     let load = || owner::load_for_voting(&strong.replica, &route.row);
     let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
-    let propagate = |committed: &atoll_paxos::CommittedTransaction| {
+    let propagate = |committed: &CommittedTransaction| {
         let (id, others) = (committed.id, committed.others.clone());
         let transaction = TransactionHandle {
             id,

@@ -185,7 +185,10 @@ async fn propose_locally(
                     && let TransactionPhase::Commit { others } = &proposal.phase
                     && !others.is_empty() =>
             {
-                transact::on_committed(strong, route, proposal, outcome.revision(), others);
+                let since = proposal.since.max(outcome.revision());
+                let has_value =
+                    matches!(proposal.change, ValueChange::Put(_) | ValueChange::Add(_));
+                transact::on_committed(strong, route, (proposal.id, since), others, has_value);
                 return Ok(decided);
             }
             _ => return Ok(decided),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Increment, Operation};
-use atoll_paxos::{ChangeCondition, LockNumber};
+use atoll_antientropy::{Increment, Lifetime, Operation};
+use atoll_paxos::{ChangeCondition, LockNumber, RegisterRecord, Stamp};
 use atoll_ring::NodeId;
 use atoll_wire::{
     ConsensusResult, ErrorCode, Failure, Reply, Request, StrongWrite, TransactRequest,
@@ -11,10 +11,11 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::sleep;
 
 use crate::{
     cluster::TestCluster,
-    strong::{N, StrongBucket, put},
+    strong::{N, StrongBucket, put, unconditional},
 };
 
 pub(crate) fn part(
@@ -227,6 +228,58 @@ async fn crashed_coordinator_does_not_block_the_keys() {
         outcome_counts[0] > 2 && outcome_counts[1] > 2,
         "both outcomes occurred: {outcome_counts:?}"
     );
+}
+
+/// Runs a transaction that applies an operation to `anchor` and writes another key, and waits until
+/// that key has finished it.
+async fn commit_at_anchor(bucket: &StrongBucket, operation: Option<Operation>) {
+    let parts = [
+        part("anchor", ChangeCondition::None, operation),
+        part("other", ChangeCondition::None, text("value")),
+    ];
+    bucket.transact(N[0], &parts).await.expect("all nodes are up");
+    sleep(Duration::from_secs(3)).await;
+}
+
+/// Returns the number of commit records in the key `anchor`.
+fn commit_records(cluster: &TestCluster, bucket: &StrongBucket) -> usize {
+    let state = bucket.0.state(cluster, N[0], "anchor").expect("every node owns the key");
+    let history = &state.paxos_record().expect("the key is strong").operations;
+    let record = RegisterRecord::from_parts(Stamp::default(), 0, None, history);
+    record.expect("the history is valid").committed().len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn anchor_with_a_value_needs_one_cleanup_round_for_several_transactions() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    for _ in 0..2 {
+        for _ in 0..3 {
+            commit_at_anchor(&bucket, text("value")).await;
+            assert_eq!(commit_records(&cluster, &bucket), 1, "it replaced the previous record");
+        }
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(commit_records(&cluster, &bucket), 0);
+    }
+    commit_at_anchor(&bucket, text("value")).await;
+    commit_at_anchor(&bucket, Some(Operation::Clear)).await;
+    assert_eq!(commit_records(&cluster, &bucket), 0, "a tombstone is cleaned up promptly");
+}
+
+/// A commit record would keep the tombstone forever.
+#[tokio::test(start_paused = true)]
+async fn anchor_that_is_deleted_after_a_restart_becomes_collectable() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    commit_at_anchor(&bucket, text("value")).await;
+    cluster.crash_all(&N[..3]);
+    cluster.boot_all(&N[..3]).await;
+    cluster.settle().await;
+    assert_eq!(commit_records(&cluster, &bucket), 1);
+    bucket.apply(N[0], "anchor", unconditional(Operation::Clear)).await;
+    sleep(Duration::from_secs(3)).await;
+    let lifetime = bucket.0.state(&cluster, N[0], "anchor").map(|state| state.lifetime());
+    assert!(matches!(lifetime, None | Some(Lifetime::Tombstone)), "{lifetime:?}");
 }
 
 /// Conflicting transfers in both directions between a few accounts all complete, and the total is
