@@ -6,7 +6,7 @@ that were measured in turn. Requires Linux, etcd, Redis and protoc; `costs` also
 perf. All sections together take about 15 minutes.
 
 Examples:
-  bench/report.py target/release/atoll
+  bench/report.py target/pgo/atoll
   bench/report.py target/release/atoll threads gateway --print
 """
 
