@@ -6,7 +6,8 @@
 //! ([`super::quarantine`]); a corrupt hint is dropped. After a partition's digests, its Merkle
 //! trees are checked against them, which a start does not do. The scrub's share of time is bounded,
 //! so it takes longer if the period is too short for the disk. Small stores finish earlier, because
-//! a pause lasts at most one hour.
+//! a pause lasts at most one hour. The scrub also ends transactions that a crash has left in
+//! deleted keys ([`release_tombstone`]).
 //!
 //! The position is saved once a minute, so that a node that restarts often also completes its
 //! scrub:
@@ -23,14 +24,16 @@ use std::{
     time::Duration,
 };
 
+use atoll_antientropy::Lifetime;
 use atoll_ring::Partition;
 use atoll_wire::AckLevel;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, record_writes::index_writes},
-    storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows},
+    replica::{self, LocalCopy, LocalReplica, record_writes::index_writes, strong::is_strong},
+    storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows, summary::RecordSummary},
+    strong::transact::release_tombstone,
     threads::Scope,
 };
 
@@ -139,7 +142,7 @@ pub(crate) async fn scrub_loop(repair: Arc<AntiEntropy>, period: Duration) {
         repair.scrubbed.total.store(position.total, Ordering::Relaxed);
         tokio::time::sleep(pause).await;
         let started_at = repair.clock.now();
-        let Ok(complete) = step(&repair.replica, &mut position).await else {
+        let Ok(complete) = step(&repair, &mut position).await else {
             return; // Storage failed; the node is stopping.
         };
         let ended = repair.clock.now();
@@ -169,14 +172,15 @@ fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
 
 /// Scrubs one batch of rows, and the first of the next keyspace if it was the last. Returns true if
 /// the scrub is complete.
-async fn step(replica: &LocalReplica, position: &mut ScrubPosition) -> Result<bool, StoreError> {
+async fn step(repair: &AntiEntropy, position: &mut ScrubPosition) -> Result<bool, StoreError> {
+    let replica = &*repair.replica;
     loop {
         let after = Some(position.after.clone()).filter(|after| !after.is_empty());
         let scan =
             RowScan { rows_max: SCAN_BATCH_ROWS, ..RowScan::new(position.space, b"", after) };
         let read = match position.space {
             Keyspace::Hints => read_hints(replica, scan).await?,
-            Keyspace::Digests => read_digests(replica, scan).await?,
+            Keyspace::Digests => read_digests(repair, scan).await?,
             _ => read_records(replica, scan).await?,
         };
         position.rows += read.rows;
@@ -218,9 +222,19 @@ async fn read_records(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatc
 
 /// Scrubs a batch of digests, each of which must have a record, and has the Merkle trees of the
 /// completed partitions checked.
-async fn read_digests(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch, StoreError> {
+async fn read_digests(repair: &AntiEntropy, scan: RowScan) -> Result<ScrubBatch, StoreError> {
+    let replica = &*repair.replica;
     let first = scan.after.as_deref().and_then(rows::partition_of_data).unwrap_or(Partition(0));
     let page = replica.disk.read_page(RowScan { rows_max: DIGEST_BATCH_ROWS, ..scan }).await?;
+    for (digest_row, summary) in &page.rows {
+        if RecordSummary::read(summary).lifetime == Lifetime::PermanentTombstone
+            && let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_digest(digest_row))
+            && is_strong(replica, bucket)
+        {
+            // After a failure, another owner's scrub or the next one tries again.
+            drop(Box::pin(release_tombstone(&repair.strong, bucket, key)).await);
+        }
+    }
     let (disk, bytes) = (replica.disk.clone(), bytes_of(&page.rows));
     let suspects = replica.disk.run_blocking(move || {
         // A scan of heads finds a record without reading its value.

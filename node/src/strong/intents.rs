@@ -17,15 +17,12 @@ use super::{
     StrongCoordinator,
     proposers::QueuePosition,
     read,
-    transact::{TransactionHandle, background_context},
+    transact::{TransactionHandle, background_context, local_record},
     write::ABORTED_DETAIL,
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{
-        route::KeyRoute,
-        strong::{StrongState, owner},
-    },
+    replica::{route::KeyRoute, strong::StrongState},
     request::{RequestContext, trace::TraceHandle},
 };
 
@@ -139,9 +136,7 @@ async fn local_intent(
     route: &KeyRoute,
     ctx: RequestContext,
 ) -> Result<Option<Intent>, Failure> {
-    let load = || owner::load_for_voting(&strong.replica, &route.row);
-    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
-    Ok(record.intent().cloned())
+    Ok(local_record(strong, route, ctx).await?.intent().cloned())
 }
 
 fn yielded() -> Failure {

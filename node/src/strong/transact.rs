@@ -12,10 +12,10 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_paxos::{ChangeCondition, CommittedTransaction, TransactionPhase};
+use atoll_paxos::{ChangeCondition, CommittedTransaction, RegisterRecord, TransactionPhase};
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
-    ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
+    BucketId, ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
     WriteEffect, WriteRequest, WriteResponse,
     limits::{TRANSACTION_KEY_BYTES_MAX, TRANSACTION_KEYS_MAX},
 };
@@ -25,7 +25,7 @@ use futures_util::{
     stream::{self, StreamExt as _},
 };
 
-use super::{StrongCoordinator, proposer, proposers::Deferral, read, write};
+use super::{StrongCoordinator, intents, proposer, proposers::Deferral, read, write};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
@@ -41,10 +41,6 @@ use crate::{
 /// The delay after which an otherwise idle anchor drops its commit records in a round of its own.
 /// A change during that time drops them at no cost.
 const CLEANUP_DELAY: Duration = Duration::from_secs(30);
-
-/// That delay for an anchor that may have no value, because commit records keep its tombstone from
-/// being collected. It also applies while too many cleanups are waiting.
-const SHORT_CLEANUP_DELAY: Duration = Duration::from_secs(1);
 
 /// A quarter of a transaction's timeout is reserved for the commit decision.
 const DECISION_TIME_DIVISOR: u32 = 4;
@@ -399,15 +395,18 @@ pub(super) fn on_committed(
     strong.tasks.spawn_in(route.scope(), async move {
         // Keys that cannot be notified now query the anchor when they are next accessed, or are
         // notified by a later cleanup or when the anchor's list of commits is full.
-        if transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok() {
-            schedule_cleanup(&coordinator, route, id, has_value);
+        let is_finished =
+            transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok();
+        // A commit record keeps a tombstone from being collected, so that cleanup is not deferred.
+        if is_finished && !(has_value && try_defer_cleanup(&coordinator, &route, id)) {
+            drop(Box::pin(clean_up(&coordinator, &route, id)).await);
         }
         drop(accepted);
     });
 }
 
 /// Takes over the commit records of an earlier proposer, which may have stopped before its cleanup.
-/// A majority must have accepted a successor of `inherited`.
+/// A majority must have accepted `inherited` or a successor.
 pub(super) fn resume_commits(
     strong: &Arc<StrongCoordinator>,
     route: &KeyRoute,
@@ -418,20 +417,52 @@ pub(super) fn resume_commits(
     }
 }
 
-/// Makes sure that an anchor drops the commit record of a finished transaction, even if the key
-/// does not change again.
-fn schedule_cleanup(strong: &Arc<StrongCoordinator>, route: KeyRoute, id: u128, may_defer: bool) {
-    let deferral = may_defer.then(|| strong.proposers.defer_cleanup(&route.row, id)).flatten();
-    if deferral == Some(Deferral::Joined) {
-        return;
+/// Ends the transactions that keep the tombstone of a local key from being collected. A crash can
+/// leave a commit record or an intent in a key that no client uses again.
+pub(crate) async fn release_tombstone(
+    strong: &Arc<StrongCoordinator>,
+    bucket: BucketId,
+    key: Bytes,
+) -> Result<(), Failure> {
+    let route = KeyRoute::new(&strong.replica, bucket, key)?;
+    let ctx = background_context(&strong.cluster, &route);
+    let release = async {
+        let local = local_record(strong, &route, ctx).await?;
+        if local.committed().is_empty() && local.intent().is_none() {
+            return Ok(()); // It has a fencing token.
+        }
+        let agreed = read::agreed_record(strong, route.key.clone(), ctx).await?;
+        resume_commits(strong, &route, &agreed);
+        match agreed.record()?.intent() {
+            Some(intent) => intents::resolve_intent(strong, &route, intent, true, ctx).await,
+            None => Ok(()),
+        }
+    };
+    route.scope().wrap(release).await
+}
+
+/// Returns this node's copy of a key.
+pub(super) async fn local_record(
+    strong: &StrongCoordinator,
+    route: &KeyRoute,
+    ctx: RequestContext,
+) -> Result<RegisterRecord, Failure> {
+    let load = || owner::load_for_voting(&strong.replica, &route.row);
+    strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()
+}
+
+/// Schedules the cleanup after a finished transaction. Returns false if too many are waiting.
+fn try_defer_cleanup(strong: &Arc<StrongCoordinator>, route: &KeyRoute, id: u128) -> bool {
+    let deferral = strong.proposers.defer_cleanup(&route.row, id);
+    if deferral == Some(Deferral::New) {
+        let (coordinator, route) = (strong.clone(), route.clone());
+        strong.tasks.spawn_in(route.scope(), async move {
+            tokio::time::sleep(CLEANUP_DELAY).await;
+            let latest = coordinator.proposers.take_cleanup(&route.row).unwrap_or(id);
+            drop(Box::pin(clean_up(&coordinator, &route, latest)).await);
+        });
     }
-    let coordinator = strong.clone();
-    strong.tasks.spawn_in(route.scope(), async move {
-        let is_deferred = deferral.is_some();
-        tokio::time::sleep(if is_deferred { CLEANUP_DELAY } else { SHORT_CLEANUP_DELAY }).await;
-        let latest = is_deferred.then(|| coordinator.proposers.take_cleanup(&route.row)).flatten();
-        drop(Box::pin(clean_up(&coordinator, &route, latest.unwrap_or(id))).await);
-    });
+    deferral.is_some()
 }
 
 /// Runs an empty round if the anchor still has the commit record of a finished transaction.
@@ -441,8 +472,7 @@ async fn clean_up(
     finished: u128,
 ) -> Result<(), Failure> {
     let ctx = background_context(&strong.cluster, route);
-    let load = || owner::load_for_voting(&strong.replica, &route.row);
-    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
+    let record = local_record(strong, route, ctx).await?;
     let Some(position) = record.committed().iter().position(|it| it.id == finished) else {
         return Ok(());
     };
@@ -462,8 +492,7 @@ pub(super) async fn propagate_commits(
     route: &KeyRoute,
     ctx: RequestContext,
 ) -> Result<(), Failure> {
-    let load = || owner::load_for_voting(&strong.replica, &route.row);
-    let record = strong.replica.disk.run_step(ctx.deadline, load).await??.1.record().record()?;
+    let record = local_record(strong, route, ctx).await?;
     let propagate = |committed: &CommittedTransaction| {
         let (id, others) = (committed.id, committed.others.clone());
         let transaction = TransactionHandle {

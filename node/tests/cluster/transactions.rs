@@ -11,7 +11,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::{
     cluster::TestCluster,
@@ -280,6 +280,37 @@ async fn anchor_that_is_deleted_after_a_restart_becomes_collectable() {
     sleep(Duration::from_secs(3)).await;
     let lifetime = bucket.0.state(&cluster, N[0], "anchor").map(|state| state.lifetime());
     assert!(matches!(lifetime, None | Some(Lifetime::Tombstone)), "{lifetime:?}");
+}
+
+/// The nodes crash at many moments of the transaction, and no client uses its keys again.
+#[tokio::test(start_paused = true)]
+async fn scrub_makes_the_keys_of_an_interrupted_delete_collectable() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.scrub_period = Duration::from_secs(60);
+    let bucket = StrongBucket::create(&cluster).await;
+    let mut keys = Vec::new();
+    for moment in 0..30 {
+        let names = [format!("ann{moment}"), format!("ben{moment}")];
+        let parts =
+            names.each_ref().map(|key| part(key, ChangeCondition::None, Some(Operation::Clear)));
+        let operation_id = bucket.0.client().next_operation();
+        let request = bucket.transact_as(operation_id, Bytes::new(), N[0], &parts);
+        let crash_at = Instant::now() + Duration::from_millis(moment);
+        drop(timeout_at(crash_at, request).await);
+        sleep_until(crash_at).await;
+        cluster.crash_all(&N[..3]);
+        cluster.boot_all(&N[..3]).await;
+        cluster.settle().await;
+        keys.extend(names);
+    }
+    let pinned = |prefix: &str| {
+        let keys = keys.iter().filter(|key| key.starts_with(prefix));
+        let states = keys.filter_map(|key| bucket.0.state(&cluster, N[0], key));
+        states.filter(|state| state.lifetime() == Lifetime::PermanentTombstone).count()
+    };
+    assert!(pinned("ann") > 0 && pinned("ben") > 0, "commit records and intents remain");
+    sleep(Duration::from_secs(180)).await;
+    assert_eq!(pinned(""), 0);
 }
 
 /// Conflicting transfers in both directions between a few accounts all complete, and the total is
