@@ -58,7 +58,7 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(20);
 pub(super) struct RoundDecision {
     /// `None` if the request contained no proposal.
     pub(super) outcome: Option<Result<ProposalOutcome, ProposalError>>,
-    /// True if the request was already sent to other owners in an earlier, failed attempt.
+    /// True if any attempt of the round sent a record that contains the request.
     pub(super) was_sent: bool,
     pub(super) receipt: Receipt,
 }
@@ -85,7 +85,8 @@ pub(super) async fn decide(
     let key_id =
         StrongKeyId { bucket: route.bucket, key: route.key.clone(), row: route.row.clone() };
     let (reply_tx, reply_rx) = oneshot::channel();
-    if strong.proposers.enqueue(&key_id.row, PendingProposal { proposal, ctx, reply_tx }) {
+    let pending = PendingProposal { proposal, ctx, reply_tx, is_sent: false };
+    if strong.proposers.enqueue(&key_id.row, pending) {
         strong.tasks.spawn_in(route.scope(), run_rounds(strong.clone(), key_id));
     }
     // The round may outlast this request's deadline. Prefer its result if it arrives in time,
@@ -146,6 +147,14 @@ async fn run_rounds(strong: Arc<StrongCoordinator>, key_id: StrongKeyId) {
     }
 }
 
+/// Reports a failure to a request. Its effect is unknown if a record with the request was sent.
+fn fail(pending: PendingProposal, mut failure: Failure) {
+    if pending.is_sent && !mutation::is_on(Mutation::RefusedIsNotApplied) {
+        failure.effect = WriteEffect::Unknown;
+    }
+    let _ = pending.reply_tx.send(Err(failure));
+}
+
 /// The reason why an attempt failed.
 enum AttemptError {
     /// Another proposer has a higher ballot, or the ring changed.
@@ -169,8 +178,6 @@ struct ProposerRound<'a> {
     batch: Vec<PendingProposal>,
     started_at: Instant,
     round_trips: u8,
-    /// True once a record containing these requests was sent or queued for the local disk.
-    is_sent: bool,
     /// Taken at the beginning of the current attempt.
     fence: FenceMark,
 }
@@ -183,7 +190,7 @@ impl<'a> ProposerRound<'a> {
     ) -> Self {
         let started_at = strong.clock.now();
         let fence = strong.cluster.restart_fence.mark();
-        ProposerRound { strong, key_id, batch, started_at, round_trips: 0, is_sent: false, fence }
+        ProposerRound { strong, key_id, batch, started_at, round_trips: 0, fence }
     }
 
     async fn run(mut self) {
@@ -196,16 +203,14 @@ impl<'a> ProposerRound<'a> {
                     for (pending, request_outcome) in self.batch.into_iter().zip(outcomes) {
                         let _ = pending.reply_tx.send(Ok(RoundDecision {
                             outcome: request_outcome,
+                            was_sent: pending.is_sent,
                             ..decided.clone()
                         }));
                     }
                     return;
                 }
                 Err(AttemptError::Failed(failure)) => {
-                    let failure = self.with_effect(failure);
-                    for pending in self.batch {
-                        let _ = pending.reply_tx.send(Err(failure.clone()));
-                    }
+                    self.batch.into_iter().for_each(|pending| fail(pending, failure.clone()));
                     return;
                 }
                 Err(AttemptError::Retry) => {}
@@ -230,17 +235,8 @@ impl<'a> ProposerRound<'a> {
     fn fail_expired(&mut self, at: Instant) {
         let detail = "timed out: competing proposers kept preempting this one, or the ring changed \
                       during the request";
-        let failure = self.with_effect(Failure::refused(ErrorCode::DeadlinePassed, detail));
         for pending in self.batch.extract_if(.., |pending| pending.ctx.deadline <= at) {
-            let _ = pending.reply_tx.send(Err(failure.clone()));
-        }
-    }
-
-    /// Sets the failure's effect to unknown if a record was already sent.
-    fn with_effect(&self, failure: Failure) -> Failure {
-        match self.is_sent && !mutation::is_on(Mutation::RefusedIsNotApplied) {
-            true => Failure { effect: WriteEffect::Unknown, ..failure },
-            false => failure,
+            fail(pending, Failure::refused(ErrorCode::DeadlinePassed, detail));
         }
     }
 
@@ -270,7 +266,7 @@ impl<'a> ProposerRound<'a> {
         let (route, (summary, local)) = loaded.map_err(Failure::from)??;
         self.fence = strong.cluster.restart_fence.mark();
         let partition_epoch = route.view.last_changed(route.partition);
-        let (ctx, was_sent) = (self.request_context(), self.is_sent);
+        let ctx = self.request_context();
         let mut reports = ReplicaReports::new(&route, self.started_at);
         self.check_majority_available(&route, &mut reports)?;
 
@@ -364,7 +360,7 @@ impl<'a> ProposerRound<'a> {
         };
         let receipt = receipt(&strong.cluster, &route, reports, consensus);
         drain_votes(votes.responses, &strong.cluster, &route, ctx);
-        Ok((outcomes, RoundDecision { outcome: None, was_sent, receipt }))
+        Ok((outcomes, RoundDecision { outcome: None, was_sent: false, receipt }))
     }
 
     /// Fails immediately, with no effect, if too few owners are up to form a majority.
@@ -511,11 +507,12 @@ impl<'a> ProposerRound<'a> {
         if base.intent().is_some_and(|old| record.intent().is_none_or(|new| new.id != old.id)) {
             strong.proposers.with(row, |key| key.unlocked.notify_waiters());
         }
-        self.is_sent = true;
         let mut results = results.into_iter();
-        let outcomes = self.batch.iter().map(|pending| match pending.proposal {
-            Some(_) => results.next(),
-            None => None,
+        let outcomes = self.batch.iter_mut().map(|pending| {
+            let outcome = pending.proposal.as_ref().and_then(|_| results.next());
+            // A rejected request is not in the record, so it cannot take effect later.
+            pending.is_sent |= matches!(outcome, Some(Ok(_)));
+            outcome
         });
         Ok((encoded, outcomes.collect(), ticket))
     }

@@ -108,6 +108,8 @@ pub(super) struct PendingProposal {
     pub(super) proposal: Option<ProposalRequest>,
     pub(super) ctx: RequestContext,
     pub(super) reply_tx: oneshot::Sender<Result<RoundDecision, Failure>>,
+    /// True once a record that contains this request was sent or queued for the local disk.
+    pub(super) is_sent: bool,
 }
 
 impl Proposers {

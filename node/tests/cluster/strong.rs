@@ -607,3 +607,37 @@ async fn inserts_do_not_force_a_prepare_on_other_keys() {
         assert_eq!(stored.receipt.consensus.expect("a strong key").round_trips, 1, "{key}");
     }
 }
+
+/// A new client's first write to a frequently changed key is rejected, and the client repeats it
+/// with the key's revision. It may do so only if the rejection reports that nothing was applied.
+#[tokio::test(start_paused = true)]
+async fn rejected_write_is_reported_as_not_applied_if_its_round_is_repeated() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let [proposer, slow, restarted] = bucket.0.owners(KEY)[..] else {
+        panic!("a key has three owners")
+    };
+    for number in 0..70 {
+        bucket.apply(proposer, KEY, put(&number.to_string())).await;
+    }
+    cluster.crash_all(&[proposer, slow]);
+    cluster.boot(proposer).await;
+    cluster.boot_slow(slow, Duration::from_millis(300)).await;
+    cluster.settle().await;
+    let stale_write = async || {
+        let failure = bucket.change(proposer, KEY, put("new")).await.expect_err("it is too old");
+        let consensus = failure.receipt.and_then(|receipt| receipt.consensus);
+        assert!(consensus.expect("a majority answered").round_trips > 1);
+        (failure.code, failure.effect)
+    };
+    let rejected = (ErrorCode::OutcomeForgotten, WriteEffect::NotApplied);
+    assert_eq!(stale_write().await, rejected, "a prepare and an accept");
+
+    // The start of an owner makes the proposer repeat the accept that waits for the slow disk.
+    cluster.crash(restarted);
+    let (outcome, ()) = tokio::join!(stale_write(), async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        cluster.boot(restarted).await;
+    });
+    assert_eq!(outcome, rejected, "repeated accepts");
+}
