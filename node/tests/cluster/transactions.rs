@@ -266,6 +266,27 @@ async fn anchor_with_a_value_needs_one_cleanup_round_for_several_transactions() 
     assert_eq!(commit_records(&cluster, &bucket), 0, "a tombstone is cleaned up promptly");
 }
 
+#[tokio::test(start_paused = true)]
+async fn drain_waits_for_the_cleanup_of_a_delete_but_not_for_a_deferred_one() {
+    for (operation, remaining) in [(Some(Operation::Clear), 0), (text("value"), 1)] {
+        let cluster = TestCluster::start(3).await;
+        let bucket = StrongBucket::create(&cluster).await;
+        let proposer = bucket.0.owners("anchor")[0];
+        for peer in N[..3].iter().filter(|node| **node != proposer) {
+            cluster.network.set_delay(proposer, *peer, Duration::from_millis(50));
+        }
+        let parts = [
+            part("anchor", ChangeCondition::None, operation),
+            part("other", ChangeCondition::None, text("value")),
+        ];
+        bucket.transact(proposer, &parts).await.expect("all nodes are up");
+        assert!(cluster.node(proposer).drain_requests(Duration::from_secs(20)).await);
+        cluster.stop(proposer).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(commit_records(&cluster, &bucket), remaining);
+    }
+}
+
 /// A commit record would keep the tombstone forever.
 #[tokio::test(start_paused = true)]
 async fn anchor_that_is_deleted_after_a_restart_becomes_collectable() {
