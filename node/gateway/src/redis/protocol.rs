@@ -64,6 +64,9 @@ impl RespParser {
             } else {
                 self.argv =
                     split_inline(line).ok_or_else(|| malformed("unbalanced quotes in request"))?;
+                if self.argv.first().is_some_and(|name| is_http(name)) {
+                    return Err(malformed("received an HTTP request; this port serves RESP"));
+                }
                 input.advance(line_end);
             }
             if self.args_remaining == 0 && !self.argv.is_empty() {
@@ -137,6 +140,12 @@ fn unquote<'a>(quote: u8, mut text: &'a [u8], argument: &mut Vec<u8>) -> Option<
     }
 }
 
+/// Returns true for the first word of a line that only an HTTP client sends. Any web page can make
+/// a browser send a request to the gateway, and the lines of its body must not run as commands.
+fn is_http(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
+}
+
 fn length(digits: &[u8], label: &str, max: usize) -> RedisResult<usize> {
     let length = integer(digits).ok().filter(|length| *length <= max);
     length.ok_or_else(|| malformed(&format!("invalid {label} length; at most {max} is allowed")))
@@ -177,6 +186,14 @@ mod tests {
         let commands = parse(b"*-1\r\nSET a\"\\x41 \\n\\\"\" 'it\\'s\\n' \"\"\r\n", 1);
         assert_eq!(commands.expect("well formed"), [["SET", "aA \n\"", "it's\\n", ""]]);
         assert!(parse(b"GET \"a\"b\n", 1).is_err());
+    }
+
+    #[test]
+    fn http_request_is_rejected_before_its_body() {
+        for head in ["POST / HTTP/1.1", "PUT / HTTP/1.1\r\nhost: localhost:6379"] {
+            assert!(parse(format!("{head}\r\n\r\nDEL cart\r\n").as_bytes(), 1).is_err(), "{head}");
+        }
+        assert!(parse(b"SET POST Host:\r\n", 1).is_ok());
     }
 
     #[test]
