@@ -53,6 +53,9 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// itself.
 const DEADLINE_GRACE: Duration = Duration::from_millis(20);
 
+/// The time, beyond a round trip, for which a preempted attempt waits for the remaining owners.
+const PREEMPTED_WAIT: Duration = Duration::from_millis(50);
+
 /// The result of a Paxos round for one request.
 #[derive(Clone)]
 pub(super) struct RoundDecision {
@@ -180,6 +183,7 @@ struct ProposerRound<'a> {
     round_trips: u8,
     /// Taken at the beginning of the current attempt.
     fence: FenceMark,
+    preemption: Preemption,
 }
 
 impl<'a> ProposerRound<'a> {
@@ -190,7 +194,8 @@ impl<'a> ProposerRound<'a> {
     ) -> Self {
         let started_at = strong.clock.now();
         let fence = strong.cluster.restart_fence.mark();
-        ProposerRound { strong, key_id, batch, started_at, round_trips: 0, fence }
+        let preemption = Preemption::default();
+        ProposerRound { strong, key_id, batch, started_at, round_trips: 0, fence, preemption }
     }
 
     async fn run(mut self) {
@@ -309,6 +314,7 @@ impl<'a> ProposerRound<'a> {
             self.accept_locally(&route, partition_epoch, ballot, &base, local)?;
         strong.traces.record(ctx, TraceEvent::Queued);
         self.round_trips += 1;
+        self.preemption = Preemption::default();
         let state = Bytes::from(record.0.encode());
         let accept = |_: NodeId| {
             Request::Replicate(ReplicateRequest::durable(key_id.key.clone(), state.clone()))
@@ -335,9 +341,10 @@ impl<'a> ProposerRound<'a> {
             has_voted |= owner == me;
             match vote {
                 OwnerVote::Accepted => majority.agree(owner),
-                OwnerVote::Promised(..) | OwnerVote::Copied(..) | OwnerVote::Refused(_) => {
-                    majority.refuse(owner)
-                }
+                OwnerVote::Promised(..)
+                | OwnerVote::Copied(..)
+                | OwnerVote::Preempted
+                | OwnerVote::Refused(_) => majority.refuse(owner),
             };
         }
         if majority.verdict() == MajorityVerdict::Failed {
@@ -407,6 +414,7 @@ impl<'a> ProposerRound<'a> {
             }
         };
         self.round_trips += 1;
+        self.preemption = Preemption::default();
         let local_digest = local.0.digest().0;
         let fetch = |_: NodeId| {
             Request::Fetch(FetchRequest {
@@ -442,7 +450,9 @@ impl<'a> ProposerRound<'a> {
                     records.add(record.as_ref().unwrap_or(&local), horizon);
                     promises.agree(owner)
                 }
-                (owner, OwnerVote::Accepted | OwnerVote::Refused(_)) => promises.refuse(owner),
+                (owner, OwnerVote::Accepted | OwnerVote::Preempted | OwnerVote::Refused(_)) => {
+                    promises.refuse(owner)
+                }
             };
         }
         match promises.verdict() {
@@ -519,15 +529,20 @@ impl<'a> ProposerRound<'a> {
 
     /// Waits for the next vote from an owner.
     async fn next_vote(
-        &self,
+        &mut self,
         responses: &mut FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
         route: &KeyRoute,
         ctx: RequestContext,
         reports: &mut ReplicaReports,
     ) -> Result<(NodeId, OwnerVote), AttemptError> {
-        let next = tokio::time::timeout_at(ctx.deadline, responses.next()).await;
+        let limit = self.preemption.limit(ctx.deadline);
+        let next = tokio::time::timeout_at(limit, responses.next()).await;
         let cluster = &self.strong.cluster;
         if route.is_stale(cluster) || cluster.restart_fence.has_changed_since(self.fence) {
+            return Err(AttemptError::Retry);
+        }
+        if next.is_err() && limit < ctx.deadline {
+            suspect_awaited(cluster, reports);
             return Err(AttemptError::Retry);
         }
         let Ok(Some((owner, vote))) = next else {
@@ -541,9 +556,11 @@ impl<'a> ProposerRound<'a> {
             OwnerVote::Accepted | OwnerVote::Promised(..) | OwnerVote::Copied(..) => {
                 ReplicaOutcome::Durable
             }
+            OwnerVote::Preempted => ReplicaOutcome::Refused,
             OwnerVote::Refused(outcome) => *outcome,
         };
         reports.update(owner, outcome, self.strong.clock.now());
+        self.preemption.observe(cluster, &vote, reports);
         Ok((owner, vote))
     }
 
@@ -564,7 +581,50 @@ pub(super) enum OwnerVote {
     /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
     Copied(Option<StrongState>, CollectionHorizon),
     Accepted,
+    /// The owner has promised a higher ballot.
+    Preempted,
     Refused(ReplicaOutcome),
+}
+
+/// Limits the wait for votes after an owner has rejected a ballot. The remaining owners could still
+/// form a majority, but if one of them has failed, only a higher ballot can succeed.
+#[derive(Default)]
+pub(super) struct Preemption {
+    retry_at: Option<Instant>,
+}
+
+impl Preemption {
+    /// Starts the wait at the first rejection. `reports` must already include the vote.
+    pub(super) fn observe(
+        &mut self,
+        cluster: &Cluster,
+        vote: &OwnerVote,
+        reports: &ReplicaReports,
+    ) {
+        if matches!(vote, OwnerVote::Preempted) && self.retry_at.is_none() {
+            let round_trip = |owner| cluster.failure_detector.round_trip(owner);
+            let slowest = awaited(reports).map(round_trip).max().unwrap_or_default();
+            self.retry_at = Some(cluster.clock.now() + PREEMPTED_WAIT + slowest);
+        }
+    }
+
+    /// Returns the time until which the attempt waits. If it is before `deadline`, the attempt is
+    /// repeated at that time.
+    pub(super) fn limit(&self, deadline: Instant) -> Instant {
+        self.retry_at.map_or(deadline, |retry_at| retry_at.min(deadline))
+    }
+}
+
+/// Returns the owners that have not answered the latest request.
+fn awaited(reports: &ReplicaReports) -> impl Iterator<Item = NodeId> {
+    let is_awaited = |outcome| matches!(outcome, ReplicaOutcome::Pending | ReplicaOutcome::Behind);
+    let entries = reports.entries.iter().filter(move |entry| is_awaited(entry.outcome));
+    entries.map(|entry| NodeId(entry.node))
+}
+
+/// Marks the owners that have not answered as unresponsive, so that the next attempt avoids them.
+pub(super) fn suspect_awaited(cluster: &Cluster, reports: &ReplicaReports) {
+    awaited(reports).for_each(|owner| cluster.failure_detector.mark_unresponsive(owner));
 }
 
 /// The outstanding votes for a request that was sent to all other owners.
@@ -629,7 +689,7 @@ pub(super) fn request_vote(
         strong.cluster.failure_detector.record_result(to, &answer);
         let outbid = |promised| {
             strong.proposers.outbid(&row, promised);
-            OwnerVote::Refused(ReplicaOutcome::Refused)
+            OwnerVote::Preempted
         };
         let vote = match answer {
             Ok((_, Reply::Replicated(replicated))) => {
@@ -683,7 +743,7 @@ pub(super) fn request_vote(
         };
         strong.traces.record_with_peer(
             ctx,
-            if matches!(vote, OwnerVote::Refused(_)) {
+            if matches!(vote, OwnerVote::Preempted | OwnerVote::Refused(_)) {
                 TraceEvent::Refused
             } else {
                 TraceEvent::Answered

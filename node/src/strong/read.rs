@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::{
     ReplicaReports, StrongCoordinator, expiry, intents,
-    proposer::{self, OwnerVote},
+    proposer::{self, OwnerVote, Preemption},
     reject_quorum_options,
 };
 use crate::{
@@ -187,6 +187,7 @@ struct MajorityRead<'a> {
     remaining_owners: VecDeque<NodeId>,
     round_trips: u8,
     fence: FenceMark,
+    preemption: Preemption,
     /// True if an owner stored the record only as a recovery copy.
     saw_copy: bool,
     /// True if some owners have collected the key and another still has a record of it.
@@ -220,6 +221,7 @@ impl<'a> MajorityRead<'a> {
             remaining_owners: order.into(),
             round_trips: 1,
             fence: strong.cluster.restart_fence.mark(),
+            preemption: Preemption::default(),
             saw_copy: false,
             saw_obsolete: false,
             route,
@@ -296,9 +298,14 @@ impl<'a> MajorityRead<'a> {
             if self.responses.is_empty() && !self.query_next() {
                 return Err(self.quorum_failure(ErrorCode::ReadQuorumNotMet));
             }
+            let limit = self.preemption.limit(self.ctx.deadline);
             let next = tokio::select! { biased;
                 Some(answered) = self.responses.next() => answered,
-                () = tokio::time::sleep_until(self.ctx.deadline) => {
+                () = tokio::time::sleep_until(limit) => {
+                    if limit < self.ctx.deadline {
+                        proposer::suspect_awaited(&self.strong.cluster, &self.reports);
+                        return Ok(None);
+                    }
                     return Err(self.quorum_failure(ErrorCode::DeadlinePassed));
                 }
                 () = tokio::time::sleep_until(hedge_at), if !self.remaining_owners.is_empty() => {
@@ -346,9 +353,11 @@ impl<'a> MajorityRead<'a> {
             OwnerVote::Promised(..) | OwnerVote::Copied(..) | OwnerVote::Accepted => {
                 ReplicaOutcome::Current
             }
+            OwnerVote::Preempted => ReplicaOutcome::Refused,
             OwnerVote::Refused(outcome) => *outcome,
         };
         self.reports.update(owner, outcome, self.strong.clock.now());
+        self.preemption.observe(&self.strong.cluster, &vote, &self.reports);
         if let OwnerVote::Promised(record, horizon) | OwnerVote::Copied(record, horizon) = &vote
             && let Some(record) = record.as_ref().or(self.local.as_ref())
         {
@@ -372,7 +381,7 @@ impl<'a> MajorityRead<'a> {
                 None => self.tally.refused(owner),
             },
             OwnerVote::Accepted => self.tally.accepted(owner),
-            OwnerVote::Refused(_) => {
+            OwnerVote::Preempted | OwnerVote::Refused(_) => {
                 self.query_next();
                 self.tally.refused(owner)
             }
@@ -431,7 +440,8 @@ impl<'a> MajorityRead<'a> {
             };
             let is_durable = match accepted {
                 Ok(owner::AcceptOutcome::Accepted(ticket)) => ticket.done().await.is_ok(),
-                Ok(owner::AcceptOutcome::Outbid(_)) | Err(_) => false,
+                Ok(owner::AcceptOutcome::Outbid(_)) => return (me, OwnerVote::Preempted),
+                Err(_) => false,
             };
             let vote = if is_durable && may_vote {
                 OwnerVote::Accepted

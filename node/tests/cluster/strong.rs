@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use atoll_antientropy::{Increment, Kind, Operation, ReadValue};
 use atoll_node::storage::Keyspace;
-use atoll_paxos::ChangeCondition;
+use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{MembershipCommand, NodeId, QuorumRequest};
 use atoll_wire::{
-    ErrorCode, Failure, GetRequest, Guarantee, ReadRepairMode, RepairRun, Reply, Request,
-    WriteEffect, WriteRequest, WriteResponse,
+    Channel, Envelope, ErrorCode, Failure, FetchRequest, GetRequest, Guarantee, ReadRepairMode,
+    RepairRun, Reply, Request, Role, WriteEffect, WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -105,6 +105,15 @@ impl StrongBucket {
         via: NodeId,
         key: &str,
     ) -> Result<(u64, Option<String>), Failure> {
+        self.get_within(via, key, 2000).await
+    }
+
+    async fn get_within(
+        &self,
+        via: NodeId,
+        key: &str,
+        timeout_ms: u32,
+    ) -> Result<(u64, Option<String>), Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let quorum = QuorumRequest::default();
         let get = GetRequest {
@@ -115,7 +124,7 @@ impl StrongBucket {
             newer_than: None,
             max_staleness_ms: None,
         };
-        match self.0.client().call(via, Request::Get(get), 2000).await? {
+        match self.0.client().call(via, Request::Get(get), timeout_ms).await? {
             Reply::Found(found) => {
                 assert_eq!(found.receipt.guarantee(), Guarantee::Linearizable);
                 let read_value = ReadValue::decode(&found.reading).expect("a valid read value");
@@ -532,10 +541,10 @@ async fn quorum_settings_and_set_operations_are_rejected() {
     assert_eq!(failure.expect_err("no set").code, ErrorCode::WrongKind);
 }
 
-/// Strong keys work without a Raft majority. Only a wiped owner must wait, because it needs a new
-/// voter ID.
+/// Strong keys work without a Raft majority. A wiped owner needs a new voter ID only for Raft. It
+/// rejects the ballots from before its recovery, so the last read needs a new round.
 #[tokio::test(start_paused = true)]
-async fn frozen_ring_blocks_only_a_wiped_owner() {
+async fn wiped_owner_votes_again_while_the_ring_is_frozen() {
     let mut cluster = TestCluster::start(3).await;
     cluster.enable_anti_entropy();
     let bucket = StrongBucket::create(&cluster).await;
@@ -543,14 +552,10 @@ async fn frozen_ring_blocks_only_a_wiped_owner() {
     bucket.apply(N[0], KEY, put("ann")).await;
     cluster.wipe(N[2]);
     cluster.boot(N[2]).await;
-    for is_frozen in [true, false] {
-        cluster.log.set_majority(!is_frozen);
-        tokio::time::sleep(Duration::from_secs(120)).await;
-        bucket.assert_value(N[2], KEY, "ann").await;
-        cluster.isolate(N[1]);
-        assert_eq!(bucket.get(N[0], KEY).await.is_err(), is_frozen);
-        cluster.rejoin(N[1]);
-    }
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    bucket.assert_value(N[2], KEY, "ann").await;
+    cluster.isolate(N[1]);
+    bucket.assert_value(N[0], KEY, "ann").await;
 }
 
 /// Times the requests of `Client::lock` and `Lock::release` on slow links. The proposer's first
@@ -640,4 +645,85 @@ async fn rejected_write_is_reported_as_not_applied_if_its_round_is_repeated() {
         cluster.boot(restarted).await;
     });
     assert_eq!(outcome, rejected, "repeated accepts");
+}
+
+/// Simulates a proposer that stops responding after its prepare has reached one owner.
+async fn freeze_during_prepare(
+    cluster: &TestCluster,
+    bucket: &StrongBucket,
+    proposer: NodeId,
+    owner: NodeId,
+) {
+    let view = cluster.node(owner).view();
+    let partition_epoch = view.last_changed(view.partition(bucket.0.id.token(KEY.as_bytes())));
+    let prepare = Request::Fetch(FetchRequest {
+        key: KEY.into(),
+        durable: true,
+        hints: false,
+        bytes_max: 0,
+        known_digest: None,
+        ballot: Some(Ballot { partition_epoch, round: 100, node: proposer, start: 1 }),
+    });
+    let envelope = Envelope {
+        epoch: view.epoch(),
+        remaining_ms: 1000,
+        operation: 1,
+        bucket: bucket.0.id,
+        trace: false,
+        role: Role::Node,
+    };
+    let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
+    assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));
+    cluster.network.pause(proposer);
+}
+
+/// One owner rejects the ballot and the other is silent, so the vote has no result. After a restart
+/// the rejected request is a prepare, and otherwise an accept.
+#[tokio::test(start_paused = true)]
+async fn preempted_write_does_not_wait_for_a_silent_owner() {
+    for restarts in [false, true] {
+        let mut cluster = TestCluster::start(3).await;
+        let bucket = StrongBucket::create(&cluster).await;
+        let [first, second, third] = bucket.0.owners(KEY)[..] else { panic!("N is 3") };
+        bucket.apply(first, KEY, put("ann")).await;
+        if restarts {
+            cluster.crash(first);
+            cluster.boot(first).await;
+        }
+        cluster.settle().await;
+        freeze_during_prepare(&cluster, &bucket, third, second).await;
+        let change = Request::Write(WriteRequest::new(
+            KEY.into(),
+            QuorumRequest::default(),
+            &put("ben").operation,
+        ));
+        let reply = bucket.0.client().call(first, change, 500).await;
+        assert!(matches!(reply, Ok(Reply::Written(_))), "restarts: {restarts}, {reply:?}");
+    }
+}
+
+/// The second owner missed the last write and rejects its write-back, and the third is silent.
+#[tokio::test(start_paused = true)]
+async fn preempted_read_does_not_wait_for_a_silent_owner() {
+    let mut failures = Vec::new();
+    for (index, via) in (1..3).flat_map(|index| N.map(|via| (index, via))) {
+        let cluster = TestCluster::start(4).await;
+        let bucket = StrongBucket::create(&cluster).await;
+        let owners = bucket.0.owners(KEY);
+        let (first, behind, silent) = (owners[0], owners[index], owners[3 - index]);
+        if via == silent {
+            continue;
+        }
+        bucket.apply(first, KEY, put("ann")).await;
+        cluster.settle().await;
+        cluster.network.cut(first, behind);
+        bucket.apply(first, KEY, put("ben")).await;
+        cluster.network.heal(first, behind);
+        freeze_during_prepare(&cluster, &bucket, silent, behind).await;
+        let read = bucket.get_within(via, KEY, 1000).await.map(|(_, value)| value);
+        if read.as_ref().ok() != Some(&Some("ben".into())) {
+            failures.push((owners, silent, via, read.map_err(|failure| failure.code)));
+        }
+    }
+    assert_eq!(failures, []);
 }
