@@ -140,10 +140,10 @@ fn unquote<'a>(quote: u8, mut text: &'a [u8], argument: &mut Vec<u8>) -> Option<
     }
 }
 
-/// Returns true for the first word of a line that only an HTTP client sends. Any web page can make
+/// Returns true for a command name that only an HTTP client sends. Any web page can make
 /// a browser send a request to the gateway, and the lines of its body must not run as commands.
-fn is_http(word: &[u8]) -> bool {
-    word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
+fn is_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")
 }
 
 fn length(digits: &[u8], label: &str, max: usize) -> RedisResult<usize> {
