@@ -7,6 +7,8 @@
 //! and `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
 //! disks.
 
+#![expect(clippy::disallowed_methods, reason = "certificates and local files use the local clock")]
+
 use std::{
     path::{Path, PathBuf},
     time::{Duration, SystemTime},

@@ -25,7 +25,7 @@ use crate::{
     name::RowName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
-    transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress, now_ms},
+    transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
 
 /// Write all keys of a bucket as JSON Lines.
@@ -119,7 +119,7 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         index: definition.layout.index.clone(),
         feed: definition.layout.feed,
         datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
-        taken_ms: now_ms(),
+        taken_ms: bulk.client().time().now_ms(),
     };
     let (bucket, kind) = (header.bucket.clone(), atoll_client::public_kind(definition));
     let (output, mut position) = {

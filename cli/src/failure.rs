@@ -350,8 +350,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         }
         E::ClockSkew => (
             Exit::Other,
-            "correct that node's clock (`atoll status` shows the offset), or use another node with \
-             --via",
+            "use another node with --via; `atoll status` shows the links and the clock offsets",
         ),
         E::Internal => {
             (Exit::Other, "report this as a bug, including this message and the node's log")

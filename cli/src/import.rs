@@ -26,7 +26,7 @@ use crate::{
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
     stdio,
-    transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress, now_ms},
+    transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
 use saved_position::{InputPosition, PositionFile};
 
@@ -315,7 +315,7 @@ async fn import_batch(
     bulk: Arc<BulkClient>,
     lines: Vec<ImportLine>,
 ) -> Vec<(ImportLine, EntryOutcome)> {
-    let now_ms = now_ms();
+    let now_ms = bulk.client().time().now_ms();
     let entries: Vec<_> = lines.iter().map(|line| line.entry.clone().unexpired(now_ms)).collect();
     let is_live: Vec<bool> = entries.iter().map(Option::is_some).collect();
     let live: Vec<ExportEntry> = entries.into_iter().flatten().collect();

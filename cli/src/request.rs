@@ -291,6 +291,7 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliErr
                 .and_then(|profile| Some((profile, CertificateExpiry::from_profile(profile)?)));
             match (cause, certificate) {
                 (ConnectCause::Clock, _) => {
+                    #[expect(clippy::disallowed_methods, reason = "the hint is about this clock")]
                     let now = humantime::format_rfc3339_seconds(SystemTime::now());
                     failed.hint(format!(
                         "the local clock reads {now}: correct it if it is wrong; otherwise renew \

@@ -3,7 +3,7 @@
 use std::{
     io::{self, IsTerminal as _},
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, ReadRepairMode, Ttl};
@@ -138,10 +138,4 @@ impl TransferProgress {
     fn seconds(&self) -> f64 {
         self.started_at.elapsed().as_millis() as f64 / 1000.0
     }
-}
-
-/// Returns the local time in milliseconds since the Unix epoch.
-pub fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

@@ -10,6 +10,8 @@
 //!  "what":"revoke ann","outcome":"done"}
 //! ```
 
+#![expect(clippy::disallowed_methods, reason = "log lines carry the local time")]
+
 use std::{
     collections::HashMap,
     fs::{self, File},

@@ -1,9 +1,12 @@
 //! The clock abstraction, which wraps `Instant::now()` and `SystemTime::now()`.
 //!
-//! The monotonic clock is used for deadlines and round trips. The wall clock may jump and is not
-//! relied on for ordering. All implementations read the monotonic clock from Tokio, so time is
-//! virtual on a paused runtime. Staleness bounds use the uptime clock, which also counts the time
-//! during which the machine is suspended.
+//! The monotonic clock is used for deadlines and round trips. The wall clock may be wrong, so it is
+//! only an input to the cluster time (`cluster/time.rs`). All implementations read the
+//! monotonic clock from Tokio, so time is virtual on a paused runtime. Staleness bounds and the
+//! cluster time use the uptime clock, which also counts the time during which the machine is
+//! suspended.
+
+#![expect(clippy::disallowed_methods, reason = "this module implements the clocks")]
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},

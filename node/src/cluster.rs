@@ -26,10 +26,10 @@ pub(crate) mod batch;
 pub(crate) mod catch_up;
 pub(crate) mod distance;
 pub(crate) mod failure_detector;
-pub(crate) mod hybrid_clock;
 pub(crate) mod probe_schedule;
 pub(crate) mod restart_fence;
 pub(crate) mod starts;
+pub(crate) mod time;
 pub(crate) mod view_confirmation;
 
 use authorization::IsolationTracker;
@@ -37,10 +37,10 @@ use batch::BatchQueues;
 use catch_up::CatchUp;
 use distance::DatacenterLinks;
 use failure_detector::FailureDetector;
-use hybrid_clock::HybridClock;
 use probe_schedule::ProbeSchedule;
 use restart_fence::RestartFence;
 use starts::PeerStarts;
+use time::ClusterTime;
 use view_confirmation::ViewConfirmation;
 
 /// The cluster as seen from this node.
@@ -62,7 +62,7 @@ pub(crate) struct Cluster {
     pub(crate) probe_schedule: ProbeSchedule,
     pub(crate) starts: PeerStarts,
     pub(crate) restart_fence: RestartFence,
-    pub(crate) hybrid_clock: HybridClock,
+    pub(crate) time: ClusterTime,
     isolated: IsolationTracker,
     batches: BatchQueues,
     datacenter_links: DatacenterLinks,
@@ -91,6 +91,7 @@ impl Cluster {
             id,
             secret,
             probe_schedule: ProbeSchedule::new(clock.now()),
+            time: ClusterTime::new(clock.clone(), clock_bound, view.members().len() - 1),
             clock,
             transport,
             tasks,
@@ -100,7 +101,6 @@ impl Cluster {
             view_confirmation: ViewConfirmation::open(&disk)?,
             catch_up: CatchUp::default(),
             failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
-            hybrid_clock: HybridClock::new(clock_bound),
             isolated: IsolationTracker::default(),
             batches: BatchQueues::default(),
             datacenter_links: DatacenterLinks::default(),

@@ -174,7 +174,7 @@ pub struct NodeConfig {
     /// reads more; a longer one suits large, slow disks. If two replicas of a key become corrupt
     /// within one period, a failure of the third loses the key.
     pub scrub_period: Duration,
-    /// Maximum offset from the peers' wall clocks. Beyond it, the node rejects `lww` writes.
+    /// Maximum offset from the peers' wall clocks. Beyond it, the node reports a problem.
     pub clock_bound: Duration,
     /// The time limit for finishing the accepted requests before a stop.
     pub drain_timeout: Duration,
@@ -288,7 +288,7 @@ struct NodeConfigFile {
     /// The duration in days of one full background scan for corruption. Default: `14`.
     scrub_days: Option<u32>,
     /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
-    /// forwards `lww` writes to other owners. Default: `500`.
+    /// reports its clock as wrong. Expired values are deleted after twice this time. Default: `500`.
     clock_bound_ms: Option<u64>,
     /// The time limit for finishing the accepted requests after SIGTERM. Requests that are still
     /// running then end with an unknown outcome. Default: `20s`.

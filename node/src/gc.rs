@@ -194,11 +194,6 @@ async fn yield_to_clients(collector: &GarbageCollector) {
     }
 }
 
-/// Returns a time that has passed on the clocks of a majority of members.
-fn majority_time_ms(cluster: &Cluster) -> Option<u64> {
-    cluster.hybrid_clock.majority_past_ms(&*cluster.clock, cluster.others().len())
-}
-
 /// Returns the GC leader: the member with the lowest node ID among those that are up. Rounds are
 /// safe with several leaders, so members may disagree.
 fn leader(cluster: &Cluster) -> NodeId {

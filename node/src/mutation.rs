@@ -301,6 +301,8 @@ pub enum Mutation {
     ExpireAll,
     /// An owner removes a record with an expired value without replicating the delete.
     ExpireLocally,
+    /// A node computes expiry times from its own wall clock.
+    TrustOwnClock,
     /// Members keep accepting changes below the watermarks that a GC round has proposed.
     CollectWithoutFence,
     /// Owners of strong keys do not promise the ballot of the horizon that a GC round has proposed.
@@ -315,7 +317,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 149] = [
+    pub const ALL: [Mutation; 150] = [
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,
@@ -460,6 +462,7 @@ impl Mutation {
         Mutation::SnapshotIgnoresDeleted,
         Mutation::ExpireAll,
         Mutation::ExpireLocally,
+        Mutation::TrustOwnClock,
         Mutation::CollectWithoutFence,
         Mutation::CollectWithoutPromise,
         Mutation::IgnoreStrongHorizon,

@@ -166,6 +166,7 @@ impl Node {
             }
             (disk_history @ (DiskHistory::None | DiskHistory::Intact), None) => disk_history,
         };
+        #[expect(clippy::disallowed_methods, reason = "it only spreads the first counters")]
         let (boot_info, disk_history) =
             startup::record_start(&disk, &view, parts.start_id, clock.wall_ms(), disk_history)
                 .await?;

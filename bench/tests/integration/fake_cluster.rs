@@ -212,7 +212,7 @@ impl Handler for FakeClusterNode {
             }
             Request::Buckets(_) => {
                 let (digest, registry) = (self.buckets.digest(), self.buckets.encode().into());
-                Reply::Buckets(BucketsReply { digest, registry })
+                Reply::Buckets(BucketsReply { digest, time_ms: None, registry })
             }
             Request::Write(write) if envelope.bucket == self.strong => self.write_strong(write),
             Request::Get(get) if envelope.bucket == self.strong => self.read_strong(&get),

@@ -3,7 +3,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use atoll_client::NodeId;
@@ -88,7 +88,7 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
         }
     };
     let invitation = rand::random();
-    let expires = SystemTime::now() + valid;
+    let expires = UNIX_EPOCH + Duration::from_millis(client.time().now_ms()) + valid;
     let expires_ms = expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let expires_ms = u64::try_from(expires_ms).unwrap_or(u64::MAX);
     let epoch =

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use atoll_client::{Client, NodeId, Profile};
@@ -114,7 +114,7 @@ async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliR
     let buckets: Vec<BucketPattern> =
         names.map(str::parse).collect::<Result<_, _>>().map_err(CliError::refused)?;
     let until_ms = lifetime.map(|lifetime| {
-        let until_ms = SystemTime::now().checked_add(lifetime).and_then(tokens::to_ms);
+        let until_ms = tokens::time_after(client, lifetime);
         until_ms.filter(|until_ms| *until_ms <= UNTIL_MS_MAX).ok_or_else(|| {
             CliError::refused("--for is too long; omit it for a token that does not expire")
         })
@@ -141,7 +141,7 @@ async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliR
 
 async fn list(client: &Client, format: OutputFormat) -> CliResult<()> {
     let access = tokens::list(client).await.map_err(read_error)?;
-    let now_ms = tokens::to_ms(SystemTime::now()).unwrap_or(0);
+    let now_ms = client.time().now_ms();
     let mut listed: Vec<&ApiToken> = access.tokens().values().collect();
     listed.retain(|token| !(token.is_revoked || token.spec.is_link && token.is_expired(now_ms)));
     listed.sort_by_key(|token| &token.spec.name);

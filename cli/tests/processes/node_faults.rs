@@ -41,15 +41,16 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
     let is_clock_skewed = || {
         let output = testnet.run(&["status"]).stdout;
         let offset_ms = output
-            .split_once("forwarding `lww` writes to other owners: its clock is ")
+            .split_once("using the time of the other nodes: its clock is ")
             .and_then(|(_, rest)| rest.split_once(" ms behind")?.0.parse::<u64>().ok());
         // A node subtracts the delay of the reply, which the ping timeout of 2 s bounds.
         offset_ms.is_some_and(|offset_ms| offset_ms.abs_diff(3_600_000) <= 2000)
     };
     assert!(!is_clock_skewed());
     inject(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
-    until("n1 forwards `lww` writes", is_clock_skewed);
-    testnet.ok(&put_to_all); // other writes do not depend on the clock
+    until("n1 reports its clock", is_clock_skewed);
+    testnet.ok(&["put", "session", "new", "--ttl", "30m", "--via", "n1", "-w", "all", "--strict"]);
+    testnet.ok(&["get", "session", "--via", "n2"]);
     testnet.ok(&["testnet", "restart", "n1"]);
     until("the clock fault survives a restart", is_clock_skewed);
     heal();

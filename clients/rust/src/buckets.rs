@@ -4,10 +4,7 @@
 //! not resolve, when a node does not recognize a bucket, after changing a bucket itself, and every
 //! minute.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
@@ -169,8 +166,10 @@ impl Client {
     ) -> Result<Registry, RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
         let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+        let sent_at = Instant::now();
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Buckets(reply)) => {
+                self.time().record(sent_at, reply.time_ms);
                 let registry = Registry::decode(&reply.registry, self.view().bucket_n())
                     .map_err(|error| invalid_reply(node, &error.to_string()))?;
                 self.buckets.merge(&registry);
@@ -250,9 +249,7 @@ impl Client {
         change: RegistryChange,
         options: &Options,
     ) -> Result<BucketChangeReply, RequestError> {
-        let requested_ms =
-            SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let requested_ms = u64::try_from(requested_ms).unwrap_or(0);
+        let requested_ms = self.time().now_ms();
         let request =
             Request::BucketChange(BucketChange { change, requested_ms, registry: Bytes::new() });
         match self.send(&Bytes::new(), &request, options).await? {

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::task::JoinSet;
 
 use crate::{
-    ConnectCause, ConnectError, Profile,
+    ClusterTime, ConnectCause, ConnectError, Profile,
     buckets::BucketCache,
     datacenter::Locality,
     discovery::{Dialer, Discovered, SeedFailure, fetch_view},
@@ -42,6 +42,7 @@ pub struct Client {
     pub(crate) throttle: Throttle,
     pub(crate) contention: crate::contention::ContentionTracker,
     pub(crate) buckets: BucketCache,
+    time: Arc<ClusterTime>,
     pub(crate) append_groups: AppendGroups,
     /// The causal context with the highest Paxos step among all replies about strong keys.
     strong_context: Mutex<Bytes>,
@@ -141,7 +142,7 @@ impl Client {
         seeds: Vec<Address>,
         seed_updater: SeedUpdater,
         host: Option<HostNode>,
-        Discovered { link, view, registry, dial_time }: Discovered,
+        Discovered { link, view, registry, time, dial_time }: Discovered,
     ) -> Client {
         dialer.cluster = view.cluster(); // The profile may have a wildcard.
         dialer.quic.expect_cluster(view.cluster());
@@ -165,6 +166,7 @@ impl Client {
             throttle: Throttle::default(),
             contention: Default::default(),
             buckets,
+            time,
             append_groups: AppendGroups::default(),
             strong_context: Mutex::default(),
             tasks: Mutex::new(tasks),
@@ -176,6 +178,12 @@ impl Client {
     /// Returns the client's current view of the cluster.
     pub fn view(&self) -> Arc<View> {
         self.view.read().clone()
+    }
+
+    /// Returns the cluster time, by which values expire. It is refreshed with the bucket
+    /// definitions.
+    pub fn time(&self) -> &Arc<ClusterTime> {
+        &self.time
     }
 
     /// Returns the state of the certificate in the client's profile, which follows its renewals.

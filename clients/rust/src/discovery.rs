@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::ConnectCause;
+use crate::{ClusterTime, ConnectCause};
 
 /// The time for which a busy seed is retried. Many programs may start at the same moment.
 const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,6 +64,7 @@ pub(crate) struct Discovered {
     pub(crate) link: Link,
     pub(crate) view: View,
     pub(crate) registry: Registry,
+    pub(crate) time: Arc<ClusterTime>,
     /// The duration of the dial alone.
     pub(crate) dial_time: Duration,
 }
@@ -192,9 +193,10 @@ impl Dialer {
         let view = fetch_view(&link, role).await?;
         // If the node cannot provide the definitions now, they are fetched when a name fails to
         // resolve.
-        let registry = fetch_buckets(&link, role, view.bucket_n()).await;
+        let time = Arc::<ClusterTime>::default();
+        let registry = fetch_buckets(&link, role, view.bucket_n(), &time).await;
         let registry = registry.unwrap_or_else(|| Registry::new(view.bucket_n()));
-        Ok(Discovered { link, view, registry, dial_time })
+        Ok(Discovered { link, view, registry, time, dial_time })
     }
 }
 
@@ -234,13 +236,21 @@ pub(crate) async fn probe(link: &Link, role: Role) {
     let _ = tokio::time::timeout(Duration::from_millis(VIEW_TIMEOUT_MS.into()), call).await;
 }
 
-async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
+async fn fetch_buckets(
+    link: &Link,
+    role: Role,
+    replicas: u8,
+    time: &ClusterTime,
+) -> Option<Registry> {
     let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
-    let envelope = bootstrap_envelope(role);
+    let (envelope, sent_at) = (bootstrap_envelope(role), Instant::now());
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
     match tokio::time::timeout(limit, call).await {
-        Ok(Ok((_, Reply::Buckets(reply)))) => Registry::decode(&reply.registry, replicas).ok(),
+        Ok(Ok((_, Reply::Buckets(reply)))) => {
+            time.record(sent_at, reply.time_ms);
+            Registry::decode(&reply.registry, replicas).ok()
+        }
         Ok(Ok(_) | Err(_)) | Err(_) => None,
     }
 }

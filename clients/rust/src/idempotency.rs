@@ -15,7 +15,7 @@
 //! it can no longer take effect: either it is not shared and its only sender knows this, or the
 //! keys have rejected it for all senders. At most one attempt per ID is therefore applied.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use atoll_antientropy::{Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
@@ -34,8 +34,8 @@ use crate::{
     strong::into_indeterminate,
 };
 
-/// The time for which an ID is kept: the documented 10 minutes, plus 5 for the clock skew between
-/// the client that writes an entry and the one that removes it.
+/// The time for which an ID is kept: the documented 10 minutes, plus 5 for the timeouts of requests
+/// and for differences between the clients' copies of the cluster time.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// The number of shards per bucket.
@@ -60,7 +60,7 @@ struct OperationEntry {
     id: [u8; 16],
     /// A hash of the change.
     fingerprint: [u8; 8],
-    /// The time of the last transition, in milliseconds since the Unix epoch.
+    /// The cluster time of the last transition, in milliseconds since the Unix epoch.
     written_ms: u64,
     state: OperationState,
 }
@@ -108,7 +108,7 @@ pub(crate) async fn apply_once(
                 OperationState::Pending { plan, is_shared: true } => (plan, true),
                 OperationState::Pending { plan, is_shared: false } => {
                     let is_awaited =
-                        age(written_ms) < TAKEOVER_AFTER && Instant::now() < wait_until;
+                        shard.age(written_ms) < TAKEOVER_AFTER && Instant::now() < wait_until;
                     if is_awaited && change.back_off().await {
                         shard.read().await?;
                     } else {
@@ -210,6 +210,10 @@ impl<'a> OperationShard<'a> {
         }
     }
 
+    fn age(&self, written_ms: u64) -> Duration {
+        Duration::from_millis(self.client.time().now_ms().saturating_sub(written_ms))
+    }
+
     /// Returns the entry of the ID. Fails if it belongs to a different change.
     fn entry(&self) -> Result<Option<&OperationEntry>, RequestError> {
         match self.entries.iter().find(|entry| entry.id == self.id) {
@@ -254,8 +258,8 @@ impl<'a> OperationShard<'a> {
         let is_new = self.entry()?.is_none();
         let (id, fingerprint) = (self.id, self.fingerprint);
         let mut entries = self.entries.clone();
-        entries.retain(|entry| entry.id != id && age(entry.written_ms) < RETENTION);
-        let written_ms = now_ms();
+        entries.retain(|entry| entry.id != id && self.age(entry.written_ms) < RETENTION);
+        let written_ms = self.client.time().now_ms();
         entries.extend(state.map(|state| OperationEntry { id, fingerprint, written_ms, state }));
         let value = postcard::to_stdvec(&entries).expect("plain data");
         if is_new && value.len() > SHARD_BYTES_MAX {
@@ -366,13 +370,4 @@ fn key_result(reply: &Reply) -> Option<KeyResult> {
     let ConsensusResult { revision, previous_revision, sum, .. } =
         *stored.receipt.consensus.as_deref()?;
     Some(KeyResult { revision, previous_revision, sum })
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn age(written_ms: u64) -> Duration {
-    Duration::from_millis(now_ms().saturating_sub(written_ms))
 }

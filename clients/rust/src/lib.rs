@@ -51,6 +51,7 @@ mod session;
 mod sets;
 mod strong;
 mod throttle;
+mod time;
 mod tokens;
 mod transaction;
 mod watch;
@@ -100,6 +101,7 @@ pub use session::{
     file::{SessionFile, SessionFileError},
 };
 pub use sets::{SET_READ_ELEMENTS_MAX, is_set_bucket, public_kind};
+pub use time::ClusterTime;
 pub use tokens::TokenLookup;
 pub use transaction::Transaction;
 pub use watch::Watch;

@@ -356,6 +356,7 @@ impl Routes {
 
     /// Counts the connected nodes that are not suspect and whose link needs no replacement.
     fn usable_count(&self) -> usize {
+        #[expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
         let replace_before = SystemTime::now() + REPLACE_BEFORE_EXPIRY;
         let needs_replacement = |node: &NodeId| {
             let state = self.state.lock();

@@ -8,6 +8,7 @@ use atoll_wire::{
     TokenHash, bucket::Registry,
 };
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::{Client, Options, RequestError, request::invalid_reply};
 
@@ -51,10 +52,12 @@ impl Client {
         let query = Request::Buckets(BucketsQuery { known_digest, tokens: Some(hashes.into()) });
         // The key only selects the node. It spreads the gateways, which all poll, over the cluster.
         let key = Bytes::copy_from_slice(&self.buckets.routing_key);
+        let sent_at = Instant::now();
         let (node, reply) = self.send(&key, &query, &options).await?;
         let Reply::Buckets(reply) = reply else {
             return Err(invalid_reply(node, "expected the state of tokens"));
         };
+        self.time().record(sent_at, reply.time_ms);
         let access = match reply.registry.is_empty() {
             true => None,
             false => Registry::decode(&reply.registry, self.view().bucket_n())

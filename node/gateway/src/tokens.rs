@@ -7,10 +7,7 @@
 //! A request needs the permission of the token, of the user who created the token, and of the
 //! gateway. The gateway checks the first two, and the cluster checks the gateway's certificate.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::{Client, NodeId, Options, RequestError};
 use atoll_wire::{
@@ -21,6 +18,7 @@ use data_encoding::BASE64URL_NOPAD;
 use futures_util::future::join_all;
 
 pub use self::store::{REFRESH_INTERVAL, STALE_MAX, TokenStore};
+use crate::clock::now_ms;
 
 mod store;
 
@@ -132,7 +130,7 @@ pub async fn create_login_link(client: &Client, allow: Right) -> Result<String, 
         name: format!("console {:08x}", rand::random::<u32>()),
         allow,
         buckets: vec![BucketPattern::all()],
-        until_ms: to_ms(SystemTime::now() + LINK_TTL),
+        until_ms: time_after(client, LINK_TTL),
         options: String::new(),
         is_link: true,
     };
@@ -195,13 +193,10 @@ async fn replicate(client: &Client, change: TokenChange) -> Result<Replication, 
     Ok(Replication { stored_on, missing })
 }
 
-/// Converts a time to milliseconds since 1970. Returns `None` if it is out of range.
-pub fn to_ms(time: SystemTime) -> Option<u64> {
-    time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
-}
-
-fn now_ms() -> u64 {
-    to_ms(SystemTime::now()).unwrap_or(0)
+/// Returns the cluster time at the end of a token's lifetime, in milliseconds since 1970. Returns
+/// `None` if it is out of range.
+pub fn time_after(client: &Client, lifetime: Duration) -> Option<u64> {
+    client.time().now_ms().checked_add(lifetime.as_millis().try_into().ok()?)
 }
 
 fn generate_token() -> String {

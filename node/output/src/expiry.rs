@@ -1,5 +1,7 @@
 //! Warnings about certificate expiry.
 
+#![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
+
 use std::{
     fmt,
     time::{Duration, SystemTime},

@@ -449,7 +449,7 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
         problems.push(format!("read-only: {}", status.read_only));
     }
     if !status.clock_problem.is_empty() {
-        problems.push(format!("forwarding `lww` writes to other owners: {}", status.clock_problem));
+        problems.push(format!("using the time of the other nodes: {}", status.clock_problem));
     }
     (!problems.is_empty()).then(|| problems.join("; "))
 }
@@ -472,9 +472,9 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         disk_bytes: status.disk_bytes,
         free_bytes: status.free_bytes,
         ?read_only: unless_empty(&status.read_only),
-        // offset of the node's clock from the cluster median
+        // offset of the node's clock from the cluster time
         clock_ahead_ms: status.clock_ahead_ms,
-        // reason why the node forwards `lww` writes
+        // description of an offset beyond the clock bound
         ?clock_problem: unless_empty(&status.clock_problem),
         certificate_expires_ms: status.certificate_expires_ms,
         ?certificate_expires: expiry.map(|expiry| expiry.date()),

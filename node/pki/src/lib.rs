@@ -19,6 +19,8 @@
 //! This crate never contacts a node. Nodes reload renewed certificates on their own; see
 //! [`atoll_transport::renewal`].
 
+#![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
+
 pub mod cluster;
 pub mod credentials;
 mod error;

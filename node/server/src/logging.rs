@@ -3,6 +3,8 @@
 //! The format is selected before anything can fail, because in the JSON format it also applies to
 //! usage errors, fatal errors and panics.
 
+#![expect(clippy::disallowed_methods, reason = "the time is only shown")]
+
 use std::{
     fmt,
     io::Write as _,

@@ -9,6 +9,8 @@
 //! All of this runs on a thread of its own, so that probes and signals are answered while the
 //! program's threads are blocked or overloaded.
 
+#![expect(clippy::disallowed_methods, reason = "the time is only shown")]
+
 use std::{
     io,
     net::SocketAddr,

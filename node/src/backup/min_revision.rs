@@ -75,6 +75,7 @@ pub(super) async fn raise(
     let files = [&set.node_dir(config.node), &config.data, settings]
         .map(|sibling| sibling.with_file_name(&name));
     let stored = read_min_revision(disk)?;
+    #[expect(clippy::disallowed_methods, reason = "it can only raise a minimum that is stored")]
     let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros());
     let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
     let (backup, node) = (&set.manifest().backup, config.node.0);

@@ -87,7 +87,7 @@ pub(crate) fn authorize(
         );
     };
     let view = cluster.view();
-    match (SenderStatus::from_view(&view, peer, || cluster.clock.wall_ms()), request) {
+    match (SenderStatus::from_view(&view, peer, || cluster.time.estimate_ms()), request) {
         (SenderStatus::Member, _) => AuthorizationDecision::Allowed,
         (_, Request::Hello(_))
         | (SenderStatus::Removed(_) | SenderStatus::Invited, Request::View(_))

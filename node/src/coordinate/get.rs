@@ -115,7 +115,7 @@ async fn try_get(
             match Box::pin(read(coordinator, route, options, ctx)).await {
                 Ok((read, joined)) => {
                     coordinator.request_stats.count_read();
-                    return Ok(read.into_reply(joined));
+                    return read.into_reply(joined);
                 }
                 Err(failure) => failure,
             }

@@ -239,7 +239,7 @@ async fn has_value(
     let options =
         ReadOptions { quorum, repair: ReadRepairMode::Async, in_session: false, required_context };
     let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;
-    Ok(state.has_value(coordinator.clock.wall_ms()))
+    Ok(state.has_value(coordinator.cluster.time.for_state(&state)?))
 }
 
 impl ScanResponse for ScanReply {

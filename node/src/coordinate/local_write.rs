@@ -121,8 +121,8 @@ impl PlannedWrite<'_> {
     /// Returns true if the local copy of the counter session that the change resumes may be
     /// outdated: it lacks the session, or other replicas may have collected it.
     pub(super) fn is_session_doubtful(&self) -> Result<bool, Failure> {
-        let (operation, now_ms) = (&self.change.operation, self.coordinator.clock.wall_ms());
-
+        let (operation, now_ms) =
+            (&self.change.operation, self.coordinator.cluster.time.estimate_ms());
         let local = self.read_local_copy(|part| part.for_change(operation, None, 0))?;
         Ok(local.is_none_or(|local| !local.state.has_recent_sessions(operation, now_ms)))
     }
@@ -185,8 +185,8 @@ impl PlannedWrite<'_> {
             None => (None, None, 0, CrdtState::unknown(self.route.kind)),
             Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
-        let now_ms = self.coordinator.clock.wall_ms();
-        let elements = state.unexpired_elements(now_ms);
+        let time = &self.coordinator.cluster.time;
+        let elements = state.unexpired_elements(time.estimate_ms());
         let mut before = RecordSize { bytes, siblings: state.siblings(), elements };
         let must_read = prior.others.is_none() && self.returns_corrupt_copy();
         let has_joined_others = prior.others.is_some();
@@ -205,11 +205,11 @@ impl PlannedWrite<'_> {
         }
         let WatermarkedState { mut state, watermark } = local;
         self.check_session_quota(&state)?;
-        if self.change.expired_by_ms.is_none() && state.has_expired_content(now_ms) {
-            // The change may remove content that has expired only by this node's clock.
-            let (cluster, clock) = (&self.coordinator.cluster, &*self.coordinator.clock);
-            cluster.hybrid_clock.check(cluster.id, clock)?;
-        }
+        // Only a key that expires as a whole loses its expired content in a change.
+        let now_ms = match self.route.kind.expires_as_a_whole() {
+            true => time.for_state(&state)?,
+            false => time.estimate_ms(),
+        };
         let (event, note) = self.next_event(
             counter.map_or_else(|| self.take_counter(), Ok)?,
             note.as_ref().and_then(LocalNote::dot),
@@ -358,7 +358,7 @@ impl PlannedWrite<'_> {
                 false => state.expire(wall_ms, &event).ok_or_else(nothing),
             };
         }
-        let at = self.coordinator.cluster.hybrid_clock.stamp(wall_ms);
+        let at = self.coordinator.cluster.time.stamp();
         let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
         let operation = &self.change.operation;
         mutation::wrong_delta(state, operation, observed, &stamp)

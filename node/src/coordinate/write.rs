@@ -83,7 +83,7 @@ impl PendingWrite {
             Failure::refused(ErrorCode::BadOperation, detail)
         })?;
         let bucket_ttl = || replica.buckets.entry(ctx.bucket)?.definition.properties.ttl_ms;
-        let after = |ttl: u64| replica.clock.wall_ms().saturating_add(ttl);
+        let after = |ttl: u64| replica.cluster.time.now_ms().map(|now| now.saturating_add(ttl));
         let mut expiry = match (request.expires_ms, request.ttl_ms) {
             (Some(end_ms), _) => ExpiryRule::Set(Some(end_ms)),
             (None, Some(WriteRequest::NO_EXPIRY)) => ExpiryRule::Set(None),
@@ -91,9 +91,11 @@ impl PendingWrite {
                 let detail = "the TTL must be greater than 0 and at most 100 years";
                 return Err(Failure::refused(ErrorCode::BadOperation, detail));
             }
-            (None, Some(ttl)) => ExpiryRule::Set(Some(after(ttl))),
+            (None, Some(ttl)) => ExpiryRule::Set(Some(after(ttl)?)),
             (None, None) if operation.only_removes() => ExpiryRule::Keep,
-            (None, None) => bucket_ttl().map(after).map_or(ExpiryRule::Keep, ExpiryRule::Extend),
+            (None, None) => {
+                bucket_ttl().map(after).transpose()?.map_or(ExpiryRule::Keep, ExpiryRule::Extend)
+            }
         };
         if let Operation::Put { expires_ms, .. } = &mut operation {
             match std::mem::take(&mut expiry) {
@@ -158,10 +160,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
     if is_strong(&coordinator.replica, bucket) {
         return Box::pin(strong::expiry::expire(&coordinator.strong, bucket, key)).await;
     }
-    let expired_by_ms = coordinator
-        .cluster
-        .hybrid_clock
-        .majority_past_ms(&*coordinator.clock, coordinator.cluster.others().len());
+    let expired_by_ms = coordinator.cluster.time.majority_past_ms();
     let (w, sloppy) = (Some(ConsistencyLevel::Count(1)), Some(false));
     let quorum = QuorumRequest { r: w, w, dw: w, sloppy, ..QuorumRequest::default() };
     let request = WriteRequest::new(key, quorum, &Operation::Clear);
@@ -315,20 +314,17 @@ impl<'a> PlannedWrite<'a> {
     }
 
     /// Checks that this node can accept the write: it has disk space and, if the operation uses
-    /// timestamps, an accurate clock.
+    /// timestamps, knows the cluster time.
     fn check_local_acceptance(&self) -> Result<(), Failure> {
         let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
         let uses_clock = self.change.rows.iter().chain([self.change]).any(|change| {
             change.operation.depends_on_clock(self.route.kind) || change.expiry != ExpiryRule::Keep
         });
-        let clock_check = match uses_clock && !is_expiry {
-            true => {
-                coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)
-            }
-            false => Ok(()),
-        };
-        coordinator.replica.check_change_allowed(operation.only_removes()).and(clock_check)
+        if uses_clock && !is_expiry {
+            coordinator.cluster.time.now_ms()?;
+        }
+        coordinator.replica.check_change_allowed(operation.only_removes())
     }
 
     /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts

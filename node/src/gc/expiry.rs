@@ -13,11 +13,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::{GarbageCollector, PASSES_PER_PERIOD, majority_time_ms, yield_to_clients};
+use super::{GarbageCollector, PASSES_PER_PERIOD, yield_to_clients};
 use crate::{
     coordinate::write,
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, lifetimes},
+    replica::{self, LocalReplica, feed::entries, lifetimes},
     storage::{Keyspace, RowScan, StoreError, lifetime_rows, rows},
     threads::Scope,
 };
@@ -77,7 +77,7 @@ impl Expirer<'_> {
         if self.failures.take_if(is_retry_due).is_some() {
             index.retry_failed_expiries();
         }
-        let Some(past_ms) = majority_time_ms(cluster) else { return Ok(()) };
+        let Some(past_ms) = cluster.time.majority_past_ms() else { return Ok(()) };
         for partition in cluster.view().partitions().all() {
             if index.is_expiry_due(partition, past_ms)
                 && let Some(cutoff_ms) = cutoff_ms(&self.collector.replica, partition, past_ms)
@@ -168,6 +168,9 @@ async fn delete(collector: &GarbageCollector, due: DueKey) -> Result<bool, Store
     match is_deleted {
         true => collector.state.lock().expired += 1,
         false => replica.lifetimes.note_failed_expiry(partition, end_ms),
+    }
+    if !is_deleted && let Some(past_ms) = replica.cluster.time.majority_past_ms() {
+        replica.disk.in_partition(&row, || entries::note_expiry(replica, &row, past_ms)).await?;
     }
     Ok(is_deleted)
 }

@@ -38,7 +38,7 @@ async fn bucket_residuals(
     replica: &LocalReplica,
     bucket: BucketId,
 ) -> Result<ResidualReport, StoreError> {
-    let (trees, now_ms) = (&replica.trees, replica.clock.wall_ms());
+    let (trees, now_ms) = (&replica.trees, replica.cluster.time.estimate_ms());
     let (mut expired, mut pages_left) = (0, PAGES_MAX);
     let is_due = |row: &Bytes| lifetime_rows::expiry_ms(row).is_some_and(|end| end <= now_ms);
     for partition in replica.cluster.view().partitions().all() {
@@ -74,7 +74,7 @@ fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, 
     let record = disk.get(Keyspace::Data, row)?;
     match LocalCopy::decode(row, record.clone()) {
         LocalCopy::Present(local) => {
-            add(row_kind(local.state.lifetime(), replica.clock.wall_ms()), record)
+            add(row_kind(local.state.lifetime(), replica.cluster.time.estimate_ms()), record)
         }
         LocalCopy::Missing | LocalCopy::Corrupt => add(RowKind::Damaged, record),
     }

@@ -17,7 +17,7 @@ use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{GarbageCollector, PASSES_PER_PERIOD, majority_time_ms, yield_to_clients};
+use super::{GarbageCollector, PASSES_PER_PERIOD, yield_to_clients};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -148,7 +148,7 @@ impl GcSweeper<'_> {
             let entries = page.rows.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
             replica.disk.prefetch(data_rows.clone()).await;
-            let past_ms = majority_time_ms(&collector.cluster);
+            let past_ms = collector.cluster.time.majority_past_ms();
             for row in &data_rows {
                 let outcome = Scope::Partition(partition)
                     .run(|| collect(replica, row, past_ms, required, &mut self.promises))?;

@@ -242,7 +242,7 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
     let datacenter = datacenter.map_err(|error| error.to_string())?;
     let hash = blake3::hash(format!("{address} {fixed:?}").as_bytes());
     let invitation: [u8; 16] = *hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
-    let now_ms = membership.clock.wall_ms();
+    let now_ms = membership.cluster.time.estimate_ms();
     let reserved = (view.invitations().iter())
         .find(|pending| pending.id == invitation && pending.expires_ms > now_ms);
     let node = match reserved {

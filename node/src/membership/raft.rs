@@ -302,7 +302,7 @@ impl RaftShared {
     ) -> Result<Epoch, MembershipProposeError> {
         let Some(running) = self.running() else { return Err(redirect_to_voter(membership)) };
         self.ensure_leadership(membership, &running).await?;
-        let at_ms = membership.clock.wall_ms();
+        let at_ms = membership.cluster.time.estimate_ms();
         let applied_result = append(&running.raft, LogPayload::Change { at_ms, command }).await?;
         Ok(applied_result?)
     }

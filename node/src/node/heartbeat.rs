@@ -90,12 +90,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                 let round_trip = node.clock.now() - sent_at;
                 node.cluster.failure_detector.record_response(peer, Some(round_trip));
                 if let Reply::Pong(pong) = reply {
-                    node.cluster.hybrid_clock.record_sample(
-                        peer,
-                        pong.wall_ms,
-                        round_trip,
-                        &*node.clock,
-                    );
+                    node.cluster.time.record_sample(peer, pong.wall_ms, pong.time_ms, round_trip);
                     node.cluster.restart_fence.observe(peer, pong.fence);
                     node.replica.paxos.observe_peer_min_round(pong.min_round);
                     node.repair.on_peer_roots(peer, pong.roots, epoch);

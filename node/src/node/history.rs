@@ -33,7 +33,7 @@ impl Node {
             Some(_) => (HistoryEventKind::Restarted, "after an unclean stop"),
         };
         let mut history = saved.unwrap_or_default();
-        history.measure(self.clock.wall_ms(), self.totals());
+        history.measure(self.cluster.time.local_ms(), self.totals());
         *self.history.lock() = history;
         self.record_own_event(kind, detail);
         self.tasks.spawn_in(Scope::Shared, record_loop(self.clone()));
@@ -42,7 +42,7 @@ impl Node {
     /// Returns the history with a checksum. If `is_stopping`, it first records the stop.
     pub fn save_history(&self, is_stopping: bool) -> Bytes {
         if is_stopping {
-            self.measure(self.clock.wall_ms());
+            self.measure(self.cluster.time.local_ms());
             self.record_own_event(HistoryEventKind::Stopped, "");
         }
         let bytes = postcard::to_stdvec(&*self.history.lock());
@@ -52,11 +52,16 @@ impl Node {
 
     /// Records an event that concerns this node.
     pub(super) fn record_own_event(&self, kind: HistoryEventKind, detail: &str) {
-        self.history.lock().add_event(self.clock.wall_ms(), kind, self.cluster.id.0, detail);
+        self.history.lock().add_event(
+            self.cluster.time.local_ms(),
+            kind,
+            self.cluster.id.0,
+            detail,
+        );
     }
 
     pub(super) fn history_report(&self, query: &HistoryQuery) -> HistoryReport {
-        self.history.lock().report(query, self.clock.wall_ms())
+        self.history.lock().report(query, self.cluster.time.local_ms())
     }
 
     /// Returns the text that the checksum of a saved history also covers.
@@ -88,12 +93,12 @@ impl Node {
 /// Wakes at every full second of the wall clock, so that the samples of all nodes line up.
 async fn record_loop(node: Arc<Node>) {
     let step = HISTORY_STEPS_MS[0];
-    let mut interval = node.clock.wall_ms() / step;
+    let mut interval = node.cluster.time.local_ms() / step;
     let mut observed = None;
     loop {
-        let pause = TICK_MS - node.clock.wall_ms() % TICK_MS;
+        let pause = TICK_MS - node.cluster.time.local_ms() % TICK_MS;
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let now_ms = node.clock.wall_ms();
+        let now_ms = node.cluster.time.local_ms();
         if now_ms / step != interval {
             node.measure(now_ms);
             interval = now_ms / step;

@@ -741,9 +741,10 @@ impl Node {
             fence: self.cluster.restart_fence.token(),
             min_round: self.replica.paxos.min_round(),
             roots,
-            wall_ms: self.clock.wall_ms(),
+            wall_ms: self.cluster.time.local_ms(),
             buckets: self.replica.buckets.digest(),
             news: heartbeat::news(self),
+            time_ms: self.cluster.time.now_ms().ok(),
         })
     }
 

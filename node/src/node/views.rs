@@ -170,7 +170,7 @@ impl Node {
             members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();
         self.cluster.failure_detector.set_peers(&others);
         self.replica.lifecycle.recovery.follow(&before, &next);
-        self.cluster.hybrid_clock.set_peers(&others);
+        self.cluster.time.set_peers(&others);
         self.replica.watches.reread_all();
         self.replica.watermarks.follow(&next, self.cluster.id);
         self.repair.follow(&next);

@@ -132,7 +132,7 @@ impl FeedIndex {
     /// Returns a position above all earlier ones. The caller must queue any entry with this stamp
     /// in the current step.
     fn next_position(&self) -> FeedPosition {
-        let now = self.cluster.clock.wall_ms().saturating_mul(1000);
+        let now = self.cluster.time.now_ms().unwrap_or(0).saturating_mul(1000);
         let mut state = self.state.lock();
         if !state.is_saved {
             self.save(&mut state);
@@ -149,8 +149,7 @@ impl FeedIndex {
 
     /// Returns a time that a majority of the members' clocks has not passed yet.
     fn latest_now_ms(&self) -> u64 {
-        let (cluster, others) = (&self.cluster, self.cluster.view().members().len() - 1);
-        cluster.hybrid_clock.majority_future_ms(&*cluster.clock, others).unwrap_or(UNKNOWN_TIME)
+        self.cluster.time.majority_future_ms().unwrap_or(UNKNOWN_TIME)
     }
 
     /// Returns the time up to which the bucket's index may lack changes.
@@ -225,7 +224,7 @@ fn random_name(seed: u64) -> u32 {
 /// Returns a time that is twice the clock bound in the past on a majority of the members' clocks,
 /// or `None` if too few of them are known.
 pub(crate) fn earliest_now_ms(cluster: &Cluster) -> Option<u64> {
-    cluster.hybrid_clock.majority_past_ms(&*cluster.clock, cluster.view().members().len() - 1)
+    cluster.time.majority_past_ms()
 }
 
 /// Resets the index after this node has lost data.

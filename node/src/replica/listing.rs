@@ -97,10 +97,10 @@ async fn scan_page(
     let page = page.map_err(|error| replica::storage_failure(&error))?;
     let covered = RowRange { after, last: page.next.clone().unwrap_or(whole.last) };
 
-    let now_ms = replica.clock.wall_ms();
+    let now_ms = replica.cluster.time.now_ms().ok();
     let describe = |(row, value): (Bytes, Bytes)| {
         let head = RecordHead::read(&row, &value).ok();
-        let known = head.and_then(|head| Some((head.has_value(now_ms)?, head.digest)));
+        let known = head.and_then(|head| Some((head.has_value(now_ms?)?, head.digest)));
         (row, known.unwrap_or(UNKNOWN))
     };
     let quarantined = quarantined.into_iter().filter(|row| row.starts_with(&prefix));

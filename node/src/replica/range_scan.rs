@@ -228,14 +228,14 @@ impl OwnerScan<'_> {
             records.sort_by(|(a, _), (b, _)| if covered.reverse { b.cmp(a) } else { a.cmp(b) });
             records.dedup_by(|(a, _), (b, _)| a == b);
         }
-        let now_ms = self.replica.clock.wall_ms();
+        let now_ms = self.replica.cluster.time.now_ms().ok();
         let describe = |row: &Bytes, value: &Bytes| {
             let (head, state) = match with_states {
                 true => record::head_and_state(row, value).ok()?,
                 false => (RecordHead::read(row, value).ok()?, Bytes::new()),
             };
             (!record::is_recovery_copy(value))
-                .then(|| (Some(head.digest), head.has_value(now_ms), state))
+                .then(|| (Some(head.digest), now_ms.and_then(|now| head.has_value(now)), state))
         };
         let (mut rows, mut bytes) = (Vec::<OwnerRow>::with_capacity(records.len()), 0);
         for (row, value) in &records {

@@ -25,16 +25,9 @@ use crate::{
     request::RequestContext,
 };
 
-/// Returns the time by which values expire: the median of the members' wall clocks, so that one
-/// wrong clock neither shortens nor extends a TTL.
-pub(super) fn now_ms(cluster: &Cluster) -> u64 {
-    let ahead_ms = cluster.hybrid_clock.ahead_ms(&*cluster.clock);
-    cluster.clock.wall_ms().saturating_add_signed(ahead_ms.saturating_neg())
-}
-
 /// Returns true if the record has a value whose expiry time has passed.
 pub(super) fn is_due(cluster: &Cluster, record: &StrongState) -> bool {
-    record.expires_ms().is_some_and(|end| end <= now_ms(cluster))
+    record.expires_ms().is_some_and(|end| cluster.time.now_ms().is_ok_and(|now| end <= now))
 }
 
 /// Returns the expiry of a change without an explicit expiry time. `ttl_ms` is as in
@@ -52,7 +45,7 @@ pub(super) fn from_ttl(
             let detail = "the TTL must be greater than 0 and at most 100 years";
             return Err(Failure::refused(ErrorCode::BadOperation, detail));
         }
-        Some(ttl) => Some(now_ms(&replica.cluster).saturating_add(ttl)),
+        Some(ttl) => Some(replica.cluster.time.now_ms()?.saturating_add(ttl)),
     };
     Ok(match (change, ttl_ms) {
         (ValueChange::Add(_), None) => ValueExpiry::KeepOr(expires_ms),

@@ -498,7 +498,7 @@ impl<'a> ProposerRound<'a> {
             .collect();
         let highest_step = strong.replica.paxos.highest_step().max(min_revision);
         if base.expires_ms.is_some() {
-            base.expire(expiry::now_ms(&strong.cluster), highest_step);
+            base.expire(strong.cluster.time.now_ms().unwrap_or(0), highest_step);
         }
         let (record, results) = strong
             .proposers

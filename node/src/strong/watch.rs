@@ -194,7 +194,7 @@ async fn poll_key(
         }
         let mut delay = if is_notified { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
         if let Some(end) = expires_ms {
-            let left = Duration::from_millis(end.saturating_sub(expiry::now_ms(&strong.cluster)));
+            let left = Duration::from_millis(end.saturating_sub(strong.cluster.time.estimate_ms()));
             delay = delay.min(left.max(EXPIRY_POLL_DELAY_MIN));
         }
         let _ = timeout_at(strong.clock.now() + delay, poll_trigger.notified()).await;

@@ -11,6 +11,8 @@
 //! the fault would make it look as if the node had tolerated it. Certificate faults are not part of
 //! the list; the testnet lets the certificate expire instead.
 
+#![expect(clippy::disallowed_methods, reason = "faults are scheduled by the local clock")]
+
 use std::{
     fs, io,
     path::{Path, PathBuf},

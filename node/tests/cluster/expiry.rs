@@ -1,5 +1,5 @@
 //! Values with a TTL are visible on every node until they expire. Expiry hides a value without
-//! removing it, and uses the coordinator's clock.
+//! removing it, and uses the cluster time.
 
 use std::time::Duration;
 
@@ -102,8 +102,8 @@ async fn value_replaced_by_an_expired_value_is_not_resurrected() {
     }
 }
 
-/// A node whose clock is an hour ahead hides values too early, but only in its own replies. Its
-/// records are unchanged, and repair removes nothing.
+/// A node whose clock is an hour ahead hides no value early. Its records are unchanged, and repair
+/// removes nothing.
 #[tokio::test(start_paused = true)]
 async fn clock_that_is_ahead_does_not_expire_values_on_other_nodes() {
     let mut cluster = TestCluster::start(3).await;
@@ -115,7 +115,7 @@ async fn clock_that_is_ahead_does_not_expire_values_on_other_nodes() {
     cluster.clock(owners[2]).jump(3_600_000);
     cluster.enable_anti_entropy();
     let ahead = bucket.get(owners[2], KEY, None, &r(3)).await.expect("the owners are up");
-    assert_eq!(visible_value(&ahead), VisibleValue::values(&[]), "by its own clock");
+    assert_eq!(visible_value(&ahead), VisibleValue::values(&["v"]));
     assert!(ahead.receipt.repaired.is_empty(), "the copies are equal: {:?}", ahead.receipt);
     sleep_ms(3 * 15_000).await;
     for via in &owners[..2] {

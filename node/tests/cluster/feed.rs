@@ -6,14 +6,15 @@ use atoll_antientropy::{Kind, Operation};
 use atoll_node::{FEED_WAITERS_MAX, storage::Keyspace};
 use atoll_ring::NodeId;
 use atoll_wire::{
-    ErrorCode, RegistryChange, Reply, Request, ResidualQuery, RowKind, feed::FeedRequest,
+    ErrorCode, RegistryChange, Reply, Request, ResidualQuery, RowKind, WriteRequest,
+    feed::FeedRequest,
 };
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    bucket::{once, put},
-    cluster::{DEFAULT, blind, incompressible_text},
+    bucket::{add, once, put, update},
+    cluster::{DEFAULT, blind, incompressible_text, w},
 };
 
 mod consumer;
@@ -146,6 +147,52 @@ async fn expired_value_is_delivered_as_deleted() {
         sleep(GC_TIME).await;
         assert_eq!(consumer.catch_up(&feed).await, [""; 0], "{kind}");
     }
+}
+
+/// The content cannot be deleted yet, because the missing owner may hold an extension.
+#[tokio::test(start_paused = true)]
+async fn expiry_is_delivered_once_while_an_owner_is_down() {
+    for (kind, operation) in [
+        (Kind::Counter, once(1)),
+        (Kind::Set, add(&["a"])),
+        (Kind::Flag, Operation::Enable),
+        (Kind::Max, Operation::Raise(1)),
+        (Kind::Map, update(&[("name", Kind::Lww, put("v"))])),
+    ] {
+        let mut feed = FeedCluster::with(3, 3, kind, false).await;
+        feed.write("k", &operation, Some(10_000)).await;
+        feed.cluster.crash(feed.owners("k")[0]);
+        feed.cluster.settle().await;
+        let mut consumer = feed.follow().await;
+        assert_eq!(consumer.rows().len(), 1, "{kind}");
+        sleep(GC_TIME).await;
+        assert_eq!(consumer.catch_up(&feed).await, [""; 0], "{kind}");
+        assert_eq!(feed.follow().await.rows(), [""; 0], "{kind}: a new consumer");
+        let delivered = consumer.delivered;
+        sleep(GC_TIME).await;
+        consumer.catch_up(&feed).await;
+        assert_eq!(consumer.delivered, delivered, "{kind}: retries of the delete are no changes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn extension_on_a_returning_owner_is_delivered_after_the_expiry() {
+    let mut feed = FeedCluster::with(3, 3, Kind::Flag, false).await;
+    feed.write("k", &Operation::Enable, Some(10_000)).await;
+    let mut consumer = feed.follow().await;
+    let holder = feed.cluster.up()[0];
+    feed.cluster.isolate(holder);
+    feed.cluster.settle().await;
+    let write = WriteRequest::new("k".into(), w(1).quorum(), &Operation::Touch);
+    let extension = WriteRequest { ttl_ms: Some(WriteRequest::NO_EXPIRY), ..write };
+    feed.client().call(holder, Request::Write(extension), 1000).await.expect("w = 1");
+    feed.cluster.crash(holder);
+    sleep(GC_TIME).await;
+    assert_eq!(consumer.catch_up(&feed).await, [""; 0]);
+    feed.cluster.rejoin(holder);
+    feed.cluster.boot(holder).await;
+    sleep(GC_TIME).await;
+    assert_eq!(consumer.catch_up(&feed).await.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -493,47 +493,27 @@ async fn retried_put_is_returned_once() {
     }
 }
 
-/// A node whose clock is off by an hour forwards writes that need a timestamp. If no other node is
-/// reachable, the error reports the clock problem.
+/// A node whose clock is off by an hour reports it, and takes its timestamps from the cluster time,
+/// also while it is isolated.
 #[tokio::test(start_paused = true)]
-async fn node_with_a_skewed_clock_does_not_assign_timestamps() {
-    for by_ms in [3_600_000, -3_600_000] {
+async fn skewed_clock_does_not_affect_timestamps() {
+    for (by_ms, skewed_writes_last) in [(3_600_000, false), (-3_600_000, true)] {
         let mut cluster = TestCluster::start(5).await;
         let lww = TestBucket::create(&cluster, Kind::Lww).await;
-        let map = TestBucket::create(&cluster, Kind::Map).await;
-        let counter = TestBucket::create(&cluster, Kind::Counter).await;
         let owners = lww.owners(KEY);
-        let skewed = owners[0];
-        cluster.clock(skewed).jump(by_ms);
-        assert!(!cluster.status(skewed).await.clock_problem.is_empty());
+        cluster.clock(owners[0]).jump(by_ms);
+        assert!(!cluster.status(owners[0]).await.clock_problem.is_empty());
 
-        let stored = lww.apply(skewed, KEY, &put("elsewhere")).await;
-        assert_ne!(stored.receipt.coordinator, skewed.0, "another node assigned the timestamp");
-        let field = update(&[("latest", Kind::Lww, put("v"))]);
-        let key = map.keys_in_same_partition(&lww.row(KEY), 1).remove(0);
-        assert_ne!(map.apply(skewed, &key, &field).await.receipt.coordinator, skewed.0);
-        let count = update(&[("count", Kind::Counter, once(1))]);
-        assert_eq!(
-            map.apply(skewed, &key, &count).await.receipt.coordinator,
-            skewed.0,
-            "no timestamp is needed"
-        );
-        let key = counter.keys_in_same_partition(&lww.row(KEY), 1).remove(0);
-        assert_eq!(counter.apply(skewed, &key, &once(1)).await.receipt.coordinator, skewed.0);
-
-        // A later write through a node with a correct clock wins.
-        lww.apply(owners[1], KEY, &put("later")).await;
-        assert_eq!(lww.read_value(owners[2], KEY).await, VisibleValue::values(&["later"]));
-
-        cluster.isolate(skewed);
-        cluster.settle().await;
-        let alone = lww.change(skewed, KEY, &put("no"), &WriteParams::none(), &w(1)).await;
-        let failure = alone.expect_err("no other node is reachable");
-        assert_eq!((failure.code, failure.effect), (ErrorCode::ClockSkew, WriteEffect::NotApplied));
-        cluster.rejoin(skewed);
-        cluster.clock(skewed).jump(-by_ms);
-        cluster.settle().await;
-        assert_eq!(lww.apply(skewed, KEY, &put("right")).await.receipt.coordinator, skewed.0);
+        // Neither write observes the other, so only their timestamps order them.
+        cluster.isolate(owners[0]);
+        let order =
+            if skewed_writes_last { [owners[1], owners[0]] } else { [owners[0], owners[1]] };
+        for (via, value) in order.into_iter().zip(["earlier", "right"]) {
+            cluster.settle().await;
+            let stored = lww.change(via, KEY, &put(value), &WriteParams::none(), &w(1)).await;
+            assert_eq!(stored.expect("an owner coordinates").receipt.coordinator, via.0);
+        }
+        cluster.rejoin(owners[0]);
         cluster.enable_anti_entropy();
         tokio::time::sleep(CONVERGENCE_TIME).await;
         lww.assert_converged(&cluster, KEY, &VisibleValue::values(&["right"])).await;

@@ -20,6 +20,8 @@
 //!
 //! This is the only crate that uses quinn and rustls.
 
+#![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
+
 use std::{
     future::Future,
     net::SocketAddr,

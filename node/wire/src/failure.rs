@@ -167,7 +167,7 @@ codes! {
     ReadOnly = 201, "read-only";
     /// The node is stopping.
     Stopping = 202, "stopping";
-    /// The node's clock skew is too large for timestamp-based writes.
+    /// The request depends on the time, which no other node has confirmed to this one yet.
     ClockSkew = 204, "clock skew";
     /// The node is about to stop and has not started the request. The client library sends it to
     /// another node.

@@ -146,6 +146,8 @@ pub struct Pong {
     pub buckets: u64,
     /// Its recent observations of other nodes.
     pub news: crate::LivenessNews,
+    /// The cluster time in milliseconds since 1970, if the node knows it.
+    pub time_ms: Option<u64>,
 }
 
 /// Confirms a bucket change. The change is on stable storage on every node that acknowledged it.
@@ -166,6 +168,8 @@ pub struct BucketChangeReply {
 pub struct BucketsReply {
     /// The digest of the registry.
     pub digest: u64,
+    /// The cluster time in milliseconds since 1970, if the node knows it.
+    pub time_ms: Option<u64>,
     /// Tail: the [`crate::bucket::Registry`]; empty if the caller's digest matches.
     #[serde(skip)]
     pub registry: Bytes,
@@ -194,9 +198,9 @@ pub struct NodeStatus {
     pub uptime_ms: u64,
     /// Its wall clock time in milliseconds since 1970, reported to make clock skew visible.
     pub wall_ms: u64,
-    /// The offset of its clock from the median of all clocks that it has compared, in milliseconds.
+    /// The offset of its clock from the cluster time, in milliseconds.
     pub clock_ahead_ms: i64,
-    /// The reason why the node rejects timestamp-based writes; empty if it accepts them.
+    /// A description of that offset if it exceeds the clock bound; otherwise empty.
     pub clock_problem: String,
     /// Resident memory in bytes; 0 if unavailable.
     pub resident_bytes: u64,

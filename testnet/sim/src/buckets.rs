@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::{
     cluster::{
         KINDS, NARROW_BUCKET, NARROW_KEYS, NARROW_REPLICAS, REGISTER_BUCKET, REPLICATION_FACTOR,
-        WIDE_BUCKET, WIDE_KEYS, WIDE_REPLICAS,
+        SimCluster, WIDE_BUCKET, WIDE_KEYS, WIDE_REPLICAS,
     },
     world::SimWorld,
 };
@@ -46,7 +46,7 @@ pub async fn create_typed(world: &RefCell<SimWorld>, client_id: NodeId) {
     world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
 }
 
-/// Creates the register bucket that replaces the default one in a run with rows or change feeds.
+/// Creates the register bucket that replaces the default one in a run with rows, feeds or TTLs.
 pub async fn create_registers(world: &RefCell<SimWorld>, client_id: NodeId) {
     create(world, client_id, REGISTER_BUCKET, Kind::Register, REPLICATION_FACTOR).await;
 }
@@ -67,8 +67,8 @@ async fn create(
     kind: Kind,
     n: u8,
 ) -> BucketId {
-    let feed_retention_ms = world.borrow().cluster.feed_retention_ms;
-    let properties = Properties { feed_retention_ms, ..Properties::default() };
+    let SimCluster { feed_retention_ms, ttl_ms, .. } = world.borrow().cluster;
+    let properties = Properties { feed_retention_ms, ttl_ms, ..Properties::default() };
     let pinned = world.borrow().cluster.narrow_bucket().datacenters.0.into_iter();
     let datacenters = pinned.filter(|_| name == NARROW_BUCKET).map(|(_, name)| name).collect();
     let change = RegistryChange::Create(BucketSpec {

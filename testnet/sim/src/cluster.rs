@@ -92,6 +92,8 @@ pub struct SimCluster {
     pub has_rows: bool,
     /// The retention of all buckets, if they have change feeds.
     pub feed_retention_ms: Option<u64>,
+    /// The TTL of every bucket that the clients create, if they have one.
+    pub ttl_ms: Option<u64>,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
     machines: BTreeMap<NodeId, SimMachine>,
@@ -180,6 +182,7 @@ impl SimCluster {
             is_wide: false,
             has_rows: false,
             feed_retention_ms: None,
+            ttl_ms: None,
             node_ready: Arc::new(Notify::new()),
             machines: (1..=nodes).map(machine).collect(),
         }
@@ -269,14 +272,22 @@ impl SimCluster {
         self.head().member(id).is_some()
     }
 
+    /// Returns true if the run relies on the clocks of a majority, for change feeds or expiry.
+    pub fn needs_correct_clocks(&self) -> bool {
+        self.feed_retention_ms.is_some() || self.ttl_ms.is_some()
+    }
+
+    /// Returns the reading of a correct wall clock.
+    pub fn true_time_ms(&self) -> u64 {
+        WALL_MS + self.created_at.elapsed().as_millis() as u64
+    }
+
     /// Adds a machine for a new member, with the current view as its initial view.
     pub fn add_machine(&mut self, id: NodeId) {
         let mut machine = SimMachine::new(id, self.head());
-        // By default, the new clock lags by the age of the cluster. A change feed relies on the
-        // clocks of a majority, which the new members can soon be.
-        if self.feed_retention_ms.is_some() {
-            let age_ms = self.created_at.elapsed().as_millis() as u64;
-            machine.clock = Arc::new(SimulatedClock::starting_at(WALL_MS + age_ms));
+        // By default, the new clock lags by the age of the cluster.
+        if self.needs_correct_clocks() {
+            machine.clock = Arc::new(SimulatedClock::starting_at(self.true_time_ms()));
         }
         let before = self.machines.insert(id, machine);
         assert!(before.is_none(), "node ID {id} is already in use");

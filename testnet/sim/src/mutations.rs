@@ -179,6 +179,7 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::SnapshotIgnoresDeleted => "snapshot-ignores-deleted",
         Mutation::ExpireAll => "expire-all",
         Mutation::ExpireLocally => "expire-locally",
+        Mutation::TrustOwnClock => "trust-own-clock",
         Mutation::CollectWithoutFence => "collect-without-fence",
         Mutation::CollectWithoutPromise => "collect-without-promise",
         Mutation::IgnoreStrongHorizon => "ignore-strong-horizon",
@@ -220,6 +221,8 @@ pub enum SearchScope {
     Access,
     /// The fixed seeds of the profile `feed`, with only registers.
     Feed,
+    /// The fixed seeds of the profile `expiry`, with only registers.
+    Expiry,
     /// The single-key model.
     Model,
     /// No search, because too few seeds trigger the bug. A scripted test in `tests/` covers it.
@@ -252,6 +255,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => {
             SearchScope::SingleFault(SimFaultKind::Corruption)
         }
+        Mutation::TrustOwnClock => SearchScope::Expiry,
         Mutation::IgnoreRevocation
         | Mutation::CheckAccessOnce
         | Mutation::SkipAccessBarrier
@@ -426,6 +430,9 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
         SearchScope::ScenarioTest => return Ok(None),
         SearchScope::Feed => {
             command.args(["--registers-only", "--seeds", &seeds, "--profile", "feed"])
+        }
+        SearchScope::Expiry => {
+            command.args(["--registers-only", "--seeds", &seeds, "--profile", "expiry"])
         }
         SearchScope::Model => command.args(["--scenario", "kv679"]),
         SearchScope::Registers | SearchScope::Gc => {

@@ -305,10 +305,7 @@ impl Nemesis {
             SimFaultKind::Corruption => self.corrupt_file(world, node),
             SimFaultKind::Restored => self.restore_one(world, node),
             SimFaultKind::Rollback => self.begin_rollback(world),
-            // A change feed relies on the clocks of a majority.
-            SimFaultKind::Clock
-                if world.cluster.feed_retention_ms.is_some() && node != NodeId(1) =>
-            {
+            SimFaultKind::Clock if world.cluster.needs_correct_clocks() && node != NodeId(1) => {
                 None
             }
             SimFaultKind::Clock => Some(self.skew_clock(world, node)),

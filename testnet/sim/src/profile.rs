@@ -24,6 +24,9 @@ pub enum SimProfile {
     Staleness,
     /// One or several datacenters, with sorted buckets, range reads and batches.
     Rows,
+    /// One datacenter, a TTL on every bucket, and one wall clock that is wrong by more than the TTL
+    /// in either direction. A third of the seeds each use rows and change feeds.
+    Expiry,
 }
 
 impl SimProfile {
@@ -35,6 +38,7 @@ impl SimProfile {
             SimProfile::Datacenters => "datacenters",
             SimProfile::Staleness => "staleness",
             SimProfile::Rows => "rows",
+            SimProfile::Expiry => "expiry",
         }
     }
 }
@@ -76,8 +80,7 @@ impl Layout {
     pub fn draw(profile: SimProfile, seed: u64, nodes: u32) -> Layout {
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xdc46).next_u64());
         match profile {
-            SimProfile::Basic => Layout::single(nodes),
-            SimProfile::Feed => Layout::single(nodes),
+            SimProfile::Basic | SimProfile::Feed | SimProfile::Expiry => Layout::single(nodes),
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
             SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
             SimProfile::Rows | SimProfile::Staleness | SimProfile::Datacenters => Layout {

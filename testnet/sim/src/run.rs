@@ -76,6 +76,10 @@ const ACCESS_EVERY: u64 = 16;
 /// The number of clients that read with a staleness bound in [`SimProfile::Staleness`].
 const BOUNDED_READERS: u32 = 3;
 
+/// The TTL in [`SimProfile::Expiry`]. It outlasts a run, so the checkers report a value that has
+/// expired as lost.
+const TTL_MS: u64 = 30 * 60_000;
+
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct SimSettings {
@@ -178,13 +182,20 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             [cut, cut, blackout].into_iter().filter(is_allowed).filter(|_| rng.happens(600));
         fault_kinds.extend(drawn.collect::<Vec<_>>());
     }
-    let has_feeds = settings.profile == SimProfile::Feed;
-    let has_rows = settings.profile == SimProfile::Rows || (has_feeds && seed.is_multiple_of(3));
-    if has_rows || has_feeds {
+    let has_ttl = settings.profile == SimProfile::Expiry;
+    let has_feeds = settings.profile == SimProfile::Feed || (has_ttl && seed % 3 == 1);
+    let has_rows =
+        settings.profile == SimProfile::Rows || ((has_feeds || has_ttl) && seed.is_multiple_of(3));
+    if has_ttl {
+        cluster.ttl_ms = Some(TTL_MS);
+        cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
+    }
+    if has_rows || has_feeds || has_ttl {
         cluster.use_layout(has_rows, has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)));
     }
-    if has_feeds {
-        // No node can detect this fault, so none can tell a consumer that its copy is too new.
+    if cluster.needs_correct_clocks() {
+        // No node can detect this fault, so none can tell a consumer that its copy is too new. It
+        // also requires that no clock has been wrong.
         fault_kinds.retain(|kind| *kind != SimFaultKind::Rollback);
     }
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
@@ -208,7 +219,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         // bugs still do.
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x71de).next_u64());
         let may_be_wide = !has_datacenters
-            && !has_feeds
+            && !cluster.needs_correct_clocks()
             && settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
         if may_be_wide && has_ring_faults && nodes >= u32::from(WIDE_REPLICAS) && rng.happens(400) {
             cluster.widen(&mut rng);
@@ -316,7 +327,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if has_strong {
         buckets::create_strong(&world, NodeId(FIRST_CLIENT_ID + first_strong_client)).await;
     }
-    if has_rows || has_feeds {
+    if has_rows || has_feeds || has_ttl {
         buckets::create_registers(&world, NodeId(FIRST_CLIENT_ID)).await;
     }
     let mut consumers = feed::consumers(&world.borrow(), seed, first_consumer..all_clients);
@@ -666,6 +677,12 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
                 {
                     let reason = cluster.status(owner).unwrap_or_default().gc_blocked_reason;
                     return Some(format!("{owner} still has a tombstone of {key}: {reason}"));
+                }
+                Some((_, RowContent::State(state)))
+                    if let Lifetime::Expires(end_ms) = state.lifetime()
+                        && end_ms.abs_diff(cluster.true_time_ms() + TTL_MS) > TTL_MS / 2 =>
+                {
+                    return Some(format!("{key} has the wrong expiry time {end_ms} on {owner}"));
                 }
                 Some((_, RowContent::State(state))) => Some(Bytes::from(state.encode())),
                 Some((_, RowContent::Damaged)) => {

@@ -29,7 +29,7 @@ Network faults (clients reach every node as before, unless the fault affects the
 Disk and clock faults:
   disk-full NODES [BYTES]        report BYTES of free space [default: 0]; reads still work
   disk-slow NODES DELAY          delay each fsync
-  clock-ahead NODES TIME         set the wall clock ahead (affects lww buckets and expiry)
+  clock-ahead NODES TIME         set the wall clock ahead (certificates keep the real time)
   clock-behind NODES TIME        set the wall clock back
 
 Process, data and certificate faults:

@@ -26,6 +26,8 @@
 //! One undetectable case remains: a virtual machine snapshot that includes the memory of a running
 //! process.
 
+#![expect(clippy::disallowed_methods, reason = "the wall clock only detects a suspension")]
+
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     time::{Duration, Instant, SystemTime},

@@ -13,12 +13,10 @@ pub(crate) mod freshness;
 pub(crate) mod history;
 pub(crate) mod live;
 
-use std::{
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::sync::Arc;
 
 use crate::{
+    clock,
     quota::connections::ConnectionHandle,
     tokens::{SESSION_TTL, TokenGrant},
 };
@@ -170,13 +168,7 @@ async fn access(
 ) -> Result<Response, HttpProblem> {
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let write = grant.is_some_and(|grant| grant.allows(Right::Write, &bucket));
-    Ok(document(&object! { write, now_ms: wall_ms() }))
-}
-
-/// Returns the time in milliseconds since 1970.
-fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    Ok(document(&object! { write, now_ms: clock::now_ms() }))
 }
 
 async fn isolate(

@@ -11,7 +11,7 @@ use atoll_client::{
 };
 use atoll_ring::{Quorum, QuorumError, Replication};
 use atoll_transport::Https;
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 
 use crate::{
@@ -21,7 +21,6 @@ use crate::{
         error::RedisError,
         scripting::ScriptEngine,
         store::{
-            clock,
             rows::{format::INDEX, sweep},
             strong::queue::StrongQueues,
         },
@@ -74,7 +73,6 @@ impl RedisGateway {
             kinds.push(open_database(&client, name).await?);
             replications.push(client.bucket_named(name).await?.1.replication());
         }
-        clock::ensure_recent(&client).await;
         Ok(Arc::new_cyclic(|this| RedisGateway {
             this: this.clone(),
             client,
@@ -96,9 +94,9 @@ impl RedisGateway {
         self.this.upgrade().expect("the gateway exists only in an Arc")
     }
 
-    /// Synchronizes the clock and deletes expired collections. Never returns.
+    /// Deletes expired collections. Never returns.
     async fn maintain(&self) {
-        join(clock::follow(&self.client), sweep::run(&self.client, &self.databases)).await;
+        sweep::run(&self.client, &self.databases).await;
     }
 
     /// Succeeds if at least one database allows the quorum in `options`. Otherwise returns the

@@ -24,7 +24,7 @@ pub(crate) const ROW_NAME_BYTES_MAX: usize = 1000;
 
 pub(crate) struct KeySet<'a> {
     pub(crate) slots: BTreeMap<Bytes, KeySlot>,
-    /// The gateway's clock when the keys were read, as a Unix timestamp in milliseconds.
+    /// The cluster time when the keys were read, as a Unix timestamp in milliseconds.
     pub(crate) now_ms: i64,
     /// The gateway that builds the error for [`KeySet::require_strong`]. `None` in a strong bucket.
     pub(crate) non_strong_gateway: Option<&'a RedisGateway>,

@@ -4,7 +4,6 @@
 //! Whole values are read here and written in [`merging`] and [`strong`]. The collections of a `map`
 //! database are in [`rows`].
 
-pub(crate) mod clock;
 pub(crate) mod history;
 mod layout;
 mod merging;
@@ -22,6 +21,7 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::clock;
 use crate::quota::connections::ConnectionHandle;
 use crate::redis::{
     RedisGateway,
@@ -32,7 +32,6 @@ use crate::redis::{
     reply::RespReply,
     selection::Selection,
 };
-pub(crate) use clock::now_ms;
 use history::ConnectionHistory;
 use rows::{LoadBudget, StoredRows};
 
@@ -41,6 +40,11 @@ const FAN_OUT_MAX: usize = 16;
 
 /// The maximum number of pipelined reads that share one request outside a strong bucket.
 const SHARED_READS_MAX: usize = 32;
+
+/// Returns the cluster time as a Unix timestamp in milliseconds.
+pub(crate) fn now_ms() -> i64 {
+    i64::try_from(clock::now_ms()).unwrap_or(i64::MAX)
+}
 
 /// A database, together with the options of the current command.
 pub(crate) struct DatabaseHandle<'a> {

@@ -28,7 +28,8 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{TOKEN_PREFIX, TokenGrant, generate_token, now_ms, replicate};
+use super::{TOKEN_PREFIX, TokenGrant, generate_token, replicate};
+use crate::clock::{self, now_ms};
 
 /// The interval at which a gateway asks the cluster whether its tokens have changed.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
@@ -144,6 +145,7 @@ impl TokenStore {
     /// Starts following the tokens of a cluster, until all clones are dropped. Must be called
     /// inside a Tokio runtime.
     pub fn start(client: Arc<Client>) -> TokenStore {
+        clock::follow(&client);
         TokenStore::with_source(client)
     }
 

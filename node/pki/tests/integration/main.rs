@@ -1,5 +1,7 @@
 //! Tests of the public API, with one module per subject.
 
+#![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
+
 mod cluster;
 mod files;
 mod join;

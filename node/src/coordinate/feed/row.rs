@@ -47,7 +47,7 @@ pub(super) async fn read(
             && mutation::is_on(Mutation::FeedOwnersState)
             && let Some(own) = Box::pin(read.fetch(*node)).await?
         {
-            return Ok(read.describe(&own.state));
+            return read.describe(&own.state);
         }
         let (current, has_intent) = read.majority_state().await?;
         let digest = current.state.digest();
@@ -58,7 +58,7 @@ pub(super) async fn read(
             Box::pin(read.spread_from(node)).await;
             format!("a change on {node} has not reached a majority of the owners")
         } else {
-            return Ok(read.describe(&current.state));
+            return read.describe(&current.state);
         };
         if coordinator.clock.now() + backoff >= ctx.deadline {
             return Err(unavailable(cause));
@@ -173,23 +173,24 @@ impl RowRead<'_> {
         }
     }
 
-    /// Describes a state without regard to the time. An expired value is delivered as deleted when
-    /// its owners have deleted it, so the result does not depend on the coordinator's clock.
-    fn describe(&self, state: &CrdtState) -> FeedRow {
+    /// Describes a state as a get would.
+    fn describe(&self, state: &CrdtState) -> Result<FeedRow, Failure> {
         let cluster = &self.coordinator.cluster;
-        let context = if self.route.kind == Kind::Strong {
-            self.coordinator.replica.paxos.seal(cluster)
+        let (context, now_ms) = if self.route.kind == Kind::Strong {
+            // Only a Paxos round expires a strong value.
+            (self.coordinator.replica.paxos.seal(cluster), 0)
         } else {
             let dots: Vec<Dot> = state.values().map(|(dot, _)| dot.clone()).collect();
-            self.route.seal_context(cluster, state.context(), &dots)
+            let context = self.route.seal_context(cluster, state.context(), &dots);
+            (context, cluster.time.for_state(state)?)
         };
-        FeedRow {
+        Ok(FeedRow {
             key: self.route.key.clone(),
-            deleted: !state.has_value(0),
+            deleted: !state.has_value(now_ms),
             context,
-            expires_ms: state.expires_ms(0),
-            reading: state.read(0).encode().into(),
-        }
+            expires_ms: state.expires_ms(now_ms),
+            reading: state.read(now_ms).encode().into(),
+        })
     }
 }
 

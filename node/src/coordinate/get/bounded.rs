@@ -45,7 +45,7 @@ pub(super) async fn get(
             return Ok(response);
         }
         let (read, joined) = read(coordinator, route.clone(), options.clone(), ctx).await?;
-        let mut response = read.into_reply(joined);
+        let mut response = read.into_reply(joined)?;
         response.receipt.staleness =
             Some(Staleness { bound_ms, age_micros: 0, from_one_replica: false });
         Ok(response)
@@ -140,7 +140,7 @@ async fn read_own_copy(
     let from_one_replica = read.responses.len() == 1;
     let age_micros = u64::try_from(age.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
     read.options.quorum = options.quorum;
-    let mut response = read.into_reply(joined);
+    let mut response = read.into_reply(joined)?;
     response.receipt.staleness = Some(Staleness { bound_ms, age_micros, from_one_replica });
     Ok(Some(response))
 }

@@ -109,7 +109,7 @@ pub(super) fn read_alone(
     let receipt =
         Receipt::for_read(&route.view, owners, quorum, me, list.iter().map(report).collect());
     let state = local.map_or_else(|| CrdtState::unknown(route.kind), |local| local.state);
-    Some(response(coordinator, route, &state, &options.required_context, receipt))
+    response(coordinator, route, &state, &options.required_context, receipt).ok()
 }
 
 /// Records the end of a local read and returns its time.

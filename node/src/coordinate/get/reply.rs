@@ -24,8 +24,8 @@ pub(super) fn response(
     state: &CrdtState,
     required: &CausalContext,
     receipt: Receipt,
-) -> ReadResponse {
-    let now_ms = coordinator.clock.wall_ms();
+) -> Result<ReadResponse, Failure> {
+    let now_ms = coordinator.cluster.time.for_state(state)?;
     let live_dots: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
     // Keep garbage-collected events in the session's context, as one interval per actor.
     let mut context = Cow::Borrowed(state.context());
@@ -33,12 +33,12 @@ pub(super) fn response(
         let collected = GcWatermark::covering(&required.without(&context));
         context.to_mut().join(collected.context());
     }
-    ReadResponse {
+    Ok(ReadResponse {
         context: route.seal_context(&coordinator.cluster, &context, &live_dots),
         receipt,
         expires_ms: state.expires_ms(now_ms),
         reading: state.read(now_ms).encode().into(),
-    }
+    })
 }
 
 impl QuorumRead {
@@ -64,7 +64,7 @@ impl QuorumRead {
     }
 
     /// Builds the reply from the joined state and starts background repair of stale owners.
-    pub(super) fn into_reply(mut self, joined: WatermarkedState) -> ReadResponse {
+    pub(super) fn into_reply(mut self, joined: WatermarkedState) -> Result<ReadResponse, Failure> {
         let state = match &self.responses[..] {
             // Common case: all responses are equal, so the state does not need re-encoding.
             [(_, first), rest @ ..] if rest.iter().all(|(_, other)| other == first) => {

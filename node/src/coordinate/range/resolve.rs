@@ -53,7 +53,7 @@ impl RangeRead<'_> {
             resolved.push(known.unwrap_or_default());
         }
         for (index, state) in join_all(gets).await {
-            resolved[index] = self.present(rows[index].position, &state?);
+            resolved[index] = self.present(rows[index].position, &state?)?;
         }
         Ok(resolved)
     }
@@ -66,9 +66,8 @@ impl RangeRead<'_> {
         repairs: &mut Repairs,
     ) -> Result<Option<ResolvedRow>, Failure> {
         if self.route.kind == Kind::Strong {
-            return Ok(self
-                .chosen_record(row)?
-                .map(|record| self.present(row.position, &record.0)));
+            let record = self.chosen_record(row)?;
+            return record.map(|record| self.present(row.position, &record.0)).transpose();
         }
         let is_blocking = self.request.repair == ReadRepairMode::Blocking;
         if is_blocking && self.quorum.r() <= self.quorum.replicas() / 2 {
@@ -92,7 +91,7 @@ impl RangeRead<'_> {
                 joined.state
             }
         };
-        Ok(Some(self.present(row.position, &state)))
+        self.present(row.position, &state).map(Some)
     }
 
     fn decode(&self, copy: &OwnerRow) -> Result<CrdtState, Failure> {
@@ -165,10 +164,10 @@ impl RangeRead<'_> {
     }
 
     /// Converts the state of a row to the content that the client has requested.
-    fn present(&self, position: &Bytes, state: &CrdtState) -> ResolvedRow {
+    fn present(&self, position: &Bytes, state: &CrdtState) -> Result<ResolvedRow, Failure> {
         let (cluster, is_strong) = (&self.coordinator.cluster, self.route.kind == Kind::Strong);
         // Only a Paxos round expires a strong value.
-        let now_ms = if is_strong { 0 } else { self.coordinator.clock.wall_ms() };
+        let now_ms = if is_strong { 0 } else { cluster.time.for_state(state)? };
         let (value, (indexed, sort_key)) = (state.read(now_ms), self.split(position));
         let revision = if let ReadValue::Strong { revision, .. } = value { revision } else { 0 };
         let has_value = match value {
@@ -196,6 +195,6 @@ impl RangeRead<'_> {
             };
             RangeRow { sort_key, context, expires_ms, reading: value.encode().into() }
         });
-        ResolvedRow { shown, revision }
+        Ok(ResolvedRow { shown, revision })
     }
 }

@@ -99,7 +99,7 @@ impl<'a> PlannedWrite<'a> {
             return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
         }
         self.check_preconditions()?;
-        let (counter, now_ms) = (self.take_counter()?, self.coordinator.clock.wall_ms());
+        let (counter, now_ms) = (self.take_counter()?, replica.cluster.time.estimate_ms());
         let event =
             DotEvent::single(replica.lifecycle.actor_state(self.route.partition).actor, counter);
         let (mut prepared, mut returned) =

@@ -94,7 +94,8 @@ pub(super) async fn regroup_if_needed(
     });
     join_all(calls).await.into_iter().collect::<Result<Vec<()>, _>>()?;
     discard_vote(shared, membership).await?;
-    let new_log = recover::single_voter_log(&shared.disk, &view, me, membership.clock.wall_ms());
+    let new_log =
+        recover::single_voter_log(&shared.disk, &view, me, membership.cluster.time.estimate_ms());
     let new_log = new_log.map_err(|error| error.to_string())?;
     let adopted = membership.adopt(new_log.view, &new_log.history, new_log.writes).await;
     adopted.map_err(|error| error.to_string())

@@ -126,7 +126,7 @@ async fn publish_voters(
     if cluster.view().voters() == voters {
         return Ok(());
     }
-    let (at_ms, command) = (cluster.clock.wall_ms(), MembershipCommand::Voters { voters });
+    let (at_ms, command) = (cluster.time.estimate_ms(), MembershipCommand::Voters { voters });
     append(&running.raft, LogPayload::Change { at_ms, command }).await??;
     Ok(())
 }

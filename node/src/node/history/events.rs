@@ -90,8 +90,11 @@ impl Observation {
         if std::mem::replace(&mut self.certificate_expires_ms, expires_ms) != expires_ms {
             add(Kind::CertificateRenewed, "");
         }
-        let warning =
-            certificate_warning(&node.certificate.problem(), expires_ms, node.clock.wall_ms());
+        let warning = certificate_warning(
+            &node.certificate.problem(),
+            expires_ms,
+            node.cluster.time.local_ms(),
+        );
         if warning != self.certificate_warning && !warning.is_empty() {
             add(Kind::CertificateWarning, &warning);
         }

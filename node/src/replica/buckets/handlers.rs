@@ -36,21 +36,26 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         return failed(refusal);
     }
     let digest = replica.buckets.digest();
+    let time_ms = replica.cluster.time.now_ms().ok();
     if query.known_digest == digest {
-        return Reply::Buckets(BucketsReply { digest, registry: Bytes::new() });
+        return Reply::Buckets(BucketsReply { digest, time_ms, registry: Bytes::new() });
     }
     if let Some(hashes) = &query.tokens {
         let access = replica.buckets.access().borrow().clone();
         let mut registry = Registry::new(replica.cluster.view().bucket_n());
         registry.set_access(access.for_tokens(hashes));
-        return Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() });
+        return Reply::Buckets(BucketsReply {
+            digest,
+            time_ms,
+            registry: registry.encode().into(),
+        });
     }
     let mut registry = replica.buckets.registry();
     if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
         let visible = registry.access().visible_to(&caller.holder.name);
         registry.set_access(visible);
     }
-    Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() })
+    Reply::Buckets(BucketsReply { digest, time_ms, registry: registry.encode().into() })
 }
 
 /// Fails while the node is starting, because it may not have the revocations that it missed yet.
@@ -174,7 +179,7 @@ async fn apply_access_change(
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
     let me = replica.cluster.id.0;
-    let at_ms = if requested_ms > 0 { requested_ms } else { replica.clock.wall_ms() };
+    let at_ms = if requested_ms > 0 { requested_ms } else { replica.cluster.time.estimate_ms() };
     let result = replica.buckets.change_access(|access| access.apply_change(change, me, at_ms));
     let refused = |reason: GrantError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
     let (changed, commit) = result.map_err(refused)?;
@@ -198,8 +203,10 @@ async fn apply_token_change(
     };
     // A creation may drop expired tokens for good, so both clocks must agree that they are.
     let now_ms = match change {
-        TokenChange::Create(..) if requested_ms > 0 => replica.clock.wall_ms().min(requested_ms),
-        _ => replica.clock.wall_ms(),
+        TokenChange::Create(..) if requested_ms > 0 => {
+            replica.cluster.time.estimate_ms().min(requested_ms)
+        }
+        _ => replica.cluster.time.estimate_ms(),
     };
     let result =
         replica.buckets.change_access(|access| access.apply_token_change(change, &creator, now_ms));

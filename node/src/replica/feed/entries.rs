@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        LocalReplica,
+        self, LocalReplica,
         buckets::bucket_of_row,
         fence,
         strong::{StrongState, is_strong},
@@ -140,6 +140,30 @@ pub(crate) fn repair(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreErr
         None if entry.is_none() => record.remove(&mut writes),
         None if disk.get(Keyspace::Feed, &record.marker_row())?.is_some() => {}
         None => record.mark(&mut writes),
+    }
+    queue(replica, writes);
+    Ok(())
+}
+
+/// Moves the entry of a record to the end of the index if some of its content has expired, by
+/// `past_ms`, since the entry was made. Consumers then learn of an expiry even though the content
+/// cannot be deleted yet.
+pub(crate) fn note_expiry(
+    replica: &LocalReplica,
+    row: &Bytes,
+    past_ms: u64,
+) -> Result<(), StoreError> {
+    let Some(record) = IndexedRecord::find(replica, row)? else { return Ok(()) };
+    let Some(stamp) = record.entry_row.as_deref().and_then(feed_rows::stamp_of_entry) else {
+        return Ok(());
+    };
+    let Some(stored) = replica::read(replica, row)? else { return Ok(()) };
+    // The coordinator that has read the entry may have been behind this node by the same margin.
+    let margin_ms = replica.cluster.time.estimate_ms().saturating_sub(past_ms);
+    let visible_at = |ms| (stored.state.has_value(ms), stored.state.read(ms));
+    let mut writes = Vec::new();
+    if visible_at((stamp.micros / 1000).saturating_sub(margin_ms)) != visible_at(past_ms) {
+        record.append(stored_digest(replica, row)?, &mut writes);
     }
     queue(replica, writes);
     Ok(())

@@ -28,7 +28,8 @@ pub(crate) fn hides(replica: &LocalReplica, row: &Bytes, is_own: bool, state: &C
     if mutation::is_on(Mutation::FeedConfidenceWindow) {
         let ReadValue::Register(siblings) = state.read(0) else { return false };
         let newest = siblings.iter().map(|sibling| sibling.written_ms).max();
-        return newest.is_some_and(|written_ms| written_ms + WINDOW_MS < replica.clock.wall_ms());
+        return newest
+            .is_some_and(|written_ms| written_ms + WINDOW_MS < replica.cluster.time.estimate_ms());
     }
     if mutation::is_on(Mutation::FeedHighestDot) && !state.context().is_empty() {
         let (mut all, mut is_passed) = (replica.feed.highest_dots.lock(), true);

@@ -174,6 +174,7 @@ async fn rounds(
         };
         let (survey, mut reports) = surveyor.survey(&before).await;
         let mut me = listener.state.lock().clone(); // A member may have called in the meantime.
+        #[expect(clippy::disallowed_methods, reason = "there is no cluster yet")]
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         let new_cluster = (started.elapsed() >= LISTEN_TIME)
             .then(|| listener.wildcard.instance(now_ms, rand::random()));

@@ -216,6 +216,7 @@ mod tests {
             wall_ms: 1_700_000_000_001,
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
+            time_ms: None,
         });
         let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
         Frame::parse(&bytes.into()).unwrap()

@@ -191,6 +191,7 @@ async fn unrequested_large_replies_are_not_read() {
             wall_ms: 1_700_000_000_001,
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
+            time_ms: None,
         }),
     );
     let (result, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
@@ -239,6 +240,7 @@ async fn rejected_dial_closes_its_connection() {
             wall_ms: 1_700_000_000_001,
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
+            time_ms: None,
         })),
         None,
     ];

@@ -76,6 +76,7 @@ impl Handler for CountingNode {
             wall_ms: 1_700_000_000_001,
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
+            time_ms: None,
         });
         if let Request::Ping(_) = request {
             self.done.fetch_add(1, Ordering::SeqCst);
@@ -163,6 +164,7 @@ async fn reply_carries_responder_epoch_without_added_delay() {
                 wall_ms: 1_700_000_000_001,
                 buckets: 0,
                 news: atoll_wire::LivenessNews::default(),
+                time_ms: None,
             })
         )
     );

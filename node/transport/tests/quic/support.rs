@@ -170,6 +170,7 @@ impl StubNode {
                 wall_ms: 0,
                 buckets: 0,
                 news: atoll_wire::LivenessNews::default(),
+                time_ms: None,
             }),
             Request::View(_) => Reply::View(ViewReply { view: Bytes::from_static(b"a view") }),
             Request::Status(_) => Reply::Status(Box::default()),
@@ -274,7 +275,7 @@ impl StubNode {
                 missing: Vec::new(),
             }),
             Request::Buckets(_) => {
-                Reply::Buckets(BucketsReply { digest: 0, registry: Bytes::new() })
+                Reply::Buckets(BucketsReply { digest: 0, time_ms: None, registry: Bytes::new() })
             }
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
             Request::Copy(_) => Reply::Copied(DumpReply::new(&[], false)),

@@ -581,7 +581,7 @@ fn write_with_tail(
             registry: tail,
         })),
         (MessageKind::Buckets, FLAG_REPLY) => {
-            reply(Reply::Buckets(BucketsReply { digest: 1, registry: tail }))
+            reply(Reply::Buckets(BucketsReply { digest: 1, time_ms: None, registry: tail }))
         }
         (MessageKind::Covered, FLAG_REPLY) => reply(Reply::Covering(CoverageReply { flags: tail })),
         (MessageKind::Feed, FLAG_REPLY) => {
@@ -1227,7 +1227,17 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
         |((node, start_id, wall_ms), (fence, min_round), roots)| {
             let buckets = wall_ms ^ 1;
             let news = atoll_wire::LivenessNews { suspected: Vec::new(), returned: vec![node] };
-            Reply::Pong(Pong { node, start_id, fence, min_round, roots, wall_ms, buckets, news })
+            Reply::Pong(Pong {
+                node,
+                start_id,
+                fence,
+                min_round,
+                roots,
+                wall_ms,
+                buckets,
+                news,
+                time_ms: wall_ms.checked_sub(buckets),
+            })
         },
     );
     let fetched = (any::<bool>(), select(&RecoveryStatus::ALL[..]), option::of(trace()), bytes())
@@ -1340,8 +1350,9 @@ fn bucket_replies() -> BoxedStrategy<(MessageKind, Reply)> {
             Reply::BucketChanged(BucketChangeReply { bucket, changed, acknowledged, missing })
         },
     );
-    let all = (any::<u64>(), bytes())
-        .prop_map(|(digest, registry)| Reply::Buckets(BucketsReply { digest, registry }));
+    let all = (any::<u64>(), bytes()).prop_map(|(digest, registry)| {
+        Reply::Buckets(BucketsReply { digest, time_ms: digest.checked_mul(2), registry })
+    });
     prop_oneof![
         changed.prop_map(|reply| (MessageKind::BucketChange, reply)),
         all.prop_map(|reply| (MessageKind::Buckets, reply)),

@@ -486,6 +486,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
         (
             MessageKind::Ping,
             Reply::Pong(Pong {
+                time_ms: Some(1_800_000_000_001),
                 node: 3,
                 start_id: 201,
                 fence: 302,
@@ -673,6 +674,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
         (
             MessageKind::Buckets,
             Reply::Buckets(BucketsReply {
+                time_ms: Some(1_800_000_000_001),
                 digest: 0x7172_7374_7576_7778,
                 registry: Bytes::from_static(b"a registry, as it is"),
             }),

@@ -24,7 +24,7 @@ use crate::redis::{
     error::RedisError,
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
-    store::{DatabaseHandle, clock, now_ms},
+    store::{DatabaseHandle, now_ms},
 };
 
 /// A round takes no further commands after it has produced this many bytes of replies or has run
@@ -79,7 +79,7 @@ impl Round<'_> {
         self,
         known: Option<KnownValue>,
     ) -> Result<CommittedRound, RoundFailure> {
-        clock::ensure_recent(&self.store.gateway.client).await;
+        crate::clock::ensure_recent(&self.store.gateway.client).await;
         if self.jobs[0].job.calls.first().is_some_and(|call| overwrites(call)) {
             let mut keys = self.key_set(None);
             if let Some(replies) = self.execute(&mut keys, None).await? {
