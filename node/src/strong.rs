@@ -10,6 +10,7 @@
 //!   write.rs      routes a change to the key's proposer
 //!   proposer.rs   batches pending changes into one round and sends it to a majority
 //!   proposers.rs  the in-memory proposer state of each key
+//!   votes.rs      requests the owners' votes for a round or a read
 //!   read.rs       reads from a majority, first replicating the record if they differ
 //!   expiry.rs     deletes expired values through consensus
 //!   transact.rs   multi-key transactions
@@ -55,6 +56,7 @@ pub(crate) mod proposers;
 pub(crate) mod read;
 pub(crate) mod rows;
 pub(crate) mod transact;
+mod votes;
 pub(crate) mod watch;
 pub(crate) mod write;
 

@@ -18,20 +18,24 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_paxos::{
     Acceptor, Ballot, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest,
-    CollectionHorizon, HorizonVotes, Majority, MajorityVerdict, ProposalError, ProposalPlan,
-    Proposer, RegisterRecord,
+    HorizonVotes, MajorityVerdict, ProposalError, ProposalPlan, Proposer, RegisterRecord,
 };
 use atoll_ring::{Epoch, NodeId, QuorumRequirements};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    BucketId, ConsensusResult, ErrorCode, Failure, FetchRequest, Receipt, RecoveryStatus,
-    ReplicaOutcome, ReplicateRequest, Reply, Request, TraceEvent, WriteEffect,
+    BucketId, ConsensusResult, ErrorCode, Failure, FetchRequest, Receipt, ReplicaOutcome,
+    ReplicateRequest, Request, TraceEvent, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ReplicaReports, StrongCoordinator, expiry, proposers::PendingProposal, transact};
+use super::{
+    ReplicaReports, StrongCoordinator, expiry,
+    proposers::PendingProposal,
+    transact,
+    votes::{OwnerVote, PendingVotes, Preemption, drain_votes, suspect_awaited},
+};
 use crate::{
     cluster::{Cluster, restart_fence::FenceMark},
     mutation::{self, Mutation},
@@ -52,9 +56,6 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// Time past its deadline for which a request waits for the round before it reports a timeout
 /// itself.
 const DEADLINE_GRACE: Duration = Duration::from_millis(20);
-
-/// The time, beyond a round trip, for which a preempted attempt waits for the remaining owners.
-const PREEMPTED_WAIT: Duration = Duration::from_millis(50);
 
 /// The result of a Paxos round for one request.
 #[derive(Clone)]
@@ -571,187 +572,6 @@ impl<'a> ProposerRound<'a> {
             reports.entries.iter().any(|entry| entry.outcome == ReplicaOutcome::Refused);
         if is_outbid { AttemptError::Retry } else { AttemptError::Failed(no_majority(reports)) }
     }
-}
-
-/// An owner's response to a prepare, accept or read request.
-pub(super) enum OwnerVote {
-    /// The owner has promised and stores this record under this horizon. `None` means the same
-    /// record as the proposer.
-    Promised(Option<StrongState>, CollectionHorizon),
-    /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
-    Copied(Option<StrongState>, CollectionHorizon),
-    Accepted,
-    /// The owner has promised a higher ballot.
-    Preempted,
-    Refused(ReplicaOutcome),
-}
-
-/// Limits the wait for votes after an owner has rejected a ballot. The remaining owners could still
-/// form a majority, but if one of them has failed, only a higher ballot can succeed.
-#[derive(Default)]
-pub(super) struct Preemption {
-    retry_at: Option<Instant>,
-}
-
-impl Preemption {
-    /// Starts the wait at the first rejection. `reports` must already include the vote.
-    pub(super) fn observe(
-        &mut self,
-        cluster: &Cluster,
-        vote: &OwnerVote,
-        reports: &ReplicaReports,
-    ) {
-        if matches!(vote, OwnerVote::Preempted) && self.retry_at.is_none() {
-            let round_trip = |owner| cluster.failure_detector.round_trip(owner);
-            let slowest = awaited(reports).map(round_trip).max().unwrap_or_default();
-            self.retry_at = Some(cluster.clock.now() + PREEMPTED_WAIT + slowest);
-        }
-    }
-
-    /// Returns the time until which the attempt waits. If it is before `deadline`, the attempt is
-    /// repeated at that time.
-    pub(super) fn limit(&self, deadline: Instant) -> Instant {
-        self.retry_at.map_or(deadline, |retry_at| retry_at.min(deadline))
-    }
-}
-
-/// Returns the owners that have not answered the latest request.
-fn awaited(reports: &ReplicaReports) -> impl Iterator<Item = NodeId> {
-    let is_awaited = |outcome| matches!(outcome, ReplicaOutcome::Pending | ReplicaOutcome::Behind);
-    let entries = reports.entries.iter().filter(move |entry| is_awaited(entry.outcome));
-    entries.map(|entry| NodeId(entry.node))
-}
-
-/// Marks the owners that have not answered as unresponsive, so that the next attempt avoids them.
-pub(super) fn suspect_awaited(cluster: &Cluster, reports: &ReplicaReports) {
-    awaited(reports).for_each(|owner| cluster.failure_detector.mark_unresponsive(owner));
-}
-
-/// The outstanding votes for a request that was sent to all other owners.
-struct PendingVotes {
-    majority: Majority,
-    responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
-}
-
-impl PendingVotes {
-    fn broadcast(
-        strong: &Arc<StrongCoordinator>,
-        route: &KeyRoute,
-        ctx: RequestContext,
-        reports: &mut ReplicaReports,
-        make_request: impl Fn(NodeId) -> Request,
-    ) -> PendingVotes {
-        let owners = route.owners(route.bucket_n());
-        let mut majority = super::majority(owners);
-        let (responses, now) = (FuturesUnordered::new(), strong.clock.now());
-        for owner in owners.all().into_iter().filter(|owner| *owner != strong.cluster.id) {
-            if strong.cluster.failure_detector.is_down(owner) {
-                majority.refuse(owner);
-                continue;
-            }
-            reports.update(owner, ReplicaOutcome::Pending, now);
-            strong.traces.record_with_peer(ctx, TraceEvent::Sent, owner);
-            responses.push(request_vote(strong, owner, route, make_request(owner), ctx));
-        }
-        PendingVotes { majority, responses }
-    }
-}
-
-/// Collects the remaining votes in the background after a majority has responded. If an owner has
-/// promised a higher ballot, the next ballot will exceed it.
-fn drain_votes(
-    mut responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
-    cluster: &Cluster,
-    route: &KeyRoute,
-    ctx: RequestContext,
-) {
-    if !responses.is_empty() {
-        let drain = async move { while responses.next().await.is_some() {} };
-        cluster.tasks.spawn_for_request(route.scope(), ctx.operation, async move {
-            drop(tokio::time::timeout_at(ctx.deadline, drain).await)
-        });
-    }
-}
-
-/// Sends a request to an owner, converts its reply to a vote and updates the failure detector.
-pub(super) fn request_vote(
-    strong: &Arc<StrongCoordinator>,
-    to: NodeId,
-    route: &KeyRoute,
-    request: Request,
-    ctx: RequestContext,
-) -> BoxFuture<(NodeId, OwnerVote)> {
-    let (strong, row, bucket) = (strong.clone(), route.row.clone(), route.bucket);
-    let (envelope, planned_epoch) = (route.envelope(&strong.cluster, ctx), route.epoch());
-    let call = strong.cluster.call_batched(to, envelope, request);
-    Box::pin(async move {
-        let answer = call.await;
-        strong.cluster.failure_detector.record_result(to, &answer);
-        let outbid = |promised| {
-            strong.proposers.outbid(&row, promised);
-            OwnerVote::Preempted
-        };
-        let vote = match answer {
-            Ok((_, Reply::Replicated(replicated))) => {
-                strong.cluster.restart_fence.observe(to, replicated.fence);
-                strong.traces.merge_remote(ctx, replicated.trace);
-                match replicated.promised {
-                    Some(promised) => outbid(promised),
-                    None if replicated.may_be_outdated => {
-                        OwnerVote::Refused(ReplicaOutcome::Unverified)
-                    }
-                    None => OwnerVote::Accepted,
-                }
-            }
-            Ok((_, Reply::Fetched(fetched))) => {
-                strong.cluster.restart_fence.observe(to, fetched.fence);
-                strong.traces.merge_remote(ctx, fetched.trace);
-                let make_vote =
-                    if fetched.copied { OwnerVote::Copied } else { OwnerVote::Promised };
-                let horizon = horizon::from_watermark(&fetched.watermark);
-                match (fetched.promised, fetched.recovery_status) {
-                    (Some(promised), _) => outbid(promised),
-                    (None, RecoveryStatus::Verified) if fetched.digest_matches => {
-                        make_vote(None, horizon)
-                    }
-                    (None, RecoveryStatus::Verified) if !fetched.exists => {
-                        OwnerVote::Promised(Some(StrongState::empty()), horizon)
-                    }
-                    (None, RecoveryStatus::Verified) => {
-                        match strong.replica.decode_state(bucket, &fetched.state) {
-                            Some(state) => make_vote(Some(StrongState(state)), horizon),
-                            None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
-                        }
-                    }
-                    (None, RecoveryStatus::Corrupt) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
-                    (None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
-                }
-            }
-            Ok((epoch, Reply::Failed(failure))) => {
-                if failure.code == ErrorCode::StaleView && epoch > planned_epoch {
-                    fence::catch_up(&strong.cluster, to, epoch, ctx.deadline).await;
-                }
-                OwnerVote::Refused(match failure.code {
-                    ErrorCode::Corrupt if failure.retry_after_ms == 0 => ReplicaOutcome::Corrupt,
-                    ErrorCode::Corrupt => ReplicaOutcome::Unverified,
-                    ErrorCode::Starting | ErrorCode::Stopping => ReplicaOutcome::Down,
-                    _ => ReplicaOutcome::Refused,
-                })
-            }
-            Ok(_) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
-            Err(_) => OwnerVote::Refused(ReplicaOutcome::Down),
-        };
-        strong.traces.record_with_peer(
-            ctx,
-            if matches!(vote, OwnerVote::Preempted | OwnerVote::Refused(_)) {
-                TraceEvent::Refused
-            } else {
-                TraceEvent::Answered
-            },
-            to,
-        );
-        (to, vote)
-    })
 }
 
 /// Builds the receipt that is returned to the client.

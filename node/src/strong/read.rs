@@ -21,9 +21,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    ReplicaReports, StrongCoordinator, expiry, intents,
-    proposer::{self, OwnerVote, Preemption},
-    reject_quorum_options,
+    ReplicaReports, StrongCoordinator, expiry, intents, proposer, reject_quorum_options,
+    votes::{self, OwnerVote, Preemption},
 };
 use crate::{
     cluster::restart_fence::FenceMark,
@@ -278,7 +277,7 @@ impl<'a> MajorityRead<'a> {
             ballot: None,
         };
         self.strong.traces.record_with_peer(self.ctx, TraceEvent::Sent, owner);
-        proposer::request_vote(self.strong, owner, &self.route, Request::Fetch(fetch), self.ctx)
+        votes::request_vote(self.strong, owner, &self.route, Request::Fetch(fetch), self.ctx)
     }
 
     /// Returns the record that a majority stores, or `None` if the read must be retried.
@@ -303,7 +302,7 @@ impl<'a> MajorityRead<'a> {
                 Some(answered) = self.responses.next() => answered,
                 () = tokio::time::sleep_until(limit) => {
                     if limit < self.ctx.deadline {
-                        proposer::suspect_awaited(&self.strong.cluster, &self.reports);
+                        votes::suspect_awaited(&self.strong.cluster, &self.reports);
                         return Ok(None);
                     }
                     return Err(self.quorum_failure(ErrorCode::DeadlinePassed));
@@ -413,7 +412,7 @@ impl<'a> MajorityRead<'a> {
             let (key, state) = (self.route.key.clone(), state.clone());
             let accept = ReplicateRequest::durable(key, state);
             let accept = Request::Replicate(accept);
-            self.responses.push(proposer::request_vote(
+            self.responses.push(votes::request_vote(
                 self.strong,
                 owner,
                 &self.route,
