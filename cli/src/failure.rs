@@ -311,7 +311,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         ),
         // the quorum of the read before a write is derived from -w, and lowering -w would raise it
         E::ReadQuorumNotMet if request_class.writes() => (Exit::QuorumNotMet, &*check_owners),
-        E::WriteQuorumNotMet | E::ReadQuorumNotMet | E::NoOwnerReachable => {
+        E::WriteQuorumNotMet | E::ReadQuorumNotMet | E::NoOwnerReachable | E::Isolated => {
             (Exit::QuorumNotMet, &*check_or_change)
         }
         E::RingFrozen => {
@@ -373,6 +373,7 @@ mod tests {
             received: 0,
             needed: 0,
             retry_after_ms: 0,
+            released_write: Default::default(),
             detail: "detail from the node".into(),
             receipt: None,
         }
@@ -441,6 +442,7 @@ mod tests {
             (E::Stopping, 1, with_hint),
             (E::ClockSkew, 1, with_hint),
             (E::Draining, 1, with_hint),
+            (E::Isolated, 6, with_hint),
             (E::Internal, 1, with_hint),
         ];
         let codes: Vec<E> = expected.iter().map(|(code, ..)| *code).collect();

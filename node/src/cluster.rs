@@ -26,6 +26,7 @@ pub(crate) mod batch;
 pub(crate) mod catch_up;
 pub(crate) mod distance;
 pub(crate) mod failure_detector;
+pub(crate) mod isolation;
 pub(crate) mod probe_schedule;
 pub(crate) mod restart_fence;
 pub(crate) mod starts;
@@ -37,6 +38,7 @@ use batch::BatchQueues;
 use catch_up::CatchUp;
 use distance::DatacenterLinks;
 use failure_detector::FailureDetector;
+use isolation::IsolationMonitor;
 use probe_schedule::ProbeSchedule;
 use restart_fence::RestartFence;
 use starts::PeerStarts;
@@ -64,6 +66,7 @@ pub(crate) struct Cluster {
     pub(crate) restart_fence: RestartFence,
     pub(crate) time: ClusterTime,
     isolated: IsolationTracker,
+    isolation_monitor: IsolationMonitor,
     batches: BatchQueues,
     datacenter_links: DatacenterLinks,
 }
@@ -102,6 +105,7 @@ impl Cluster {
             catch_up: CatchUp::default(),
             failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
             isolated: IsolationTracker::default(),
+            isolation_monitor: IsolationMonitor::default(),
             batches: BatchQueues::default(),
             datacenter_links: DatacenterLinks::default(),
             disk,
@@ -243,6 +247,7 @@ impl Cluster {
             bucket,
             trace: false,
             role: Role::Node,
+            may_release: false,
         }
     }
 

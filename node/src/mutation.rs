@@ -93,6 +93,10 @@ pub enum Mutation {
     FallbackIsOwner,
     /// A node that has lost its data returns "not found" as an authoritative result.
     TrustEmptyReplica,
+    /// An isolated node keeps its requests until their deadline.
+    HoldWhileIsolated,
+    /// An isolated node releases a write that it has applied as *not applied*.
+    ReleaseAsNotApplied,
     /// A write succeeds with one acknowledgement too few.
     AckEarly,
     /// A join keeps only the state with the newer events instead of merging.
@@ -317,7 +321,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 150] = [
+    pub const ALL: [Mutation; 152] = [
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,
@@ -359,6 +363,8 @@ impl Mutation {
         Mutation::DropDatacenterHintEarly,
         Mutation::FallbackIsOwner,
         Mutation::TrustEmptyReplica,
+        Mutation::HoldWhileIsolated,
+        Mutation::ReleaseAsNotApplied,
         Mutation::AckEarly,
         Mutation::NewerClockWins,
         Mutation::SkipFence,

@@ -279,6 +279,7 @@ impl Node {
         node.tasks.spawn(node.clone().follow_views());
         let replica = node.replica.clone();
         node.tasks.spawn_in(Scope::Shared, async move { replica.trees.maintain().await });
+        node.tasks.spawn_in(Scope::Shared, node.cluster.clone().monitor_isolation());
         node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
         node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
         let mut others = node.cluster.others();

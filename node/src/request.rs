@@ -22,6 +22,9 @@ use trace::TraceHandle;
 /// quarter, a fallback still has most of the time.
 pub(crate) const RESPONSE_TIMEOUT_DIVISOR: u32 = 4;
 
+/// A read with a long timeout queries another owner after this time at the latest.
+pub(crate) const READ_RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+
 /// Maximum wait for a single hop. An idle connection times out one second later.
 pub(crate) const HOP_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -33,6 +36,8 @@ pub(crate) struct RequestContext {
     pub(crate) bucket: BucketId,
     /// The handle under which the request's steps are traced, if any.
     pub(crate) traced: TraceHandle,
+    /// See [`Envelope::may_release`].
+    pub(crate) may_release: bool,
 }
 
 impl RequestContext {
@@ -43,7 +48,14 @@ impl RequestContext {
             operation: envelope.operation,
             bucket: envelope.bucket,
             traced: TraceHandle::Off,
+            may_release: envelope.may_release,
         }
+    }
+
+    /// Returns the context of work that the node starts itself at `now`.
+    pub(crate) fn background(bucket: BucketId, now: Instant) -> RequestContext {
+        let (deadline, traced) = (now + HOP_TIMEOUT, TraceHandle::Off);
+        RequestContext { deadline, operation: 0, bucket, traced, may_release: false }
     }
 }
 

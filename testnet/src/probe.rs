@@ -216,6 +216,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Operator,
+        may_release: false,
     };
     match link.call(Channel::Control, &envelope, request).await {
         Ok((_, reply)) => Ok(reply),

@@ -59,8 +59,15 @@ impl Attacker {
     async fn send(&self, link: &Link, request: &Request) -> Option<Reply> {
         let bucket = BucketId::default_bucket(3);
         let (epoch, role) = (Epoch(1), self.role);
-        let envelope =
-            Envelope { epoch, remaining_ms: 500, operation: 1, bucket, trace: false, role };
+        let envelope = Envelope {
+            epoch,
+            remaining_ms: 500,
+            operation: 1,
+            bucket,
+            trace: false,
+            role,
+            may_release: false,
+        };
         let call = link.call(Channel::Request, &envelope, request);
         let response = tokio::time::timeout(Duration::from_secs(5), call).await;
         response.ok()?.ok().map(|(_, reply)| reply)

@@ -25,6 +25,7 @@ mod growth;
 mod growth_under_kills;
 mod history_check;
 mod http;
+mod isolation;
 mod kills;
 mod kinds;
 mod links;

@@ -225,6 +225,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
         bucket: BucketId([0; 16]),
         trace: false,
         role,
+        may_release: false,
     }
 }
 

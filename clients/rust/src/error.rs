@@ -211,6 +211,14 @@ impl RequestError {
                 && self.effect() == WriteEffect::NotApplied)
     }
 
+    /// Returns the failure if an isolated node has released the request with it.
+    pub(crate) fn as_release(&self) -> Option<&Failure> {
+        match self {
+            RequestError::Failed(failure) if failure.code == ErrorCode::Isolated => Some(failure),
+            _ => None,
+        }
+    }
+
     /// Returns a short label for the type of error. For a failure from the cluster, this is the
     /// label of its error code.
     pub fn label(&self) -> &'static str {

@@ -13,8 +13,8 @@ use std::{
 use atoll_antientropy::{ContextToken, Kind, Operation};
 use atoll_ring::{Datacenter, NodeId};
 use atoll_wire::{
-    GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Reply, Request, WriteEffect,
-    WriteRequest, limits::MANY_MAX,
+    Failure, GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Reply, Request,
+    WriteEffect, WriteRequest, limits::MANY_MAX,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -25,7 +25,8 @@ use crate::{
     buckets::ResolvedBucket,
     distance::NearRange,
     request::{check_limits, invalid_reply, token_bytes, write_reply},
-    send::is_node_specific,
+    retries::combine_attempts,
+    send::{affects_all_requests, is_node_specific},
     session::counting::with_operation_id,
 };
 
@@ -319,20 +320,13 @@ impl Client {
         let mut outcomes = Vec::with_capacity(group.len());
         match (replies, sent) {
             (Some((node, replies)), _) => {
-                for (index, reply) in group.into_iter().zip(replies) {
-                    let outcome = match reply {
-                        Reply::Failed(failure)
-                            if fails_over
-                                && failure.effect == WriteEffect::NotApplied
-                                && is_node_specific(failure.code) =>
-                        {
-                            self.send_single(bucket, &requests[index], options).await
-                        }
-                        Reply::Failed(failure) => Err(RequestError::Failed(failure)),
-                        reply => Ok((node, reply)),
-                    };
-                    outcomes.push((index, outcome));
-                }
+                let complete = |(index, reply): (usize, Reply)| async move {
+                    let Reply::Failed(failure) = reply else { return (index, Ok((node, reply))) };
+                    let retry =
+                        self.fail_over(bucket, node, &requests[index], failure, options, failover);
+                    (index, Box::pin(retry).await)
+                };
+                outcomes = join_all(group.into_iter().zip(replies).map(complete)).await;
             }
             (None, Ok((node, _))) => {
                 let invalid = || {
@@ -356,6 +350,33 @@ impl Client {
             }
         }
         outcomes
+    }
+
+    /// Completes a request of a batch that `node` has failed on another node, if that is safe.
+    async fn fail_over(
+        &self,
+        bucket: &ResolvedBucket,
+        node: NodeId,
+        batched: &BatchedRequest,
+        failure: Box<Failure>,
+        options: &Options,
+        failover: Failover,
+    ) -> KeyOutcome {
+        if affects_all_requests(&failure, node, &self.view()) {
+            self.routes.suspect(node);
+        }
+        if let KeyRequest::Write(write) = &batched.request
+            && let Some(resumed) = write.resumed_after(&failure)
+        {
+            let resumed = BatchedRequest { request: KeyRequest::Write(resumed), ..batched.clone() };
+            let retry = self.send_single(bucket, &resumed, options).await;
+            return combine_attempts(Err(RequestError::Failed(failure)), retry);
+        }
+        let may_retry = failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code);
+        match failover == Failover::Individually && may_retry {
+            true => self.send_single(bucket, batched, options).await,
+            false => Err(RequestError::Failed(failure)),
+        }
     }
 
     /// Sends one request of a batch on its own.

@@ -86,6 +86,6 @@ impl PrewriteRead {
 
 /// Returns true if too few owners responded in time.
 pub(crate) fn is_quorum_error(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure)
-        if matches!(failure.code, ErrorCode::ReadQuorumNotMet | ErrorCode::DeadlinePassed))
+    use ErrorCode::{DeadlinePassed, Isolated, ReadQuorumNotMet};
+    matches!(error.code(), Some(ReadQuorumNotMet | DeadlinePassed | Isolated))
 }

@@ -8,6 +8,10 @@
 //!
 //! A node that is draining or starting refuses a request without doing any work, so the next
 //! attempt is not charged to the budget. If no other node is connected, the request waits for one.
+//!
+//! A node that its peers do not reach *releases* the request, and the client completes it on
+//! another node. That is not charged to the budget either. A suspect is not allowed to release, so
+//! each node does so at most once, and the request waits for a node if all appear isolated.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -15,8 +19,8 @@ use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, NodeId, OwnerSet, View};
 use atoll_transport::{CallError, Link};
 use atoll_wire::{
-    Channel, Envelope, ErrorCode, Failure, FrameError, ReplicaOutcome, ReplicaReport, Reply,
-    Request, Role, ViewQuery, WriteEffect,
+    Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReplicaOutcome, ReplicaReport,
+    Reply, Request, Role, ViewQuery, WriteEffect,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -82,24 +86,46 @@ impl Client {
         let mut started_at = Instant::now();
         let deadline = started_at + Duration::from_millis(timeout_ms.into());
         let (mut options, mut pause) = (Cow::Borrowed(options), RESTART_PAUSE_MIN);
-        loop {
-            let answer = self.send_to_any(bucket, key, request, &options, started_at).await;
-            let Err(error) = &answer else { return answer };
+        // `applied` is the failure with which a node has released a write after applying it.
+        let (mut request, mut applied) = (Cow::Borrowed(request), None);
+        let error = loop {
+            let error = match self.send_to_any(bucket, key, &request, &options, started_at).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
             let remaining = deadline.saturating_duration_since(Instant::now() + pause);
-            let is_final = is_rejection_final(request) && !error.is_draining();
-            if !error.is_restarting()
-                || is_final
-                || options.via.is_some()
-                || remaining < ATTEMPT_TIME_MIN
-            {
-                return answer;
+            if options.via.is_some() || remaining < ATTEMPT_TIME_MIN {
+                break error;
             }
-            self.routes.redial(self.view().members().iter().map(|member| member.id));
-            tokio::time::sleep(pause).await;
+            if let Some(failure) = error.as_release() {
+                Box::pin(self.await_other_node(remaining / 4)).await;
+                if let Request::Write(write) = &*request
+                    && let Some(resumed) = write.resumed_after(failure)
+                {
+                    (request, applied) = (Cow::Owned(Request::Write(resumed)), Some(error));
+                } else if failure.effect != WriteEffect::NotApplied {
+                    break error; // The caller resends a strong write as a retry.
+                }
+            } else if error.is_draining()
+                || (error.is_restarting() && !is_rejection_final(&request))
+            {
+                self.routes.redial(self.view().members().iter().map(|member| member.id));
+                tokio::time::sleep(pause).await;
+                pause = RESTART_PAUSE_MAX.min(pause * 2);
+            } else {
+                break error;
+            }
             started_at = Instant::now();
-            pause = RESTART_PAUSE_MAX.min(pause * 2);
-            options.to_mut().timeout = Some(remaining);
-        }
+            options.to_mut().timeout = Some(deadline.saturating_duration_since(started_at));
+        };
+        Err(applied.filter(|_| error.effect() == WriteEffect::NotApplied).unwrap_or(error))
+    }
+
+    /// Waits until a node that is not suspect is connected. A new client may have only one link.
+    async fn await_other_node(&self, limit: Duration) {
+        let mut others: Vec<NodeId> = self.view().members().iter().map(|it| it.id).collect();
+        others.retain(|node| !self.routes.is_suspect(*node));
+        drop(tokio::time::timeout(limit, self.routes.first_up(&others)).await);
     }
 
     /// A new client connects to one node first and to the others shortly afterwards. If the first
@@ -117,8 +143,9 @@ impl Client {
             self.send_to_connected(bucket, key, request, options, started_at, &mut contacted).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
             if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
-        let is_restarting = answer.as_ref().is_err_and(RequestError::is_restarting);
-        if !others_may_succeed || is_restarting || options.via.is_some() {
+        let is_resent =
+            |error: &RequestError| error.is_restarting() || error.as_release().is_some();
+        if !others_may_succeed || answer.as_ref().is_err_and(is_resent) || options.via.is_some() {
             return answer;
         }
         let mut untried: Vec<NodeId> =
@@ -180,6 +207,12 @@ impl Client {
             let members = members.collect::<Vec<_>>().join(", ");
             return Err(RequestError::NoSuchNode { node: node.to_string(), members });
         }
+        // Batches and watches choose their node themselves, and another one if it releases them.
+        let is_movable = options.via.is_none()
+            || matches!(
+                request,
+                Request::Many(_) | Request::Get(GetRequest { newer_than: Some(_), .. })
+            );
         let mut tried = Vec::new();
         let mut refused = None;
         let mut candidates =
@@ -195,6 +228,7 @@ impl Client {
                 bucket: bucket.id,
                 trace: options.trace,
                 role,
+                may_release: is_movable && !self.routes.is_suspect(node),
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -277,7 +311,8 @@ impl Client {
                     let is_failing_host = self.host_node() == Some(node)
                         && accepted
                         && is_node_specific(failure.code);
-                    if is_failing_host || affects_all_requests(&failure, node, &view) {
+                    let is_failing = affects_all_requests(&failure, node, &view);
+                    if is_failing_host || is_failing {
                         // It rejects requests immediately, so it would always appear least loaded.
                         self.routes.suspect(node);
                     }
@@ -289,10 +324,13 @@ impl Client {
                         failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
                     let safe = repeatable || is_unapplied;
                     let is_starting = failure.code == ErrorCode::Starting && is_unapplied;
+                    // Only the requests that were sent before the node became suspect are free.
+                    let is_free = is_starting || (is_failing && envelope.may_release);
                     if is_last
                         || !safe
                         || !is_node_specific(failure.code)
-                        || !(is_starting || self.retries.try_withdraw())
+                        || failure.code == ErrorCode::Isolated
+                        || !(is_free || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));
                     }
@@ -407,13 +445,13 @@ fn is_overloaded(reply: &Reply) -> bool {
 /// Returns true if the next request would probably fail in the same way, because the node is not
 /// serving or cannot reach its peers. A node that misses only the replicas of another datacenter
 /// still serves local levels.
-fn affects_all_requests(failure: &Failure, node: NodeId, view: &View) -> bool {
+pub(crate) fn affects_all_requests(failure: &Failure, node: NodeId, view: &View) -> bool {
     let is_missing_neighbor = |replica: &ReplicaReport| {
         matches!(replica.outcome, ReplicaOutcome::Down | ReplicaOutcome::Silent)
             && view.datacenter_of(NodeId(replica.node)) == view.datacenter_of(node)
     };
     match failure.code {
-        ErrorCode::Starting | ErrorCode::Stopping => true,
+        ErrorCode::Starting | ErrorCode::Stopping | ErrorCode::Isolated => true,
         ErrorCode::ReadQuorumNotMet | ErrorCode::WriteQuorumNotMet => {
             let receipt = failure.receipt.as_ref().filter(|_| view.has_several_datacenters());
             receipt.is_none_or(|receipt| receipt.replicas.iter().any(is_missing_neighbor))
@@ -439,6 +477,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::ReadQuorumNotMet
         | ErrorCode::WriteQuorumNotMet
         | ErrorCode::Stopping
+        | ErrorCode::Isolated
         | ErrorCode::Draining => true,
         ErrorCode::BadQuorum
         | ErrorCode::KeyLength

@@ -323,6 +323,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, concurrency: u32) {
                 bucket: BUCKET,
                 trace: false,
                 role: Role::Node,
+                may_release: false,
             };
             link.call(Channel::Request, &envelope, &request).await.expect("the loopback works");
         });

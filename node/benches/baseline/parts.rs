@@ -113,6 +113,7 @@ fn request(value: &Bytes) -> (Envelope, Request) {
         bucket: BucketId([9; 16]),
         trace: false,
         role: Role::Client,
+        may_release: false,
     };
     let key = Bytes::from_static(b"user:0000000001");
     (envelope, Request::Write(WriteRequest::put(key, QuorumRequest::default(), value.clone())))

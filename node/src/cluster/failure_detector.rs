@@ -125,7 +125,8 @@ impl FailureDetector {
         }
     }
 
-    /// Records that a ping to the node is overdue, so that other nodes can begin to check it.
+    /// Records that a ping to the node is overdue. It is contacted last, and in a large cluster
+    /// other nodes begin to check it.
     pub(crate) fn suspect(&self, node: NodeId) {
         if let Some(peer) = self.peers.write().get_mut(&node)
             && peer.state == Liveness::Up

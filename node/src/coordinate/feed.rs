@@ -46,7 +46,8 @@ pub(crate) async fn changes(
     request: FeedRequest,
     ctx: RequestContext,
 ) -> Reply {
-    try_changes(&coordinator, &request, ctx).await.map_or_else(failed, Reply::Feed)
+    let read = std::pin::pin!(try_changes(&coordinator, &request, ctx));
+    coordinator.cluster.read_unless_isolated(ctx, read).await.map_or_else(failed, Reply::Feed)
 }
 
 async fn try_changes(

@@ -31,7 +31,7 @@
 //! or not at all, depending on the repair mode. An owner that has only a corrupt record does not
 //! count toward the quorum, but is repaired like any other.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote, View};
@@ -77,7 +77,8 @@ pub(crate) async fn get(
     ctx: RequestContext,
 ) -> Reply {
     let started_at = coordinator.clock.now();
-    match try_get(&coordinator, get, ctx).await {
+    let read = pin!(try_get(&coordinator, get, ctx));
+    match coordinator.cluster.read_unless_isolated(ctx, read).await {
         Ok(response) => {
             coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &response);
             Reply::Found(response)
@@ -143,7 +144,8 @@ pub(super) async fn read_state(
     options: ReadOptions,
     ctx: RequestContext,
 ) -> Result<WatermarkedState, Failure> {
-    let (read, joined) = read(coordinator, route.clone(), options, ctx).await?;
+    let read = pin!(read(coordinator, route.clone(), options, ctx));
+    let (read, joined) = coordinator.cluster.read_unless_isolated(ctx, read).await?;
     let state = joined.clone();
     drop(read.into_reply(joined)); // Stale replicas are repaired as after any other read.
     Ok(state)

@@ -50,7 +50,8 @@ pub(crate) async fn list(
     list: &ListRequest,
     ctx: RequestContext,
 ) -> Reply {
-    match try_list(coordinator, list, ctx).await {
+    let read = std::pin::pin!(try_list(coordinator, list, ctx));
+    match coordinator.cluster.read_unless_isolated(ctx, read).await {
         Ok(listed) => Reply::Listed(listed),
         Err(failure) => failed(failure),
     }

@@ -67,7 +67,7 @@ pub(crate) async fn many(
 }
 
 /// Replaces the replies that do not fit in the frame with errors. Those keys can be read
-/// individually. Only read replies can be large.
+/// individually. A released write that does not fit is left out, so that write fails.
 fn limit_to_frame(replies: Vec<Reply>) -> Vec<Reply> {
     let mut remaining_bytes = MANY_TAIL_BYTES_MAX - MANY_MAX * REPLY_BYTES_MAX;
     let limit_reply = |reply| match reply {
@@ -78,6 +78,13 @@ fn limit_to_frame(replies: Vec<Reply>) -> Vec<Reply> {
         Reply::Found(found) => {
             remaining_bytes -= found.reading.len();
             Reply::Found(found)
+        }
+        Reply::Failed(mut failure) => {
+            match remaining_bytes.checked_sub(failure.released_write.len()) {
+                Some(rest) => remaining_bytes = rest,
+                None => failure.released_write.clear(),
+            }
+            Reply::Failed(failure)
         }
         other => other,
     };

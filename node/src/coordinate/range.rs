@@ -46,7 +46,8 @@ pub(crate) async fn range(
     request: RangeRequest,
     ctx: RequestContext,
 ) -> Reply {
-    match try_range(&coordinator, &request, ctx).await {
+    let read = std::pin::pin!(try_range(&coordinator, &request, ctx));
+    match coordinator.cluster.read_unless_isolated(ctx, read).await {
         Ok(page) => Reply::Range(page),
         Err(failure) => {
             coordinator.request_stats.record_failure(&failure);

@@ -11,7 +11,7 @@
 //! count, but replicas that already have the delta acknowledge it again immediately. Each plan
 //! resolves the requested levels in its own view, because the number of owners may have changed.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, DotEvent};
 use atoll_ring::{
@@ -356,14 +356,23 @@ impl Replication {
     pub(super) async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
         let mut acked_early = false;
         let mut plan = 1;
-        let mut invalid_quorum = None;
+        let (mut invalid_quorum, mut isolation) = (None, None);
+        let coordinator = self.coordinator.clone();
+        let mut isolated = pin!(coordinator.cluster.until_isolated(self.may_release()));
         loop {
             while self.tracker.tally.is_pending() && !acked_early && !self.is_stale() {
                 self.complete_remote_quorum(false);
                 if self.remote.is_some() && !self.tracker.tally.is_pending() {
                     break; // The remaining fallbacks were too few.
                 }
-                match self.next_event().await {
+                let event = tokio::select! { biased;
+                    event = self.next_event() => event,
+                    failure = &mut isolated => {
+                        isolation = Some(failure);
+                        break;
+                    }
+                };
+                match event {
                     ReplicationEvent::Response(step) => self.record_response(step),
                     ReplicationEvent::Remote(event) => self.handle_remote_event(event),
                     ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
@@ -378,7 +387,7 @@ impl Replication {
             }
             let in_time = self.coordinator.clock.now() < self.ctx.deadline;
             let must_repeat = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
-            if !must_repeat || !in_time {
+            if !must_repeat || !in_time || isolation.is_some() {
                 break;
             }
             plan += usize::from(self.is_stale());
@@ -437,10 +446,12 @@ impl Replication {
                 Err(self.quorum_failure(ErrorCode::StaleView, receipt))
             }
             TallyOutcome::Failed => Err(self.quorum_failure(ErrorCode::WriteQuorumNotMet, receipt)),
-            TallyOutcome::Pending => Err(self.quorum_failure(ErrorCode::DeadlinePassed, receipt)),
+            TallyOutcome::Pending => Err(match isolation {
+                Some(failure) => self.release(failure, receipt),
+                None => self.quorum_failure(ErrorCode::DeadlinePassed, receipt),
+            }),
         };
         if !self.steps.is_empty() || self.remote.is_some() {
-            let coordinator = self.coordinator.clone();
             coordinator.tasks.spawn_for_request(
                 self.route.scope(),
                 self.ctx.operation,

@@ -14,6 +14,8 @@
 //! it changes later, the same event is sent to the new owners ([`super::replicate`]), so one
 //! request never creates more than one event.
 //!
+//! A coordinator that is isolated lets the client carry the event to another node ([`released`]).
+//!
 //! A node that does not own the key forwards the request to an owner. If none is reachable, a
 //! fallback coordinates and stores its local copy as a hint for the first owner in its datacenter.
 
@@ -46,12 +48,13 @@ use crate::{
         route::{KeyRoute, check_value},
         strong::is_strong,
     },
-    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
+    request::{RequestContext, failed},
     storage::commit::DiskTimeout,
     strong,
 };
 
 mod batch;
+pub(super) mod released;
 
 /// A write request with its decoded operation.
 pub(crate) struct PendingWrite {
@@ -136,7 +139,11 @@ pub(crate) async fn write(
         return Box::pin(strong::write::handle_write(&coordinator.strong, request.into(), ctx))
             .await;
     }
-    let decode = if is_batch { PendingWrite::from_batch } else { PendingWrite::from_request };
+    let decode = match (request.is_retry, is_batch) {
+        (true, _) => PendingWrite::from_released,
+        (false, true) => PendingWrite::from_batch,
+        (false, false) => PendingWrite::from_request,
+    };
     let outcome = match decode(request, &coordinator.replica, ctx) {
         Ok(change) => try_write(&coordinator, change, ctx).await,
         Err(failure) => Err(failure),
@@ -171,8 +178,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
         expired_by_ms,
         rows: Vec::new(),
     };
-    let deadline = coordinator.clock.now() + HOP_TIMEOUT;
-    let ctx = RequestContext { deadline, operation: 0, bucket, traced: TraceHandle::Off };
+    let ctx = RequestContext::background(bucket, coordinator.clock.now());
     expired_by_ms.is_some() && try_write(coordinator, change, ctx).await.is_ok()
 }
 
@@ -225,7 +231,11 @@ async fn try_planned(
     let mut write = PlannedWrite::new(coordinator, change, ctx)?;
     coordinator.traces.record(ctx, TraceEvent::Planned);
     if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
-        match Box::pin(write.forward()).await? {
+        let mut forward = Box::pin(write.forward());
+        let outcome =
+            coordinator.cluster.unless_isolated(ctx, WriteEffect::Unknown, forward.as_mut()).await;
+        drop(forward);
+        match outcome? {
             ForwardOutcome::Answered(reply) => return Ok(WriteOutcome::Forwarded(reply)),
             ForwardOutcome::CoordinateLocally(owner) => {
                 write.slot = ReplicaSlot::FallbackFor(owner)
@@ -238,6 +248,7 @@ async fn try_planned(
     let fallbacks = Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
     let tracker = ResponseTracker::open(&write, &fallbacks)?;
     let local_write = match change.rows.is_empty() {
+        _ if change.request.is_retry => Box::pin(write.apply_released()).await?,
         true => write.apply_single().await?,
         false => Box::pin(write.apply_batch()).await?,
     };
@@ -259,7 +270,7 @@ impl<'a> PlannedWrite<'a> {
     ) -> Result<Self, Failure> {
         let route =
             KeyRoute::unchecked(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
-        if change.rows.is_empty() {
+        if change.rows.is_empty() && !change.request.is_retry {
             atoll_wire::row_key::check(&route.key, route.definition())?;
             check(&route, &change.operation)?;
         }

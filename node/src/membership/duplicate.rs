@@ -77,6 +77,7 @@ async fn reaches_other_process(link: &Link, me: NodeId) -> bool {
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Node,
+        may_release: false,
     };
     let request = Request::Recall(RecallRequest { node: me.0, start: NodeStart::default() });
     let reply = link.call(Channel::Control, &envelope, &request).await;

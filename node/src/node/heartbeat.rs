@@ -29,8 +29,9 @@ const PING_INTERVAL_WHILE_DOWN: Duration = Duration::from_millis(100);
 /// Timeout for a ping. A slower peer counts as down.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time, in addition to two round trips, after which an unanswered ping is reported to other
-/// nodes. Their own pings then time out soon after this one.
+/// The time, in addition to two round trips, after which a peer that has not answered a ping is
+/// contacted last. In a large cluster it is also reported to other nodes, whose own pings then
+/// time out soon after this one.
 const SUSPECT_AFTER: Duration = Duration::from_millis(250);
 
 /// Builds the ping for a peer.
@@ -120,15 +121,12 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
     }
 }
 
-/// Waits for the reply to a ping. In a large cluster, reports the peer if the reply is overdue.
+/// Waits for the reply to a ping, and suspects the peer if the reply is overdue.
 async fn suspect_if_overdue<T>(node: &Node, peer: NodeId, mut call: BoxFuture<T>) -> T {
-    if node.cluster.is_large() {
-        let (_, round_trip_micros) = node.cluster.failure_detector.rank(peer);
-        let limit = SUSPECT_AFTER + 2 * Duration::from_micros(round_trip_micros.into());
-        match tokio::time::timeout(limit, &mut call).await {
-            Ok(reply) => return reply,
-            Err(_) => node.cluster.failure_detector.suspect(peer),
-        }
+    let limit = SUSPECT_AFTER + 2 * node.cluster.failure_detector.round_trip(peer);
+    match tokio::time::timeout(limit, &mut call).await {
+        Ok(reply) => return reply,
+        Err(_) => node.cluster.failure_detector.suspect(peer),
     }
     call.await
 }

@@ -54,6 +54,7 @@ impl Outcome {
             ErrorCode::Starting
             | ErrorCode::Stopping
             | ErrorCode::Draining
+            | ErrorCode::Isolated
             | ErrorCode::StaleView => Outcome::Redirected,
             _ if code.is_outcome() || code == ErrorCode::NothingToDelete => Outcome::Conflict,
             // The numbers are grouped by cause: the request, the cluster, this node.

@@ -118,12 +118,7 @@ pub(crate) fn complete_unfinished_round(
     if check_can_propose(&strong.replica, &route).is_err() {
         return;
     }
-    let ctx = RequestContext {
-        deadline: strong.clock.now() + HOP_TIMEOUT,
-        operation: 0,
-        bucket,
-        traced: TraceHandle::Off,
-    };
+    let ctx = RequestContext::background(bucket, strong.clock.now());
     let task_strong = strong.clone();
     strong.tasks.spawn_in(route.scope(), async move {
         task_strong.proposers.raise_ballot(&route.row, promised);
@@ -239,8 +234,8 @@ impl<'a> ProposerRound<'a> {
 
     /// Fails the requests whose deadline is at or before `at`.
     fn fail_expired(&mut self, at: Instant) {
-        let detail = "timed out: competing proposers kept preempting this one, or the ring changed \
-                      during the request";
+        let detail = "timed out: competing proposers kept preempting this one, owners were \
+                      overloaded, or the ring changed during the request";
         for pending in self.batch.extract_if(.., |pending| pending.ctx.deadline <= at) {
             fail(pending, Failure::refused(ErrorCode::DeadlinePassed, detail));
         }

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::{
     ReplicaReports, StrongCoordinator, expiry, intents, proposer, reject_quorum_options,
     votes::{self, OwnerVote, Preemption},
+    write,
 };
 use crate::{
     cluster::restart_fence::FenceMark,
@@ -32,7 +33,7 @@ use crate::{
         route::KeyRoute,
         strong::{StrongState, horizon, owner},
     },
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
+    request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
 
 /// The number of read attempts after which the read forces a new Paxos round.
@@ -147,13 +148,10 @@ pub(super) async fn force_new_round(
         return;
     }
     // Forward the read to an owner, which will reach this function and can propose.
-    let owners = route
-        .owners(route.bucket_n())
-        .all()
-        .into_iter()
-        .filter(|owner| *owner != strong.cluster.id);
-    let up = owners.filter(|owner| !strong.cluster.failure_detector.is_down(*owner));
-    if let Some(owner) = up.min_by_key(|owner| strong.cluster.failure_detector.rank(*owner)) {
+    let (cluster, mut owners) = (&strong.cluster, route.owners(route.bucket_n()).all());
+    owners.retain(|owner| *owner != cluster.id && !cluster.failure_detector.is_down(*owner));
+    owners.sort_by_key(|owner| cluster.failure_detector.rank(*owner));
+    for owner in owners {
         let get = GetRequest {
             key: route.key.clone(),
             session: None,
@@ -162,13 +160,15 @@ pub(super) async fn force_new_round(
             newer_than: None,
             max_staleness_ms: None,
         };
-        let call = strong.cluster.transport.call(
-            owner,
-            Channel::Request,
-            route.envelope(&strong.cluster, ctx),
-            Request::Get(get),
-        );
-        drop(tokio::time::timeout_at(ctx.deadline, call).await);
+        let envelope = route.envelope(cluster, ctx);
+        let call = cluster.transport.call(owner, Channel::Request, envelope, Request::Get(get));
+        tokio::select! { biased;
+            answer = tokio::time::timeout_at(ctx.deadline, call) => match answer {
+                Ok(Err(_)) => {} // The connection has failed.
+                Ok(Ok(_)) | Err(_) => return,
+            },
+            () = write::until_silent(cluster, owner, write::FIRST_PASS_PROBE_MAX, ctx) => {}
+        }
     }
 }
 
@@ -283,8 +283,7 @@ impl<'a> MajorityRead<'a> {
     /// Returns the record that a majority stores, or `None` if the read must be retried.
     async fn run(&mut self) -> Result<Option<StrongState>, Failure> {
         let remaining = self.ctx.deadline.saturating_duration_since(self.strong.clock.now());
-        let hedge_delay =
-            self.strong.hedge.on_read().unwrap_or(remaining / RESPONSE_TIMEOUT_DIVISOR);
+        let hedge_delay = self.strong.hedge.on_read().unwrap_or(READ_RESPONSE_TIMEOUT_MAX);
         // A distant owner is late only after more than a round trip.
         let detector = &self.strong.cluster.failure_detector;
         let pending =

@@ -10,7 +10,7 @@
 //! transaction that is [in order](TransactRequest::in_order) and whose anchor is its smallest key
 //! has no such step. The waiting itself is in `intents.rs`.
 
-use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use atoll_paxos::{ChangeCondition, CommittedTransaction, RegisterRecord, TransactionPhase};
 use atoll_ring::QuorumRequest;
@@ -34,7 +34,7 @@ use crate::{
         route::KeyRoute,
         strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
-    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
+    request::{RequestContext, failed, trace::TraceHandle},
     threads::Scope,
 };
 
@@ -62,7 +62,8 @@ pub(crate) async fn transact(
     ctx: RequestContext,
 ) -> Reply {
     let started_at = strong.clock.now();
-    match try_transact(&strong, request, ctx).await {
+    let transact = pin!(try_transact(&strong, request, ctx));
+    match strong.cluster.unless_isolated(ctx, WriteEffect::Unknown, transact).await {
         Ok(replies) => {
             strong.request_stats.record_write(strong.clock.now() - started_at);
             Reply::Many(ManyReply::from_replies(&replies))
@@ -514,8 +515,7 @@ pub(super) async fn propagate_commits(
 
 /// Returns a request context for background work.
 pub(super) fn background_context(cluster: &Cluster, route: &KeyRoute) -> RequestContext {
-    let deadline = cluster.clock.now() + HOP_TIMEOUT;
-    RequestContext { deadline, operation: 0, bucket: route.bucket, traced: TraceHandle::Off }
+    RequestContext::background(route.bucket, cluster.clock.now())
 }
 
 /// Returns the reply for one key of a committed transaction.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_paxos::{CollectionHorizon, Majority};
 use atoll_ring::NodeId;
-use atoll_transport::BoxFuture;
+use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{ErrorCode, RecoveryStatus, ReplicaOutcome, Reply, Request, TraceEvent};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
@@ -31,13 +31,13 @@ pub(super) enum OwnerVote {
     /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
     Copied(Option<StrongState>, CollectionHorizon),
     Accepted,
-    /// The owner has promised a higher ballot.
+    /// The owner may agree in a later attempt: it has promised a higher ballot or is overloaded.
     Preempted,
     Refused(ReplicaOutcome),
 }
 
-/// Limits the wait for votes after an owner has rejected a ballot. The remaining owners could still
-/// form a majority, but if one of them has failed, only a higher ballot can succeed.
+/// Limits the wait for votes after an owner has rejected an attempt. The remaining owners could
+/// still form a majority, but if one of them has failed, only another attempt can succeed.
 #[derive(Default)]
 pub(super) struct Preemption {
     retry_at: Option<Instant>,
@@ -54,7 +54,9 @@ impl Preemption {
         if matches!(vote, OwnerVote::Preempted) && self.retry_at.is_none() {
             let round_trip = |owner| cluster.failure_detector.round_trip(owner);
             let slowest = awaited(reports).map(round_trip).max().unwrap_or_default();
-            self.retry_at = Some(cluster.clock.now() + PREEMPTED_WAIT + slowest);
+            // The wait doubles with each attempt, so that a slow owner can complete a majority.
+            let now = cluster.clock.now();
+            self.retry_at = Some(now + PREEMPTED_WAIT.max(now - reports.started_at) + slowest);
         }
     }
 
@@ -177,6 +179,9 @@ pub(super) fn request_vote(
                     (None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
                 }
             }
+            Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Overloaded => {
+                OwnerVote::Preempted
+            }
             Ok((epoch, Reply::Failed(failure))) => {
                 if failure.code == ErrorCode::StaleView && epoch > planned_epoch {
                     fence::catch_up(&strong.cluster, to, epoch, ctx.deadline).await;
@@ -189,6 +194,7 @@ pub(super) fn request_vote(
                 })
             }
             Ok(_) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+            Err(CallError::Overloaded) => OwnerVote::Preempted,
             Err(_) => OwnerVote::Refused(ReplicaOutcome::Down),
         };
         strong.traces.record_with_peer(

@@ -14,7 +14,7 @@
 //! two polls are skipped, but the latest state is always delivered. The exception is a key whose
 //! tombstone was collected, which is delivered as deleted with revision 0.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use atoll_antientropy::ReadValue;
 use atoll_wire::{BucketId, ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply};
@@ -35,7 +35,7 @@ use crate::{
             watches::{REREAD_DELAY, revision},
         },
     },
-    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
+    request::{RequestContext, failed},
 };
 
 /// The polling interval of an owner that accepts no changes to the key.
@@ -68,10 +68,8 @@ pub(crate) async fn wait_for_newer(
 ) -> Reply {
     let after_revision =
         after_revision.saturating_sub(mutation::is_on(Mutation::WatchRepeats).into());
-    match try_wait_for_newer(&strong, get, after_revision, ctx).await {
-        Ok(response) => Reply::Found(response),
-        Err(failure) => failed(failure),
-    }
+    let wait = pin!(try_wait_for_newer(&strong, get, after_revision, ctx));
+    strong.cluster.read_unless_isolated(ctx, wait).await.map_or_else(failed, Reply::Found)
 }
 
 async fn try_wait_for_newer(
@@ -170,12 +168,7 @@ async fn poll_key(
     poll_trigger: Arc<Notify>,
 ) {
     while strong.replica.watches.has_watchers(&row) {
-        let ctx = RequestContext {
-            deadline: strong.clock.now() + HOP_TIMEOUT,
-            operation: 0,
-            bucket,
-            traced: TraceHandle::Off,
-        };
+        let ctx = RequestContext::background(bucket, strong.clock.now());
         let get = GetRequest {
             key: key.clone(),
             session: None,
@@ -185,19 +178,23 @@ async fn poll_key(
             max_staleness_ms: None,
         };
         let response = read::get(&strong, get, ctx).await;
-        let is_notified = response.is_ok() && is_acceptor(&strong.replica, bucket, &key);
+        let mut delay = if response.is_ok() { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
         let expires_ms = response.as_ref().ok().and_then(expires_ms);
         let watcher_count = strong.replica.watches.publish(&row, response, strong.clock.now());
         let excess_watchers = watcher_count.saturating_sub(WATCHERS_UNPACED);
         if excess_watchers > 0 {
             sleep(MAX_POLL_DELAY.min(DELAY_PER_WATCHER * excess_watchers as u32)).await;
         }
-        let mut delay = if is_notified { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
         if let Some(end) = expires_ms {
             let left = Duration::from_millis(end.saturating_sub(strong.cluster.time.estimate_ms()));
             delay = delay.min(left.max(EXPIRY_POLL_DELAY_MIN));
         }
-        let _ = timeout_at(strong.clock.now() + delay, poll_trigger.notified()).await;
+        let until = strong.clock.now() + delay;
+        let next_check = || until.min(strong.clock.now() + REREAD_DELAY);
+        while timeout_at(next_check(), poll_trigger.notified()).await.is_err()
+            && strong.clock.now() < until
+            && receives_changes(&strong.replica, bucket, &key)
+        {}
     }
 }
 
@@ -208,8 +205,11 @@ fn expires_ms(response: &ReadResponse) -> Option<u64> {
     }
 }
 
-/// Returns true if this node is an owner of the key and therefore accepts its changes.
-fn is_acceptor(replica: &LocalReplica, bucket: BucketId, key: &Bytes) -> bool {
-    let route = KeyRoute::new(replica, bucket, key.clone());
-    route.is_ok_and(|route| fence::require_ownership(replica, route.partition, bucket).is_ok())
+/// Returns true if this node is an owner of the key and every possible proposer can reach it.
+fn receives_changes(replica: &LocalReplica, bucket: BucketId, key: &Bytes) -> bool {
+    let is_responsive = |owner| replica.cluster.failure_detector.rank(owner).0 == 0;
+    KeyRoute::new(replica, bucket, key.clone()).is_ok_and(|route| {
+        fence::require_ownership(replica, route.partition, bucket).is_ok()
+            && route.owners(route.bucket_n()).all().into_iter().all(is_responsive)
+    })
 }

@@ -11,7 +11,7 @@
 //!
 //! The steps of a transaction take the same path ([`transact`]).
 
-use std::{cmp::Reverse, sync::Arc, time::Duration};
+use std::{cmp::Reverse, pin::pin, sync::Arc, time::Duration};
 
 use atoll_antientropy::{ChangeError, Increment, Operation};
 use atoll_paxos::{
@@ -20,8 +20,8 @@ use atoll_paxos::{
 };
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, Request, StrongWrite, TraceEvent,
-    ViewQuery, WriteEffect, WriteResponse,
+    Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, StrongWrite, TraceEvent,
+    WriteEffect, WriteResponse,
 };
 use bytes::Bytes;
 
@@ -50,7 +50,7 @@ const MAX_PASSES: usize = 4;
 
 /// The maximum time for which an owner may leave a probe unanswered before the next owner is tried.
 /// Later passes allow a share of the timeout, in case all links are slow.
-const FIRST_PASS_PROBE_MAX: Duration = Duration::from_millis(400);
+pub(super) const FIRST_PASS_PROBE_MAX: Duration = Duration::from_millis(400);
 
 /// Handles a request to write a strong key.
 pub(crate) async fn handle_write(
@@ -60,7 +60,10 @@ pub(crate) async fn handle_write(
 ) -> Reply {
     let started_at = strong.clock.now();
     let outcome = match is_strong(&strong.replica, ctx.bucket) {
-        true => write(strong, request, ctx).await,
+        true => {
+            let write = pin!(write(strong, request, ctx));
+            strong.cluster.unless_isolated(ctx, WriteEffect::Unknown, write).await
+        }
         false => {
             let detail = "fencing tokens are supported only in strong buckets";
             Err(Failure::refused(ErrorCode::WrongKind, detail))
@@ -338,29 +341,17 @@ async fn forward(
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
     let request = request.clone().into_request();
     let call = replica.cluster.transport.call(to, Channel::Request, envelope, request);
-    let now = replica.clock.now();
-    let limit = ctx.deadline.min(now + HOP_TIMEOUT);
-    let probe_after = ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
-    let round_trip = replica.cluster.failure_detector.round_trip(to);
-    let probe_after = probe_after.min(probe_max).max(round_trip * 3 / 2);
+    let limit = ctx.deadline.min(replica.clock.now() + HOP_TIMEOUT);
     let forward_failure = |effect, reason: String| {
         let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }
     };
     // Keep waiting for an owner that is only busy, but not for one that is down. The next proposer
     // will find any change that it made.
-    let silence = async {
-        loop {
-            tokio::time::sleep(probe_after.max(Duration::from_millis(1))).await;
-            if !is_responsive(&replica.cluster, to, probe_after).await {
-                return replica.cluster.failure_detector.mark_unresponsive(to);
-            }
-        }
-    };
     let answer = tokio::select! {
         biased;
         answer = tokio::time::timeout_at(limit, call) => answer.ok(),
-        () = silence => None,
+        () = until_silent(&replica.cluster, to, probe_max, ctx) => None,
     };
     let Some(answer) = answer else {
         return Err(forward_failure(WriteEffect::Unknown, "timed out waiting for a reply".into()));
@@ -382,12 +373,23 @@ async fn forward(
     }
 }
 
-/// Returns true if a node responds to a control request within the given time.
-async fn is_responsive(cluster: &Cluster, node: NodeId, within: Duration) -> bool {
-    let until = cluster.clock.now() + within;
-    let probe = Request::View(ViewQuery { known_epoch: cluster.view().epoch().0 });
-    let call = cluster.transport.call(node, Channel::Control, cluster.envelope(until, 0), probe);
-    matches!(tokio::time::timeout_at(until, call).await, Ok(Ok(_)))
+/// Probes an owner while a request waits for it. If a probe gets no reply, marks the owner as
+/// unresponsive and returns.
+pub(super) async fn until_silent(
+    cluster: &Cluster,
+    owner: NodeId,
+    probe_max: Duration,
+    ctx: RequestContext,
+) {
+    let remaining = ctx.deadline.saturating_duration_since(cluster.clock.now());
+    let probe_after = (remaining / RESPONSE_TIMEOUT_DIVISOR).min(probe_max);
+    let probe_after = probe_after.max(cluster.failure_detector.round_trip(owner) * 3 / 2);
+    loop {
+        tokio::time::sleep(probe_after.max(Duration::from_millis(1))).await;
+        if !cluster.responds_within(owner, probe_after).await {
+            return cluster.failure_detector.mark_unresponsive(owner);
+        }
+    }
 }
 
 /// The error detail for a valid transaction that was aborted.

@@ -40,7 +40,15 @@ async fn invite(cluster: &TestCluster, via: NodeId) {
 
 fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
     let bucket = cluster.bucket();
-    Envelope { epoch, remaining_ms: 1000, operation: 1, bucket, trace: false, role: Role::Node }
+    Envelope {
+        epoch,
+        remaining_ms: 1000,
+        operation: 1,
+        bucket,
+        trace: false,
+        role: Role::Node,
+        may_release: false,
+    }
 }
 
 pub async fn send_as_node(

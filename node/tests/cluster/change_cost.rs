@@ -157,6 +157,7 @@ impl MeasuredCluster {
             bucket,
             trace: false,
             role: Role::Client,
+            may_release: false,
         };
         let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
         call.await.expect("the node is up").1

@@ -100,6 +100,8 @@ pub struct TestClient {
     operations: Arc<AtomicU64>,
     /// Whether requests are traced.
     trace: bool,
+    /// Whether an isolated node may release requests.
+    may_release: bool,
     /// Whether a missing reply is returned as a failure instead of panicking. Used when messages
     /// are lost or nodes are paused.
     tolerates_timeouts: bool,
@@ -635,6 +637,7 @@ impl TestCluster {
             epoch,
             operations,
             trace: false,
+            may_release: false,
             tolerates_timeouts: false,
         }
     }
@@ -726,6 +729,11 @@ impl TestClient {
         TestClient { trace: true, ..self }
     }
 
+    /// Returns a copy of this client whose requests an isolated node may release.
+    pub fn allowing_release(&self) -> TestClient {
+        TestClient { may_release: true, ..self.clone() }
+    }
+
     /// Returns a node's explanation of how a request would be executed.
     pub async fn explain(
         &self,
@@ -784,6 +792,7 @@ impl TestClient {
             bucket: self.bucket,
             trace: self.trace,
             role: Role::Client,
+            may_release: self.may_release,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let timeout = Duration::from_millis(timeout_ms.into());

@@ -56,6 +56,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[NodeId], key: &str, value: &[u
             bucket: cluster.bucket(),
             trace: false,
             role: Role::Node,
+            may_release: false,
         };
         let port = cluster.network.port(*node);
         let reply = port.call(*node, Channel::Bulk, envelope, request.clone()).await;

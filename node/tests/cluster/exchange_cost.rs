@@ -99,6 +99,7 @@ async fn create_sorted_bucket(view: &Arc<View>, stores: &[Arc<MemoryStore>]) {
         bucket: BucketId::default_bucket(2),
         trace: false,
         role: Role::Operator,
+        may_release: false,
     };
     let reply =
         network.port(NodeId(1000)).call(NodeId(1), Channel::Request, envelope, request).await;

@@ -122,6 +122,7 @@ impl FencingFixture {
             bucket,
             trace: false,
             role,
+            may_release: false,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         match call.await.expect("the node is up") {
@@ -702,6 +703,7 @@ async fn clients_with_an_old_view_are_served() {
                     bucket,
                     trace: false,
                     role,
+                    may_release: false,
                 };
                 let (key, quorum) = (Bytes::from_static(b"k"), Default::default());
                 let get = Request::Get(GetRequest {

@@ -125,6 +125,7 @@ async fn send_as_peer(cluster: &TestCluster, to: NodeId, request: Request) -> Re
         bucket,
         trace: false,
         role: Role::Node,
+        may_release: false,
     };
     cluster
         .network

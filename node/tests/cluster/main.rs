@@ -42,6 +42,7 @@ mod gc;
 mod hedge;
 mod hints;
 mod history;
+mod isolation;
 mod key_expiry;
 mod kinds;
 mod large;

@@ -202,6 +202,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         bucket: BucketId::default_bucket(1),
         trace: false,
         role: Role::Operator,
+        may_release: false,
     };
     let caller = Caller {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

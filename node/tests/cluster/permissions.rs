@@ -54,7 +54,15 @@ pub async fn send_as_in(
         .into_iter()
         .rfind(|role| holder.roles.contains(*role))
         .expect("the certificate has at least one role");
-    let envelope = Envelope { epoch, remaining_ms: 1000, operation: 1, bucket, trace: false, role };
+    let envelope = Envelope {
+        epoch,
+        remaining_ms: 1000,
+        operation: 1,
+        bucket,
+        trace: false,
+        role,
+        may_release: false,
+    };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller { holder: holder.clone(), node: member, address: None };
     let reply = match node.handle(caller, envelope, request) {

@@ -191,6 +191,7 @@ impl RebalanceFixture {
             bucket: BucketId::default_bucket(3),
             trace: false,
             role: Role::Node,
+            may_release: false,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
         let (tokens, bytes_max) = (CopyRequest::ALL_RECORDS, CopyRequest::PAGE_BYTES_MAX);

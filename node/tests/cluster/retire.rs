@@ -71,6 +71,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         bucket,
         trace: false,
         role,
+        may_release: false,
     };
     let (key, state) = (Bytes::from_static(KEY.as_bytes()), unique_state.encode().into());
     let replicate = ReplicateRequest::durable(key, state);
@@ -101,6 +102,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         bucket,
         trace: false,
         role,
+        may_release: false,
     };
     let reply = port.call(leaver, Channel::Control, envelope, Request::Moves(MovesQuery {})).await;
     assert!(matches!(reply, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");

@@ -671,6 +671,7 @@ async fn freeze_during_prepare(
         bucket: bucket.0.id,
         trace: false,
         role: Role::Node,
+        may_release: false,
     };
     let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
     assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));

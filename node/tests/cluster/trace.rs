@@ -255,6 +255,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             bucket: cluster.bucket(),
             trace: true,
             role: Role::Client,
+            may_release: false,
         };
         let caller = Caller {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),

@@ -49,7 +49,15 @@ async fn store_state(
     state: Vec<u8>,
 ) {
     let (epoch, role) = (cluster.view.epoch(), Role::Node);
-    let envelope = Envelope { epoch, remaining_ms: 5000, operation: 0, bucket, trace: false, role };
+    let envelope = Envelope {
+        epoch,
+        remaining_ms: 5000,
+        operation: 0,
+        bucket,
+        trace: false,
+        role,
+        may_release: false,
+    };
     let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
     let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;
     assert!(matches!(reply, Ok((_, Reply::Replicated(_)))), "{reply:?}");

@@ -201,6 +201,7 @@ impl Link {
                 bucket: BucketId([0; 16]),
                 trace: false,
                 role,
+                may_release: false,
             };
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Receipt;
@@ -172,6 +173,9 @@ codes! {
     /// The node is about to stop and has not started the request. The client library sends it to
     /// another node.
     Draining = 205, "draining";
+    /// No other node responds to the coordinator, so it has released the request. The client
+    /// library completes the request on another node.
+    Isolated = 206, "isolated";
     /// An internal error, which indicates a bug.
     Internal = 203, "internal error";
 }
@@ -227,6 +231,10 @@ pub struct Failure {
     pub detail: String,
     /// The replica responses received before the failure.
     pub receipt: Option<Box<Receipt>>,
+    /// Tail: a write that an isolated coordinator has applied but could not replicate, in an opaque
+    /// form; otherwise empty. See [`crate::WriteRequest::resumed_after`].
+    #[serde(skip)]
+    pub released_write: Bytes,
 }
 
 impl Failure {
@@ -240,6 +248,7 @@ impl Failure {
             retry_after_ms: 0,
             detail: detail.into(),
             receipt: None,
+            released_write: Bytes::new(),
         }
     }
 }

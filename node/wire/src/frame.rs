@@ -151,7 +151,9 @@ impl FramePrefix {
 
 /// Returns the maximum tail size of a frame with these flags. A failure reply never has a tail.
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
-    if flags & FLAG_FAILED != 0 { 0 } else { kind.tail_bytes_max(flags & FLAG_REPLY != 0) }
+    // Only the failure of a write has a tail: the released write.
+    let has_tail = flags & FLAG_FAILED == 0 || kind == MessageKind::Write;
+    if has_tail { kind.tail_bytes_max(flags & FLAG_REPLY != 0) } else { 0 }
 }
 
 impl Frame {

@@ -115,7 +115,9 @@ impl ManyReply {
                 Reply::Found(response) => {
                     (ReplyHeader::Found(response.clone()), response.reading.clone())
                 }
-                Reply::Failed(failure) => (ReplyHeader::Failed(failure.clone()), Bytes::new()),
+                Reply::Failed(failure) => {
+                    (ReplyHeader::Failed(failure.clone()), failure.released_write.clone())
+                }
                 other => panic!("{other:?} is not a reply to a write or a read"),
             };
             out = parts::write(&(length(&tail), head), out)
@@ -139,9 +141,11 @@ impl ManyReply {
                 ReplyHeader::Found(response) => {
                     Reply::Found(ReadResponse { reading: tail, ..response })
                 }
+                ReplyHeader::Failed(failure) => {
+                    Reply::Failed(Box::new(Failure { released_write: tail, ..*failure }))
+                }
                 _ if !tail.is_empty() => return None,
                 ReplyHeader::Written(response) => Reply::Written(response),
-                ReplyHeader::Failed(failure) => Reply::Failed(failure),
             });
         }
         Some(replies)

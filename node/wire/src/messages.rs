@@ -120,7 +120,8 @@ macro_rules! messages {
                     return Err(FrameError::Direction);
                 }
                 if self.failed {
-                    let (epoch, failure) = self.body()?;
+                    let (epoch, mut failure) = self.body::<_, Box<crate::Failure>>()?;
+                    failure.released_write = self.tail.clone();
                     return Ok((epoch, Reply::Failed(failure)));
                 }
                 match self.kind {
@@ -168,7 +169,7 @@ macro_rules! messages {
         ) -> Result<EncodedFrame, FrameError> {
             match (kind, reply) {
                 (_, Reply::Failed(body)) => {
-                    encode(kind, FLAG_REPLY | FLAG_FAILED, id, &(epoch, body), &EMPTY_TAIL)
+                    encode(kind, FLAG_REPLY | FLAG_FAILED, id, &(epoch, body), &body.released_write)
                 }
                 $((MessageKind::$kind, Reply::$reply(body)) => {
                     let tail = messages!(@tail $(&body $(.$reply_tail)+)?);

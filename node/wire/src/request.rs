@@ -31,6 +31,9 @@ pub struct Envelope {
     pub trace: bool,
     /// The role in which the sender acts. Its certificate must contain this role.
     pub role: Role,
+    /// If true, the sender can use another coordinator. A node that finds itself isolated while the
+    /// request waits then replies with [`ErrorCode::Isolated`](crate::ErrorCode::Isolated).
+    pub may_release: bool,
 }
 
 /// A traffic class with its own stream to each peer, so that one class does not block another.
@@ -204,8 +207,8 @@ pub struct WriteRequest {
     pub user: u128,
     /// The precondition of the write. Strong buckets only.
     pub condition: ChangeCondition,
-    /// True if this is a retry of a request that may already have been applied. Strong buckets
-    /// only.
+    /// True if this is a retry of a request that may already have been applied. Unless the bucket
+    /// is strong, `operation` then holds a [released write](crate::Failure::released_write).
     pub is_retry: bool,
     /// If true, the reply contains the value after the write, like `RETURNING` in SQL. See
     /// [`WriteResponse::returned`](crate::WriteResponse::returned).
@@ -218,6 +221,12 @@ pub struct WriteRequest {
 impl WriteRequest {
     /// The `ttl_ms` value that disables expiry.
     pub const NO_EXPIRY: u64 = u64::MAX;
+
+    /// Returns the request that completes this write on another node, if `failure` has released it.
+    pub fn resumed_after(&self, failure: &crate::Failure) -> Option<Self> {
+        let operation = failure.released_write.clone();
+        (!operation.is_empty()).then(|| WriteRequest { operation, is_retry: true, ..self.clone() })
+    }
 
     /// Creates a write without a causal context.
     pub fn new(key: Bytes, quorum: QuorumRequest, operation: &Operation) -> Self {

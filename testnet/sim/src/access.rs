@@ -252,6 +252,7 @@ async fn call(
             bucket,
             trace: false,
             role: Role::Client,
+            may_release: false,
         };
         let request = request(key);
         world.cluster.network.port(from).call(via, Channel::Request, envelope, request)

@@ -198,6 +198,7 @@ impl BackupTransport for SimBackupConnection<'_> {
             bucket: self.world.borrow().cluster.bucket(""),
             trace: false,
             role: Role::Operator,
+            may_release: false,
         };
         let port = self.world.borrow().cluster.network.port(self.client.address);
         let call = port.call(node, Channel::Request, envelope, Request::Backup(request));

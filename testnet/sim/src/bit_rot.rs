@@ -441,6 +441,7 @@ impl BitRotScenario {
                 bucket: cluster.bucket(key),
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             cluster.network.port(CLIENT).call(via, Channel::Request, envelope, request)
         };

@@ -92,6 +92,7 @@ async fn create(
                 bucket: BucketId([0; 16]),
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let port = world.cluster.network.port(client_id);
             port.call(via, Channel::Control, envelope, request.clone())

@@ -504,6 +504,7 @@ impl SimCluster {
             bucket: BucketId::default_bucket(REPLICATION_FACTOR),
             trace: false,
             role: Role::Operator,
+            may_release: false,
         };
         let caller = Caller {
             holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

@@ -160,6 +160,7 @@ impl FeedConsumer {
                 bucket: self.bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let via = self.rng.choose(&world.cluster.nodes());
             let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));

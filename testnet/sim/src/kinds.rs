@@ -250,6 +250,7 @@ impl TypedClient {
                 bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let request = match &planned.change {
                 None => Request::Get(GetRequest {

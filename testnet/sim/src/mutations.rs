@@ -76,6 +76,8 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::DropDatacenterHintEarly => "drop-datacenter-hint-early",
         Mutation::FallbackIsOwner => "fallback-is-owner",
         Mutation::TrustEmptyReplica => "trust-empty-replica",
+        Mutation::HoldWhileIsolated => "hold-while-isolated",
+        Mutation::ReleaseAsNotApplied => "release-as-not-applied",
         Mutation::AckEarly => "ack-early",
         Mutation::NewerClockWins => "newer-clock-wins",
         Mutation::SkipFence => "skip-fence",
@@ -313,6 +315,8 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::RecoverFromUnverifiedNeighbor
         | Mutation::ForgetOutcomeEarly
         | Mutation::TrustView => SearchScope::ScenarioTest,
+        Mutation::HoldWhileIsolated => SearchScope::ScenarioTest,
+        Mutation::ReleaseAsNotApplied => SearchScope::SingleFault(SimFaultKind::Isolated),
         Mutation::SameCounters => SearchScope::SingleFault(SimFaultKind::Rollback),
         Mutation::TwoProcesses => SearchScope::SingleFault(SimFaultKind::Twin),
         Mutation::ForgetReservation

@@ -455,6 +455,7 @@ impl Operator {
                 bucket: BucketId::default_bucket(REPLICATION_FACTOR),
                 trace: false,
                 role: Role::Operator,
+                may_release: false,
             };
             let command = postcard::to_stdvec(command).expect("a command is serializable").into();
             let port = world.cluster.network.port(self.address);

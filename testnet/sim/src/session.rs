@@ -4,7 +4,7 @@
 //! an unknown outcome, deletes keys and rewrites deleted keys. At times all clients contend for the
 //! same key. All requests and responses are recorded in the history.
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::{Dot, Operation, ReadValue};
 use atoll_check::{
@@ -12,7 +12,7 @@ use atoll_check::{
     RegisterReply as HistoryReply,
 };
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
-use atoll_transport::{CallError, rng::SeededRng};
+use atoll_transport::{CallError, Transport, rng::SeededRng};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply,
     Request, Role, WriteEffect, WriteRequest, WriteResponse,
@@ -371,9 +371,12 @@ impl RegisterClient {
                 bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: op % 2 == 0,
             };
             let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
-            (op, port.call(via, Channel::Request, envelope, request))
+            let nodes = world.cluster.nodes();
+            let next = nodes.into_iter().min_by_key(|node| (*node <= via, *node)).unwrap_or(via);
+            (op, call_and_resume(port, [via, next], envelope, request))
         };
         let timeout = Duration::from_millis(planned.timeout_ms.into()) + RESPONSE_GRACE;
         let response = tokio::time::timeout(timeout, call).await;
@@ -504,6 +507,24 @@ impl RegisterRequest {
             ..WriteRequest::new(key, quorum, &operation)
         })
     }
+}
+
+/// Sends a request to the first node, and a write that this node releases to the second.
+async fn call_and_resume(
+    port: Arc<dyn Transport>,
+    [via, next]: [NodeId; 2],
+    envelope: Envelope,
+    request: Request,
+) -> Result<(Epoch, Reply), CallError> {
+    let first = port.call(via, Channel::Request, envelope.clone(), request.clone()).await;
+    if let (Request::Write(write), Ok((_, Reply::Failed(failure)))) = (request, &first)
+        && let Some(resumed) = write.resumed_after(failure)
+        && let stored @ Ok((_, Reply::Written(_))) =
+            port.call(next, Channel::Request, envelope, Request::Write(resumed)).await
+    {
+        return stored;
+    }
+    first
 }
 
 fn levels(quorum: &Quorum, planned: &RegisterRequest) -> Levels {

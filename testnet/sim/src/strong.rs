@@ -326,6 +326,7 @@ impl StrongClient {
                 bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, request)

@@ -120,6 +120,7 @@ impl Watcher {
                 bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let port = cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, Request::Get(get))

@@ -263,6 +263,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::ReadOnly
         | E::Stopping
         | E::Draining
+        | E::Isolated
         | E::ClockSkew => StatusCode::SERVICE_UNAVAILABLE,
         E::DeadlinePassed => StatusCode::GATEWAY_TIMEOUT,
         // internal errors, and errors of requests that the gateway never sends

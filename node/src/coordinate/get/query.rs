@@ -22,7 +22,7 @@ use crate::{
     },
     mutation::{self, Mutation},
     replica::route::KeyRoute,
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
+    request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
 
 impl QuorumRead {
@@ -100,7 +100,7 @@ impl QuorumRead {
 
     pub(super) async fn wait_for_quorum(&mut self) {
         let remaining = self.ctx.deadline.saturating_duration_since(self.started);
-        let timeout: Duration = remaining / RESPONSE_TIMEOUT_DIVISOR;
+        let timeout = READ_RESPONSE_TIMEOUT_MAX.min(remaining / RESPONSE_TIMEOUT_DIVISOR);
         let mut give_up_at = self.started + timeout;
         let mut hedge_at = self.first_hedge_time();
         while self.needs_more_responses() && !self.is_stale() && self.too_large == 0 {

@@ -193,6 +193,7 @@ impl QuorumRead {
                     received,
                     needed,
                     retry_after_ms: 0,
+                    released_write: Default::default(),
                     detail: format!(
                         "blocking read repair with r={} requires {needed} replicas{}, but only \
                          {received} confirmed it; the key can be read without repair=blocking",

@@ -323,6 +323,7 @@ impl QuorumRead {
             received,
             needed,
             retry_after_ms: 0,
+            released_write: Default::default(),
             detail: format!(
                 "received only {received} of {needed} required responses{} \
                  {cause}{owners_suffix}{joint_suffix}{}",

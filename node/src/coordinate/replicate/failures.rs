@@ -1,12 +1,19 @@
 //! The errors of a write that has an event but did not reach its quorum.
 
 use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Failure, Receipt, WriteEffect};
+use atoll_wire::{
+    AckLevel, ErrorCode, Failure, Receipt, WriteEffect,
+    limits::{HEADER_BYTES_MAX, WRITE_TAIL_BYTES_MAX},
+};
 
 use super::Replication;
-use crate::coordinate::{
-    STALE_VIEW_REASON, replanning_exhausted,
-    response_tracker::{place_of, required_acks},
+use crate::{
+    coordinate::{
+        STALE_VIEW_REASON, replanning_exhausted,
+        response_tracker::{place_of, required_acks},
+        write::released,
+    },
+    mutation::{self, Mutation},
 };
 
 impl Replication {
@@ -30,6 +37,32 @@ impl Replication {
         failure
     }
 
+    /// Returns true if the client allows a release, and the write fits in its next request.
+    pub(super) fn may_release(&self) -> bool {
+        let bytes = self.state.len() + self.returned.reading.len();
+        self.ctx.may_release && bytes + HEADER_BYTES_MAX <= WRITE_TAIL_BYTES_MAX
+    }
+
+    /// Adds the write to the failure of an isolated node, so that another node can complete it.
+    pub(super) fn release(&self, isolation: Failure, receipt: Receipt) -> Failure {
+        if mutation::is_on(Mutation::ReleaseAsNotApplied) {
+            return isolation;
+        }
+        let (cluster, request) =
+            (&self.coordinator.cluster, self.replicate(AckLevel::Written, None));
+        Failure {
+            detail: isolation.detail,
+            released_write: released::seal(
+                cluster,
+                &self.route,
+                &request,
+                self.event,
+                &self.returned,
+            ),
+            ..self.quorum_failure(isolation.code, receipt)
+        }
+    }
+
     pub(super) fn quorum_failure(&self, code: ErrorCode, receipt: Receipt) -> Failure {
         let clause = self.tracker.weakest_clause();
         let (received, durable) = (self.tracker.acks(clause), self.tracker.durable_acks(clause));
@@ -45,6 +78,7 @@ impl Replication {
             received,
             needed,
             retry_after_ms: 0,
+            released_write: Default::default(),
             detail: format!(
                 "received only {received} of {needed} required acknowledgements{place} {cause}, \
                  {durable} of {} fsynced{}{}{}",

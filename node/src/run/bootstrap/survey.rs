@@ -32,6 +32,7 @@ pub(super) async fn inquire(
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Node,
+        may_release: false,
     };
     let request = inquiry.to_request();
     match tokio::time::timeout(timeout, link.call(Channel::Control, &envelope, &request)).await {

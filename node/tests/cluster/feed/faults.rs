@@ -115,6 +115,7 @@ pub async fn transaction_that_commits_on_another_key_is_delivered() {
             bucket: feed.bucket,
             trace: false,
             role: Role::Node,
+            may_release: false,
         };
         let port = feed.cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;

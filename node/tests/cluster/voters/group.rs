@@ -341,6 +341,7 @@ impl RaftGroup {
             bucket: BucketId::default_bucket(self.initial_view.bucket_n()),
             trace: false,
             role,
+            may_release: false,
         };
         let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;

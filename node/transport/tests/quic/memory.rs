@@ -133,6 +133,7 @@ async fn send(network: &Arc<Network>, request: Request) -> Result<(Epoch, Reply)
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Node,
+        may_release: false,
     };
     network.port(ONE).call(TWO, Channel::Request, envelope, request).await
 }

@@ -436,7 +436,15 @@ pub async fn link(pki: &TestPki, server: &TestServer) -> Link {
 
 pub fn envelope(role: Role) -> Envelope {
     let bucket = BucketId::default_bucket(3);
-    Envelope { epoch: Epoch(4), remaining_ms: 60_000, operation: 1, bucket, trace: false, role }
+    Envelope {
+        epoch: Epoch(4),
+        remaining_ms: 60_000,
+        operation: 1,
+        bucket,
+        trace: false,
+        role,
+        may_release: false,
+    }
 }
 
 pub fn ping() -> Request {

@@ -69,6 +69,7 @@ fn error_code_numbers_are_stable() {
         (202, "stopping"),
         (204, "clock skew"),
         (205, "draining"),
+        (206, "isolated"),
         (203, "internal error"),
     ];
     assert_eq!(all, frozen);

@@ -216,7 +216,7 @@ fn failed_flag_without_reply_flag_is_rejected() {
 }
 
 /// Checks the limits against an independent table. A tail exactly at the limit is accepted, and one
-/// more byte is rejected. A failure reply never has a tail.
+/// more byte is rejected. A failure reply has a tail only for a write.
 #[test]
 fn oversized_tail_is_rejected_by_encoder_and_decoder() {
     let kinds = MessageKind::ALL.into_iter();
@@ -391,6 +391,7 @@ fn varint(number: u64) -> Vec<u8> {
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     match (kind, flags) {
         (MessageKind::Write, 0) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
+        (MessageKind::Write, flags) if flags & FLAG_FAILED != 0 => STATE_TAIL_BYTES_MAX,
         (MessageKind::Range | MessageKind::RangeScan, 0) => KEYS_TAIL_BYTES_MAX,
         (MessageKind::Range | MessageKind::RangeScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
         (MessageKind::StrongWrite, 0) => OPERATION_TAIL_BYTES_MAX,
@@ -618,7 +619,7 @@ fn concat_frame(parts: Result<atoll_wire::frame::EncodedFrame, FrameError>) -> B
 fn plain_envelope() -> Envelope {
     let bucket = BucketId([0; 16]);
     let (epoch, trace, role) = (Epoch(1), false, Role::Node);
-    Envelope { epoch, remaining_ms: 0, operation: 0, bucket, trace, role }
+    Envelope { epoch, remaining_ms: 0, operation: 0, bucket, trace, role, may_release: false }
 }
 
 fn ballot() -> Ballot {
@@ -665,6 +666,7 @@ fn envelope() -> impl Strategy<Value = Envelope> {
             bucket: BucketId(bucket),
             trace,
             role,
+            may_release: false,
         },
     )
 }
@@ -1205,6 +1207,7 @@ fn failure() -> impl Strategy<Value = Failure> {
             retry_after_ms,
             detail,
             receipt: receipt.map(Box::new),
+            released_write: Bytes::new(),
         },
     )
 }

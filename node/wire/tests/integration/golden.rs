@@ -186,6 +186,7 @@ fn envelope() -> Envelope {
         bucket: BucketId(*b"sixteen of these"),
         trace: true,
         role: Role::Operator,
+        may_release: false,
     }
 }
 
@@ -788,6 +789,7 @@ fn failures() -> Vec<(&'static str, Failure)> {
                 received: 1,
                 needed: 2,
                 retry_after_ms: 250,
+                released_write: Default::default(),
                 detail: "1 of 2".into(),
                 receipt: Some(Box::new(receipt())),
             },

@@ -248,6 +248,7 @@ impl RegisterClient {
                 bucket: world.cluster.register_bucket,
                 trace: false,
                 role: Role::Client,
+                may_release: false,
             };
             let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             port.call(via, Channel::Request, envelope, request)

@@ -61,6 +61,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[u32], key: &str) {
             bucket: cluster.bucket(),
             trace: false,
             role: Role::Node,
+            may_release: false,
         };
         let port = cluster.network.port(node);
         let reply = port.call(node, Channel::Bulk, envelope, request.clone()).await;

@@ -42,6 +42,23 @@ fn is_accept(request: &Request) -> bool {
     matches!(request, Request::Replicate(_) | Request::Batch(_))
 }
 
+/// The client retries on another owner with the time that the proposer has left it.
+#[test]
+fn isolated_proposer_releases_a_write_in_time_for_another_owner() {
+    check(Mutation::HoldWhileIsolated, async || {
+        let (fixture, [a, b, _]) = StrongFixture::start().await;
+        let client = fixture.bucket.client().allowing_release();
+        let (operation, started) = (client.next_operation(), tokio::time::Instant::now());
+        fixture.cluster.isolate(a);
+        let first = client.call_as(operation, a, Request::Write(write(&once(1))), 2000).await;
+        assert_eq!(first.expect_err("it has no majority").effect, WriteEffect::Unknown);
+        let remaining_ms = 2000_u32.saturating_sub(started.elapsed().as_millis() as u32);
+        let retry = Request::Write(WriteRequest { is_retry: true, ..write(&once(1)) });
+        client.call_as(operation, b, retry, remaining_ms).await.is_ok()
+            && fixture.get(b, KEY).await.expect("up") == "1"
+    });
+}
+
 /// Only the proposer has accepted a write. A later read completes it.
 #[test]
 fn write_without_a_majority_reports_an_unknown_outcome() {

@@ -85,6 +85,7 @@ impl StrongFixture {
             bucket,
             trace: false,
             role: Role::Node,
+            may_release: false,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         call.await.expect("the peer is up").1

@@ -1,0 +1,349 @@
+//! One faulty node fails no request: an isolated node releases its requests, and the other nodes do
+//! not wait for it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use atoll_antientropy::{Kind, Operation, ReadValue};
+use atoll_node::Node;
+use atoll_paxos::ChangeCondition;
+use atoll_ring::{ClusterId, Epoch, NodeId, QuorumRequest};
+use atoll_transport::{Caller, Handler, HandlerReply};
+use atoll_wire::{
+    Envelope, ErrorCode, Failure, GetRequest, ReadRepairMode, Reply, Request, TransactRequest,
+    TransactionPart, WriteEffect, WriteRequest,
+    bucket::{Layout, Properties},
+    feed::FeedRequest,
+    row_batch::{self, BatchRow},
+    row_key,
+};
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    bucket::{TestBucket, VisibleValue, WriteParams, add, once, put, visible_value},
+    cluster::{SLOPPY, TestCluster},
+};
+
+const KEY: &str = "seat";
+
+/// The time within which an isolated node releases a request that has just arrived.
+const RELEASE_TIME: Duration = Duration::from_millis(300);
+
+/// The directions in which the links of a node are cut: outbound and inbound.
+const CUTS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
+
+fn cut(cluster: &TestCluster, node: NodeId, (outbound, inbound): (bool, bool)) {
+    for other in cluster.up().into_iter().filter(|other| *other != node) {
+        if outbound {
+            cluster.network.cut(node, other);
+        }
+        if inbound {
+            cluster.network.cut(other, node);
+        }
+    }
+}
+
+async fn start(nodes: u32, kind: Kind) -> (TestCluster, TestBucket, [NodeId; 3]) {
+    let cluster = TestCluster::start(nodes).await;
+    let bucket = TestBucket::create(&cluster, kind).await;
+    let owners = bucket.owners(KEY).try_into().expect("three owners");
+    (cluster, bucket, owners)
+}
+
+fn write(operation: &Operation) -> WriteRequest {
+    WriteRequest::new(KEY.into(), QuorumRequest::default(), operation)
+}
+
+fn get(newer_than: Option<u64>) -> Request {
+    Request::Get(GetRequest {
+        key: KEY.into(),
+        session: None,
+        quorum: QuorumRequest::default(),
+        repair: ReadRepairMode::Async,
+        newer_than,
+        max_staleness_ms: None,
+    })
+}
+
+/// Sends a request with a long timeout to an isolated node, and expects it to be released.
+async fn released(bucket: &TestBucket, via: NodeId, operation: u128, request: Request) -> Failure {
+    let (client, started) = (bucket.client().allowing_release(), Instant::now());
+    let failure = client.call_as(operation, via, request, 10_000).await.expect_err("isolated");
+    assert_eq!(failure.code, ErrorCode::Isolated, "{failure}");
+    assert!(started.elapsed() <= RELEASE_TIME, "{:?}", started.elapsed());
+    failure
+}
+
+async fn resume(
+    bucket: &TestBucket,
+    via: NodeId,
+    write: &WriteRequest,
+    failure: &Failure,
+) -> Reply {
+    let resumed = write.resumed_after(failure).expect("the write was released");
+    bucket.client().call(via, Request::Write(resumed), 750).await.expect("a quorum is up")
+}
+
+/// With only the inbound links cut, the other owners already have the write.
+#[tokio::test(start_paused = true)]
+async fn released_write_is_applied_once_however_often_it_is_resumed() {
+    for (kind, operation, expected) in [
+        (Kind::Register, put("ann"), VisibleValue::values(&["ann"])),
+        (Kind::Lww, put("ann"), VisibleValue::values(&["ann"])),
+        (Kind::Counter, once(5), VisibleValue::Number(5)),
+        (Kind::Set, add(&["ann"]), VisibleValue::elements(&["ann"])),
+    ] {
+        for directions in CUTS {
+            let (cluster, bucket, [a, b, c]) = start(5, kind).await;
+            cut(&cluster, a, directions);
+            let write = WriteRequest { returning: true, ..write(&operation) };
+            let failure = released(&bucket, a, 1 << 64, Request::Write(write.clone())).await;
+            assert_eq!(failure.effect, WriteEffect::Applied(1));
+            for via in cluster.up().into_iter().filter(|node| *node != a) {
+                let Reply::Written(stored) = resume(&bucket, via, &write, &failure).await else {
+                    panic!("not the reply to a write");
+                };
+                assert_eq!(stored.dot.0, a.0);
+                let returned = ReadValue::decode(&stored.returned.reading).expect("a value");
+                assert_eq!(VisibleValue::from_read_value(&returned), expected);
+            }
+            assert!([b, c].iter().all(|owner| bucket.state(&cluster, *owner, KEY).is_some()));
+            cluster.heal();
+            sleep(Duration::from_secs(20)).await;
+            bucket.assert_converged(&cluster, KEY, &expected).await;
+        }
+    }
+}
+
+/// A second event would reappear as a sibling when the isolated node returns.
+#[tokio::test(start_paused = true)]
+async fn context_of_a_resumed_write_replaces_the_copy_on_the_isolated_node() {
+    let (cluster, bucket, [a, b, _]) = start(3, Kind::Register).await;
+    cluster.isolate(a);
+    let failure = released(&bucket, a, 1 << 64, Request::Write(write(&put("ann")))).await;
+    let Reply::Written(stored) = resume(&bucket, b, &write(&put("ann")), &failure).await else {
+        panic!("not the reply to a write");
+    };
+    let params = WriteParams::context(&stored.context);
+    bucket.change(b, KEY, &put("ben"), &params, &SLOPPY).await.expect("two owners are up");
+    cluster.heal();
+    sleep(Duration::from_secs(20)).await;
+    bucket.assert_converged(&cluster, KEY, &VisibleValue::values(&["ben"])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn altered_or_misdirected_released_write_is_rejected() {
+    let (cluster, bucket, [a, b, _]) = start(3, Kind::Register).await;
+    let other_bucket = TestBucket::create(&cluster, Kind::Lww).await;
+    cluster.isolate(a);
+    let failure = released(&bucket, a, 1 << 64, Request::Write(write(&put("ann")))).await;
+    let resumed = write(&put("ann")).resumed_after(&failure).expect("the write was released");
+    let mut invalid = vec![
+        (&bucket, WriteRequest { key: "other".into(), ..resumed.clone() }),
+        (&other_bucket, resumed.clone()),
+    ];
+    for position in 0..resumed.operation.len() {
+        let mut altered = resumed.operation.to_vec();
+        altered[position] ^= 1;
+        for operation in [altered.into(), resumed.operation.slice(..position)] {
+            invalid.push((&bucket, WriteRequest { operation, ..resumed.clone() }));
+        }
+    }
+    for (bucket, write) in invalid {
+        let reply = bucket.client().call(b, Request::Write(write), 1000).await;
+        assert_eq!(reply.expect_err("invalid").code, ErrorCode::BadOperation);
+    }
+    assert_eq!(bucket.state(&cluster, b, KEY), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_batch_is_completed_with_all_its_rows() {
+    let cluster = TestCluster::start(3).await;
+    let layout = Layout { sorted: true, ..Layout::default() };
+    let bucket =
+        TestBucket::create_with_layout(&cluster, Kind::Counter, layout, Properties::default())
+            .await;
+    let row = |sort_key: &'static str| BatchRow {
+        sort_key: sort_key.into(),
+        context: Bytes::new(),
+        change: once(1).encode().into(),
+    };
+    let batch = WriteRequest {
+        key: row_key::batch_of(&row_key::encode(KEY.as_bytes(), b"")),
+        operation: row_batch::encode(&[row("x"), row("y")]),
+        ..write(&once(1))
+    };
+    cluster.isolate(NodeId(1));
+    let failure = released(&bucket, NodeId(1), 1 << 64, Request::Write(batch.clone())).await;
+    resume(&bucket, NodeId(2), &batch, &failure).await;
+    for sort_key in [b"x", b"y"] {
+        let Request::Get(read) = get(None) else { unreachable!() };
+        let read = GetRequest { key: row_key::encode(KEY.as_bytes(), sort_key), ..read };
+        let reply = bucket.client().call(NodeId(3), Request::Get(read), 1000).await;
+        let Ok(Reply::Found(found)) = reply else { panic!("{reply:?}") };
+        assert_eq!(visible_value(&found), VisibleValue::Number(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_and_writes_that_have_not_started_are_released_as_not_applied() {
+    let cluster = TestCluster::start(3).await;
+    let layout = Layout { feed: true, ..Layout::default() };
+    let eventual =
+        TestBucket::create_with_layout(&cluster, Kind::Register, layout, Properties::default())
+            .await;
+    let strong = TestBucket::create(&cluster, Kind::Strong).await;
+    for (bucket, request) in [
+        (&eventual, get(None)),
+        (&eventual, Request::Write(write(&Operation::Clear))),
+        (&eventual, Request::Feed(FeedRequest { limit: 10, ..FeedRequest::default() })),
+        (&strong, get(None)),
+        (&strong, get(Some(0))),
+    ] {
+        cluster.isolate(NodeId(1));
+        let failure = released(bucket, NodeId(1), 1 << 64, request).await;
+        assert_eq!((failure.effect, failure.released_write.len()), (WriteEffect::NotApplied, 0));
+        cluster.heal();
+        cluster.settle().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_strong_write_and_transaction_are_applied_once_by_the_next_owner() {
+    let part = |key: &'static str| TransactionPart {
+        key: key.into(),
+        condition: ChangeCondition::None,
+        token: 0,
+        ttl_ms: None,
+        operation: once(1).encode().into(),
+    };
+    let parts = [part(KEY), part("table")];
+    let transact =
+        |is_retry| Request::Transact(TransactRequest::new(Bytes::new(), is_retry, &parts));
+    let increment = |is_retry| Request::Write(WriteRequest { is_retry, ..write(&once(1)) });
+    for [first, retry] in [[false, true].map(increment), [false, true].map(transact)] {
+        for directions in CUTS {
+            let (cluster, bucket, [a, b, _]) = start(3, Kind::Strong).await;
+            bucket.client().call(a, increment(false), 1000).await.expect("all owners are up");
+            cut(&cluster, a, directions);
+            let failure = released(&bucket, a, 1 << 64, first.clone()).await;
+            assert_eq!(failure.effect, WriteEffect::Unknown);
+            bucket.client().call_as(1 << 64, b, retry.clone(), 750).await.expect("a majority");
+            cluster.heal();
+            cluster.settle().await;
+            let reply = bucket.client().call(a, get(None), 1000).await;
+            let Ok(Reply::Found(found)) = reply else { panic!("{reply:?}") };
+            assert_eq!(visible_value(&found), VisibleValue::values(&["2"]));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_reaches_one_peer_or_has_slow_links_keeps_its_requests() {
+    let (cluster, bucket, [a, b, c]) = start(3, Kind::Register).await;
+    let client = bucket.client().allowing_release();
+    cluster.network.cut(a, b);
+    for delay_ms in [0, 400] {
+        cluster.network.set_delay(a, c, Duration::from_millis(delay_ms));
+        for request in [Request::Write(write(&put("ann"))), get(None)] {
+            let started = Instant::now();
+            client.call(a, request, 60_000).await.expect("two owners are connected");
+            assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_watch_is_released_when_its_node_becomes_isolated() {
+    let (cluster, bucket, [a, ..]) = start(3, Kind::Strong).await;
+    let client = bucket.client().allowing_release();
+    let watch = tokio::spawn(async move { client.call(a, get(Some(0)), 10_000).await });
+    sleep(Duration::from_secs(3)).await;
+    cluster.isolate(a);
+    let isolated_at = Instant::now();
+    assert_eq!(watch.await.expect("no panic").expect_err("isolated").code, ErrorCode::Isolated);
+    assert!(isolated_at.elapsed() < Duration::from_secs(1));
+}
+
+/// The owner learns of changes by accepting them, and otherwise polls only every ten seconds.
+#[tokio::test(start_paused = true)]
+async fn watch_on_an_owner_that_the_proposer_cannot_reach_sees_a_change() {
+    let (cluster, bucket, [a, b, _]) = start(3, Kind::Strong).await;
+    let client = bucket.client().clone();
+    let watch = tokio::spawn(async move { client.call(b, get(Some(0)), 10_000).await });
+    sleep(Duration::from_millis(1100)).await;
+    cluster.network.cut(a, b);
+    let started = Instant::now();
+    bucket.client().call(a, Request::Write(write(&put("ann"))), 1000).await.expect("a majority");
+    let Ok(Ok(Reply::Found(found))) = watch.await else { panic!("the watch failed") };
+    assert_eq!(visible_value(&found), VisibleValue::values(&["ann"]));
+    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn round_is_repeated_if_one_owner_is_overloaded_and_another_has_just_failed() {
+    let (cluster, bucket, [a, b, c]) = start(3, Kind::Strong).await;
+    let put = |value| bucket.client().call(a, Request::Write(write(&put(value))), 1000);
+    put("ann").await.expect("all owners are up");
+    cluster.settle().await;
+    let node = cluster.node(b).clone();
+    cluster.network.plug(Arc::new(OverloadedOnce { node, has_refused: AtomicBool::new(false) }));
+    cluster.isolate(c);
+    put("ben").await.expect("two owners are up");
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_round_of_a_node_that_is_no_owner_avoids_an_owner_that_has_just_failed() {
+    for failed in 0..3 {
+        let (cluster, bucket, owners) = start(4, Kind::Strong).await;
+        let outsider = cluster.up().into_iter().find(|node| !owners.contains(node));
+        let write = WriteRequest { ttl_ms: Some(1000), ..write(&put("ann")) };
+        bucket.client().call(owners[0], Request::Write(write), 1000).await.expect("all are up");
+        cluster.settle().await;
+        cluster.isolate(owners[failed]);
+        let reply = bucket.client().call(outsider.expect("four nodes"), get(None), 1000).await;
+        let Ok(Reply::Found(found)) = reply else { panic!("{reply:?}") };
+        assert_eq!(visible_value(&found), VisibleValue::values(&[]));
+    }
+}
+
+/// A node that refuses the first accept request as overloaded.
+struct OverloadedOnce {
+    node: Arc<Node>,
+    has_refused: AtomicBool,
+}
+
+impl Handler for OverloadedOnce {
+    fn node(&self) -> NodeId {
+        Handler::node(&*self.node)
+    }
+
+    fn cluster(&self) -> ClusterId {
+        Handler::cluster(&*self.node)
+    }
+
+    fn epoch(&self) -> Epoch {
+        Handler::epoch(&*self.node)
+    }
+
+    fn handle(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+    ) -> HandlerReply {
+        if matches!(request, Request::Replicate(_))
+            && !self.has_refused.swap(true, Ordering::Relaxed)
+        {
+            let failure = Failure::refused(ErrorCode::Overloaded, "the commit queue is full");
+            return HandlerReply::Ready(Reply::Failed(Box::new(failure)));
+        }
+        self.node.clone().handle(caller, envelope, request)
+    }
+}
