@@ -20,7 +20,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive};
 
-use atoll_wire::limits::ROWS_MAX;
+use atoll_wire::{limits::ROWS_MAX, row_key::LOG_TRIM_POINT};
 use bytes::Bytes;
 
 pub(crate) use self::append::AppendGroups;
@@ -39,7 +39,7 @@ const BATCH_SIZE: u64 = 100;
 // The sort keys of the control rows. Their prefix is reserved, so that they do not collide with an
 // application's rows. The row `END` also identifies its key as a log.
 const END: &str = "atoll/log/end";
-const FIRST: &str = "atoll/log/first";
+const FIRST: &str = LOG_TRIM_POINT;
 const GAPS: &str = "atoll/log/gaps";
 const HIGH: &str = "atoll/log/high";
 const OPERATION_PREFIX: &str = "atoll/log/op-";

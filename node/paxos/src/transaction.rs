@@ -162,6 +162,22 @@ impl RegisterRecord {
         self
     }
 
+    /// Returns true if this successor of `old` adds no data. An intent that keeps, shortens or
+    /// deletes the value does not count as data, because it is a step of a removal.
+    #[must_use]
+    pub fn adds_no_data(&self, old: RegisterRecord) -> bool {
+        let shrinks = |new: &Option<Bytes>, old: &Option<Bytes>| {
+            new.is_none() || new.as_ref().map(Bytes::len) < old.as_ref().map(Bytes::len)
+        };
+        if let Some(intent) = self.intent() {
+            return intent.value.as_ref().is_none_or(|(new, _)| shrinks(new, &self.value))
+                || old.intent() == Some(intent);
+        }
+        shrinks(&self.value, &old.value)
+            || self.revision == old.revision
+            || self.revision == old.with_intent_applied().revision
+    }
+
     /// Returns the transactions committed here that may still have intents on other keys.
     #[must_use]
     pub fn committed(&self) -> &[CommittedTransaction] {

@@ -99,7 +99,7 @@ impl PlannedWrite<'_> {
                 if fallback == coordinator.cluster.id {
                     let Some(owner) = local_slot else { continue };
                     if let Err(failure) =
-                        coordinator.replica.check_change_allowed(change.operation.only_removes())
+                        coordinator.replica.check_change_allowed(change.frees_space())
                     {
                         attempts.refused(failure);
                     } else if !coordinator.replica.hints.has_capacity(owner, change.bytes()) {

@@ -266,7 +266,7 @@ impl PlannedWrite<'_> {
         self.coordinator.replica.buckets.active(self.route.bucket)?; // Nor for a dropped bucket.
         // If only other replicas stored the event, this node's next event after a clean shutdown
         // could cover and thereby erase it.
-        self.coordinator.replica.check_change_allowed(self.change.operation.only_removes())
+        self.coordinator.replica.check_change_allowed(self.change.frees_space())
     }
 
     /// Checks the user's quota for the sessions that this change would add to a nearly full

@@ -29,6 +29,7 @@ use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
     limits::{OPERATION_TAIL_BYTES_MAX, TTL_MS_MAX},
+    row_key,
 };
 use bytes::Bytes;
 
@@ -117,6 +118,13 @@ impl PendingWrite {
             expiry => expiry,
         };
         Ok(PendingWrite { request, operation, expiry, expired_by_ms: None, rows: Vec::new() })
+    }
+
+    /// Returns true if the change only removes data or moves a trim point, as a full disk allows.
+    pub(crate) fn frees_space(&self) -> bool {
+        let WriteRequest { key, operation, .. } = &self.request;
+        self.operation.only_removes()
+            || (row_key::is_trim_point(key) && operation.len() <= row_key::TRIM_POINT_BYTES_MAX)
     }
 
     /// Returns the approximate size of a state that contains only this change.
@@ -327,7 +335,7 @@ impl<'a> PlannedWrite<'a> {
     /// Checks that this node can accept the write: it has disk space and, if the operation uses
     /// timestamps, knows the cluster time.
     fn check_local_acceptance(&self) -> Result<(), Failure> {
-        let (coordinator, operation) = (self.coordinator, &self.change.operation);
+        let coordinator = self.coordinator;
         let is_expiry = self.change.expired_by_ms.is_some();
         let uses_clock = self.change.rows.iter().chain([self.change]).any(|change| {
             change.operation.depends_on_clock(self.route.kind) || change.expiry != ExpiryRule::Keep
@@ -335,7 +343,7 @@ impl<'a> PlannedWrite<'a> {
         if uses_clock && !is_expiry {
             coordinator.cluster.time.now_ms()?;
         }
-        coordinator.replica.check_change_allowed(operation.only_removes())
+        coordinator.replica.check_change_allowed(self.change.frees_space())
     }
 
     /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts

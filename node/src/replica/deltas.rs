@@ -24,6 +24,11 @@ pub(crate) struct Deltas {
     pub(crate) is_batch: bool,
 }
 
+/// Returns true if a full disk accepts this state of a row: a tombstone or a trim point.
+pub(super) fn is_removal(row: &[u8], state: &CrdtState) -> bool {
+    state.is_tombstone() || row_key::is_trim_point(row)
+}
+
 /// Returns true if a request with this key carries a batch.
 pub(crate) fn is_batch(bucket: BucketId, key: &[u8]) -> bool {
     bucket.is_sorted() && row_key::is_batch(key)
@@ -70,7 +75,7 @@ impl Deltas {
 
     /// Returns true if the write adds no data, so that a nearly full disk accepts it.
     pub(crate) fn only_removes(&self) -> bool {
-        self.rows.iter().all(|(_, state)| state.is_tombstone())
+        self.rows.iter().all(|(row, state)| is_removal(row, state))
     }
 
     pub(crate) fn row_keys(&self) -> Vec<Bytes> {

@@ -5,7 +5,9 @@ use atoll_wire::{AckLevel, ErrorCode, Failure};
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, PriorCopy, buckets, change_log, fence, read, read_prior,
+    LocalReplica, PriorCopy, buckets, change_log,
+    deltas::is_removal,
+    fence, read, read_prior,
     record_writes::{RecordWrites, record_writes, removal_writes},
     storage_failure,
     strong::owner,
@@ -77,7 +79,7 @@ fn join_with_watermark(
         );
     }
     let incoming = incoming.state;
-    let (only_removes, delta) = (incoming.is_tombstone(), replica.changes.digest_of(&incoming));
+    let (only_removes, delta) = (is_removal(row, &incoming), replica.changes.digest_of(&incoming));
     let local =
         read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|local| match local {
             // The sender may delete its copy after this acknowledgement, so verify the record by
@@ -130,7 +132,7 @@ fn join_across_watermarks(
             replica.count_collected();
         }
     } else if joined != local {
-        replica.check_change_allowed(joined.is_tombstone())?;
+        replica.check_change_allowed(is_removal(row, &joined))?;
         return Ok(store(replica, row, note.as_ref(), before, &joined, None, ack));
     }
     Ok(replica.disk.all_queued(ack))

@@ -13,6 +13,9 @@
 //!             free ≥ reserve × 1.25
 //! ```
 //!
+//! A removal from a strong key can rewrite a large value, whose old copy is reclaimed only later.
+//! Such *rewrites* may use half of the space that was free when the node became read-only.
+//!
 //! Free space is checked every [`POLL_INTERVAL`], and sooner during a burst of writes: see
 //! [`REFRESH_DIVISOR`].
 
@@ -53,6 +56,9 @@ const WRITE_AMPLIFICATION: u64 = 2;
 /// the rest for the engine. Each check counts queued, unwritten bytes as used.
 const REFRESH_DIVISOR: u64 = 8;
 
+/// The size up to which a rewrite counts like a tombstone, which is never rejected.
+const SMALL_REWRITE_BYTES: usize = 4 << 10;
+
 /// Number of checks between requests to the engine to reclaim deleted data.
 const RECLAIM_EVERY: u64 = 10;
 
@@ -67,6 +73,8 @@ struct DiskUsage {
     capacity: Option<DiskCapacity>,
     /// The reason that the node is read-only, if it is.
     read_only: Option<String>,
+    /// The free bytes below which the read-only node rejects rewrites.
+    rewrite_floor_bytes: u64,
     /// True if data was deleted and its space has not been reclaimed since.
     has_unreclaimed_space: bool,
     /// The total bytes queued since startup, as of the last check.
@@ -108,6 +116,12 @@ impl DiskSpace {
         }
     }
 
+    /// Returns true if the reserve has room for a removal that rewrites a value of this size.
+    pub(crate) fn has_room_for_rewrite(&self, bytes: usize) -> bool {
+        let floor_bytes = self.usage.read().rewrite_floor_bytes;
+        bytes <= SMALL_REWRITE_BYTES || self.free_bytes() >= floor_bytes
+    }
+
     /// Records a deletion, whose space must be reclaimed explicitly if the disk is full.
     pub(crate) fn record_removal(&self) {
         self.usage.write().has_unreclaimed_space = true;
@@ -146,6 +160,7 @@ impl DiskSpace {
         match (&usage.read_only, &read_only) {
             (None, Some(reason)) => {
                 tracing::warn!(reason, "disk is nearly full; the node is read-only");
+                usage.rewrite_floor_bytes = left.map_or(0, |left| left.free_bytes / 2);
                 usage.has_unreclaimed_space = true; // Earlier overwrites may also have left reclaimable space.
             }
             (Some(_), None) => tracing::info!("disk space recovered; accepting writes again"),

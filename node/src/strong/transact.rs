@@ -30,7 +30,6 @@ use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     replica::{
-        LocalReplica,
         route::KeyRoute,
         strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
@@ -85,7 +84,7 @@ async fn try_transact(
             format!("the transaction is malformed or has more than {TRANSACTION_KEYS_MAX} keys");
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
-    validate(&strong.replica, &parts, ctx)?;
+    validate(strong, &parts, ctx).await?;
     let operation_id = ctx.operation.to_be_bytes();
     let id = blake3::Hasher::new().update(&operation_id).update(&request.parts).finalize();
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
@@ -207,11 +206,12 @@ fn is_forgotten(failure: &Failure) -> bool {
 }
 
 /// Validates a transaction before any of its steps run.
-fn validate(
-    replica: &LocalReplica,
+async fn validate(
+    strong: &Arc<StrongCoordinator>,
     parts: &[TransactionPart],
     ctx: RequestContext,
 ) -> Result<(), Failure> {
+    let replica = &strong.replica;
     let refuse = |code, detail: String| Err(Failure::refused(code, detail));
     if !is_strong(replica, ctx.bucket) {
         let detail = "transactions require a strong bucket; in other buckets each key is written \
@@ -243,10 +243,11 @@ fn validate(
             return refuse(ErrorCode::BadOperation, detail);
         }
         let route = KeyRoute::new(replica, ctx.bucket, part.key.clone())?;
-        write::decode_change(replica, &route, &part.operation, part.ttl_ms)
+        let (change, _) = write::decode_change(replica, &route, &part.operation, part.ttl_ms)
             .map_err(|failure| with_key(&part.key, failure))?;
+        write::check_space(strong, &part.key, part.condition, &change, ctx).await?;
     }
-    replica.check_change_allowed(false)
+    Ok(())
 }
 
 impl TransactionHandle {

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use super::{
     StrongCoordinator, expiry, intents,
     proposer::{self, RoundDecision},
-    reject_quorum_options, transact,
+    read, reject_quorum_options, transact,
 };
 use crate::{
     cluster::Cluster,
@@ -36,7 +36,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::{KeyRoute, check_value},
-        strong::{is_strong, steps::PaxosCounters},
+        strong::{is_strong, owner::supports_removals, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
 };
@@ -89,6 +89,7 @@ pub(super) async fn write(
 ) -> Result<Reply, Failure> {
     let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
+    check_space(strong, &route.key, proposal.condition, &proposal.change, ctx).await?;
     let hops = request.write.hops.saturating_add(1);
     request.write.hops = hops;
     let yields = request.yields && request.phase != TransactionPhase::Standalone;
@@ -218,9 +219,6 @@ fn build_proposal(
     {
         expiry = ValueExpiry::KeepOr(end_ms);
     }
-    if matches!(phase, TransactionPhase::Prepare { .. } | TransactionPhase::Commit { .. }) {
-        replica.check_change_allowed(false)?;
-    }
     if *phase != TransactionPhase::Standalone {
         let phase = phase.clone();
         return Ok(ProposalRequest {
@@ -233,13 +231,43 @@ fn build_proposal(
             phase,
         });
     }
-    replica.check_change_allowed(matches!(change, ValueChange::Delete))?;
     let since = match mutation::is_on(Mutation::RaiseSince) && !write.is_retry {
         true => replica.paxos.highest_step(),
         false => PaxosCounters::step_from_token(&replica.cluster, write.context.clone())?,
     };
     let id = ProposalRequest::id(ctx.operation, condition, token, &change);
     Ok(ProposalRequest { token, expiry, ..ProposalRequest::new(id, since, condition, change) })
+}
+
+/// Rejects a change that adds data if this node's disk is full. A compare-and-set that shortens the
+/// value adds none, and is the way in which clients remove a part of a value.
+pub(super) async fn check_space(
+    strong: &Arc<StrongCoordinator>,
+    key: &Bytes,
+    condition: ChangeCondition,
+    change: &ValueChange,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    let is_removal = match change {
+        ValueChange::Delete | ValueChange::Keep => true,
+        ValueChange::Put(value) => supports_removals(key, value.len()),
+        ValueChange::Add(_) => false,
+    };
+    let Err(refusal) = strong.replica.check_change_allowed(is_removal) else { return Ok(()) };
+    if refusal.code == ErrorCode::ReadOnly
+        && let (ValueChange::Put(new), ChangeCondition::Revision(expected)) = (change, condition)
+        && let Ok(agreed) = Box::pin(read::agreed_record(strong, key.clone(), ctx)).await
+    {
+        let mut old = agreed.record()?;
+        if old.revision < expected {
+            old = old.with_intent_applied();
+        }
+        // With an outdated revision, the request only learns that it has failed or was applied.
+        if expected < old.revision || old.value.is_some_and(|old| new.len() < old.len()) {
+            return Ok(());
+        }
+    }
+    Err(refusal)
 }
 
 /// Decodes an operation into the change that it makes to a strong key, and the expiry of the new

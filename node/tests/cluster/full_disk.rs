@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use atoll_antientropy::{FieldChange, Kind, MapField, Operation};
 use atoll_node::storage::{DiskCapacity, Keyspace, RowWrite, Store as _};
+use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
 use atoll_wire::{
     BucketChange, ErrorCode, Failure, RegistryChange, ReplicaOutcome, Reply, Request, WriteEffect,
@@ -16,6 +17,8 @@ use tokio::time::Instant;
 use crate::{
     bucket::{TestBucket, VisibleValue, WriteParams, add, put, remove, update},
     cluster::{DEFAULT, RequestOptions, TestCluster, blind, incompressible_text, r, values, w},
+    strong::{self, N, StrongBucket},
+    transactions::{part, text},
 };
 
 const MIB: u64 = 1 << 20;
@@ -161,6 +164,81 @@ async fn deletes_succeed_on_full_disks() {
     };
     let dropped = cluster.client().call(via, Request::BucketChange(dropped), 1000).await;
     assert!(matches!(dropped, Ok(Reply::BucketChanged(_))), "{dropped:?}");
+}
+
+/// A transaction may delete, check and shorten values. One part that adds data rejects all of it.
+#[tokio::test(start_paused = true)]
+async fn transaction_commits_on_full_disks_unless_it_adds_data() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let mut conditions = Vec::new();
+    for key in ["a", "b", "c", "d"] {
+        let (revision, _) = bucket.apply(N[0], key, strong::put("value")).await;
+        conditions.push(ChangeCondition::Revision(revision));
+    }
+    let context = bucket.change(N[0], "e", strong::put("")).await.expect("not full").context;
+    fill_all(&cluster).await;
+    let transact = async |value| {
+        let parts = [
+            part("a", conditions[0], None),
+            part("b", conditions[1], Some(Operation::Clear)),
+            part("c", conditions[2], text(value)),
+            part("d", ChangeCondition::None, Some(Operation::Clear)),
+        ];
+        bucket.transact_as(bucket.0.client().next_operation(), context.clone(), N[1], &parts).await
+    };
+
+    let failure = transact("longer").await.expect_err("it adds a byte");
+    assert_eq!((failure.code, failure.effect), (ErrorCode::ReadOnly, WriteEffect::NotApplied));
+    bucket.assert_value(N[2], "b", "value").await;
+    transact("val").await.expect("it only removes data");
+    cluster.settle().await;
+    for (key, expected) in [("a", Some("value")), ("b", None), ("c", Some("val")), ("d", None)] {
+        assert_eq!(bucket.get(N[2], key).await.expect("a read").1.as_deref(), expected, "{key}");
+    }
+}
+
+/// Disks rarely fill at the same time, so the first one lacks the values that are then removed.
+#[tokio::test(start_paused = true)]
+async fn strong_values_shrink_whichever_owner_was_full_first() {
+    for first in &N[..3] {
+        let cluster = TestCluster::start(3).await;
+        let bucket = StrongBucket::create(&cluster).await;
+        cluster.store(*first).set_capacity(large_disk(GIB));
+        wait_for_space_check().await;
+        let writable = if *first == N[0] { N[1] } else { N[0] };
+        let (mut revision, _) = bucket.apply(writable, "k", strong::put("four")).await;
+        fill_all(&cluster).await;
+        for (via, value) in N.into_iter().zip(["333", "22", "1"]) {
+            let shorter = strong::put(value).only_if(ChangeCondition::Revision(revision));
+            (revision, _) = bucket.apply(via, "k", shorter).await;
+            bucket.assert_value(via, "k", value).await;
+        }
+    }
+}
+
+/// Each shortened value is a new copy on the disk, which the in-memory store never reclaims.
+#[tokio::test(start_paused = true)]
+async fn rewrites_leave_a_part_of_the_reserve_for_deletes() {
+    let cluster = TestCluster::start(1).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let (value, reserve) = (incompressible_text(256 << 10), 16 * MIB);
+    let (mut revision, _) = bucket.apply(N[0], "k", strong::put(&value)).await;
+    let store = cluster.store(N[0]);
+    store.set_capacity(Some(DiskCapacity { free_bytes: reserve - 1, total_bytes: 20 * reserve }));
+    wait_for_space_check().await;
+    let mut removed = 0;
+    let failure = loop {
+        let shorter = strong::put(&value[removed + 1..]);
+        match bucket.change(N[0], "k", shorter.only_if(ChangeCondition::Revision(revision))).await {
+            Ok(written) => revision = written.receipt.consensus.expect("a strong write").revision,
+            Err(failure) => break failure,
+        }
+        removed += 1;
+        assert!(store.capacity().expect("set").free_bytes > reserve / 4, "after {removed} writes");
+    };
+    assert!(removed > 10 && failure.code == ErrorCode::ReadOnly, "{removed} writes: {failure}");
+    bucket.apply(N[0], "k", strong::unconditional(Operation::Clear)).await;
 }
 
 /// Internal writes continue, so a hint is delivered and then removed from the disk.

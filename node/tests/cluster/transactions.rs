@@ -33,7 +33,7 @@ pub(crate) fn part(
     }
 }
 
-fn text(value: &str) -> Option<Operation> {
+pub(crate) fn text(value: &str) -> Option<Operation> {
     Some(Operation::Put { value: Bytes::copy_from_slice(value.as_bytes()), expires_ms: None })
 }
 
@@ -53,7 +53,7 @@ impl StrongBucket {
         self.transact_as(operation_id, context, via, parts).await
     }
 
-    async fn transact_as(
+    pub(crate) async fn transact_as(
         &self,
         operation_id: u128,
         context: Bytes,

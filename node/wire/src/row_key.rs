@@ -20,6 +20,23 @@ const ROW: [u8; 2] = [0, 1];
 const BATCH: [u8; 2] = [0, 2];
 const ESCAPED_ZERO: u8 = 0xff;
 
+/// The sort key of the row that holds the first retained offset of a log.
+pub const LOG_TRIM_POINT: &str = "atoll/log/first";
+
+/// The sort key of the row that holds the first retained generation of a Redis collection.
+pub const COLLECTION_TRIM_POINT: &str = "atoll/generation";
+
+/// The size up to which the change of a trim point counts as a removal.
+pub const TRIM_POINT_BYTES_MAX: usize = 128;
+
+/// Returns true if the name ends in the sort key of a *trim point*. Such a row hides other rows of
+/// its key before they are deleted, so a node whose disk is full must accept it.
+pub fn is_trim_point(name: &[u8]) -> bool {
+    [LOG_TRIM_POINT, COLLECTION_TRIM_POINT].iter().any(|sort_key| {
+        name.strip_suffix(sort_key.as_bytes()).is_some_and(|key| key.ends_with(&ROW))
+    })
+}
+
 /// Returns the record key of a row. With an empty sort key, it is a prefix of all rows of the key.
 pub fn encode(key: &[u8], sort_key: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(key.len() + ROW.len() + sort_key.len());

@@ -6,7 +6,7 @@
 use atoll_antientropy::{CausalPart, CrdtState, WatermarkedState};
 use atoll_paxos::{Acceptor, Ballot, Stamped as _};
 use atoll_ring::Partition;
-use atoll_wire::{AckLevel, ErrorCode, Failure, RecoveryStatus};
+use atoll_wire::{AckLevel, ErrorCode, Failure, RESERVED_KEY_PREFIX, RecoveryStatus, row_key};
 use bytes::Bytes;
 
 use super::{StrongState, horizon};
@@ -86,14 +86,15 @@ fn accept_or_copy(
 ) -> Result<AcceptOutcome, Failure> {
     let record = StrongState(incoming.state.clone());
     check_ownership(replica, row)?;
-    // Accepting a copy stores it again, so its value must be read.
+    // Accepting a copy stores it again, and a full disk compares sizes, so both need the value.
     let mut local = read_prior(replica, row, |part| part.for_join(&record.0));
     let is_copy = matches!(local, Ok(Some(PriorCopy { note: Some(LocalNote::Copied(_)), .. })));
-    if is_copy {
+    if is_copy || replica.disk_space.check().is_err() {
         local = read_prior(replica, row, |_| None);
     }
     let (summary, mut acceptor) =
         build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
+    let space = check_space(replica, row, acceptor.record(), &record);
     let watermark = watermark_of(replica, row);
     let (own_horizon, sender_horizon) =
         (horizon::from_watermark(&watermark.current), horizon::from_watermark(&incoming.watermark));
@@ -133,8 +134,32 @@ fn accept_or_copy(
     if position(&acceptor) == before && summary.is_some() {
         return Ok(AcceptOutcome::Accepted(replica.disk.all_queued(ack)));
     }
-    replica.check_change_allowed(record.0.is_tombstone())?;
+    space?;
     Ok(AcceptOutcome::Accepted(store(replica, row, summary, &acceptor, ack)))
+}
+
+/// Checks that the disk has room for the record `new`, which a full disk has if it adds no data.
+fn check_space(
+    replica: &LocalReplica,
+    row: &Bytes,
+    old: &StrongState,
+    new: &StrongState,
+) -> Result<(), Failure> {
+    if replica.check_writable().is_ok() {
+        return Ok(());
+    }
+    let (new, (_, key)) = (new.record()?, rows::bucket_and_key(row).expect("a data row key"));
+    let bytes = new.value.as_ref().map_or(0, Bytes::len);
+    let is_removal =
+        supports_removals(&key, bytes) || new.adds_no_data(old.record().unwrap_or_default());
+    replica.check_change_allowed(is_removal && replica.disk_space.has_room_for_rewrite(bytes))
+}
+
+/// Returns true if removals write values of this size to the key: it is the trim point of a log, or
+/// it records operation IDs, which expire.
+pub(crate) fn supports_removals(key: &[u8], value_bytes: usize) -> bool {
+    key.starts_with(RESERVED_KEY_PREFIX)
+        || (row_key::is_trim_point(key) && value_bytes <= row_key::TRIM_POINT_BYTES_MAX)
 }
 
 /// Returns true if an owner with this state has accepted nothing, or has collected the key.
@@ -151,7 +176,7 @@ pub(crate) fn accept_own(
     acceptor: &mut Acceptor<StrongState>,
     record: &StrongState,
 ) -> Result<CommitTicket, Failure> {
-    replica.check_change_allowed(record.0.is_tombstone())?;
+    check_space(replica, row, acceptor.record(), record)?;
     if acceptor.accept(record).is_err() {
         acceptor.copy(record); // Reachable only with a mutation: the promise was just checked.
     }
