@@ -58,7 +58,7 @@ pub struct ServeArgs {
     redis: Option<SocketAddr>,
 
     /// Comma-separated buckets to serve as Redis databases 0, 1, ...; `redis` (strong) and
-    /// `redis-large` (eventually consistent, for collections above 1,000 elements) are created if
+    /// `redis-large` (eventually consistent, for collections of more than 1 MiB) are created if
     /// they do not exist [default: redis] [env: ATOLL_REDIS_DATABASES]
     #[arg(long, value_name = "BUCKETS", value_delimiter = ',')]
     databases: Option<Vec<String>>,

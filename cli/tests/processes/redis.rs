@@ -1,6 +1,7 @@
 //! Tests of the Redis gateway over a raw socket. `.ci/redis` compares its commands with a real
 //! Redis.
 
+mod full_disk;
 mod rows;
 mod scripts;
 mod strong;
@@ -268,15 +269,11 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
         ("SRANDMEMBER s -9999999999", "-ERR ATOLL at most…"),
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),
-        (
-            &format!("SADD s{many}"),
-            "-ERR ATOLL a key can hold at most 1000 elements in this database: for larger \
-             collections, start the gateway with `--databases redis-large`…",
-        ),
+        (&format!("SADD s{many}"), ":1001"),
         (&format!("WATCH{many}"), "-ERR ATOLL at most 100 keys can be watched…"),
         // the commands share a round, and only the one that is at fault fails
         ("SET k small", "+OK"),
-        (&format!("HSET hash field {large}"), "-ERR ATOLL the value has…"),
+        (&format!("HSET hash field {large}"), "-ERR ATOLL the collection would have 1048…"),
         ("GET k", "small"),
     ]);
     for (mut client, line, reason) in [
@@ -425,6 +422,17 @@ fn create_map_database(testnet: &ProcessTestnet, name: &str) {
     with_client(testnet, async |client| {
         client.create_bucket(creation, &options).await.expect(name)
     });
+}
+
+/// Repeats the text with each of the numbers in place of `#`.
+fn repeat(text: &str, numbers: std::ops::Range<u32>) -> String {
+    numbers.map(|number| text.replace('#', &number.to_string())).collect()
+}
+
+/// Returns true if nothing remains of a large collection but a trim point that the nodes expire.
+fn is_purged(testnet: &ProcessTestnet, bucket: &str, key: &str) -> bool {
+    let rows = stored_rows(testnet, bucket, key);
+    matches!(&rows[..], [row] if row.sort_key == "atoll/generation" && row.expires_ms.is_some())
 }
 
 fn stored_keys(testnet: &ProcessTestnet, bucket: &str) -> String {

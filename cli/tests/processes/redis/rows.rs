@@ -1,10 +1,13 @@
 //! Tests of `map` databases, which store the elements of collections as rows.
 
-use std::{collections::BTreeSet, ops::Range, thread};
+use std::{collections::BTreeSet, thread};
 
 use rand::{SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
-use super::{RedisGatewayProcess, RedisTestClient, create_map_database, stored_keys};
+use super::{
+    RedisGatewayProcess, RedisTestClient, create_map_database, is_purged, repeat, stored_keys,
+    stored_rows,
+};
 use crate::testnet::{ProcessTestnet, until};
 
 /// A strong database loads whole values, so a difference reveals a wrong selection of rows.
@@ -74,7 +77,8 @@ fn collection_of_several_pages_is_read_in_parts_and_listed_once() {
     assert_eq!(BTreeSet::from_iter(scan(&mut client, "SCAN #", "1")).len(), 81);
     client.check(&[("ZREMRANGEBYRANK z 0 -1051", ":1050"), ("ZRANGE z 0 0", "*1 m1050")]);
     client.check(&[("FLUSHDB", "+OK"), ("RANDOMKEY", "$-1")]);
-    assert_eq!(stored_keys(&testnet, "redis-large"), "");
+    assert_eq!(stored_keys(&testnet, "redis-large"), "z");
+    assert!(is_purged(&testnet, "redis-large", "z"));
 }
 
 #[test]
@@ -93,6 +97,101 @@ fn concurrent_writers_of_an_expired_large_set_keep_only_their_own_members() {
     client.check(&[("SMEMBERS purged", "*3 a b old7"), ("TTL purged", ":-1")]);
 }
 
+/// Regression test: the first write deleted all expired elements. Here it cannot, because a purge
+/// needs two owners and only one is running.
+#[test]
+fn write_after_a_large_collection_expired_leaves_its_elements_to_a_purge() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 19_710, 4);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let mut client = gateway.client();
+    // The key, its type, the first write and its reply, and a read and its reply.
+    let cases = [
+        ("a", "SADD", "SADD a m7", ":1", "SMEMBERS a", "*1 m7"),
+        ("b", "ZADD", "ZADD b 5 m7", ":1", "ZRANGE b 0 -1 WITHSCORES", "*2 m7 5"),
+        ("c", "HSET", "HINCRBY c 7 2", ":2", "HGETALL c", "*2 7 2"),
+        ("d", "SADD", "HSET d f v", ":1", "HLEN d", ":1"),
+        ("e", "HSET", "INCR e", ":1", "GET e", "1"),
+        ("f", "SADD", "DEL f", ":0", "EXISTS f", ":0"),
+    ];
+    client.check(&[("ATOLL.USE w all timeout 30s", "+OK")]);
+    for (key, command, ..) in cases {
+        let elements = repeat(if command == "SADD" { " m#" } else { " # m#" }, 0..1000);
+        client.check(&[(&format!("{command} {key}{elements}"), ":1000")]);
+        client.check(&[(&format!("PEXPIRE {key} 1"), ":1")]);
+    }
+    until("the keys have expired", || client.command("DBSIZE") == ":0");
+    testnet.ok(&["testnet", "kill", "n2"]);
+    testnet.ok(&["testnet", "kill", "n3"]);
+    client.check(&[("ATOLL.USE via n1 r 1 w 1 timeout 30s", "+OK")]);
+    for (_, _, write, written, read, expected) in cases {
+        client.check(&[(write, written), (read, expected)]);
+    }
+    testnet.ok(&["testnet", "start", "n2"]);
+    testnet.ok(&["testnet", "start", "n3"]);
+    testnet.until_healthy();
+    let _sweeper = RedisGatewayProcess::serve(&testnet, "map");
+    for (key, _, _, _, read, expected) in cases {
+        until("the old elements are deleted", || stored_rows(&testnet, "map", key).len() <= 2);
+        client.check(&[(read, expected)]);
+    }
+    client.check(&[("DEL a b c d e", ":5"), ("DBSIZE", ":0")]);
+}
+
+/// No sweep runs during the test, so the writes must start the purges.
+#[test]
+fn key_can_hold_one_large_collection_after_another() {
+    let testnet = ProcessTestnet::shared(1);
+    create_map_database(testnet, "reused");
+    let gateway = RedisGatewayProcess::serve(testnet, "reused");
+    let mut client = gateway.client();
+    for (round, ending) in ["PEXPIRE k 1", "DEL k", "PEXPIRE k 1"].into_iter().enumerate() {
+        let members = repeat(&format!(" # {round}-#"), 0..1000);
+        client.check(&[
+            (&format!("ZADD k{members}"), ":1000"),
+            ("TTL k", ":-1"),
+            ("EXPIRE k 9999", ":1"),
+            ("PERSIST k", ":1"),
+            ("ZCARD k", ":1000"),
+            ("ZRANGE k 0 1", &format!("*2 {round}-0 {round}-1")),
+            (ending, ":1"),
+        ]);
+        until("the key has ended", || client.command("EXISTS k") == ":0");
+    }
+    client.check(&[("SET k text EX 9999", "+OK"), ("DEL k", ":1"), ("ZCARD k", ":0")]);
+    until("the elements are deleted", || is_purged(testnet, "reused", "k"));
+}
+
+/// The nodes expire the rows of such a set. The next collection must not be stored among their
+/// tombstones, and the copy of the deadline that ensures this must follow PERSIST.
+#[test]
+fn deadline_of_a_set_that_grows_large_is_copied_to_its_trim_point() {
+    let testnet = ProcessTestnet::shared(1);
+    create_map_database(testnet, "grown");
+    let gateway = RedisGatewayProcess::serve(testnet, "grown");
+    let mut client = gateway.client();
+    for key in ["kept", "ended"] {
+        let members = format!("SADD {key}{}", repeat(" #", 0..1000));
+        client.check(&[(&format!("SADD {key} a"), ":1"), (&format!("EXPIRE {key} 9999"), ":1")]);
+        client.check(&[(&members, ":1000"), (&format!("TTL {key}"), ":9…")]);
+    }
+    client.check(&[("PERSIST kept", ":1"), ("TTL kept", ":-1"), ("SCARD kept", ":1001")]);
+    assert!(stored_rows(testnet, "grown", "kept").iter().all(|row| row.sort_key[0] == b'e'));
+    let rows = stored_rows(testnet, "grown", "ended");
+    assert!(rows.iter().any(|row| row.sort_key == "atoll/generation"));
+}
+
+#[test]
+fn strong_database_is_recommended_only_for_a_collection_that_fits_in_it() {
+    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &["map", "strong"]);
+    let half = "v".repeat(1 << 19);
+    gateway.client().check(&[
+        (&format!("HSET wide a {half}"), ":1"),
+        ("HSETNX wide c v", "-ERR ATOLL HSETNX requires a strong bucket: SELECT 1…"),
+        (&format!("HSET wide b {half}"), ":1"),
+        ("HSETNX wide c v", "-ERR ATOLL no database supports this form of HSETNX on a…"),
+    ]);
+}
+
 #[test]
 fn grown_set_loses_the_expiry_of_its_rows_and_is_swept_after_its_deadline() {
     let testnet = ProcessTestnet::shared(1);
@@ -100,17 +199,21 @@ fn grown_set_loses_the_expiry_of_its_rows_and_is_swept_after_its_deadline() {
     let gateway = RedisGatewayProcess::serve(testnet, "swept");
     let mut client = gateway.client();
     let expiry_times = || -> BTreeSet<_> {
-        super::stored_rows(testnet, "swept", "s").iter().map(|row| row.expires_ms).collect()
+        stored_rows(testnet, "swept", "s").iter().map(|row| row.expires_ms).collect()
     };
     client.check(&[("SADD s a", ":1"), ("PEXPIREAT s 4000000000000", ":1")]);
     client.check(&[(&format!("SADD s{}", repeat(" #", 0..1010)), ":1010")]);
-    assert_eq!(expiry_times(), [Some(4_000_000_000_000)].into());
+    let mut lasting = stored_rows(testnet, "swept", "s");
+    lasting.retain(|row| row.expires_ms != Some(4_000_000_000_000));
+    assert_eq!(Vec::from_iter(lasting.iter().map(|row| &row.sort_key)), ["atoll/generation"]);
     client.check(&[("EXPIREAT s 4100000000", ":1"), ("EXPIRETIME s", ":4100000000")]);
     assert_eq!(expiry_times(), [None].into());
     client.check(&[("PEXPIRE s 1", ":1")]);
     until("the set has expired", || client.command("DBSIZE") == ":0");
     let _sweeper = RedisGatewayProcess::serve(testnet, "swept");
-    until("the rows are deleted", || stored_keys(testnet, "swept").is_empty());
+    until("the rows are deleted", || is_purged(testnet, "swept", "s"));
+    client.check(&[("SADD s 7", ":1"), ("SMEMBERS s", "*1 7")]);
+    assert_eq!(expiry_times(), [None].into(), "the trim point must outlive the new element");
 }
 
 #[test]
@@ -123,7 +226,7 @@ fn ttl_of_the_bucket_applies_to_a_whole_collection() {
     client.check(&[("HSET h a 1", ":1"), ("TTL h", ":9…"), ("EXPIRE h 500", ":1")]);
     client.check(&[("HINCRBY h b 1", ":1"), ("TTL h", ":9…")]);
     let expiry_times = || -> Vec<_> {
-        super::stored_rows(testnet, "idle-hashes", "h").iter().map(|row| row.expires_ms).collect()
+        stored_rows(testnet, "idle-hashes", "h").iter().map(|row| row.expires_ms).collect()
     };
     assert_eq!(expiry_times(), [client.command("PEXPIRETIME h")[1..].parse().ok(); 3]);
     client.check(&[("PERSIST h", ":1"), ("HSET h c 1", ":1"), ("TTL h", ":-1")]);
@@ -177,11 +280,6 @@ fn map_bucket_without_the_index_is_rejected() {
     super::token(testnet, &["unsorted-map"]);
     let output = testnet.run(&["serve", "--redis", "127.0.0.1:0", "--databases", "unsorted-map"]);
     assert!(output.code != 0 && output.stderr.contains("--sorted --index z"), "{output:?}");
-}
-
-/// Repeats the text with each of the numbers in place of `#`.
-fn repeat(text: &str, numbers: Range<u32>) -> String {
-    numbers.map(|number| text.replace('#', &number.to_string())).collect()
 }
 
 /// Returns the items of all pages. `#` in the command stands for the cursor.

@@ -3,7 +3,7 @@
 
 use std::{net::Shutdown, thread};
 
-use super::{RedisGatewayProcess, token};
+use super::{RedisGatewayProcess, repeat, token};
 use crate::testnet::{ProcessTestnet, until};
 
 /// Regression test: no reply was sent until all commands of a read from the socket had run.
@@ -95,6 +95,32 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
         (&format!("SADD wide{keys}"), ":150"),
         (&format!("SINTER{}", " wide".repeat(2000)), "-ERR ATOLL one command can read at most…"),
     ]);
+}
+
+/// Regression test: a collection was limited to 1,000 elements. Together, the copies exceed the
+/// memory of one command if their elements are decoded.
+#[test]
+fn collection_is_limited_only_by_its_bytes() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("boards", "strong");
+    let gateway = RedisGatewayProcess::serve(testnet, "boards");
+    let mut client = gateway.client();
+    client.check(&[
+        (&format!("ZADD board{}", repeat(" # player#", 1..30_001)), ":30000"),
+        ("ZINCRBY board 0.5 newcomer", "0.5"),
+        ("ZPOPMIN board", "*2 newcomer 0.5"),
+        ("ZREVRANK board player29999", ":1"),
+    ]);
+    let refusal = client.command(&format!("ZADD board{}", repeat(" # rival-player#", 0..30_000)));
+    assert!(refusal.contains("at most 1048576") && !refusal.contains("redis-large"), "{refusal}");
+    client.check(&[("ZCARD board", ":30000")]);
+    for numbers in [0..50_000, 50_000..100_000] {
+        client.check(&[(&format!("SADD 0{}", repeat(" #", numbers)), ":50000")]);
+    }
+    for copy in 1..11 {
+        client.check(&[(&format!("COPY 0 {copy}"), ":1")]);
+    }
+    client.check(&[("DBSIZE", ":12"), ("TYPE 7", "+set"), ("FLUSHDB", "+OK"), ("DBSIZE", ":0")]);
 }
 
 /// Regression test: an expired value stayed in the bucket, where a gateway with a slower clock or a

@@ -62,6 +62,11 @@ impl RedisError {
         self.0.starts_with("TRYAGAIN ") || self.0.starts_with("OOM ")
     }
 
+    /// Returns true if the nodes have refused to add data because their disks are full.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.0.starts_with(&format!("TRYAGAIN {}:", ErrorCode::ReadOnly))
+    }
+
     pub(crate) fn is_uncertain(&self) -> bool {
         self.0.starts_with("UNCERTAIN ")
     }

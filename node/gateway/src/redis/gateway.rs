@@ -33,7 +33,7 @@ pub const DEFAULT_DATABASE: &str = "redis";
 
 /// The bucket that is created as a `map` database, whose collections have no size limit, if it is
 /// named as a database and does not exist.
-pub(crate) const LARGE_DATABASE: &str = "redis-large";
+const LARGE_DATABASE: &str = "redis-large";
 
 /// The Redis gateway: the state shared by all connections.
 pub struct RedisGateway {
@@ -47,6 +47,7 @@ pub struct RedisGateway {
     /// The replication of each database at startup.
     replications: Vec<Replication>,
     pub(crate) queues: StrongQueues,
+    pub(crate) purges: sweep::PurgeQueue,
     pub(crate) scripts: ScriptEngine,
     pub(crate) started: Instant,
     pub(crate) connections_total: AtomicUsize,
@@ -81,6 +82,7 @@ impl RedisGateway {
             first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
             replications,
             queues: StrongQueues::default(),
+            purges: sweep::PurgeQueue::default(),
             scripts: ScriptEngine::default(),
             started: Instant::now(),
             connections_total: AtomicUsize::new(0),
@@ -119,7 +121,9 @@ impl RedisGateway {
             None => "add a strong bucket (`atoll bucket create NAME --kind strong`) to --databases"
                 .into(),
         };
-        RedisError::unsupported(format_args!("{command} requires a strong bucket: {remedy}"))
+        RedisError::unsupported(format_args!(
+            "{command} requires a strong bucket: {remedy}, where a key can hold up to 1 MiB"
+        ))
     }
 }
 

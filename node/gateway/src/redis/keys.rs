@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use atoll_wire::limits::{ELEMENTS_MAX, KEY_BYTES_MAX};
+use atoll_wire::limits::KEY_BYTES_MAX;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,6 @@ use crate::redis::{
     RedisGateway,
     arguments::integer,
     error::{RedisError, RedisResult},
-    gateway::LARGE_DATABASE,
     selection::SelectionResult,
 };
 
@@ -213,15 +212,8 @@ impl KeySlot {
     ) -> RedisResult<usize> {
         let old = self.elements(collection_type)?;
         let added = new.keys().filter(|name| !old.contains_key(*name)).count();
-        let is_whole = self.selected.is_none();
-        if is_whole && added > 0 && old.len() + added > usize::from(ELEMENTS_MAX) {
-            return Err(RedisError::unsupported(format!(
-                "a key can hold at most {ELEMENTS_MAX} elements in this database: for larger \
-                 collections, start the gateway with `--databases {LARGE_DATABASE}` (or set \
-                 `redis_databases`), which creates an eventually consistent database"
-            )));
-        }
-        let name_bytes_max = if is_whole { KEY_BYTES_MAX } else { ROW_NAME_BYTES_MAX };
+        let name_bytes_max =
+            if self.selected.is_none() { KEY_BYTES_MAX } else { ROW_NAME_BYTES_MAX };
         if new.keys().any(|name| name.len() > name_bytes_max) {
             return Err(RedisError::unsupported(format!(
                 "a member or field name exceeds the limit of {name_bytes_max} bytes"

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{quota::connections::ConnectionHandle, tokens::TokenGrant};
-use atoll_client::{ConsistencyLevel, Kind, Options, QuorumRequest};
+use atoll_client::{Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
 
@@ -371,12 +371,6 @@ impl<'a> RedisSession<'a> {
                 Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
             options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));
         }
-        let reads_majority = match options.quorum.r.or(definition.properties.r) {
-            Some(ConsistencyLevel::Count(count)) => {
-                count > gateway.client.view().replica_count(definition.replication()) / 2
-            }
-            level => level != Some(ConsistencyLevel::LocalOne),
-        };
         Ok(DatabaseHandle {
             gateway,
             connection: &self.connection,
@@ -386,7 +380,6 @@ impl<'a> RedisSession<'a> {
                 atoll_client::Ttl::For(Duration::from_millis(ms))
             }),
             options,
-            reads_majority,
             history,
             sequence: call.sequence,
             is_abandoned: &self.is_abandoned,

@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use atoll_client::{BucketId, KeysPage, Kind, Options, ReadReply, Ttl, row_key};
+use atoll_client::{BucketId, KeysPage, Kind, Options, ReadReply, ReadValue, Ttl, row_key};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -56,8 +56,6 @@ pub(crate) struct DatabaseHandle<'a> {
     /// The time to live of a value that is set without one.
     pub(crate) default_ttl: Ttl,
     pub(crate) options: Options,
-    /// True if any two read quorums of this command overlap.
-    pub(crate) reads_majority: bool,
     pub(crate) history: &'a Mutex<ConnectionHistory>,
     /// The command's sequence number within its connection.
     pub(crate) sequence: u64,
@@ -112,8 +110,8 @@ impl<'a> DatabaseHandle<'a> {
         self.bucket.is_sorted()
     }
 
-    /// Reads the keys, without elements that are stored as rows. In a strong bucket, this deletes
-    /// the values that have expired.
+    /// Reads the type, expiry and revision of the keys, but not necessarily their contents. In a
+    /// strong bucket, this deletes the values that have expired.
     pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> RedisResult<LoadedKeys<'a>> {
         self.load_selection(names, &Selection::NoElements, false).await
     }
@@ -162,7 +160,12 @@ impl<'a> DatabaseHandle<'a> {
         budget: &Mutex<LoadBudget>,
     ) -> RedisResult<(KeySlot, Option<ReadReply>, Option<StoredRows>)> {
         let read = if self.kind == Kind::Strong {
-            let read = Box::pin(self.read_unexpired(key, now_ms)).await?;
+            let mut read = Box::pin(self.read_unexpired(key, now_ms)).await?;
+            if *selection == Selection::NoElements
+                && let ReadValue::Strong { value: Some(value), .. } = &mut read.value
+            {
+                *value = strong::without_contents(value);
+            }
             self.history.lock().record_read(self.sequence, &read.receipt);
             Some(read)
         } else if !self.has_rows() || *selection == Selection::NoElements {
@@ -178,7 +181,7 @@ impl<'a> DatabaseHandle<'a> {
             return Ok((slot, read, self.has_rows().then(StoredRows::of_string)));
         }
         let (mut slot, stored) =
-            Box::pin(self.rows(key).load(selection, is_for_write, now_ms, budget)).await?;
+            Box::pin(self.rows(key).load(selection, is_for_write, budget)).await?;
         if read.is_some() && slot.string().is_ok() {
             slot.entry = None; // Only the get is certain to reflect this connection's last delete.
         }

@@ -224,7 +224,7 @@ pub(super) fn smove(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRe
     keys.at(&args[1]).elements(Set)?;
     let is_member = keys.at(&args[0]).elements(Set)?.contains_key(&args[2]);
     if is_member && args[0] != args[1] {
-        sadd(keys, &args[1..])?; // first, because the destination may be full
+        sadd(keys, &args[1..])?; // first, because it can fail
         keys.at_mut(&args[0]).remove(Set, &args[2..])?;
     }
     Ok(is_member.into())

@@ -1,5 +1,5 @@
 //! Commands on sorted sets. A command sorts the members that were loaded for it: either a whole
-//! value of at most a thousand members, or a range that was read from the bucket's index.
+//! value of at most 1 MiB, or a range that was read from the bucket's index.
 
 use std::{cmp::Ordering, ops::Bound};
 

@@ -32,9 +32,10 @@ pub(super) fn entry_from_read(read: &ReadReply) -> Option<RedisEntry> {
     entry_from_value(&read.value, read.expires_ms)
 }
 
-/// Returns true if a read found a value that had expired by `unix_ms`.
+/// Returns true if the read of a strong key found a value that had expired by `unix_ms`.
 pub(super) fn has_expired(read: &ReadReply, unix_ms: i64) -> bool {
-    entry_from_read(read).and_then(|entry| entry.expires_ms).is_some_and(|end| end <= unix_ms)
+    let ReadValue::Strong { value: Some(_), expires_ms, .. } = read.value else { return false };
+    expires_ms.is_some_and(|end| end <= unix_ms.unsigned_abs())
 }
 
 /// Converts a value into an entry. `expires_ms` is the expiry time of a key that expires as a

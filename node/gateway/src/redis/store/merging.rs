@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use atoll_client::{
     ContextToken, Operation, Options, ReadReply, ReadValue, RequestError, Ttl, UpdatedValue,
 };
-use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
+use atoll_wire::limits::{OPERATION_TAIL_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -18,7 +18,7 @@ use super::{
     DatabaseHandle, FAN_OUT_MAX, LoadedKeys,
     history::LastWrite,
     layout,
-    rows::{RowsOutcome, format},
+    rows::{RowsOutcome, StoredRows, format},
 };
 use crate::redis::{
     arguments::integer,
@@ -52,11 +52,32 @@ impl DatabaseHandle<'_> {
         }
         let mut loaded =
             self.load_selection(call.keys().collect(), &call.selection(), true).await?;
-        let reply = call.execute(&mut loaded.keys).await?;
-        Ok(match (reply, self.write_edits(&loaded).await?) {
+        let reply = call.execute(&mut loaded.keys).await;
+        if reply.as_ref().is_err_and(RedisError::is_strong_required) {
+            Box::pin(self.check_fits_strong_database(call, &loaded)).await?;
+        }
+        Ok(match (reply?, self.write_edits(&loaded).await?) {
             (RespReply::Integer(_), Some(number)) => RespReply::Integer(number),
             (reply, _) => reply,
         })
+    }
+
+    /// Fails if a strong database, which the command needs, could not hold one of its keys.
+    async fn check_fits_strong_database(
+        &self,
+        call: &CommandCall,
+        loaded: &LoadedKeys<'_>,
+    ) -> RedisResult<()> {
+        for key in loaded.rows.keys() {
+            if self.rows(key).has_more_bytes_than(VALUE_BYTES_MAX).await? {
+                return Err(RedisError::unsupported(format_args!(
+                    "no database supports this form of {} on a collection of more than 1 MiB: \
+                     divide the collection among several keys, or use unconditional writes",
+                    call.command.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Writes the keys independently. After a failure, no further writes are started. Returns the
@@ -90,6 +111,9 @@ impl DatabaseHandle<'_> {
         edit: &KeyEdit,
         loaded: &LoadedKeys<'_>,
     ) -> RedisResult<Option<i64>> {
+        if loaded.rows.get(key).is_some_and(StoredRows::has_expired) {
+            self.purge_later(key);
+        }
         let has_written = match loaded.rows.get(key) {
             Some(stored) => match Box::pin(self.rows(key).apply(edit, stored)).await? {
                 RowsOutcome::Done(number) => return Ok(number),
@@ -155,7 +179,8 @@ impl DatabaseHandle<'_> {
     /// Returns true if a blind increment has created a counter in the head of a collection.
     async fn hides_collection(&self, key: &Bytes, head: &ReadValue, by: i64) -> RedisResult<bool> {
         let is_new = layout::string_in_map(head).is_some_and(|sum| integer(&sum) == Ok(by));
-        Ok(is_new && (format::deadline(head).is_some() || self.rows(key).has_elements().await?))
+        Ok(is_new
+            && (format::deadline(head).is_some() || self.rows(key).has_more_bytes_than(0).await?))
     }
 
     async fn write(

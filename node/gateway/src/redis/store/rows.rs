@@ -5,8 +5,8 @@
 //!  load.rs     reads the rows that a command needs
 //!  write.rs    turns an edit into batches
 //!  expiry.rs   sets the deadline of a collection
-//!  purge.rs    deletes an expired collection while other clients write to its key
-//!  sweep.rs    finds the expired collections that no client writes to
+//!  purge.rs    deletes the elements of a large collection that has ended
+//!  sweep.rs    runs purges in the background
 //! ```
 //!
 //! This file contains the requests that they share.
@@ -21,8 +21,8 @@ mod write;
 use std::time::Duration;
 
 use atoll_client::{
-    BucketId, Client, ConsistencyLevel, ContextToken, Operation, Options, Range, RangePage,
-    ReadRepairMode, Receipt, Row, RowChange, RowValue, Ttl, WriteReply,
+    BucketId, Client, ConsistencyLevel, ContextToken, Interval, Operation, Options, Range,
+    RangeContent, RangePage, Receipt, Row, RowChange, RowValue, Ttl, WriteReply,
 };
 use atoll_wire::limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX};
 use bytes::Bytes;
@@ -31,9 +31,10 @@ use parking_lot::Mutex;
 use super::{
     DatabaseHandle,
     history::{ConnectionHistory, Repetition},
+    now_ms,
 };
 use crate::redis::error::{RedisError, RedisResult};
-use format::{HEAD, Head};
+use format::{ELEMENTS, Generation, HEAD, Head, TRIM_POINT};
 pub(super) use load::{LoadBudget, StoredRows};
 pub(super) use write::RowsOutcome;
 
@@ -45,7 +46,8 @@ pub(super) struct KeyRows<'a> {
     bucket_ttl: Option<Duration>,
     key: &'a Bytes,
     options: Options,
-    reads_majority: bool,
+    /// The latest generation that the command has seen.
+    generation: Generation,
     history: &'a Mutex<ConnectionHistory>,
     sequence: u64,
 }
@@ -54,6 +56,8 @@ pub(super) struct KeyRows<'a> {
 struct RowScan {
     /// The range at its next page, or `None` at its end.
     remaining: Option<Range>,
+    /// A page that has been read but not returned yet.
+    pending: Option<RangePage>,
 }
 
 impl DatabaseHandle<'_> {
@@ -68,7 +72,7 @@ impl DatabaseHandle<'_> {
             bucket_ttl: if let Ttl::For(ttl) = self.default_ttl { Some(ttl) } else { None },
             key,
             options,
-            reads_majority: self.reads_majority,
+            generation: Generation::FIRST,
             history: self.history,
             sequence: self.sequence,
         }
@@ -77,12 +81,15 @@ impl DatabaseHandle<'_> {
 
 impl RowScan {
     fn new(range: Range) -> RowScan {
-        RowScan { remaining: Some(range) }
+        RowScan { remaining: Some(range), pending: None }
     }
 
     /// Reads the next page, with at most `limit` rows. Returns `None` at the end of the range or if
-    /// the limit is 0.
+    /// the limit is 0. The page that [`KeyRows::open`] has read ignores the limit.
     async fn next(&mut self, rows: &KeyRows<'_>, limit: usize) -> RedisResult<Option<RangePage>> {
+        if self.pending.is_some() {
+            return Ok(self.pending.take());
+        }
         let Some(range) = self.remaining.take_if(|_| limit > 0) else { return Ok(None) };
         let range = range.limit(limit.min(ROWS_MAX));
         let page = Box::pin(rows.page(&range)).await?;
@@ -92,11 +99,40 @@ impl RowScan {
 }
 
 impl KeyRows<'_> {
-    /// Makes reads monotonic, as [`purge`] requires of the read before a write. A minority read
-    /// is left as it is, because its repair would need more owners than the client asked for.
-    fn before_write(mut self) -> Self {
-        self.options.repair = self.reads_majority.then_some(ReadRepairMode::Blocking);
-        self
+    /// Returns the range of an interval of sort keys or indexed values in the current generation.
+    fn range(&self, interval: &Interval) -> Range {
+        Range::intervals(vec![self.generation.scope(interval)])
+    }
+
+    /// Reads the head and begins a scan of the intervals in its generation, for about `limit` rows.
+    ///
+    /// One request does both if the generation is the expected one. Tombstones count towards its
+    /// limit, so that it stays cheap if that generation has been purged.
+    async fn open(&self, intervals: &[Interval], limit: usize) -> RedisResult<(Head, RowScan)> {
+        let mut generation = self.generation;
+        loop {
+            let mut list = vec![Interval { from: HEAD.into(), to: Some(ELEMENTS.into()) }];
+            list.extend(intervals.iter().map(|interval| generation.scope(interval)));
+            let range = Range::intervals(list).limit(ROWS_MAX.min(limit + 2));
+            let first = range.clone().content(RangeContent::ValuesAndTombstones);
+            let mut page = Box::pin(self.page(&first)).await?;
+            // A long string in the head can fill a page.
+            while page.next.is_some()
+                && page.rows.last().is_none_or(|row| row.sort_key < TRIM_POINT)
+            {
+                let next = Box::pin(self.page(&first.clone().page(page.next))).await?;
+                page.rows.extend(next.rows);
+                page.next = next.next;
+            }
+            page.rows.retain(|row| row.value.as_ref().is_some_and(|value| !value.is_absent()));
+            let mut head = Head::take_from(&mut page.rows, now_ms());
+            if head.generation <= generation {
+                head.generation = generation; // An owner may have missed the change.
+                let remaining = page.next.clone().map(|next| range.page(Some(next)));
+                return Ok((head, RowScan { remaining, pending: Some(page) }));
+            }
+            generation = head.generation;
+        }
     }
 
     /// Reads one page, and reads it again if its quorum may have missed a write of this connection.
@@ -131,21 +167,17 @@ impl KeyRows<'_> {
     }
 
     async fn head(&self) -> RedisResult<Head> {
-        Ok(Head::take_from(&mut self.first(Range::rows([HEAD]), 1).await?))
+        Ok(Head::take_from(&mut self.first(Range::rows([HEAD, TRIM_POINT]), 2).await?, now_ms()))
     }
 
-    /// Reads the head and, if they fit in one batch with it, all other rows without their values.
+    /// Reads the head and, if they fit in one batch with it, all elements without their values.
     async fn read_if_small(&self) -> RedisResult<(Head, Option<Vec<RowValue>>)> {
-        let (mut scan, mut head, mut rows) = (RowScan::new(Range::all()), None, Vec::new());
+        let (head, mut scan) = self.open(&[Interval::default()], ROWS_MAX).await?;
+        let mut rows = Vec::new();
         while let Some(page) = scan.next(self, ROWS_MAX.saturating_sub(rows.len())).await? {
-            for row in page.rows {
-                match row.sort_key == HEAD {
-                    true => head = Some(Head::from(row)),
-                    false => rows.push(without_value(&row)),
-                }
-            }
+            rows.extend(page.rows.iter().map(without_value));
         }
-        Ok((head.unwrap_or_default(), (rows.len() < ROWS_MAX).then_some(rows)))
+        Ok((head, (rows.len() < ROWS_MAX).then_some(rows)))
     }
 
     /// Applies the changes in as few batches as possible. Returns the number of rows that gained or

@@ -179,6 +179,14 @@ fn encode(value: &RedisValue) -> Bytes {
     }
 }
 
+/// Returns an empty value of the type of a stored value, without decoding the elements.
+pub(super) fn without_contents(stored: &[u8]) -> Bytes {
+    match stored.strip_prefix(MAGIC) {
+        Some([1, collection_type, ..]) => [MAGIC, &[1, *collection_type, 0]].concat().into(),
+        _ => Bytes::new(),
+    }
+}
+
 pub(super) fn decode(stored: &Bytes) -> RedisValue {
     let value = stored.strip_prefix(MAGIC).and_then(|rest| postcard::from_bytes(rest).ok());
     value.unwrap_or_else(|| RedisValue::String(stored.clone()))
@@ -204,5 +212,7 @@ mod tests {
         check(singleton(Hash, "v"), b"\xffresp\x01\x01\0\x01\x01k\x01v");
         check(singleton(Set, ""), b"\xffresp\x01\x01\x01\x01\x01k\0");
         check(singleton(SortedSet, "7"), b"\xffresp\x01\x01\x02\x01\x01k\x017");
+        let emptied = decode(&without_contents(&encode(&singleton(Set, ""))));
+        assert_eq!(emptied, RedisValue::Collection(Set, [].into()));
     }
 }

@@ -1,26 +1,25 @@
-//! The expiry of collections. The deadline is a field of the head, and takes effect in one of two
-//! ways.
+//! The expiry of collections, which takes effect in one of two ways.
 //!
-//! - If the collection fits in one batch when its deadline is set, the head and all rows get the
-//!   deadline as their time to live, and so does each row that is inserted later. The nodes hide
-//!   and delete them without a gateway.
-//! - Otherwise no row has a time to live, so that changing the deadline costs one write. After the
-//!   deadline, gateways hide the rows and [purge](super::purge) them.
+//! - If the collection fits in one batch when its deadline is set, the head stores the deadline.
+//!   The head and all rows get it as their time to live, and so does each row that is inserted
+//!   later. The nodes hide and delete them without a gateway.
+//! - Otherwise the trim point stores the deadline, and no row has a time to live, so that changing
+//!   the deadline costs one write. The deadline [ends the generation](super::purge).
 //!
 //! In the first case, an insertion can race with a change of the deadline. The insertion reads the
 //! head again after its write, and the change reads the rows again after its write, so one of them
 //! corrects the new row. An insertion that saw no deadline skips this read, and its row can
 //! therefore outlive a concurrently set deadline, as it would survive a concurrent delete.
+//!
+//! If a collection becomes large after its deadline was set, an insertion copies the deadline to
+//! the trim point, so that later commands need not pass over the expired rows. The copy has its own
+//! field and cannot overwrite a concurrent change. A change reads the trim point after it has
+//! written the head, and the insertion does the opposite, so one of them removes an outdated copy.
 
-use atoll_client::{Operation, Range, RangeContent, RowChange, RowValue, Ttl, row_key};
+use atoll_client::{Interval, Operation, RangeContent, RowChange, Ttl};
 use atoll_wire::limits::ROWS_MAX;
-use bytes::Bytes;
 
-use super::{
-    KeyRows, RowScan, change_each,
-    format::{HEAD, Head},
-    purge::{self, ExpiredCollection},
-};
+use super::{KeyRows, RowScan, change_each, format::Head};
 use crate::redis::{
     error::{RedisError, RedisResult},
     store::now_ms,
@@ -30,22 +29,24 @@ use crate::redis::{
 /// deadline keeps changing, the commands that change it find these rows themselves.
 const CORRECTIONS_MAX: usize = 4;
 
-/// The maximum number of purges before one write.
-const PURGES_MAX: usize = 4;
+/// The average number of inserted rows between two checks of the size of an expiring collection.
+const ROWS_PER_SIZE_CHECK: usize = 256;
 
 impl KeyRows<'_> {
     /// Sets or removes the deadline. Returns false if the collection no longer exists.
     pub(super) async fn set_deadline(&self, head: Head, end: Option<i64>) -> RedisResult<bool> {
-        let is_large = |head: &Head| head.deadline.is_some() && head.expires_ms.is_none();
         let (head, rows) =
-            if is_large(&head) { (head, None) } else { self.read_if_small().await? };
-        let Some(rows) = rows.filter(|_| !is_large(&head)) else {
-            let is_converting = head.deadline.as_ref().is_some_and(|old| old.is_converting);
-            let rows_expire = is_converting || head.expires_ms.is_some();
+            if head.large_deadline.is_some() { (head, None) } else { self.read_if_small().await? };
+        if head.generation != self.generation {
+            return Ok(false);
+        }
+        let Some(rows) = rows.filter(|_| head.large_deadline.is_none()) else {
+            let rows_expire =
+                head.large_deadline.is_some_and(|old| old.rows_expire) || head.expires_ms.is_some();
             return self.set_large_deadline(head, end, rows_expire).await;
         };
         let mut changes = change_each(rows, &Operation::Touch);
-        changes.push(head.change_deadline(end, false));
+        changes.push(head.change_small_deadline(end));
         self.change_all(&changes, ttl(end.map(i64::unsigned_abs))).await?;
         self.correct_concurrent_rows(end).await.map_err(RedisError::after_write)
     }
@@ -53,6 +54,9 @@ impl KeyRows<'_> {
     /// Applies a new deadline to the rows that were inserted while it was being set.
     async fn correct_concurrent_rows(&self, end: Option<i64>) -> RedisResult<bool> {
         let (head, rows) = self.read_if_small().await?;
+        if head.generation != self.generation {
+            return Ok(false);
+        }
         let Some(mut rows) = rows else { return self.set_large_deadline(head, end, true).await };
         let exists = !rows.is_empty();
         rows.retain(|row| row.expires_ms != head.expires_ms);
@@ -75,7 +79,28 @@ impl KeyRows<'_> {
         }
         let touch = |row: RowChange| RowChange::new(row.sort_key, Operation::Touch);
         let touches: Vec<_> = inserted.into_iter().map(touch).collect();
-        Box::pin(self.follow_head(&touches, expires_ms)).await.map_err(RedisError::after_write)
+        Box::pin(self.follow_head(&touches, expires_ms)).await.map_err(RedisError::after_write)?;
+        if rand::random_range(0..ROWS_PER_SIZE_CHECK) < touches.len() {
+            Box::pin(self.copy_deadline_if_large()).await.map_err(RedisError::after_write)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the head's deadline to the trim point if the collection has become large.
+    async fn copy_deadline_if_large(&self) -> RedisResult<()> {
+        let elements = self.range(&Interval::default()).content(RangeContent::SortKeys);
+        if self.first(elements, ROWS_MAX).await?.len() < ROWS_MAX {
+            return Ok(());
+        }
+        let head = self.head().await?;
+        let is_needed = head.large_deadline.is_none() && head.generation == self.generation;
+        let Some(end) = head.small_deadline_ms.filter(|_| is_needed) else { return Ok(()) };
+        self.change_all(&[head.change_copied_deadline(Some(end))], Ttl::Forever).await?;
+        let head = self.head().await?;
+        if head.small_deadline_ms != Some(end) && head.generation == self.generation {
+            self.change_all(&[head.change_copied_deadline(None)], Ttl::Forever).await?;
+        }
+        Ok(())
     }
 
     /// Repeats `touches` until the expiry time that they have `written` is that of the head.
@@ -97,7 +122,7 @@ impl KeyRows<'_> {
         Ok(())
     }
 
-    /// Sets the deadline in the head alone. If `rows_expire`, their time to live is removed first.
+    /// Sets the deadline in the trim point. If `rows_expire`, their time to live is removed first.
     /// The old deadline applies until then, so an interruption leaves no partial collection.
     async fn set_large_deadline(
         &self,
@@ -108,9 +133,11 @@ impl KeyRows<'_> {
         let old = head.deadline_ms();
         let has_expired = || old.is_some_and(|old| old <= now_ms());
         if rows_expire && !has_expired() {
-            let marked = self.change_one(&head.change_deadline(old, true), Ttl::Forever).await?;
-            head.context = Some(marked.context);
-            let mut scan = RowScan::new(after_head());
+            self.change_all(&[head.change_large_deadline(old, true)], Ttl::Forever).await?;
+            self.change_all(&[head.change_small_deadline(None)], Ttl::Forever).await?;
+            head = self.head().await?;
+            head.generation = self.generation;
+            let mut scan = RowScan::new(self.range(&Interval::default()));
             while !has_expired()
                 && let Some(mut page) = scan.next(self, ROWS_MAX).await?
             {
@@ -121,7 +148,7 @@ impl KeyRows<'_> {
         if has_expired() {
             return Ok(false);
         }
-        self.change_one(&head.change_deadline(end, false), Ttl::Forever).await?;
+        self.change_all(&[head.change_large_deadline(end, false)], Ttl::Forever).await?;
         if has_expired() {
             return Err(RedisError::uncertain(
                 "the key expired while its expiry was being changed, and may have lost elements",
@@ -129,71 +156,6 @@ impl KeyRows<'_> {
         }
         Ok(true)
     }
-
-    /// Deletes the rows and the deadline if the collection has expired.
-    pub(super) async fn purge(&self) -> RedisResult<()> {
-        Box::pin(purge::purge(&self.strict())).await
-    }
-
-    /// Purges the collection until a read finds its deadline removed, and returns that head.
-    pub(super) async fn purge_before_write(&self) -> RedisResult<Head> {
-        for _ in 0..PURGES_MAX {
-            self.purge().await?;
-            let head = self.clone().before_write().head().await?;
-            if !head.needs_purge(now_ms()) {
-                return Ok(head);
-            }
-        }
-        Err(RedisError::new("TRYAGAIN another client is deleting the key's expired elements"))
-    }
-
-    /// Returns a handle whose writes count only owners, and whose reads before a removal overlap
-    /// with these writes at any R.
-    pub(super) fn strict(&self) -> Self {
-        let mut strict = self.clone();
-        let quorum = &mut strict.options.quorum;
-        (quorum.r, quorum.pr, quorum.pw, quorum.sloppy) = (None, None, None, Some(false));
-        strict
-    }
-}
-
-impl ExpiredCollection for KeyRows<'_> {
-    type Deadline = Head;
-    type Row = RowValue;
-
-    async fn passed_deadline(&self) -> RedisResult<Option<Head>> {
-        // The first read has the necessary quorum but no values. The second one covers its result.
-        let range = Range::rows([HEAD]).content(RangeContent::BeforeRemoval);
-        let context = self.first(range, 1).await?.pop().and_then(|row| row.context);
-        let Some(context) = context else { return Ok(None) };
-        let record_key = row_key::encode(self.key, HEAD);
-        let read = self.client.read_in_session(&record_key, &context, &self.options).await;
-        let read = read.map_err(RedisError::from_read)?;
-        let (value, context, expires_ms) = (Some(read.value), read.context, read.expires_ms);
-        let head = Head::from(RowValue { sort_key: HEAD.into(), value, context, expires_ms });
-        Ok(head.needs_purge(now_ms()).then_some(head))
-    }
-
-    fn is_same(first: &Head, second: &Head) -> bool {
-        first.deadline == second.deadline
-    }
-
-    async fn read_page(&self, page: Option<Bytes>) -> RedisResult<(Vec<RowValue>, Option<Bytes>)> {
-        let range = after_head().content(RangeContent::BeforeRemoval).limit(ROWS_MAX).page(page);
-        self.page(&range).await.map(|page| (page.rows, page.next))
-    }
-
-    async fn delete(&self, rows: Vec<RowValue>) -> RedisResult<()> {
-        self.change_all(&change_each(rows, &Operation::Clear), Ttl::BucketDefault).await.map(drop)
-    }
-
-    async fn remove_deadline(&self, head: Head) -> RedisResult<()> {
-        self.change_one(&head.change_deadline(None, false), Ttl::BucketDefault).await.map(drop)
-    }
-}
-
-fn after_head() -> Range {
-    Range::starting_at([0])
 }
 
 fn ttl(expires_ms: Option<u64>) -> Ttl {

@@ -1,26 +1,31 @@
 //! The rows of a Redis key in a bucket created with `--kind map --sorted --index z`.
 //!
 //! ```text
-//!  row                sort key           fields
-//!  head               empty              s, n: a string; d (lww): the deadline of a collection
-//!  hash field         h | hash | name    s, n: the value
-//!  set member         s | hash | name    e (flag)
-//!  sorted set member  z | hash | name    z (lww): the score in 8 sortable bytes, then the name
+//!  row                sort key               fields
+//!  head               empty                  s, n: a string; d (lww): a deadline
+//!  trim point         atoll/generation       g (max): the generation; d, t (lww): its deadline
+//!  hash field         G | h | hash | name    s, n: the value
+//!  set member         G | s | hash | name    e (flag)
+//!  sorted set member  G | z | hash | name    z (lww): G, the score in 8 sortable bytes, the name
 //! ```
 //!
 //! [`layout`] describes `s` and `n`. The hash consists of the first 8 bytes of the name's BLAKE3
 //! hash, and provides numeric scan cursors and random positions.
 //!
-//! Neither the type nor the size is stored. A key exists if its head has a string or another row
-//! has a value. After concurrent writes of different types, the first in this order is visible.
+//! `G` is the letter `e` and the four bytes of a [`Generation`]. The functions of this module take
+//! and return sort keys and intervals without it, except for those that decode a row.
+//!
+//! Neither the type nor the size is stored. A key exists if its head has a string or its generation
+//! has an element. After concurrent writes of different types, the first in this order is visible.
 
 use std::ops::Bound;
 
 use atoll_client::{
-    ContextToken, Dot, FieldChange, Interval, Kind, MapField, Operation, ReadValue, RowChange,
-    RowValue,
+    ContextToken, FieldChange, Interval, Kind, MapField, Operation, ReadValue, RowChange, RowValue,
 };
+use atoll_wire::row_key::COLLECTION_TRIM_POINT;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::redis::{
     arguments::{float, format_double, integer},
@@ -34,6 +39,12 @@ pub(crate) const INDEX: &str = "z";
 /// The sort key of the head.
 pub(crate) const HEAD: &[u8] = b"";
 
+/// The sort key of the trim point.
+pub(super) const TRIM_POINT: &[u8] = COLLECTION_TRIM_POINT.as_bytes();
+
+/// The start of the sort keys of all elements, which follow the head and the trim point.
+pub(super) const ELEMENTS: &[u8] = b"e";
+
 /// The types in the order of their sort keys.
 pub(super) const TYPES: [CollectionType; 3] =
     [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet];
@@ -42,75 +53,175 @@ pub(super) const TYPES: [CollectionType; 3] =
 pub(super) const CURSOR_END: u64 = 1 << (u64::BITS - CURSOR_SHIFT);
 const CURSOR_SHIFT: u32 = 12;
 
-const NAME_OFFSET: usize = 1 + size_of::<u64>();
+const PREFIX_BYTES: usize = ELEMENTS.len() + size_of::<Generation>();
+const NAME_OFFSET: usize = PREFIX_BYTES + 1 + size_of::<u64>();
 const SIGN_BIT: u64 = 1 << 63;
-
-/// The suffix of a stored deadline that sets [`Deadline::is_converting`].
-const CONVERTING: &str = " converting";
 
 static MEMBER: MapField = layout::field("e", Kind::Flag);
 static SCORE: MapField = layout::field(INDEX, Kind::Lww);
 static DEADLINE: MapField = layout::field("d", Kind::Lww);
+static COPIED_DEADLINE: MapField = layout::field("t", Kind::Lww);
+static GENERATION: MapField = layout::field("g", Kind::Max);
 
-/// The part of a head row that concerns collections.
+/// The number of large collections that have expired or been deleted in a key. Only the elements
+/// of the current generation are visible; see [`super::purge`].
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Generation(u32);
+
+/// The contents of the head and the trim point of a key.
 #[derive(Clone, Default)]
 pub(crate) struct Head {
     pub(super) string: Option<Bytes>,
-    pub(super) deadline: Option<Deadline>,
+    /// The expiry time of a small collection; see [`super::expiry`].
+    pub(super) small_deadline_ms: Option<i64>,
     /// The time at which the nodes delete the head.
     pub(super) expires_ms: Option<u64>,
-    pub(super) context: Option<ContextToken>,
+    context: Option<ContextToken>,
+    pub(super) generation: Generation,
+    /// The deadline of the current generation.
+    pub(super) large_deadline: Option<LargeDeadline>,
+    /// True if the previous generation has expired and the current one has not been stored yet.
+    pub(super) has_expired: bool,
+    /// The time at which the nodes delete the trim point, so that the generation returns to 0.
+    pub(super) reset_ms: Option<u64>,
+    trim_point_context: Option<ContextToken>,
 }
 
-/// The expiry time of a collection; see [`super::expiry`].
-#[derive(Clone, PartialEq)]
-pub(crate) struct Deadline {
-    pub(super) unix_ms: i64,
-    /// True while the time to live is being removed from the rows.
-    pub(super) is_converting: bool,
-    /// The write that set the deadline.
-    dot: Dot,
+/// The time at which a generation ends. It is stored with postcard.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct LargeDeadline {
+    generation: Generation,
+    unix_ms: i64,
+    /// True if rows may still have a time to live.
+    pub(super) rows_expire: bool,
 }
 
-impl From<RowValue> for Head {
-    fn from(RowValue { value, context, expires_ms, .. }: RowValue) -> Head {
-        let string = value.as_ref().and_then(layout::string_in_map);
-        Head { string, deadline: value.as_ref().and_then(deadline), expires_ms, context }
+impl Generation {
+    pub(super) const FIRST: Generation = Generation(0);
+
+    pub(super) fn next(self) -> Generation {
+        Generation(self.0.saturating_add(1))
+    }
+
+    /// Returns the stored form of a sort key or an indexed value.
+    pub(super) fn prefix(self, position: &[u8]) -> Bytes {
+        [ELEMENTS, &self.0.to_be_bytes(), position].concat().into()
+    }
+
+    /// Returns the stored form of an interval of sort keys or indexed values.
+    pub(super) fn scope(self, Interval { from, to }: &Interval) -> Interval {
+        let to = to.as_ref().map_or_else(|| self.next().prefix(b""), |to| self.prefix(to));
+        Interval { from: self.prefix(from), to: Some(to) }
+    }
+
+    /// Returns the change that makes this the current generation, unless a later one is.
+    pub(super) fn raise(self) -> RowChange {
+        RowChange::new(TRIM_POINT, Operation::Update(vec![self.raise_field()]))
+    }
+
+    fn raise_field(self) -> (MapField, FieldChange) {
+        (GENERATION.clone(), FieldChange::Change(Operation::Raise(self.0.into())))
     }
 }
 
 impl Head {
-    /// Removes the head from the start of the rows. Returns an empty head if there is none.
-    pub(super) fn take_from(rows: &mut Vec<RowValue>) -> Head {
-        let has_head = rows.first().is_some_and(|row| row.sort_key == HEAD);
-        if has_head { rows.remove(0).into() } else { Head::default() }
+    /// Removes the rows that are not elements from the start of `rows`, and decodes them.
+    pub(super) fn take_from(rows: &mut Vec<RowValue>, now_ms: i64) -> Head {
+        let (mut head, count) =
+            (Head::default(), rows.partition_point(|row| row.sort_key < ELEMENTS));
+        for RowValue { sort_key, value, context, expires_ms } in rows.drain(..count) {
+            let Some(value) = value else { continue };
+            if sort_key == HEAD {
+                (head.string, head.small_deadline_ms) =
+                    (layout::string_in_map(&value), deadline(&value));
+                (head.expires_ms, head.context) = (expires_ms, context);
+            } else if sort_key == TRIM_POINT
+                && expires_ms.is_none_or(|end| now_ms.unsigned_abs() < end)
+            {
+                head.decode_trim_point(&value, now_ms);
+                (head.reset_ms, head.trim_point_context) = (expires_ms, context);
+            }
+        }
+        head
     }
 
-    /// Returns true if the deadline has passed and the rows are left for a gateway to delete.
-    pub(super) fn needs_purge(&self, now_ms: i64) -> bool {
-        self.expires_ms.is_none() && self.deadline_ms().is_some_and(|end| end <= now_ms)
+    fn decode_trim_point(&mut self, value: &ReadValue, now_ms: i64) {
+        if let Some(ReadValue::Max(Some(number))) = layout::find(value, &GENERATION) {
+            self.generation = Generation(u32::try_from(*number).unwrap_or(0));
+        }
+        let decode = |field| postcard::from_bytes::<LargeDeadline>(lww(value, field)?).ok();
+        let mut deadlines = [&DEADLINE, &COPIED_DEADLINE].into_iter().filter_map(decode);
+        match deadlines.find(|stored| stored.generation == self.generation) {
+            Some(stored) if stored.unix_ms <= now_ms => {
+                (self.generation, self.has_expired) = (self.generation.next(), true);
+            }
+            stored => self.large_deadline = stored,
+        }
     }
 
     pub(super) fn deadline_ms(&self) -> Option<i64> {
-        self.deadline.as_ref().map(|deadline| deadline.unix_ms)
+        self.large_deadline.map(|deadline| deadline.unix_ms).or(self.small_deadline_ms)
     }
 
-    /// Returns the change that sets the deadline, or removes the one that was read.
-    pub(super) fn change_deadline(&self, unix_ms: Option<i64>, is_converting: bool) -> RowChange {
-        let suffix = if is_converting { CONVERTING } else { "" };
-        let put = |unix_ms| FieldChange::Change(layout::put(format!("{unix_ms}{suffix}").into()));
+    /// Returns the change that sets the deadline in the head, or removes the one that was read.
+    pub(super) fn change_small_deadline(&self, unix_ms: Option<i64>) -> RowChange {
+        let put = |unix_ms: i64| FieldChange::Change(layout::put(unix_ms.to_string().into()));
         let change = unix_ms.map_or(FieldChange::Remove, put);
         let operation = Operation::Update(vec![(DEADLINE.clone(), change)]);
         RowChange { sort_key: HEAD.into(), operation, context: self.context.clone() }
     }
+
+    /// Like [`Head::change_small_deadline`], for the trim point.
+    pub(super) fn change_large_deadline(
+        &self,
+        unix_ms: Option<i64>,
+        rows_expire: bool,
+    ) -> RowChange {
+        self.change_trim_point(&[&DEADLINE, &COPIED_DEADLINE], unix_ms, rows_expire)
+    }
+
+    /// Returns the change that sets or removes the copy of the head's deadline in the trim point.
+    pub(super) fn change_copied_deadline(&self, unix_ms: Option<i64>) -> RowChange {
+        self.change_trim_point(&[&COPIED_DEADLINE], unix_ms, true)
+    }
+
+    /// Stores a deadline in the first of the fields, or removes all of them.
+    fn change_trim_point(
+        &self,
+        fields: &[&MapField],
+        unix_ms: Option<i64>,
+        rows_expire: bool,
+    ) -> RowChange {
+        let generation = self.generation;
+        let changes = if let Some(unix_ms) = unix_ms {
+            let deadline = LargeDeadline { generation, unix_ms, rows_expire };
+            let encoded = postcard::to_extend(&deadline, Vec::new()).expect("plain data");
+            let put = (fields[0].clone(), FieldChange::Change(layout::put(encoded.into())));
+            let raise = (generation > Generation::FIRST).then(|| generation.raise_field());
+            [put].into_iter().chain(raise).collect()
+        } else {
+            fields.iter().map(|field| ((*field).clone(), FieldChange::Remove)).collect()
+        };
+        let context = self.trim_point_context.clone();
+        RowChange { sort_key: TRIM_POINT.into(), operation: Operation::Update(changes), context }
+    }
+
+    /// Returns the changes that remove the deadlines that were read.
+    pub(super) fn remove_deadlines(&self) -> Vec<RowChange> {
+        let small = self.small_deadline_ms.map(|_| self.change_small_deadline(None));
+        let large = self.large_deadline.map(|_| self.change_large_deadline(None, false));
+        small.into_iter().chain(large).collect()
+    }
 }
 
 /// Returns the deadline in the value of a head.
-pub(crate) fn deadline(head: &ReadValue) -> Option<Deadline> {
-    let ReadValue::Lww(Some(stored)) = layout::find(head, &DEADLINE)? else { return None };
-    let stripped = stored.value.strip_suffix(CONVERTING.as_bytes());
-    let unix_ms = integer(stripped.unwrap_or(&stored.value)).ok()?;
-    Some(Deadline { unix_ms, is_converting: stripped.is_some(), dot: stored.dot.clone() })
+pub(crate) fn deadline(head: &ReadValue) -> Option<i64> {
+    integer(lww(head, &DEADLINE)?).ok()
+}
+
+fn lww<'a>(row: &'a ReadValue, field: &MapField) -> Option<&'a Bytes> {
+    let ReadValue::Lww(stored) = layout::find(row, field)? else { return None };
+    stored.as_ref().map(|stored| &stored.value)
 }
 
 fn tag(collection_type: CollectionType) -> u8 {
@@ -128,7 +239,7 @@ pub(super) fn sort_key(collection_type: CollectionType, name: &[u8]) -> Bytes {
 
 /// Returns the type of an element's row, or `None` for any other row.
 pub(super) fn type_of(row: &RowValue) -> Option<CollectionType> {
-    let first = row.sort_key.get(..NAME_OFFSET)?[0];
+    let first = row.sort_key.get(..NAME_OFFSET)?[PREFIX_BYTES];
     TYPES.into_iter().find(|collection_type| tag(*collection_type) == first)
 }
 
@@ -163,6 +274,7 @@ pub(super) fn element(row: &RowValue) -> Option<(Bytes, Bytes)> {
 /// Returns the operation that stores an element. `has_counter` is true for a hash field that has
 /// been incremented.
 pub(super) fn insertion(
+    generation: Generation,
     collection_type: CollectionType,
     name: &[u8],
     value: &Bytes,
@@ -172,17 +284,16 @@ pub(super) fn insertion(
         CollectionType::Hash => return layout::set_in_map(value.clone(), has_counter),
         CollectionType::Set => (&MEMBER, Operation::Enable),
         CollectionType::SortedSet => {
-            (&SCORE, layout::put(indexed_value(float(value).unwrap_or(0.0), name)))
+            let indexed = indexed_value(float(value).unwrap_or(0.0), name);
+            (&SCORE, layout::put(generation.prefix(&indexed)))
         }
     };
     Operation::Update(vec![(field.clone(), FieldChange::Change(operation))])
 }
 
 pub(super) fn score(row: &RowValue) -> Option<f64> {
-    let ReadValue::Lww(Some(stored)) = layout::find(row.value.as_ref()?, &SCORE)? else {
-        return None;
-    };
-    let bits = u64::from_be_bytes(*stored.value.first_chunk()?);
+    let stored = lww(row.value.as_ref()?, &SCORE)?.get(PREFIX_BYTES..)?;
+    let bits = u64::from_be_bytes(*stored.first_chunk()?);
     Some(f64::from_bits(if bits & SIGN_BIT == 0 { !bits } else { bits ^ SIGN_BIT }))
 }
 

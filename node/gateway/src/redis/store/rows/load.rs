@@ -1,11 +1,13 @@
 //! Reads the rows of a [`Selection`].
 //!
 //! Named elements and small collections take one request, which also returns the head and reveals
-//! rows of another type. Other selections first read the head and the first element.
+//! rows of another type. Other selections first read the head and the first element. A key that is
+//! not in its first generation takes one more request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
+    time::Duration,
 };
 
 use atoll_client::{ContextToken, Interval, Range, RangeContent, RowValue};
@@ -15,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::{
     KeyRows, RowScan,
-    format::{self, CURSOR_END, HEAD, Head, TYPES},
+    format::{self, CURSOR_END, Generation, Head, TYPES},
     without_value,
 };
 use crate::redis::{
@@ -28,11 +30,14 @@ use crate::redis::{
         Elements, KeySlot, ROW_NAME_BYTES_MAX, RedisEntry, RedisValue,
     },
     selection::{MemberBounds, Selection, SelectionResult, Window},
-    store::layout,
+    store::{layout, now_ms},
 };
 
 /// The minimum number of elements in a page of a scan or in a random sample.
 const PAGE_ELEMENTS_MIN: usize = 16;
+
+/// The time before the [reset](super::purge) of a generation in which writes wait for the reset.
+const RESET_MARGIN_MS: u64 = 5000;
 
 /// The memory and the number of elements that one command has loaded.
 pub(crate) struct LoadBudget {
@@ -47,8 +52,6 @@ pub(crate) struct StoredRows {
     pub(super) head: Head,
     /// True if the key has a string, which hides all other rows.
     pub(super) is_string: bool,
-    /// True if the key's collection has expired and must be purged before a write.
-    pub(super) needs_purge: bool,
     /// The type of the visible collection.
     pub(super) collection_type: Option<CollectionType>,
     /// The loaded elements by name. Empty if the command only reads.
@@ -65,7 +68,6 @@ struct Loader<'a> {
     rows: KeyRows<'a>,
     budget: &'a Mutex<LoadBudget>,
     is_for_write: bool,
-    now_ms: i64,
     stored: StoredRows,
     elements: Elements,
     result: SelectionResult,
@@ -90,6 +92,11 @@ impl StoredRows {
     pub(crate) fn of_string() -> StoredRows {
         StoredRows { is_string: true, ..StoredRows::default() }
     }
+
+    /// Returns true if a large collection has expired and no purge has begun.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.head.has_expired
+    }
 }
 
 impl KeyRows<'_> {
@@ -98,12 +105,10 @@ impl KeyRows<'_> {
         self,
         selection: &Selection,
         is_for_write: bool,
-        now_ms: i64,
         budget: &Mutex<LoadBudget>,
     ) -> RedisResult<(KeySlot, StoredRows)> {
-        let rows = if is_for_write { self.before_write() } else { self };
         let (stored, elements, result) = Default::default();
-        let mut loader = Loader { rows, budget, is_for_write, now_ms, stored, elements, result };
+        let mut loader = Loader { rows: self, budget, is_for_write, stored, elements, result };
         loader.select(selection).await?;
         let Loader { stored, elements, result, .. } = loader;
         let head = &stored.head;
@@ -121,10 +126,16 @@ impl KeyRows<'_> {
         Ok((KeySlot { entry, edit: None, selected: Some(result) }, stored))
     }
 
-    /// Returns true if the key has an element, even a hidden one.
-    pub(crate) async fn has_elements(&self) -> RedisResult<bool> {
-        let elements = Range::intervals(TYPES.map(format::all_of).into());
-        Ok(!self.first(elements.content(RangeContent::SortKeys), 1).await?.is_empty())
+    /// Returns true if the key's elements, even hidden ones, would exceed this size as one value.
+    pub(crate) async fn has_more_bytes_than(&self, bytes_max: usize) -> RedisResult<bool> {
+        let ((_, mut scan), mut bytes) = (self.open(&[Interval::default()], 1).await?, 0);
+        while bytes <= bytes_max
+            && let Some(page) = scan.next(self, bytes_max + 1).await?
+        {
+            let elements = page.rows.iter().filter_map(format::element);
+            bytes += elements.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
+        }
+        Ok(bytes > bytes_max)
     }
 
     async fn count(&self, range: Range) -> RedisResult<usize> {
@@ -147,7 +158,8 @@ impl Loader<'_> {
         let Some(actual) = self.stored.collection_type else { return Ok(()) };
         match *selection {
             Selection::Count(wanted) if wanted == actual => {
-                self.result.count = Some(self.rows.count(range(format::all_of(actual))).await?);
+                let all = self.rows.range(&format::all_of(actual));
+                self.result.count = Some(self.rows.count(all).await?);
             }
             Selection::Page { collection_type, cursor, count } if collection_type == actual => {
                 self.scan_page(actual, cursor, count).await?;
@@ -156,7 +168,7 @@ impl Loader<'_> {
                 let [before, after] = format::split_at(actual, rand::random_range(0..CURSOR_END));
                 for interval in [after, before] {
                     let missing = count.max(PAGE_ELEMENTS_MIN).saturating_sub(self.elements.len());
-                    self.read(range(interval), 0, missing).await?;
+                    self.read(self.rows.range(&interval), 0, missing).await?;
                 }
             }
             Selection::Ranks { first, last, reverse } if actual == SortedSet => {
@@ -170,7 +182,8 @@ impl Loader<'_> {
             }
             Selection::CountWithin(ref bounds) if actual == SortedSet => {
                 if let Some(interval) = self.index_interval(bounds).await? {
-                    self.result.count = Some(self.rows.count(range(interval).by_value()).await?);
+                    let members = self.rows.range(&interval).by_value();
+                    self.result.count = Some(self.rows.count(members).await?);
                 }
             }
             _ => {} // The command needs no elements, or fails because of the type.
@@ -181,42 +194,54 @@ impl Loader<'_> {
     /// Reads the head and the first element, which determine the type.
     async fn probe(&mut self) -> RedisResult<()> {
         self.stored = StoredRows::default();
-        let mut scan = RowScan::new(Range::all());
+        let mut scan = self.open(&[Interval::default()], 1).await?;
         while !self.is_type_known()
-            && let Some(mut page) = scan.next(&self.rows, 2).await?
+            && let Some(page) = scan.next(&self.rows, 1).await?
         {
-            self.observe(&mut page.rows);
+            self.observe(&page.rows);
         }
         Ok(())
     }
 
-    fn is_type_known(&self) -> bool {
-        self.stored.is_string || self.stored.needs_purge || self.stored.collection_type.is_some()
+    /// Reads the head and begins a scan of the intervals.
+    async fn open(&mut self, intervals: &[Interval], limit: usize) -> RedisResult<RowScan> {
+        let (mut head, mut scan) = self.rows.open(intervals, limit).await?;
+        let wait_ms = head.reset_ms.map(|reset| reset.saturating_sub(now_ms().unsigned_abs()));
+        if let Some(wait_ms) = wait_ms.filter(|ms| self.is_for_write && *ms < RESET_MARGIN_MS) {
+            tokio::time::sleep(Duration::from_millis(wait_ms + 1)).await;
+            self.rows.generation = Generation::FIRST;
+            (head, scan) = self.rows.open(intervals, limit).await?;
+        }
+        if head.generation != self.rows.generation {
+            (self.stored, self.elements) = Default::default();
+        }
+        (self.rows.generation, self.stored.is_string) = (head.generation, head.string.is_some());
+        self.stored.head = head;
+        Ok(scan)
     }
 
-    /// Takes the head and the type from the next rows of an ascending read.
-    fn observe(&mut self, rows: &mut Vec<RowValue>) {
-        if rows.first().is_some_and(|row| row.sort_key == HEAD) {
-            self.stored.head = Head::take_from(rows);
-            self.stored.is_string = self.stored.head.string.is_some();
-            self.stored.needs_purge = self.stored.head.needs_purge(self.now_ms);
-        }
+    fn is_type_known(&self) -> bool {
+        self.stored.is_string || self.stored.collection_type.is_some()
+    }
+
+    /// Takes the type from the next rows of an ascending read.
+    fn observe(&mut self, rows: &[RowValue]) {
         if !self.is_type_known() {
             self.stored.collection_type = rows.iter().find_map(format::type_of);
         }
     }
 
-    /// Reads the head and the elements in an ascending range. Stops and returns false as soon as
-    /// the key turns out not to have a wanted type.
+    /// Reads the head and the elements in the intervals. Stops and returns false as soon as the key
+    /// turns out not to have a wanted type.
     async fn read_with_head(
         &mut self,
-        range: Range,
+        intervals: &[Interval],
         limit: usize,
         wanted: &[CollectionType],
     ) -> RedisResult<bool> {
-        let mut scan = RowScan::new(range);
-        while let Some(mut page) = scan.next(&self.rows, limit).await? {
-            self.observe(&mut page.rows);
+        let mut scan = self.open(intervals, limit).await?;
+        while let Some(page) = scan.next(&self.rows, limit).await? {
+            self.observe(&page.rows);
             let actual = self.stored.collection_type;
             if self.is_type_known() && !actual.is_some_and(|actual| wanted.contains(&actual)) {
                 return Ok(false);
@@ -230,25 +255,27 @@ impl Loader<'_> {
     }
 
     async fn all(&mut self, wanted: &[CollectionType]) -> RedisResult<()> {
-        self.read_with_head(Range::all(), ROWS_MAX, wanted).await.map(drop)
+        self.read_with_head(&[Interval::default()], ROWS_MAX, wanted).await.map(drop)
     }
 
     async fn named(&mut self, wanted: CollectionType, names: &[Bytes]) -> RedisResult<()> {
         let names = names.iter().filter(|name| name.len() <= ROW_NAME_BYTES_MAX);
         let sort_keys: BTreeSet<_> = names.map(|name| format::sort_key(wanted, name)).collect();
-        // The rows before and after those of the wanted type are the head and the other types.
+        // The rows before and after those of the wanted type belong to the other types.
         let Interval { from, to } = format::all_of(wanted);
-        let mut intervals = vec![Interval { from: HEAD.into(), to: Some(from) }];
+        let mut intervals = vec![Interval { from: Bytes::new(), to: Some(from) }];
         intervals.extend(sort_keys.iter().map(|key| Interval::single(key)));
         let after = to.filter(|_| TYPES.last() != Some(&wanted));
         intervals.extend(after.map(|from| Interval { from, to: None }));
-        for part in intervals.chunks(ROWS_MAX) {
-            if !self.read_with_head(Range::intervals(part.to_vec()), part.len(), &[wanted]).await? {
+        for part in intervals.chunks(ROWS_MAX - 1) {
+            if !self.read_with_head(part, part.len(), &[wanted]).await? {
                 break;
             }
         }
         // Elements with other names would hide another type, and would keep the key's expiry.
-        let may_expire = self.stored.head.deadline.is_some() || self.rows.bucket_ttl.is_some();
+        let may_expire = self.stored.head.deadline_ms().is_some()
+            || self.rows.bucket_ttl.is_some()
+            || self.rows.generation > Generation::FIRST;
         let needs_probe = match self.stored.collection_type {
             Some(actual) => actual != wanted,
             None => self.is_for_write && may_expire && !self.is_type_known(),
@@ -262,7 +289,7 @@ impl Loader<'_> {
         let mut bounds = [Bound::Unbounded, Bound::Excluded(member.clone())];
         bounds.rotate_left(reverse.into());
         if let Some(before) = format::names_within(float(score)?, &bounds) {
-            self.result.count = Some(self.rows.count(range(before).by_value()).await?);
+            self.result.count = Some(self.rows.count(self.rows.range(&before).by_value()).await?);
         }
         Ok(())
     }
@@ -279,7 +306,7 @@ impl Loader<'_> {
         }
         let [_, remaining] = format::split_at(collection_type, cursor);
         let limit = count.clamp(PAGE_ELEMENTS_MIN, ROWS_MAX - 1) + 1;
-        let mut scan = RowScan::new(range(remaining));
+        let mut scan = RowScan::new(self.rows.range(&remaining));
         // A page that large values have cut short is enough, so that memory stays bounded.
         while self.elements.len() <= PAGE_ELEMENTS_MIN
             && let Some(page) = scan.next(&self.rows, limit - self.elements.len()).await?
@@ -308,7 +335,7 @@ impl Loader<'_> {
             (0.., -1) => between(first, i64::MAX, reverse),
             (0, ..0) => between(!last, i64::MAX, !reverse),
             _ => {
-                let length = self.rows.count(range(format::all_of(SortedSet))).await?;
+                let length = self.rows.count(self.rows.range(&format::all_of(SortedSet))).await?;
                 let ranks = index_range(first, last, length);
                 Window { reverse, skip: ranks.start, take: ranks.len() }
             }
@@ -324,17 +351,18 @@ impl Loader<'_> {
             MemberBounds::Scores(scores) => return Ok(format::scores_within(scores)),
             MemberBounds::Names(names) => names,
         };
-        let index = Range::all().by_value();
+        let index = self.rows.range(&Interval::default()).by_value();
         let lowest = self.rows.first(index.clone(), 1).await?.first().and_then(format::score);
         let highest = self.rows.first(index.reverse(), 1).await?.first().and_then(format::score);
         if lowest == highest {
             return Ok(lowest.and_then(|score| format::names_within(score, names)));
         }
-        self.read(range(format::all_of(SortedSet)), 0, usize::MAX).await.map(|()| None)
+        self.read(self.rows.range(&format::all_of(SortedSet)), 0, usize::MAX).await.map(|()| None)
     }
 
     async fn window(&mut self, interval: Interval, window: Window) -> RedisResult<()> {
-        let (members, Window { reverse, skip, take }) = (range(interval).by_value(), window);
+        let (members, Window { reverse, skip, take }) =
+            (self.rows.range(&interval).by_value(), window);
         self.result.is_range = true;
         self.read(if reverse { members.reverse() } else { members }, skip, take).await
     }
@@ -369,8 +397,4 @@ impl Loader<'_> {
         }
         self.budget.lock().charge(bytes, rows.len())
     }
-}
-
-fn range(interval: Interval) -> Range {
-    Range::intervals(vec![interval])
 }

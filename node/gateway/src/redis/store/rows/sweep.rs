@@ -1,16 +1,18 @@
-//! The background search for large collections that have expired, which the nodes do not delete.
-//! Several gateways may sweep the same bucket at once.
+//! Background [purges](super::purge) of large collections that have expired, which the nodes do not
+//! delete. A write to such a key requests one, and a periodic sweep finds the other keys. Several
+//! gateways may purge the same key at once.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use atoll_client::{Client, Options};
+use atoll_client::{BucketId, Client, Options};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::KeyRows;
+use super::{KeyRows, format::Generation};
 use crate::redis::{
     error::{RedisError, RedisResult},
-    store::now_ms,
+    store::{DatabaseHandle, history::ConnectionHistory},
 };
 
 /// The pause between two passes over all databases.
@@ -21,6 +23,46 @@ const PAUSE_FACTOR: u32 = 20;
 
 const PAGE_KEYS: usize = 100;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of requested purges. Further keys are left to the next sweep.
+const REQUESTED_PURGES_MAX: usize = 10_000;
+
+/// The purges that commands have requested. They run one at a time.
+#[derive(Default)]
+pub(crate) struct PurgeQueue {
+    keys: Mutex<BTreeSet<(BucketId, Bytes)>>,
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl DatabaseHandle<'_> {
+    /// Purges a key in the background. If that fails, the next sweep tries again.
+    pub(crate) fn purge_later(&self, key: &Bytes) {
+        let (gateway, name) = (self.gateway.shared(), self.options.bucket.clone());
+        let (bucket, key) = (self.bucket, Bytes::copy_from_slice(key));
+        let mut keys = self.gateway.purges.keys.lock();
+        if keys.len() < REQUESTED_PURGES_MAX && keys.insert((bucket, key.clone())) {
+            tokio::spawn(async move {
+                let (_turn, history) = (gateway.purges.turn.lock().await, Mutex::default());
+                drop(
+                    background_rows(&gateway.client, (name, bucket), &key, &history).purge().await,
+                );
+                gateway.purges.keys.lock().remove(&(bucket, key));
+            });
+        }
+    }
+}
+
+/// Returns the rows of a key in the bucket with this name and ID, for use outside a command.
+fn background_rows<'a>(
+    client: &'a Client,
+    (name, bucket): (Option<String>, BucketId),
+    key: &'a Bytes,
+    history: &'a Mutex<ConnectionHistory>,
+) -> KeyRows<'a> {
+    let options = Options { bucket: name, timeout: Some(REQUEST_TIMEOUT), ..Options::default() };
+    let generation = Generation::FIRST;
+    KeyRows { client, bucket, bucket_ttl: None, key, options, generation, history, sequence: 0 }
+}
 
 /// Sweeps the databases now and at intervals. Never returns.
 pub(crate) async fn run(client: &Client, databases: &[String]) {
@@ -51,19 +93,9 @@ async fn sweep(client: &Client, name: &str) -> RedisResult<()> {
         let page = client.keys(b"", next.as_ref(), PAGE_KEYS, &options).await;
         let page = page.map_err(RedisError::from_read)?;
         for key in &page.keys {
-            let options = options.clone();
-            let rows = KeyRows {
-                client,
-                bucket,
-                bucket_ttl: None,
-                key,
-                options,
-                reads_majority: false,
-                history,
-                sequence: 0,
-            };
+            let rows = background_rows(client, (Some(name.into()), bucket), key, history);
             match rows.head().await {
-                Ok(head) => expired.extend(head.needs_purge(now_ms()).then_some(rows)),
+                Ok(head) => expired.extend((head.generation > Generation::FIRST).then_some(rows)),
                 Err(error) => outcome = Err(error),
             }
         }

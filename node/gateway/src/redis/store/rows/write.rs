@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{
     KeyRows, StoredRows, change_each,
-    format::{self, Head},
+    format::{self, Generation, Head},
 };
 use crate::redis::{
     arguments::integer,
@@ -28,28 +28,31 @@ pub(crate) enum RowsOutcome {
 impl KeyRows<'_> {
     /// Applies an edit as far as it concerns a collection.
     pub(crate) async fn apply(
-        &self,
+        mut self,
         edit: &KeyEdit,
         stored: &StoredRows,
     ) -> RedisResult<RowsOutcome> {
         let has_elements = stored.collection_type.is_some();
         let inserts = matches!(edit, KeyEdit::Insert(..) | KeyEdit::IncrementField(..));
         let mut head = stored.head.clone();
-        if stored.needs_purge {
-            head = Box::pin(self.purge_before_write()).await?;
-        } else if !has_elements
-            && head.deadline.is_some()
-            && !(inserts && self.bucket_ttl.is_some())
+        self.generation = head.generation;
+        if !has_elements && head.deadline_ms().is_some() && !(inserts && self.bucket_ttl.is_some())
         {
             // The deadline has outlived the last element and must not apply to a new value.
-            self.change_one(&head.change_deadline(None, false), Ttl::BucketDefault).await?;
+            self.change_all(&head.remove_deadlines(), Ttl::BucketDefault).await?;
             head = Head::default();
         }
         let number = match edit {
             KeyEdit::Insert(collection_type, new) => {
                 let insert = |(name, value): (&Bytes, &Bytes)| {
                     let has_counter = stored.elements.get(name).is_some_and(|old| old.has_counter);
-                    let operation = format::insertion(*collection_type, name, value, has_counter);
+                    let operation = format::insertion(
+                        self.generation,
+                        *collection_type,
+                        name,
+                        value,
+                        has_counter,
+                    );
                     stored.change(*collection_type, name, operation)
                 };
                 let changes: Vec<_> = new.iter().map(insert).collect();
@@ -84,6 +87,11 @@ impl KeyRows<'_> {
                 return Ok(RowsOutcome::EditString { has_deleted: has_elements });
             }
         };
+        let may_be_reset = !has_elements || stored.head.reset_ms.is_some();
+        if inserts && may_be_reset && self.generation > Generation::FIRST {
+            let raised = self.change_one(&self.generation.raise(), Ttl::Forever).await;
+            raised.map_err(RedisError::after_write)?;
+        }
         Ok(RowsOutcome::Done(number))
     }
 
@@ -106,16 +114,13 @@ impl KeyRows<'_> {
         }
     }
 
-    /// Deletes all elements and the deadline. A collection that needs several batches first
-    /// expires, so that no client sees a part of it.
+    /// Deletes all elements and the deadline. A collection that needs several batches first ends
+    /// its generation, so that no client sees a part of it.
     async fn delete_collection(&self) -> RedisResult<()> {
         let (head, rows) = self.read_if_small().await?;
-        let Some(rows) = rows else {
-            self.strict().change_one(&head.change_deadline(Some(0), false), Ttl::Forever).await?;
-            return self.purge().await.map_err(RedisError::after_write);
-        };
+        let Some(rows) = rows else { return self.delete_generation(head.generation).await };
         let mut changes = change_each(rows, &Operation::Clear);
-        changes.extend(head.deadline.is_some().then(|| head.change_deadline(None, false)));
+        changes.extend(head.remove_deadlines());
         self.change_all(&changes, Ttl::BucketDefault).await.map(drop)
     }
 }
@@ -123,6 +128,7 @@ impl KeyRows<'_> {
 impl StoredRows {
     fn change(&self, of: CollectionType, name: &[u8], operation: Operation) -> RowChange {
         let context = self.elements.get(name).and_then(|element| element.context.clone());
-        RowChange { sort_key: format::sort_key(of, name), operation, context }
+        let sort_key = self.head.generation.prefix(&format::sort_key(of, name));
+        RowChange { sort_key, operation, context }
     }
 }

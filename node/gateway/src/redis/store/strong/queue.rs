@@ -184,7 +184,6 @@ impl QueueTask {
                 kind: Kind::Strong,
                 default_ttl: atoll_client::Ttl::Forever,
                 options: self.options.clone(),
-                reads_majority: true,
                 history: &history,
                 sequence: 0,
                 is_abandoned: &first.job.is_abandoned,
@@ -213,7 +212,10 @@ impl QueueTask {
                 Err(RoundFailure::Conflict { was_assumed }) => {
                     pacer.after_conflict(Instant::now(), was_assumed, started.elapsed())
                 }
-                Err(RoundFailure::Error { error, .. }) if error.is_transient() => {
+                // waiting for disk space would block the removals in the queue
+                Err(RoundFailure::Error { error, .. })
+                    if error.is_transient() && !error.is_read_only() =>
+                {
                     (last_error, failures) = (error, failures + 1);
                     super::backoff(failures)
                 }

@@ -21,9 +21,10 @@ use crate::redis::{
     arguments::keyword,
     budget::RESERVATION_BYTES_MAX,
     commands::CommandCall,
-    error::RedisError,
+    error::{RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
+    selection::Selection,
     store::{DatabaseHandle, now_ms},
 };
 
@@ -38,6 +39,13 @@ const TIME_SLICE: Duration = Duration::from_millis(1);
 const TOO_SLOW: RedisError = RedisError::new(
     "ERR ATOLL the transaction exceeded the time limit of a command; nothing was changed",
 );
+
+/// The maximum number of elements in the keys of a round. Commands such as COPY multiply elements
+/// after the loaded ones have been charged to the memory budget.
+const ROUND_ELEMENTS_MAX: usize = RESERVATION_BYTES_MAX / (2 * size_of::<Bytes>());
+
+/// The commands that need neither the string nor the elements of a key.
+const METADATA_COMMANDS: [&str; 7] = ["DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE", "TTL", "PTTL"];
 
 /// The maximum size of a value that is kept for the next round, outside the memory budget.
 const KNOWN_BYTES_MAX: usize = 64 << 10;
@@ -99,8 +107,14 @@ impl Round<'_> {
                 }
             }
         }
+        let mut calls = self.jobs.iter().flat_map(|queued| &queued.job.calls);
+        let selection = match calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
+            true => Selection::NoElements,
+            false => Selection::All(&[]),
+        };
         let load = async || {
-            let loaded = self.store.load(self.keys.iter().collect()).await;
+            let names = self.keys.iter().collect();
+            let loaded = self.store.load_selection(names, &selection, false).await;
             loaded.map_err(|error| RoundFailure::Error { error, jobs: 1 })
         };
         let mut loaded = load().await?;
@@ -159,7 +173,10 @@ impl Round<'_> {
                 }
                 let reply = call.execute(keys).await;
                 bytes += reply.as_ref().map_or(0, RespReply::bytes);
-                if bytes > RESERVATION_BYTES_MAX / 2 {
+                let elements = || keys.slots.values().map(KeySlot::element_count).sum::<usize>();
+                if bytes > RESERVATION_BYTES_MAX / 2
+                    || (call.writes() && elements() > ROUND_ELEMENTS_MAX)
+                {
                     // fail before the commit, and leave capacity for other replies
                     return Err(RoundFailure::Error { error: RedisError::too_large(), jobs: 1 });
                 }
@@ -194,6 +211,7 @@ impl Round<'_> {
         }
         let failure = |error| RoundFailure::Error { error, jobs: replies.len() };
         check_key_count(self.keys.len()).map_err(failure)?;
+        self.check_collection_sizes(&keys, &changes).await.map_err(failure)?;
         let DatabaseHandle { gateway, history, .. } = self.store;
         let unchanged = |key: &Bytes| {
             versions.get(key).map_or(ChangeCondition::None, |at| ChangeCondition::Revision(*at))
@@ -222,6 +240,32 @@ impl Round<'_> {
             }
             Err(error) => Err(failure(RedisError::from_write(error))),
         }
+    }
+
+    /// Fails if a changed collection exceeds the bucket's limit on the size of a value.
+    async fn check_collection_sizes(
+        &self,
+        keys: &KeySet<'_>,
+        changes: &KeyChanges,
+    ) -> RedisResult<()> {
+        for (key, change) in changes {
+            let Operation::Put { value, .. } = change else { continue };
+            if keys.at(key).element_count() == 0 {
+                continue;
+            }
+            let name = self.store.options.bucket.as_deref().unwrap_or_default();
+            let bucket = self.store.gateway.client.bucket_named(name).await;
+            let bytes_max = bucket.map_err(RedisError::from_read)?.1.properties.value_bytes_max();
+            if value.len() > bytes_max {
+                return Err(RedisError::unsupported(format_args!(
+                    "the collection would have {} bytes, but a key of this database can hold at \
+                     most {bytes_max}; nothing was changed. Remove elements, or divide them among \
+                     several keys",
+                    value.len()
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn commit_transaction(

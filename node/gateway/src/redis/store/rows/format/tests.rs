@@ -19,9 +19,9 @@ fn indexed_values_sort_by_score_and_preserve_it() {
     assert!(scores.is_sorted_by(|a, b| indexed_value(*a, b"\xff") < indexed_value(*b, b"")));
     for score in scores {
         let (text, of) = (Bytes::from(format_double(score)), CollectionType::SortedSet);
-        let insertion = insertion(of, b"m", &text, false);
+        let insertion = insertion(Generation(7), of, b"m", &text, false);
         let state = CrdtState::unknown(Kind::Map).change(&insertion, None, &stamp(1)).unwrap();
-        let (sort_key, value) = (sort_key(of, b"m"), Some(state.read(1)));
+        let (sort_key, value) = (Generation(7).prefix(&sort_key(of, b"m")), Some(state.read(1)));
         let row = RowValue { sort_key, value, context: None, expires_ms: None };
         assert_eq!(element(&row), Some(("m".into(), text)));
     }
