@@ -324,7 +324,7 @@ impl DeltaBuilder<'_> {
             }
             // Repeat an existing delete, because other replicas may not have received it.
             ValueStore::Lww(Some(latest)) if latest.value.is_none() => current.clone(),
-            ValueStore::Counter(counter) => ValueStore::Counter(counter.reset()),
+            ValueStore::Counter(counter) => ValueStore::Counter(counter.reset(self.context)),
             ValueStore::Set(elements) => {
                 ValueStore::Set(DotMap::from_sorted([], self.observed_extra_contexts(elements)))
             }

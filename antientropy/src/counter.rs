@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Sessions are never folded into a sum, because a late retry would then count twice. An increment
-//! with an operation ID is a session of one increment.
+//! with an operation ID is stored like a session of one increment, until it is [folded](fold).
 //!
 //! **Increments without a session** are grouped by their coordinator into a *chain*, which is
 //! identified by its first dot and uses event counters as sequence numbers. An event may extend the
@@ -29,6 +29,8 @@
 //! the last increment of a client session. A client that continues a session later must use
 //! [`Increment::Resumed`].
 
+use std::mem::discriminant;
+
 use crate::{
     COUNTER_MAX, CausalContext, ChangeError, Dot, DotEvent, Increment, RETRY_WINDOW_MS,
     SESSIONS_FREE, SESSIONS_MAX, WriteStamp,
@@ -36,6 +38,8 @@ use crate::{
     dots::{DOT_BYTES_MIN, PREALLOCATED_MAX, decode_dot, encode_dot, find, merge_sorted},
     expiry::ContentEvents,
 };
+
+mod fold;
 
 /// A map from each session to its totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,10 +51,15 @@ pub(crate) struct Counter {
 /// The source of a series of increments.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CounterSource {
+    /// The [folded](fold) increments of one coordinator, identified by the first one's dot. These
+    /// entries sort first.
+    Run(Dot),
     /// A coordinator's chain for clients without a session, identified by its first dot.
     Chain(Dot),
     /// A client session with a client-chosen ID.
     Client(u128),
+    /// One increment with an operation ID.
+    Operation(u128),
 }
 
 /// The current total of a session and its total at the last reset.
@@ -65,7 +74,7 @@ struct CounterSessionTotals {
 /// The write that stored a running total. Of the retries of one increment, the greatest is kept.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TotalOrigin {
-    /// The coordinator's wall clock for a client session, and 0 for a chain.
+    /// The coordinator's wall clock for a client's increment, 0 for a chain, and a run's cutoff.
     written_ms: u64,
     dot: Dot,
     /// The first increment since the last reset that the coordinator knew.
@@ -136,6 +145,9 @@ impl Counter {
             | Increment::Resumed { session, sequence, total } => {
                 (CounterSource::Client(session), sequence, total, stamp.wall_ms)
             }
+            Increment::Identified { operation, by } => {
+                (CounterSource::Operation(operation), 1, by, stamp.wall_ms)
+            }
             Increment::Once(number) => {
                 let (first, total) = self.chain(context, event).unwrap_or((event.dot(), 0));
                 let total = total.checked_add(number).ok_or(ChangeError::CounterOverflow)?;
@@ -170,19 +182,25 @@ impl Counter {
         if overflow(value) > overflow(value_before) {
             return Err(ChangeError::CounterOverflow);
         }
-        Ok(Counter { sessions: vec![(session, totals)] })
+        let sessions = match (&session, before) {
+            // A retry repeats the entry, which must stay in its run.
+            (CounterSource::Operation(_), Some(before)) => vec![(session, before.clone())],
+            (CounterSource::Operation(_), None) => {
+                self.new_run(context, event).into_iter().chain([(session, totals)]).collect()
+            }
+            _ => vec![(session, totals)],
+        };
+        Ok(Counter { sessions })
     }
 
     /// Returns true if another session or chain fits. They have separate limits, so increments
-    /// without a session still work when the session limit is reached.
+    /// without a session still work when the session limit is reached. Operation IDs have no limit.
     fn has_capacity(&self, new: &CounterSource) -> bool {
-        let is_chain = |session: &CounterSource| matches!(session, CounterSource::Chain(_));
-        self.sessions.len() < SESSIONS_MAX || {
-            let same = |(session, _): &&(CounterSource, CounterSessionTotals)| {
-                is_chain(session) == is_chain(new)
-            };
-            self.sessions.iter().filter(same).count() < SESSIONS_MAX
-        }
+        let same =
+            self.sessions.iter().filter(|(other, _)| discriminant(other) == discriminant(new));
+        self.sessions.len() < SESSIONS_MAX
+            || matches!(new, CounterSource::Operation(_))
+            || same.count() < SESSIONS_MAX
     }
 
     /// Returns true if this client session is new and the counter already has `SESSIONS_FREE`
@@ -203,7 +221,7 @@ impl Counter {
             CounterSource::Chain(first) if first.actor == event.actor => {
                 Some((first, totals.current))
             }
-            CounterSource::Chain(_) | CounterSource::Client(_) => None,
+            _ => None,
         });
         let (first, last) = chains.max_by_key(|(_, total)| total.sequence)?;
         // The context must contain all events of this actor between the last link and the event's
@@ -219,8 +237,8 @@ impl Counter {
 
     /// Returns the delta that resets the observed totals. It includes the totals themselves, so
     /// that a replica that receives the reset first does not become negative.
-    pub fn reset(&self) -> Counter {
-        self.reset_where(&|_| true)
+    pub fn reset(&self, context: &CausalContext) -> Counter {
+        self.with_complete_sums(context).reset_where(&|_| true)
     }
 
     /// Like [`reset`](Counter::reset), but only for the totals that satisfy `should_reset`.
@@ -250,7 +268,7 @@ impl Counter {
                 return true;
             }
             totals.reset = Some(totals.current);
-            matches!(session, CounterSource::Client(_))
+            !matches!(session, CounterSource::Chain(_))
         });
     }
 
@@ -285,15 +303,17 @@ impl Counter {
             }
         }
         merge_sorted(&mut self.sessions, new);
+        self.drop_folded();
     }
 
     /// Returns true if a join with `other` would change nothing.
     pub fn absorbs(&self, other: &Counter) -> bool {
-        other.sessions.iter().all(|(session, remote)| {
-            find(&self.sessions, session).is_some_and(|local| {
+        other.sessions.iter().all(|entry @ (session, remote)| match find(&self.sessions, session) {
+            Some(local) => {
                 (remote.current, &remote.origin) <= (local.current, &local.origin)
                     && remote.reset <= local.reset
-            })
+            }
+            None => self.has_folded(entry),
         })
     }
 
@@ -302,26 +322,27 @@ impl Counter {
     /// ```text
     ///   number of sessions
     ///   per session:
-    ///     source   0 | first dot of a chain, or 1 | client session ID (16 bytes)
+    ///     source   0 | first dot of a chain, 1 | client session ID (16 bytes),
+    ///              2 | first dot of a run, or 3 | operation ID (16 bytes)
     ///     current  sequence number | total (signed)
-    ///     origin   written (client sessions only) | latest dot | first dot since the reset
+    ///     origin   written (except for chains) | latest dot | first dot since the reset
     ///     reset    0 (none), 1 (equal to current), or 2 | sequence number | total (signed)
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
         write_varint(out, self.sessions.len() as u64);
         for (session, totals) in &self.sessions {
             match session {
-                CounterSource::Chain(first) => {
-                    out.push(0);
+                CounterSource::Chain(first) | CounterSource::Run(first) => {
+                    out.push(if matches!(session, CounterSource::Chain(_)) { 0 } else { 2 });
                     encode_dot(first, out);
                 }
-                CounterSource::Client(session) => {
-                    out.push(1);
-                    out.extend_from_slice(&session.to_be_bytes());
+                CounterSource::Client(id) | CounterSource::Operation(id) => {
+                    out.push(if matches!(session, CounterSource::Client(_)) { 1 } else { 3 });
+                    out.extend_from_slice(&id.to_be_bytes());
                 }
             }
             totals.current.encode(out);
-            if matches!(session, CounterSource::Client(_)) {
+            if !matches!(session, CounterSource::Chain(_)) {
                 write_varint(out, totals.origin.written_ms);
             }
             encode_dot(&totals.origin.dot, out);
@@ -346,6 +367,8 @@ impl Counter {
             let session = match reader.byte()? {
                 0 => CounterSource::Chain(decode_dot(reader)?),
                 1 => CounterSource::Client(reader.u128()?),
+                2 => CounterSource::Run(decode_dot(reader)?),
+                3 => CounterSource::Operation(reader.u128()?),
                 other => return Err(DecodeError::Tag(other)),
             };
             if sessions.last().is_some_and(|(last, _)| *last >= session) {
@@ -354,7 +377,7 @@ impl Counter {
             let now = SequencedTotal::decode(reader)?;
             let written_ms = match session {
                 CounterSource::Chain(_) => 0,
-                CounterSource::Client(_) => reader.varint()?,
+                _ => reader.varint()?,
             };
             let (dot, first) = (decode_dot(reader)?, decode_dot(reader)?);
             if [&dot, &first].iter().any(|dot| !(1..=COUNTER_MAX).contains(&dot.counter)) {

@@ -110,7 +110,16 @@ impl CrdtState {
         if has_no_deadline || !self.kind().expires_as_a_whole() {
             return Ok(delta);
         }
-        delta.deadlines = self.deadlines_delta(stamp, rule);
+        let mut deadlines = self.deadlines_delta(stamp, rule);
+        // A retried increment repeats the content of an earlier event, which needs its deadline.
+        delta.store().visit_content(&mut |events| {
+            if let Some(deadline) = self.deadlines.of(events.latest) {
+                let mut earlier = CausalContext::new();
+                earlier.add_dot(events.latest);
+                deadlines.assign(deadline, earlier);
+            }
+        });
+        delta.deadlines = deadlines;
         if matches!(store, Cow::Owned(_))
             && (self.deadlines.expired(now_ms).count() >= EXPIRED_DEADLINES_MAX
                 || self.encode().len() > STATE_BYTES_WITH_EXPIRED_MAX)

@@ -104,8 +104,8 @@ pub use hybrid_clock::HybridTimestamp;
 pub use kind::{Kind, UnknownKind};
 pub use lifetime::Lifetime;
 pub use limits::{
-    DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, RETRY_WINDOW_MS, SESSIONS_FREE,
-    SESSIONS_MAX,
+    DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, OPERATION_RETENTION_MS, RETRY_WINDOW_MS,
+    SESSIONS_FREE, SESSIONS_MAX,
 };
 pub use operation::{FieldChange, Increment, MapField, Operation};
 pub use paxos_record::{PaxosPosition, PaxosRecord};

@@ -30,5 +30,9 @@ pub const SESSIONS_FREE: usize = SESSIONS_MAX / 2;
 /// [`Increment::Resumed`](crate::Increment::Resumed).
 pub const RETRY_WINDOW_MS: u64 = 10 * 60 * 1000;
 
+/// The time after which a counter may forget an operation ID: the retry window, plus a minute for
+/// request timeouts and clock differences.
+pub const OPERATION_RETENTION_MS: u64 = RETRY_WINDOW_MS + 60_000;
+
 /// The maximum length of a set element or field name, the same as for a key.
 pub const NAME_BYTES_MAX: usize = 1024;

@@ -72,6 +72,14 @@ pub enum Increment {
         /// The running total.
         total: i64,
     },
+    /// An increment that counts once if it is retried within
+    /// [`RETRY_WINDOW_MS`](crate::RETRY_WINDOW_MS), on any node.
+    Identified {
+        /// The operation ID.
+        operation: u128,
+        /// The amount.
+        by: i64,
+    },
     /// An increment without a session. A retry counts again.
     Once(i64),
 }
@@ -112,11 +120,12 @@ impl Operation {
         fields_valid && self.applies_to(kind)
     }
 
-    /// Returns true if a retry is harmless at any time and on any node, as for session increments
+    /// Returns true if a retry is harmless on any node, as for increments with a session or an ID
     /// and maxima. A retried set addition could restore an element that was removed in between.
     pub fn is_idempotent(&self) -> bool {
         match self {
             Operation::Increment(Increment::Session { .. } | Increment::Resumed { .. })
+            | Operation::Increment(Increment::Identified { .. })
             | Operation::Raise(_) => true,
             Operation::Update(fields) => fields.iter().all(|(_, change)| match change {
                 FieldChange::Change(operation) => operation.is_idempotent(),
@@ -281,6 +290,11 @@ impl Operation {
                 write_varint(out, *sequence);
                 write_signed(out, *total);
             }
+            Operation::Increment(Increment::Identified { operation, by }) => {
+                out.push(13);
+                out.extend_from_slice(&operation.to_be_bytes());
+                write_signed(out, *by);
+            }
             Operation::Increment(Increment::Once(number)) => {
                 out.push(3);
                 write_signed(out, *number);
@@ -389,6 +403,10 @@ impl Operation {
                 session: reader.u128()?,
                 sequence: reader.varint()?,
                 total: reader.signed()?,
+            }),
+            13 => Operation::Increment(Increment::Identified {
+                operation: reader.u128()?,
+                by: reader.signed()?,
             }),
             other => return Err(DecodeError::Tag(other)),
         })

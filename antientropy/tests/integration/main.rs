@@ -6,6 +6,7 @@ mod context;
 mod cost;
 mod dot_note;
 mod expiry;
+mod fold;
 mod hybrid_clock;
 mod kind;
 mod kinds;

@@ -4,6 +4,8 @@
 //! result for disk. No other task can read the copy in between. The local copy is an owner's
 //! record, or the hint on a coordinating fallback.
 
+use std::time::Duration;
+
 use atoll_antientropy::{
     CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, GcWatermark,
     Kind, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
@@ -15,6 +17,7 @@ use atoll_wire::{
 };
 
 use super::{
+    proof::provable_age,
     read_before_write::PriorRead,
     session_quota::SESSIONS_PER_USER,
     write::{PendingWrite, PlannedWrite},
@@ -26,11 +29,21 @@ use crate::{
         self, PriorCopy, change_log,
         deltas::Deltas,
         fence,
+        freshness::Rows,
         watermarks::{self, KeyWatermark},
     },
     storage::{commit::CommitTicket, record::LocalNote, summary::RecordSummary},
     threads::Scope,
 };
+
+/// The size from which a record forgets old operation IDs: that of about 400.
+const FOLD_BYTES_MIN: usize = 16 << 10;
+
+/// The size above which it forgets them even if it may lack a retry: that of about 100,000.
+const UNPROVEN_BYTES_MAX: usize = STATE_BYTES_MAX / 4;
+
+/// The age of the other owners' votes that a coordinator requests in order to forget IDs.
+const FOLD_STALENESS: Duration = Duration::from_secs(10);
 
 /// The role in which the coordinator stores its local copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -218,7 +231,10 @@ impl PlannedWrite<'_> {
         )?;
         // If the change is rejected after this point, its counter is simply never used.
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
-        let delta = self.delta(&state, observed.as_ref(), event, now_ms)?;
+        let mut delta = self.delta(&state, observed.as_ref(), event, now_ms)?;
+        if let Some(folded) = self.fold(&state, before.bytes, &event, now_ms) {
+            delta.join(folded);
+        }
         let value_before = self.change.request.returning.then(|| state.read(now_ms));
         state.join(delta.clone());
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
@@ -366,6 +382,32 @@ impl PlannedWrite<'_> {
                 state.change_with_expiry(operation, observed, &stamp, self.change.expiry)
             })
             .map_err(refusal_to_failure)
+    }
+
+    /// Returns the content with which this write makes a large record forget old operation IDs.
+    ///
+    /// An ID is kept until the record provably has every retry that an owner has received. While an
+    /// owner is unreachable, the record therefore grows, but only to [`UNPROVEN_BYTES_MAX`].
+    fn fold(
+        &self,
+        state: &CrdtState,
+        bytes: usize,
+        event: &DotEvent,
+        now_ms: u64,
+    ) -> Option<CrdtState> {
+        if bytes < FOLD_BYTES_MIN
+            || !matches!(state.kind(), Kind::Counter | Kind::Map)
+            || self.change.operation.only_removes()
+        {
+            return None;
+        }
+        let unproven = state.fold(event, now_ms, now_ms)?;
+        if bytes > UNPROVEN_BYTES_MAX {
+            return Some(unproven);
+        }
+        let (replica, all) = (&self.coordinator.replica, self.quorum.read_of_all());
+        let age = provable_age(replica, &self.route, Rows::One, &all, FOLD_STALENESS)?;
+        state.fold(event, now_ms.saturating_sub(age.as_millis().try_into().ok()?), now_ms)
     }
 
     fn check_limits(

@@ -1,9 +1,12 @@
 //! Counters without client state, and operation IDs: a retry counts once, and a different change is
 //! never mistaken for a retry.
 
-use atoll_antientropy::{Kind, Operation};
+use std::time::Duration;
+
+use atoll_antientropy::{Increment, Kind, Operation};
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure, WriteEffect, WriteResponse};
+use tokio::time::sleep;
 
 use crate::{
     bucket::{
@@ -160,4 +163,61 @@ async fn idempotent_operations_ignore_the_operation_id() {
             .expect("the owners are up");
     }
     assert_eq!(bucket.read_value(owners[1], KEY).await, VisibleValue::elements(&["a", "b"]));
+}
+
+fn identified(kind: Kind, operation: u128) -> Operation {
+    let increment = Operation::Increment(Increment::Identified { operation, by: 1 });
+    if kind == Kind::Map { update(&[("hits", Kind::Counter, increment)]) } else { increment }
+}
+
+/// Returns the size of the key's state on a node.
+fn state_bytes(cluster: &TestCluster, bucket: &TestBucket, node: NodeId) -> usize {
+    bucket.state(cluster, node, KEY).expect("the key was written").encode().len()
+}
+
+/// Each ID is retried ten minutes later through another node.
+#[tokio::test(start_paused = true)]
+async fn counter_accepts_operation_ids_indefinitely_with_bounded_state() {
+    for kind in [Kind::Counter, Kind::Map] {
+        let cluster = TestCluster::start(3).await;
+        let (bucket, mut sizes) = (TestBucket::create(&cluster, kind).await, Vec::new());
+        for minute in 0..30_u32 {
+            for id in minute * 50..(minute + 1) * 50 {
+                bucket.apply(NodeId(id % 3 + 1), KEY, &identified(kind, id.into())).await;
+                if let Some(old) = id.checked_sub(500) {
+                    bucket.apply(NodeId(id % 3 + 1), KEY, &identified(kind, old.into())).await;
+                }
+            }
+            sleep(Duration::from_secs(59)).await;
+            sizes.push(state_bytes(&cluster, &bucket, NodeId(1)));
+        }
+        assert!(sizes[29] < sizes[14] * 12 / 10, "{sizes:?}");
+        let value = format!("{:?}", bucket.read_value(NodeId(1), KEY).await);
+        assert!(value.contains("Number(1500)"), "{value}");
+    }
+}
+
+/// The first attempt reaches only its coordinator, which returns long after the retry.
+#[tokio::test(start_paused = true)]
+async fn retry_counts_once_if_the_first_attempt_arrives_after_the_window() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.enable_anti_entropy();
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+    let ([first, second], increment) = ([1, 2].map(NodeId), |id| identified(Kind::Counter, id));
+    cluster.isolate(first);
+    change_with_id(&bucket, first, KEY, &increment(1), 1, &w(1)).await.expect("one owner");
+    for id in 1..=600 {
+        bucket.apply(second, KEY, &increment(id)).await;
+    }
+    for id in 601..=604 {
+        sleep(Duration::from_secs(200)).await;
+        bucket.apply(second, KEY, &increment(id)).await;
+    }
+    cluster.rejoin(first);
+    for id in 605..=608 {
+        sleep(Duration::from_secs(20)).await;
+        bucket.apply(second, KEY, &increment(id)).await;
+    }
+    assert_eq!(bucket.read_value(first, KEY).await, VisibleValue::Number(608));
+    assert!(state_bytes(&cluster, &bucket, second) < 1000);
 }

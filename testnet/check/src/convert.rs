@@ -67,6 +67,10 @@ fn collect_updates(operation: &Operation, path: &str, kind: Kind, updates: &mut 
                 u64::try_from(*session).expect("recorders use session IDs that fit in 64 bits");
             CrdtAction::Count { by, sequence: *sequence, total: *total }
         }
+        Operation::Increment(Increment::Identified { operation, by: total }) => {
+            let by = u64::try_from(*operation).expect("recorders use IDs that fit in 64 bits");
+            CrdtAction::Count { by, sequence: 1, total: *total }
+        }
         Operation::Add(elements) => CrdtAction::Add(names(elements)),
         Operation::Remove(elements) => CrdtAction::Remove(names(elements)),
         Operation::Enable => CrdtAction::Enable,

@@ -8,8 +8,8 @@
 //!   total. It is not retried if its outcome is unknown. The counter stores one entry per node,
 //!   plus one after each crash of a node.
 //! - An increment with an operation ID ([`Options::operation`](crate::Options::operation)) is
-//!   identified by that ID. It may be retried on any node, at any time while the counter exists
-//!   and for [`RETRY_WINDOW_MS`] otherwise. The counter stores one entry per increment.
+//!   identified by that ID. It may be retried on any node for [`RETRY_WINDOW_MS`]. The counter
+//!   stores one entry per increment for about that long.
 //! - An increment from an in-memory session is sent as the session's running total, and is retried.
 //!   The counter stores one entry per session. After a pause, the counter may have been deleted and
 //!   collected. It then rejects the total, and the session starts a new one.
@@ -180,8 +180,8 @@ pub(super) fn is_increment_only(operation: &Operation) -> bool {
 /// Tags an operation's increments with an operation ID, so that they count once however often they
 /// are applied.
 pub(crate) fn with_operation_id(operation: &Operation, operation_id: u128) -> Operation {
-    let first = |by| Increment::Session { session: operation_id, sequence: 1, total: by };
-    map_increments(operation, &mut Vec::new(), &mut |_, by| first(by))
+    let identified = |by| Increment::Identified { operation: operation_id, by };
+    map_increments(operation, &mut Vec::new(), &mut |_, by| identified(by))
 }
 
 /// Returns the operation with each untagged increment replaced by the result of `count`.
@@ -296,7 +296,7 @@ mod tests {
         assert!(!counted.is_idempotent(), "the operation contains a removal");
         let Operation::Update(changes) = with_operation_id(&update, 9) else { panic!("an update") };
         let ninth = |by| {
-            let increment = Increment::Session { session: 9, sequence: 1, total: by };
+            let increment = Increment::Identified { operation: 9, by };
             FieldChange::Change(Operation::Increment(increment))
         };
         assert_eq!((changes[0].1.clone(), changes[2].1.clone()), (ninth(2), FieldChange::Remove));
