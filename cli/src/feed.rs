@@ -46,7 +46,7 @@ A line has the fields `put` or `del`, the key, the sort key in a sorted bucket, 
 The cursor file is replaced after each page has been printed. A reader of the output that can crash
 should store the `cursor` of each JSON page itself, after it has applied the page.
 
-Exits with 15 if the cursor may have missed a delete, because it has not caught up within the
+Exits with 15 if the cursor may have missed a delete, because it is further behind than the
 bucket's --feed-retention or the cluster has lost data. Discard your copy and the cursor file.")]
 pub struct ChangesArgs {
     /// Bucket with a change feed

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_wire::{
     ErrorCode, Failure, PageToken, Reply,
-    feed::{FeedCursor, FeedFilter, FeedReply, FeedRequest},
+    feed::{FeedCursor, FeedFilter, FeedReply, FeedRequest, RETENTION_MS_DEFAULT},
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
@@ -32,6 +32,9 @@ const LINGER: Duration = Duration::from_millis(5);
 
 /// The delay before a pass that has found too few owners is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A first scan turns to the new changes when its cursor is older than this part of the retention.
+const LOOKAHEAD_DIVISOR: u64 = 4;
 
 /// The size after which a page ends. Its last row may exceed it.
 const PAGE_BYTES: usize = 1 << 20;
@@ -58,6 +61,7 @@ async fn try_changes(
     let (replica, view) = (&coordinator.replica, coordinator.cluster.view());
     let bucket = &replica.buckets.active(ctx.bucket)?.definition;
     let filter = request.filter(bucket, view.partitions())?;
+    let retention_ms = bucket.properties.feed_retention_ms.unwrap_or(RETENTION_MS_DEFAULT);
     let scope = PageToken::scope(view.cluster(), ctx.bucket);
     let cursor = (!request.cursor.is_empty())
         .then(|| FeedCursor::decode(&request.cursor, bucket.name.as_str(), scope, request));
@@ -76,7 +80,7 @@ async fn try_changes(
         replica.watches.check_not_draining()?;
         let deadline = ctx.deadline.min(coordinator.clock.now() + pass_time);
         let ctx = RequestContext { deadline, ..ctx };
-        let pass = FeedPass { coordinator, request, filter: &filter, may_wait, ctx };
+        let pass = FeedPass { coordinator, request, filter: &filter, retention_ms, may_wait, ctx };
         let (next, rows) = match pass.run(cursor.as_ref()).await {
             Ok(page) => page,
             Err(failure)
@@ -115,6 +119,7 @@ struct FeedPass<'a> {
     coordinator: &'a Arc<Coordinator>,
     request: &'a FeedRequest,
     filter: &'a FeedFilter,
+    retention_ms: u64,
     may_wait: bool,
     ctx: RequestContext,
 }
@@ -147,7 +152,7 @@ impl FeedPass<'_> {
                 return Err(unavailable("nodes have just started to recover lost data".into()));
             }
             Coverage::Expired => {
-                let detail = "the cursor may have missed a delete: it has not caught up within the \
+                let detail = "the cursor may have missed a delete: it is further behind than the \
                               bucket's feed retention, or the cluster has lost data. Discard your \
                               copy and read the feed again without a cursor";
                 return Err(Failure::refused(ErrorCode::PositionLost, detail));
@@ -155,12 +160,22 @@ impl FeedPass<'_> {
         };
         let halfway = started + self.ctx.deadline.saturating_duration_since(started) / 2;
         let (read, rows) = self.read_rows(&answers.oldest_rows(limit.into()), halfway).await?;
-        let is_at_end = answers.advance(&mut cursor, &read);
+        answers.start_lookahead(&mut cursor, previous.is_none());
+        let passed_ms = answers.advance(&mut cursor, &read);
+        let (is_at_end, began_ms) = (passed_ms.is_none(), began_ms.unwrap_or(0));
         cursor.positions.retain(|node, _| cluster.view().removal_epoch(*node).is_none());
-        cursor.caught_up = is_at_end && shortfall.is_none();
+        cursor.caught_up = is_at_end && shortfall.is_none() && !cursor.looks_ahead;
         if cursor.caught_up {
-            cursor.since_ms = cursor.since_ms.max(began_ms.unwrap_or(0));
-        } else if shortfall.is_none() && mutation::is_on(Mutation::FeedAgeByStamp) {
+            cursor.lookahead.clear();
+        }
+        if cursor.caught_up || (shortfall.is_none() && !mutation::is_on(Mutation::FeedAgeByCatchUp))
+        {
+            cursor.since_ms = cursor.since_ms.max(began_ms.min(passed_ms.unwrap_or(began_ms)));
+        }
+        cursor.looks_ahead = !is_at_end
+            && !cursor.lookahead.is_empty()
+            && began_ms.saturating_sub(cursor.since_ms) > self.retention_ms / LOOKAHEAD_DIVISOR;
+        if !is_at_end && shortfall.is_none() && mutation::is_on(Mutation::FeedAgeByStamp) {
             let passed = cursor.positions.values().map(|position| position.stamp.micros / 1000);
             cursor.since_ms = cursor.since_ms.max(passed.max().unwrap_or(0));
         }

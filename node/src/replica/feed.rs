@@ -41,6 +41,9 @@ pub(crate) mod scan;
 /// this node's index again from the first entry.
 const NAMES_MAX: usize = 64;
 
+/// The number of checkpoints per retention. It determines how precisely a cursor knows its age.
+const CHECKPOINTS_PER_RETENTION: u64 = 16;
+
 /// The time of an event that occurred while too few clocks were known. It is lowered later.
 const UNKNOWN_TIME: u64 = u64::MAX;
 
@@ -83,6 +86,9 @@ struct StoredState {
     handled_damage: Option<Bytes>,
     /// True while entries may be missing or stale.
     needs_repair: bool,
+    /// For each bucket, earlier ends of the index, each with a time before which it had no later
+    /// entry. Unlike the times in the stamps, these do not depend on one clock.
+    checkpoints: BTreeMap<BucketId, Vec<(FeedStamp, u64)>>,
 }
 
 impl IndexState {
@@ -171,6 +177,31 @@ impl FeedIndex {
             state.stored.horizons.insert(bucket, horizon_ms);
             self.save(&mut state);
         }
+    }
+
+    /// Records the end of the index at `now_ms`, which must not be in the future, if a checkpoint
+    /// is due. Keeps those of one retention, and one before it.
+    fn add_checkpoint(&self, bucket: BucketId, now_ms: u64, retention_ms: u64) {
+        let mut state = self.state.lock();
+        let end = state.end().stamp;
+        let checkpoints = state.stored.checkpoints.entry(bucket).or_default();
+        let interval_ms = retention_ms / CHECKPOINTS_PER_RETENTION;
+        match checkpoints.last_mut() {
+            Some((_, last_ms)) if now_ms.abs_diff(*last_ms) < interval_ms => {}
+            // An idle node writes nothing.
+            Some((stamp, last_ms)) if *stamp == end => *last_ms = now_ms,
+            Some(_) | None => {
+                if checkpoints.len() as u64 > CHECKPOINTS_PER_RETENTION + 1 {
+                    checkpoints.remove(0);
+                }
+                checkpoints.push((end, now_ms));
+                self.save(&mut state);
+            }
+        }
+    }
+
+    fn checkpoints(&self, bucket: BucketId) -> Vec<(FeedStamp, u64)> {
+        self.state.lock().stored.checkpoints.get(&bucket).cloned().unwrap_or_default()
     }
 
     /// Lowers the horizons that lie in the future, because each describes a past event.

@@ -169,6 +169,11 @@ pub struct FeedScanReply {
     pub horizon_ms: u64,
     /// A bitmap of the partitions in which the node does not count toward a majority.
     pub unverified: Vec<u8>,
+    /// The stamp at the end of the index when the scan began.
+    pub index_end: FeedStamp,
+    /// Earlier ends of the index, each with a time before which it had no later entry, in
+    /// milliseconds since the Unix epoch. Empty if the scan has found nothing to deliver.
+    pub checkpoints: Vec<(FeedStamp, u64)>,
     /// Tail: the encoded [`FeedEntry`]s, in the order of their stamps.
     #[serde(skip)]
     pub entries: Bytes,

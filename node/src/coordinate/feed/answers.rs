@@ -76,7 +76,7 @@ impl<'a> Answers<'a> {
         let deadline = now + pass.ctx.deadline.saturating_duration_since(now) / 2;
         let (mut pending, mut max_wait) = (FuturesUnordered::new(), STRAGGLER_WAIT);
         for node in nodes {
-            let after = cursor.positions.get(&node).copied();
+            let after = cursor.position(node);
             let request =
                 FeedScan { filter: filter.clone(), after, limit, subscribe: pass.may_wait };
             pending.push(timeout_at(deadline, scan_member(pass, node, request, deadline)));
@@ -158,21 +158,41 @@ impl<'a> Answers<'a> {
         rows
     }
 
-    /// Moves each position up to the first entry whose row has not been read. Returns true if all
-    /// have reached the end of their index.
-    pub(super) fn advance(&self, cursor: &mut FeedCursor, read: &BTreeSet<Bytes>) -> bool {
-        let mut is_at_end = true;
+    /// Gives the cursor a second position in each index that it reads for the first time. It skips
+    /// the entries that are older than the cursor: all of them, if the cursor `is_new`.
+    pub(super) fn start_lookahead(&self, cursor: &mut FeedCursor, is_new: bool) {
+        for (node, (reply, _)) in &self.by_node {
+            let older = reply.checkpoints.iter().rfind(|(_, time_ms)| *time_ms <= cursor.since_ms);
+            let start = if is_new { Some(reply.index_end) } else { older.map(|(stamp, _)| *stamp) };
+            if let Some(stamp) = start.filter(|_| !cursor.positions.contains_key(node)) {
+                cursor
+                    .lookahead
+                    .entry(*node)
+                    .or_insert((stamp, FeedPosition { stamp, ..reply.end }));
+            }
+        }
+    }
+
+    /// Moves each position up to the first entry whose row has not been read. Returns `None` if all
+    /// have reached the end of their index, and otherwise a time whose entries they have passed.
+    pub(super) fn advance(&self, cursor: &mut FeedCursor, read: &BTreeSet<Bytes>) -> Option<u64> {
+        let mut times_ms = Vec::new();
         for (node, (reply, entries)) in &self.by_node {
             let passed = entries.iter().take_while(|entry| read.contains(&entry.key)).count();
-            is_at_end &= passed == entries.len() && !reply.is_cut;
+            if passed < entries.len() || reply.is_cut {
+                let end = reply.end.stamp;
+                let unread = entries.get(passed).map_or(end, |entry| entry.stamp.min(end));
+                let checkpoint = reply.checkpoints.iter().rfind(|(stamp, _)| *stamp < unread);
+                times_ms.push(checkpoint.map_or(0, |(_, time_ms)| *time_ms));
+            }
             let stamp = match entries[..passed].last() {
                 _ if passed == entries.len() => reply.end.stamp,
                 Some(last) => last.stamp.min(reply.end.stamp),
                 None => continue,
             };
-            cursor.positions.insert(*node, FeedPosition { stamp, ..reply.end });
+            cursor.advance(*node, FeedPosition { stamp, ..reply.end });
         }
-        is_at_end
+        times_ms.into_iter().min()
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    earliest_now_ms,
+    CHECKPOINTS_PER_RETENTION, earliest_now_ms,
     entries::{self, IndexedRecord, queue},
     markers,
 };
@@ -23,8 +23,8 @@ use crate::{
 /// The interval at which the index is checked for work.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The number of times per retention that a bucket's markers are read. A marker outlives the
-/// retention by at most one such interval.
+/// The number of times per retention that a bucket's markers are read. A marker can outlive the
+/// retention by one such interval.
 const SWEEPS_PER_RETENTION: u32 = 4;
 
 /// The number of rows that are handled between two yields.
@@ -63,11 +63,13 @@ async fn run_once(
         let retention_ms = entry.definition.properties.feed_retention_ms;
         let retention_ms = retention_ms.unwrap_or(RETENTION_MS_DEFAULT);
         let interval = Duration::from_millis(retention_ms) / SWEEPS_PER_RETENTION;
-        if swept_at.get(&bucket).is_none_or(|at| *at + interval <= replica.clock.now())
-            && let Some(now_ms) = earliest_now_ms(&replica.cluster)
-        {
+        let Some(now_ms) = earliest_now_ms(&replica.cluster) else { continue };
+        feed.add_checkpoint(bucket, now_ms, retention_ms);
+        if swept_at.get(&bucket).is_none_or(|at| *at + interval <= replica.clock.now()) {
             swept_at.insert(bucket, replica.clock.now());
-            markers::drop_expired(replica, bucket, now_ms.saturating_sub(retention_ms)).await?;
+            // A cursor appears older than it is, by the time between two checkpoints.
+            let kept_ms = retention_ms + retention_ms / CHECKPOINTS_PER_RETENTION;
+            markers::drop_expired(replica, bucket, now_ms.saturating_sub(kept_ms)).await?;
         }
     }
     Ok(())
@@ -120,7 +122,8 @@ pub(crate) async fn purge(replica: &LocalReplica, bucket: BucketId) -> Result<()
         queue(replica, page.into_iter().map(|(row, _)| feed_rows::write(row, None)).collect());
     }
     let mut state = replica.feed.state.lock();
-    if state.stored.horizons.remove(&bucket).is_some() {
+    let had_checkpoints = state.stored.checkpoints.remove(&bucket).is_some();
+    if state.stored.horizons.remove(&bucket).is_some() || had_checkpoints {
         replica.feed.save(&mut state);
     }
     Ok(())

@@ -41,12 +41,16 @@ pub(crate) async fn scan(
     find_unverified(replica, &view, bucket, &request.filter, &mut reply);
     let name = intact_name(replica)?;
     reply.end = feed.next_position();
+    reply.index_end = reply.end.stamp;
     threads::wait_for_steps(); // An entry with a lower stamp may not be queued yet.
     if request.limit > 0 {
         let read = read_entries(replica, bucket, request).await;
         let (entries, cut) = read.map_err(|error| storage_failure(&error))?;
         reply.end.stamp = cut.map_or(reply.end.stamp, |cut| cut.min(reply.end.stamp));
         (reply.entries, reply.is_cut) = (FeedEntry::encode_all(&entries), cut.is_some());
+        if reply.is_cut || !entries.is_empty() {
+            reply.checkpoints = feed.checkpoints(bucket);
+        }
     }
     // A crash must not move an entry back to a place that the consumer has passed.
     replica.disk.synced().done().await.map_err(|error| storage_failure(&error))?;

@@ -18,7 +18,7 @@ use atoll_wire::{
 };
 use tokio::time::sleep;
 
-use super::consumer::{FeedCluster, RETENTION, all_rows, one_key};
+use super::consumer::{Consumer, FeedCluster, RETENTION, all_rows, one_key};
 use crate::cluster::r;
 
 const NONE: [&str; 0] = [];
@@ -143,6 +143,79 @@ pub async fn collected_delete_is_delivered_until_the_retention_ends() {
         sleep(RETENTION * 3 / 2).await;
         assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost, "{kind}");
     }
+}
+
+/// The consumer stays 90% of the retention behind, also across restarts. Most deletes are outside
+/// its filter.
+#[tokio::test(start_paused = true)]
+pub async fn consumer_that_never_catches_up_keeps_its_position() {
+    for (prefix, part) in [("", None), ("in", None), ("", Some((1, 2)))] {
+        let mut feed = FeedCluster::start().await;
+        let request = FeedRequest { prefix: prefix.into(), part, limit: 1, ..all_rows() };
+        let mut consumer = feed.follow_with(request.clone()).await;
+        let half = feed.cluster.view.partitions().count() / 2;
+        let is_selected = |key: &String| u32::from(feed.partition(key).0) < half;
+        let keys = (0..).map(|number| format!("in{number}")).filter(is_selected);
+        let keys: Vec<String> = keys.take(40).collect();
+        for (round, key) in keys.iter().enumerate() {
+            feed.put(key, "v").await;
+            if round % 4 == 0 {
+                let other = if prefix.is_empty() { key.clone() } else { format!("out{round}") };
+                feed.put(&other, "v").await;
+                feed.delete(&other).await;
+            }
+            if round == 20 {
+                let all = feed.cluster.up();
+                feed.cluster.crash_all(&all);
+                feed.cluster.boot_all(&all).await;
+            }
+            sleep(RETENTION / 10).await;
+            if round >= 8 {
+                assert_eq!(consumer.page(&feed).await, Ok(false), "{prefix} {part:?} {round}");
+            }
+        }
+        assert_eq!(consumer.catch_up(&feed).await, feed.follow_with(request).await.rows());
+    }
+}
+
+/// The scan lasts four retentions, and rows that it has delivered are deleted meanwhile.
+#[tokio::test(start_paused = true)]
+async fn long_first_scan_keeps_its_position_and_misses_no_delete() {
+    let feed = FeedCluster::start().await;
+    for number in 100..300 {
+        feed.put(&number.to_string(), "v").await;
+    }
+    let mut consumer = Consumer::new(FeedRequest { limit: 4, ..all_rows() });
+    for round in 0..40 {
+        assert_eq!(consumer.page(&feed).await, Ok(false), "{round}");
+        feed.delete(&(100 + round).to_string()).await;
+        sleep(RETENTION / 10).await;
+    }
+    let mut abandoned = consumer.clone();
+    let expected: Vec<String> = (140..300).map(|number| format!("{number}=v")).collect();
+    assert_eq!(consumer.catch_up(&feed).await, expected);
+    assert!(consumer.delivered <= 240, "{} changes", consumer.delivered);
+    sleep(RETENTION * 3 / 2).await;
+    assert_eq!(abandoned.refusal(&feed).await, ErrorCode::PositionLost);
+}
+
+/// The consumer reads constantly, but the writer is faster.
+#[tokio::test(start_paused = true)]
+async fn consumer_that_falls_behind_the_retention_is_refused() {
+    let feed = FeedCluster::start().await;
+    feed.put("k", "v").await;
+    let mut consumer = feed.follow_with(FeedRequest { limit: 1, ..all_rows() }).await;
+    for number in 0..30 {
+        feed.put(&number.to_string(), "v").await;
+    }
+    feed.delete("k").await;
+    for _ in 0..20 {
+        sleep(RETENTION / 10).await;
+        if let Err(failure) = consumer.page(&feed).await {
+            return assert_eq!(failure.code, ErrorCode::PositionLost);
+        }
+    }
+    panic!("the marker has expired, but the cursor is accepted");
 }
 
 /// The stamps of the node whose clock is ahead say nothing about the age of the cursor.

@@ -6,7 +6,7 @@ use atoll_ring::{NodeId, Partitions};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{FeedFilter, FeedPosition, FeedRequest};
+use super::{FeedFilter, FeedPosition, FeedRequest, FeedStamp};
 use crate::{
     BucketId, ErrorCode, Failure,
     bucket::Definition,
@@ -20,16 +20,41 @@ const CHECKSUM_BYTES: usize = 8;
 /// A consumer's progress. Any node can continue from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCursor {
-    /// A time before the start of the last page that had caught up, or else of the first page, in
+    /// A time up to which the consumer has received every delete that affects its copy, in
     /// milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// True if the page that returned this cursor had caught up.
     pub caught_up: bool,
     /// The position in each member's index.
     pub positions: BTreeMap<NodeId, FeedPosition>,
+    /// During the first scan of a member's index: the stamp after which the new changes begin, and
+    /// a second position among these. It lets the consumer receive deletes before they expire.
+    pub lookahead: BTreeMap<NodeId, (FeedStamp, FeedPosition)>,
+    /// True if the next page continues at the second positions.
+    pub looks_ahead: bool,
 }
 
 impl FeedCursor {
+    /// Returns the position at which the next page continues in a member's index.
+    pub fn position(&self, node: NodeId) -> Option<FeedPosition> {
+        let ahead = self.lookahead.get(&node).filter(|_| self.looks_ahead);
+        ahead.map(|(_, position)| position).or(self.positions.get(&node)).copied()
+    }
+
+    /// Moves that position. A first scan that reaches the new changes skips those that the second
+    /// position has passed.
+    pub fn advance(&mut self, node: NodeId, mut position: FeedPosition) {
+        match self.lookahead.get_mut(&node) {
+            Some((_, ahead)) if self.looks_ahead => return *ahead = position,
+            Some((start, ahead)) if position.stamp >= *start => {
+                position = std::cmp::max_by_key(*ahead, position, |it| it.stamp);
+                self.lookahead.remove(&node);
+            }
+            Some(_) | None => {}
+        }
+        self.positions.insert(node, position);
+    }
+
     /// Encodes the cursor for the bucket called `name`. `scope` is the result of
     /// [`PageToken::scope`](crate::PageToken::scope).
     pub fn encode(&self, name: &str, scope: BucketId, request: &FeedRequest) -> Bytes {

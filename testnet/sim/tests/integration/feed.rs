@@ -16,7 +16,7 @@ type Scenario = fn();
 fn each_feed_mutation_is_detected() {
     use Mutation::*;
     use scenarios::*;
-    let table: [(&[Mutation], Scenario); 9] = [
+    let table: [(&[Mutation], Scenario); 10] = [
         (&[FeedPastIntent], transaction_that_commits_on_another_key_is_delivered),
         (
             &[FeedOnlyCoordinatorLogs, FeedOneOwner],
@@ -28,6 +28,7 @@ fn each_feed_mutation_is_detected() {
             write_on_one_owner_is_stored_on_a_majority_before_it_is_delivered,
         ),
         (&[FeedNoMarkers, FeedNoHorizon], collected_delete_is_delivered_until_the_retention_ends),
+        (&[FeedAgeByCatchUp], consumer_that_never_catches_up_keeps_its_position),
         (&[FeedAgeByStamp], cursor_in_the_middle_of_a_backlog_expires),
         (
             &[FeedCopiesNotLogged, FeedMarkersNotCopied, FeedHorizonNotCopied],
