@@ -216,7 +216,7 @@ impl Cluster {
             // These are read-only and can be sent by any peer at any rate.
             Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             Request::History(_) => Scope::Shared,
-            Request::Changes(_) => Scope::Shared,
+            Request::Changes(_) | Request::Proof(_) => Scope::Shared,
             Request::Feed(_)
             | Request::FeedScan(_)
             | Request::FeedNotify(_)

@@ -37,6 +37,7 @@ pub(crate) mod get;
 pub(crate) mod list;
 mod local_write;
 pub(crate) mod many;
+pub(crate) mod proof;
 pub(crate) mod range;
 mod read_before_write;
 mod replicate;

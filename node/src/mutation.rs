@@ -43,6 +43,8 @@ pub enum Mutation {
     FeedHorizonNotCopied,
     /// The age of a feed cursor is that of the last stamp that it has passed.
     FeedAgeByStamp,
+    /// The age of a feed cursor counts from its last page that had caught up.
+    FeedAgeByCatchUp,
     /// A request with a revoked certificate is served.
     IgnoreRevocation,
     /// Access is checked when a request arrives, and not again while it waits.
@@ -259,6 +261,12 @@ pub enum Mutation {
     LogOwnWritesOnly,
     /// A freshness vote counts although the peer has reported a change that is missing here.
     IgnorePendingChanges,
+    /// A freshness vote for a range counts although a change of one of its rows is missing here.
+    RangeIgnoresPendingChanges,
+    /// A node collects freshness votes only after a read has needed them.
+    PollOnDemandOnly,
+    /// One owner answers a range read with a staleness bound, however old its votes are.
+    RangeIgnoresVoteAge,
     /// Freshness votes advance across a restart of the peer or an overflow of its change log.
     IgnoreLogGap,
     /// A comparison closes a gap in a change log without a later poll.
@@ -321,7 +329,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 152] = [
+    pub const ALL: [Mutation; 156] = [
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,
@@ -338,6 +346,7 @@ impl Mutation {
         Mutation::FeedNoHorizon,
         Mutation::FeedHorizonNotCopied,
         Mutation::FeedAgeByStamp,
+        Mutation::FeedAgeByCatchUp,
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -445,6 +454,9 @@ impl Mutation {
         Mutation::StampVoteAtReceipt,
         Mutation::LogOwnWritesOnly,
         Mutation::IgnorePendingChanges,
+        Mutation::RangeIgnoresPendingChanges,
+        Mutation::PollOnDemandOnly,
+        Mutation::RangeIgnoresVoteAge,
         Mutation::IgnoreLogGap,
         Mutation::SkipGapConfirmation,
         Mutation::CountUnverifiedVote,

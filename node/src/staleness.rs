@@ -7,7 +7,8 @@
 //!   compare    close a gap in the reports, with Merkle trees       gc/catch_up.rs
 //! ```
 //!
-//! A node polls only the peers whose votes a recent read has needed. The peers answer from their
+//! In a single datacenter, a node polls only the peers whose votes a recent read has needed. With
+//! several, it polls all that share a partition with it. The peers answer from their
 //! [change logs](crate::replica::change_log), and the results are kept in
 //! [`crate::replica::freshness`]. `docs/internals/staleness.md` explains why the votes are valid.
 

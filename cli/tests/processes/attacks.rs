@@ -116,6 +116,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             limit: 9,
             quorum,
             rows: false,
+            max_staleness_ms: None,
         }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Replicate(ReplicateRequest {
@@ -140,6 +141,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         Request::FeedScan(Default::default()),
         Request::FeedNotify(Default::default()),
         Request::Markers(Default::default()),
+        Request::Proof(Default::default()),
         Request::Scan(ScanRequest {
             partition: 1,
             after: empty(),
@@ -203,6 +205,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
             limit: u16::MAX,
             quorum,
             rows: false,
+            max_staleness_ms: None,
         }),
         4 => Request::Replicate(ReplicateRequest {
             key,

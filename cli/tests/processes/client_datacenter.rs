@@ -57,10 +57,10 @@ fn requests_stay_in_the_datacenter_that_they_name() {
 
     testnet.ok(&["testnet", "stop", "n3"]);
     assert_eq!(listing("timeout=5s"), 200);
-    assert!(listing("timeout=1s&max-staleness=200ms") >= 500, "us may have keys that eu lacks");
+    assert!(listing("timeout=1s&max-staleness=1ms") >= 500, "us may have keys that eu lacks");
     redis
         .client()
-        .check(&[("DBSIZE", ":…"), ("ATOLL.WITH timeout 1s max-staleness 200ms DBSIZE", "-…")]);
+        .check(&[("DBSIZE", ":…"), ("ATOLL.WITH timeout 1s max-staleness 1ms DBSIZE", "-…")]);
     let export = testnet.run(&["export", "--timeout", "1s"]);
     assert_ne!(export.code, 0, "us may have writes that eu lacks: {export:?}");
     let from_us = ["get", "k", "-r", "1", "--datacenter", "us", "--timeout", "2s"];

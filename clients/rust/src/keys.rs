@@ -1,15 +1,14 @@
 //! Paginated listing of the keys in a bucket.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use atoll_ring::Token;
 use atoll_wire::{
-    ErrorCode, ListRequest, PageToken, Reply, Request, bucket::Definition, limits::LIST_KEYS_MAX,
-    row_key,
+    ErrorCode, ListRequest, PageToken, Reply, Request, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
 
-use crate::{BucketId, Client, Kind, Options, RequestError, request::invalid_reply};
+use crate::{BucketId, Client, Options, RequestError, request::invalid_reply};
 
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
@@ -130,8 +129,7 @@ impl Client {
     /// [`KeysPage::next`] as `page`. A page has at most [`LIST_KEYS_MAX`] keys and may be empty,
     /// because the work per page is bounded.
     ///
-    /// One replica cannot prove that a listing is fresh, so a strict quorum meets the bound in
-    /// [`Options::max_staleness`].
+    /// The bound in [`Options::max_staleness`] applies to each partition of each page.
     ///
     /// # Errors
     /// See [`RequestError`]. A page token from another bucket or prefix is rejected.
@@ -169,7 +167,6 @@ impl Client {
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
         let bucket = self.bucket(options).await?;
-        let options = &*self.listing_options(options, bucket.definition())?;
         self.resolve_quorum(options, bucket.definition()).await?;
         let list = Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
@@ -177,6 +174,7 @@ impl Client {
             limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("LIST_KEYS_MAX fits in u16"),
             quorum: self.quorum_request(options),
             rows,
+            max_staleness_ms: options.max_staleness_ms(),
         });
         // Any node can coordinate, because the partitions are spread over all of them.
         let (node, reply) = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await?;
@@ -192,33 +190,5 @@ impl Client {
             partitions_done: listed.partitions.0,
             partitions: listed.partitions.1,
         })
-    }
-
-    /// Replaces a staleness bound by the strict quorum to which a bounded read falls back.
-    pub(crate) fn listing_options<'a>(
-        &self,
-        options: &'a Options,
-        bucket: &Definition,
-    ) -> Result<Cow<'a, Options>, RequestError> {
-        if options.max_staleness.is_none() {
-            return Ok(Cow::Borrowed(options));
-        }
-        let detail = if bucket.kind == Kind::Strong {
-            format!(
-                "cannot list bucket `{}` with a staleness bound, because it is strong; omit the \
-                 bound, or use a bucket of kind register, lww, counter, set, flag, max or map",
-                bucket.name
-            )
-        } else if options.quorum.sloppy == Some(true) {
-            "a listing with a staleness bound is always strict; omit either the sloppy option or \
-             the bound"
-                .to_owned()
-        } else {
-            let mut strict = Options { max_staleness: None, ..options.clone() };
-            strict.quorum.r.get_or_insert_with(|| bucket.bounded_read_level(&self.view()));
-            strict.quorum.sloppy = Some(false);
-            return Ok(Cow::Owned(strict));
-        };
-        Err(RequestError::refused(ErrorCode::BadStaleness, detail))
     }
 }

@@ -420,6 +420,7 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         | Request::Copy(_)
         | Request::Covered(_)
         | Request::Changes(_)
+        | Request::Proof(_)
         | Request::FeedScan(_)
         | Request::FeedNotify(_)
         | Request::Markers(_)

@@ -8,7 +8,7 @@ use atoll_wire::{
 };
 
 use crate::{
-    coordinate::{Coordinator, fallbacks::Fallbacks, get::bounded::bounded_quorum, quorum},
+    coordinate::{Coordinator, fallbacks::Fallbacks, proof::bounded_quorum, quorum},
     replica::route::KeyRoute,
     request::{RequestContext, failed, peer_latency::Hop},
 };

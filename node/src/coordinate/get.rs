@@ -55,7 +55,7 @@ use crate::{
 };
 
 mod all_replicas;
-pub(super) mod bounded;
+mod bounded;
 mod distant;
 mod fetch;
 mod hedging;

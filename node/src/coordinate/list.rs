@@ -27,10 +27,11 @@ use super::{
     Coordinator,
     get::{ReadOptions, read_state},
     is_distant,
+    proof::{BoundedRead, Proof},
     scan_quorum::{ScanResponse, all_owners_responded, is_counted, scan_quorum},
 };
 use crate::{
-    replica::{LocalReplica, listing::scan, route::KeyRoute},
+    replica::{LocalReplica, freshness::Rows, listing::scan, route::KeyRoute},
     request::{RequestContext, failed},
     storage::rows,
 };
@@ -165,7 +166,26 @@ async fn list_partition(
     // All keys of a partition have the same owners.
     let route =
         KeyRoute::for_partition(&coordinator.replica, ctx.bucket, Partition(cursor.partition))?;
-    let quorum = super::quorum(&list.quorum, &route)?;
+    let Some(bound_ms) = list.max_staleness_ms else {
+        let quorum = super::quorum(&list.quorum, &route)?;
+        return scan_partition(coordinator, list, cursor, route, quorum, None, ctx).await;
+    };
+    let (replica, keys) = (&coordinator.replica, route.for_row(list.prefix.clone()));
+    let bounded = BoundedRead::new(replica, keys, Rows::WithPrefix, list.quorum, bound_ms)?;
+    let proof = bounded.proof(ctx).await;
+    let page = scan_partition(coordinator, list, cursor, route, bounded.quorum, proof, ctx);
+    page.await.map_err(|failure| bounded.explain(failure))
+}
+
+async fn scan_partition(
+    coordinator: &Arc<Coordinator>,
+    list: &ListRequest,
+    cursor: &PageToken,
+    route: KeyRoute,
+    quorum: Quorum,
+    proof: Option<Proof>,
+    ctx: RequestContext,
+) -> Result<PartitionPage, Failure> {
     let request = ScanRequest {
         partition: cursor.partition,
         after: cursor.after.clone(),
@@ -175,7 +195,7 @@ async fn list_partition(
         by_token: cursor.by_token,
     };
     let query = |owner| scan_owner(&coordinator.replica, &route, owner, &request, ctx);
-    let responses = scan_quorum(&coordinator.replica, &route, &quorum, query).await?;
+    let responses = scan_quorum(&coordinator.replica, &route, &quorum, proof, query).await?;
     let rows_scanned = responses.values().map(|response| response.examined).sum();
     let is_distant = responses.keys().any(|owner| is_distant(&route, *owner));
     let ends = responses.values().filter(|response| !response.last.is_empty());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use atoll_antientropy::{GcWatermark, Kind};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
-    ErrorCode, Failure, PageToken, Receipt, Reply,
+    ErrorCode, Failure, PageToken, ReadRepairMode, Receipt, Reply,
     limits::{RANGE_PAGE_BYTES, RANGE_SCAN_ROWS_MAX, ROWS_MAX},
     range::{Intervals, RangeContent, RangeReply, RangeRequest},
     row_key,
@@ -21,10 +21,13 @@ use atoll_wire::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Coordinator;
+use super::{
+    Coordinator,
+    proof::{BoundedRead, Proof, bounded_quorum},
+};
 use crate::{
     mutation::{self, Mutation},
-    replica::route::KeyRoute,
+    replica::{freshness::Rows, route::KeyRoute},
     request::{RequestContext, failed},
     strong,
 };
@@ -68,13 +71,27 @@ async fn try_range(
         positions = positions.after(&start);
     }
     let quorum = resolve_quorum(request, &route)?;
-    let mut read = RangeRead { coordinator, request, ctx, route, quorum };
+    let bounded = request.max_staleness_ms.map(|bound_ms| {
+        let replica = &coordinator.replica;
+        BoundedRead::new(replica, route.clone(), Rows::WithPrefix, request.quorum, bound_ms)
+    });
+    let bounded = bounded.transpose()?;
+    let proof = match &bounded {
+        // With blocking repair, the rows must be on a quorum before they are returned.
+        Some(bounded) if request.repair != ReadRepairMode::Blocking => bounded.proof(ctx).await,
+        Some(_) | None => None,
+    };
+    let mut read = RangeRead { coordinator, request, ctx, route, quorum, bounded, proof };
     let page = if request.snapshot {
         Box::pin(read.snapshot(&positions)).await?
     } else {
         let now = coordinator.clock.now();
         let halfway = now + ctx.deadline.saturating_duration_since(now) / 2;
-        read.page(positions, read.limit(), halfway).await?
+        let page = read.page(positions, read.limit(), halfway).await;
+        page.map_err(|failure| match &read.bounded {
+            Some(bounded) => bounded.explain(failure),
+            None => failure,
+        })?
     };
     coordinator.request_stats.count_read();
     Ok(RangeReply {
@@ -114,6 +131,9 @@ fn validate(request: &RangeRequest, route: &KeyRoute) -> Result<Intervals, Failu
 }
 
 fn resolve_quorum(request: &RangeRequest, route: &KeyRoute) -> Result<Quorum, Failure> {
+    if let Some(bound_ms) = request.max_staleness_ms {
+        return bounded_quorum(&request.quorum, bound_ms, route);
+    }
     if route.kind == Kind::Strong {
         strong::reject_quorum_options(&request.quorum)?;
         let (r, sloppy) = (Some(ConsistencyLevel::Quorum), Some(false));
@@ -134,6 +154,9 @@ struct RangeRead<'a> {
     /// The route and the quorum of the current round.
     route: KeyRoute,
     quorum: Quorum,
+    bounded: Option<BoundedRead<'a>>,
+    /// The owner that satisfies the staleness bound alone, if any.
+    proof: Option<Proof>,
 }
 
 /// A page that is being filled.

@@ -11,6 +11,7 @@ use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{ErrorCode, Failure, RecoveryStatus};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 
+use super::proof::Proof;
 use crate::{
     mutation::{self, Mutation},
     replica::{LocalReplica, route::KeyRoute},
@@ -28,12 +29,22 @@ pub(super) trait ScanResponse {
 
 /// Scans enough owners to meet every clause of r. The result also includes the responses of
 /// unverified owners, which do not count. `scan_owner` returns `None` if an owner fails.
+///
+/// The owner that has a `proof` suffices, unless it has lost data or the partition has changed.
 pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
     replica: &LocalReplica,
     route: &KeyRoute,
     quorum: &Quorum,
+    proof: Option<Proof>,
     scan_owner: impl Fn(NodeId) -> F,
 ) -> Result<BTreeMap<NodeId, R>, Failure> {
+    if let Some(Proof { owner, epoch, .. }) = proof
+        && epoch >= route.view.last_changed(route.partition)
+        && let Some(response) = scan_owner(owner).await
+        && response.recovery_status() == RecoveryStatus::Verified
+    {
+        return Ok(BTreeMap::from([(owner, response)]));
+    }
     let owners = route.owners_to_read(quorum.n());
     let (mut order, clauses) = (owners.all(), quorum.read_requirements().clauses(owners));
     order.sort_by_key(|owner| {

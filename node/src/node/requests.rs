@@ -20,7 +20,7 @@ use crate::{
         catch_up,
     },
     coordinate::{
-        explain::explain, feed::changes, get::get, list::list, many::many, range::range,
+        explain::explain, feed::changes, get::get, list::list, many::many, proof, range::range,
         write::write,
     },
     fast_paths,
@@ -415,6 +415,10 @@ impl Node {
                     repair::responder::handle_request(&repair, caller, &envelope, &request).await
                 }))
             }
+            Request::Proof(args) => HandlerReply::Ready(
+                proof::handle_request(&self.replica, ctx.bucket, &args)
+                    .map_or_else(failed, Reply::Proof),
+            ),
             Request::Changes(args) => {
                 HandlerReply::Ready(handle_poll(&self.votes, &caller, &envelope, &args))
             }

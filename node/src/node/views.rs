@@ -174,6 +174,7 @@ impl Node {
         self.replica.watches.reread_all();
         self.replica.watermarks.follow(&next, self.cluster.id);
         self.repair.follow(&next);
+        self.replica.freshness.follow_view();
         for other in others.into_iter().filter(|other| before.member(*other).is_none()) {
             self.tasks.spawn(heartbeat::heartbeat_loop(self.clone(), other));
             if self.replica.lifecycle.actor().is_some() {

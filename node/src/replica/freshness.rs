@@ -31,8 +31,8 @@ use crate::{
     storage::rows,
 };
 
-/// The time for which a read's bound determines the poll interval. Polling stops after this time
-/// without a read.
+/// The time for which a read's bound determines the poll interval. Polling on demand stops after
+/// this time without a read, or after the bound if that is longer.
 const DEMAND_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The number of polls per staleness bound.
@@ -42,11 +42,18 @@ const POLLS_PER_BOUND: u32 = 4;
 pub(crate) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The longest poll interval, which keeps the peer's log from overflowing between polls.
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The maximum memory for the pending changes of one peer. Beyond it, their partitions stop
 /// following.
 const PENDING_BYTES_MAX: usize = 4 << 20;
+
+/// The rows to which a vote applies, given a row key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rows {
+    One,
+    WithPrefix,
+}
 
 /// The votes of all peers, and the counters of bounded reads.
 #[derive(Default)]
@@ -90,6 +97,11 @@ impl Freshness {
         known.unwrap_or_else(|| self.peers.write().entry(peer).or_default().clone())
     }
 
+    /// Makes the pollers check whether they are needed under a new view.
+    pub(crate) fn follow_view(&self) {
+        self.peers.read().values().for_each(|peer| peer.demand_raised.notify_one());
+    }
+
     /// Discards the state of a former member.
     pub(crate) fn forget(&self, peer: NodeId) {
         self.peers.write().remove(&peer);
@@ -116,7 +128,7 @@ impl PeerFreshness {
     pub(crate) fn poll_interval(&self, now: Duration) -> Option<Duration> {
         let demand = (*self.demand.lock())?;
         let interval = demand.smallest_bound / POLLS_PER_BOUND;
-        (now.saturating_sub(demand.last_read_at) < DEMAND_LIFETIME)
+        (now.saturating_sub(demand.last_read_at) < DEMAND_LIFETIME.max(demand.smallest_bound))
             .then(|| interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
     }
 }
@@ -175,11 +187,11 @@ impl PeerVotes {
         PeerVotes { continuity, ..PeerVotes::default() }
     }
 
-    /// Returns the vote for a row whose partition last changed at `epoch`. `is_covered` determines
+    /// Returns the vote for rows whose partition last changed at `epoch`. `is_covered` determines
     /// whether a pending change has arrived by now.
     pub(crate) fn vote(
         &self,
-        row: &Bytes,
+        (row, selected): (&Bytes, Rows),
         epoch: Epoch,
         continuity: u64,
         is_covered: impl Fn(u64) -> bool,
@@ -191,10 +203,14 @@ impl PeerVotes {
             return None;
         }
         let vote = partition.vote(self.polled_at)?;
+        let is_prefix =
+            selected == Rows::WithPrefix && !mutation::is_on(Mutation::RangeIgnoresPendingChanges);
+        let is_selected = |other: &Bytes| other == row || (is_prefix && other.starts_with(row));
         let pending =
-            self.pending.get(row).filter(|_| !mutation::is_on(Mutation::IgnorePendingChanges));
-        let missing = pending.into_iter().flatten().find(|change| !is_covered(change.fingerprint));
-        Some(missing.map_or(vote, |oldest| oldest.vote.min(vote)))
+            self.pending.range::<Bytes, _>(row..).take_while(|(other, _)| is_selected(other));
+        let pending = pending.filter(|_| !mutation::is_on(Mutation::IgnorePendingChanges));
+        let missing = pending.flat_map(|(_, all)| all).filter(|it| !is_covered(it.fingerprint));
+        Some(missing.map(|change| change.vote).fold(vote, Duration::min))
     }
 
     /// Stops following the selected partitions. Their votes remain and age.
@@ -324,7 +340,7 @@ mod tests {
     }
 
     fn vote(votes: &PeerVotes, key: &str) -> Option<Duration> {
-        votes.vote(&row(key), EPOCH, 7, |_| false)
+        votes.vote((&row(key), Rows::One), EPOCH, 7, |_| false)
     }
 
     #[test]
@@ -335,7 +351,10 @@ mod tests {
         assert!(!votes.add_pending(&row("a"), 12, 3));
         votes.polled_at = ms(200);
         assert_eq!([vote(&votes, "a"), vote(&votes, "b")], [Some(ms(100)), Some(ms(200))]);
-        assert_eq!(votes.vote(&row("a"), EPOCH, 7, |change| change == 11), Some(ms(150)));
+        assert_eq!(
+            votes.vote((&row("a"), Rows::One), EPOCH, 7, |change| change == 11),
+            Some(ms(150))
+        );
         assert_eq!(votes.resolve(&row("a"), |_, poll| poll <= 2), Some(3));
         assert_eq!(votes.resolve(&row("a"), |_, _| true), None);
         assert_eq!((vote(&votes, "a"), votes.pending_bytes), (Some(ms(200)), 0));
@@ -344,10 +363,10 @@ mod tests {
     #[test]
     fn votes_are_void_after_a_change_of_owners_or_a_local_loss() {
         let mut votes = following();
-        assert_eq!(votes.vote(&row("a"), Epoch(6), 7, |_| true), None);
-        assert_eq!(votes.vote(&row("a"), EPOCH, 8, |_| true), None);
+        assert_eq!(votes.vote((&row("a"), Rows::One), Epoch(6), 7, |_| true), None);
+        assert_eq!(votes.vote((&row("a"), Rows::One), EPOCH, 8, |_| true), None);
         votes.begin_comparison(PARTITION, Epoch(6));
-        assert_eq!(votes.vote(&row("a"), Epoch(6), 7, |_| true), None);
+        assert_eq!(votes.vote((&row("a"), Rows::One), Epoch(6), 7, |_| true), None);
     }
 
     #[test]

@@ -186,6 +186,7 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Copied(_)
         | Reply::Covering(_)
         | Reply::Changes(_)
+        | Reply::Proof(_)
         | Reply::Feed(_)
         | Reply::FeedScanned(_)
         | Reply::FeedNotified(_)

@@ -12,7 +12,11 @@ use bytes::Bytes;
 use super::VoteCollector;
 use crate::{
     mutation::{self, Mutation},
-    replica::{self, buckets::gossip, freshness::PeerFreshness},
+    replica::{
+        self,
+        buckets::gossip,
+        freshness::{POLL_INTERVAL_MAX, PeerFreshness},
+    },
     storage::rows,
 };
 
@@ -37,10 +41,22 @@ pub(super) async fn resolve_row(
 ) {
     let changes = &collector.replica.changes;
     tokio::time::sleep(REPLICATION_GRACE).await;
+    // After an outage, every pair of owners would fetch the missed writes over the WAN. Unless a
+    // read needs the votes, repair delivers them once, and a comparison confirms that.
+    let mut is_left_to_repair = false;
+    while collector.repair.is_catching_up(peer)
+        && freshness.poll_interval(collector.replica.clock.uptime()).is_none()
+    {
+        is_left_to_repair = true;
+        tokio::time::sleep(POLL_INTERVAL_MAX).await;
+    }
     let mut fetched_after = 0;
     loop {
         let is_covered = |change, poll| poll <= fetched_after || changes.covers(change, continuity);
         let Some(last_poll) = freshness.votes.lock().resolve(&row, is_covered) else { return };
+        if is_left_to_repair && !collector.repair.is_catching_up(peer) {
+            return freshness.votes.lock().abandon(&row);
+        }
         match fetch(&collector, peer, &freshness, &row).await {
             Some(()) => fetched_after = last_poll,
             None => return freshness.votes.lock().abandon(&row),

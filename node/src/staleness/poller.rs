@@ -1,4 +1,4 @@
-//! Polls one peer for its changes, for as long as reads need its votes.
+//! Polls one peer for its changes, for as long as reads may need its votes.
 //!
 //! A reply advances the votes to the time at which its poll was **sent**. Polls are pipelined, so a
 //! vote is at most one round trip plus one interval old.
@@ -30,8 +30,8 @@ use crate::{
     mutation::{self, Mutation},
     repair::exchange,
     replica::{
-        self, change_log,
-        freshness::{POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
+        self, LocalReplica, change_log,
+        freshness::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
     },
     threads::Scope,
 };
@@ -53,11 +53,11 @@ const GAP_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The interval at which an idle poller checks that its peer is still a member.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Collects a peer's votes on demand, for as long as it is a member.
+/// Collects a peer's votes when they are needed, for as long as it is a member.
 pub(crate) async fn poll_peer(collector: Arc<VoteCollector>, peer: NodeId) {
     let freshness = collector.replica.freshness.peer(peer);
     while collector.replica.cluster.view().member(peer).is_some() {
-        if freshness.poll_interval(collector.replica.clock.uptime()).is_some() {
+        if poll_interval(&collector.replica, peer, &freshness).is_some() {
             Box::pin(Poller::new(collector.clone(), peer, freshness.clone()).run()).await;
         } else {
             let _ =
@@ -66,6 +66,24 @@ pub(crate) async fn poll_peer(collector: Arc<VoteCollector>, peer: NodeId) {
     }
     collector.replica.freshness.forget(peer);
     collector.sent.lock().remove(&peer);
+}
+
+/// Returns the time between polls, or `None` if the peer's votes are not needed.
+///
+/// With several datacenters, a node polls every peer with which it shares a partition, because the
+/// first read with a bound may arrive when the link to the peer has already failed.
+fn poll_interval(
+    replica: &LocalReplica,
+    peer: NodeId,
+    freshness: &PeerFreshness,
+) -> Option<Duration> {
+    freshness.poll_interval(replica.clock.uptime()).or_else(|| {
+        let (view, me) = (replica.cluster.view(), replica.cluster.id);
+        let is_shared =
+            |partition| [me, peer].iter().all(|it| view.owners(partition).contains(*it));
+        let is_needed = view.has_several_datacenters() && view.partitions().all().any(is_shared);
+        (is_needed && !mutation::is_on(Mutation::PollOnDemandOnly)).then_some(POLL_INTERVAL_MAX)
+    })
 }
 
 /// The identity of a poll.
@@ -146,7 +164,7 @@ impl Poller {
         while replica.cluster.view().member(self.peer).is_some()
             && replica.watermarks.continuity(&replica) == self.continuity
         {
-            let wake_at = match freshness.poll_interval(replica.clock.uptime()) {
+            let wake_at = match poll_interval(&replica, self.peer, &freshness) {
                 Some(interval) => self.poll_if_due(interval),
                 None => replica.clock.now() + IDLE_CHECK_INTERVAL,
             };
@@ -174,11 +192,12 @@ impl Poller {
             return due;
         }
         (self.last_poll_at, self.is_poll_urgent) = (Some(now), false);
+        // The local log identifies the reported changes that have already arrived. It stays on
+        // while the peer is down, so that the peer finds no gap in it afterwards.
+        change_log::keep_active(&self.collector.replica);
         if self.polls.len() >= POLLS_MAX || cluster.failure_detector.is_down(peer) {
             return now + interval;
         }
-        // The local log identifies the reported changes that have already arrived.
-        change_log::keep_active(&self.collector.replica);
         self.collector.replica.freshness.counters.polls.fetch_add(1, Ordering::Relaxed);
         self.polls_sent += 1;
         let request = Request::Changes(ChangesRequest {

@@ -75,7 +75,14 @@ async fn no_request_blocks_a_thread() {
             assert_no_read_blocked(&cluster, "a get").await;
         }
         let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), DEFAULT.quorum());
-        let list = Request::List(ListRequest { prefix, page, limit: 10, quorum, rows: false });
+        let list = Request::List(ListRequest {
+            prefix,
+            page,
+            limit: 10,
+            quorum,
+            rows: false,
+            max_staleness_ms: None,
+        });
         cluster.client().call(via, list, 10_000).await.expect("all are up");
         let partition = u16::from_be_bytes([cluster.row("k")[0], cluster.row("k")[1]]);
         cluster.dump(via, partition, false).await;

@@ -67,6 +67,7 @@ async fn count_keys(
             limit: 1000,
             quorum: options.quorum(),
             rows: false,
+            max_staleness_ms: None,
         };
         let reply = client.call(via, Request::List(list), 2000).await?;
         let Reply::Listed(listed) = reply else {

@@ -27,8 +27,14 @@ pub(crate) async fn page(
     limit: u16,
 ) -> Result<ListReply, Failure> {
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());
-    let list =
-        ListRequest { prefix, page: page.clone(), limit, quorum: options.quorum(), rows: false };
+    let list = ListRequest {
+        prefix,
+        page: page.clone(),
+        limit,
+        quorum: options.quorum(),
+        rows: false,
+        max_staleness_ms: None,
+    };
     match bucket.client().call(via, Request::List(list), 2000).await? {
         Reply::Listed(listed) => Ok(listed),
         other => panic!("unexpected reply to a listing: {other:?}"),

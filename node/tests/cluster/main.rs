@@ -71,6 +71,7 @@ mod siblings;
 mod sloppy;
 mod staleness;
 mod staleness_load;
+mod staleness_wan;
 mod startup;
 mod storage;
 mod storage_commit_queued;

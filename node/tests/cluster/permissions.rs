@@ -152,8 +152,14 @@ async fn user_can_do_only_what_was_granted() {
 
     change_access(&cluster, N1, AccessChange::Grant(grant("ann read default"))).await;
     let (quorum, key) = (DEFAULT.quorum(), Bytes::from_static(b"k"));
-    let list =
-        ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 9, quorum, rows: false };
+    let list = ListRequest {
+        prefix: Bytes::new(),
+        page: Bytes::new(),
+        limit: 9,
+        quorum,
+        rows: false,
+        max_staleness_ms: None,
+    };
     for request in [
         get("k"),
         Request::List(list),

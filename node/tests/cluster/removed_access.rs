@@ -80,6 +80,7 @@ async fn lowered_grant_fails_waiting_writes_and_spares_waiting_reads() {
         limit: 9,
         quorum,
         rows: false,
+        max_staleness_ms: None,
     });
     for (request, writes) in [
         (Request::Write(write_request("new")), true),

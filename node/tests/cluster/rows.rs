@@ -178,6 +178,7 @@ async fn listing_shows_each_key_once_and_skips_its_remaining_rows() {
             limit: 2,
             quorum: r(1).quorum(),
             rows: false,
+            max_staleness_ms: None,
         };
         let reply = rows.bucket.client().call(a, Request::List(list), 1000).await;
         let Ok(Reply::Listed(listed)) = reply else { panic!("{reply:?}") };

@@ -357,6 +357,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::Copy(_)
             | Request::Covered(_)
             | Request::Changes(_)
+            | Request::Proof(_)
             | Request::FeedScan(_)
             | Request::FeedNotify(_)
             | Request::Markers(_)

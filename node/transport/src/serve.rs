@@ -578,6 +578,7 @@ impl InboundConnection {
             | MessageKind::Copy
             | MessageKind::Covered
             | MessageKind::Changes
+            | MessageKind::Proof
             | MessageKind::Feed
             | MessageKind::FeedScan
             | MessageKind::FeedNotify

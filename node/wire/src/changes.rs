@@ -8,7 +8,7 @@
 //!   key length (u16, big endian) | bucket ID (0 or 16 bytes) | fingerprint (8 bytes) | key
 //! ```
 
-use atoll_ring::Partition;
+use atoll_ring::{Partition, QuorumRequest};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,28 @@ pub struct ChangesRequest {
     pub cursor: u64,
     /// True if earlier polls are in flight. The reply then omits the changes already sent.
     pub is_pipelined: bool,
+}
+
+/// Asks an owner to prove that its copy of some rows satisfies a staleness bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProofRequest {
+    /// The partition of the rows.
+    pub partition: u16,
+    /// The record key of the row, or the prefix of the rows.
+    pub key: Bytes,
+    /// True if `key` is a prefix.
+    pub is_prefix: bool,
+    /// The quorum of the read.
+    pub quorum: QuorumRequest,
+    /// The bound in milliseconds.
+    pub bound_ms: u32,
+}
+
+/// The reply to a [`ProofRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProofReply {
+    /// The proven age in microseconds, or `None` if the owner cannot prove the bound.
+    pub age_micros: Option<u64>,
 }
 
 /// A range of a node's change log.

@@ -33,6 +33,8 @@ pub struct ListRequest {
     /// If true, a sorted bucket lists the record key of each row instead of each key once. A
     /// listing by token always does.
     pub rows: bool,
+    /// The staleness bound in milliseconds; see [`GetRequest`](crate::GetRequest).
+    pub max_staleness_ms: Option<u32>,
 }
 
 /// A page of keys.

@@ -13,7 +13,7 @@ use crate::{
     ListRequest, ManyRequest, MovesQuery, Ping, ProposeRequest, RaftRequest, RecallRequest,
     RepairQuery, RepairRun, ReplicateRequest, Reply, ResidualQuery, Role, ScanRequest, StatusQuery,
     StrongWrite, TransactRequest, ViewQuery, WriteRequest,
-    changes::ChangesRequest,
+    changes::{ChangesRequest, ProofRequest},
     feed::{FeedFilter, FeedRequest, FeedScan, MarkerScan},
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     history::HistoryQuery,
@@ -264,6 +264,8 @@ messages! {
     Batch = 43, NODES: InternodeBatch { requests <= MANY_TAIL_BYTES_MAX } => Batched { replies <= MANY_TAIL_BYTES_MAX };
     /// Requests the changes that the receiver has applied since the last poll.
     Changes = 47, NODES: ChangesRequest => Changes { changes <= COMPARE_TAIL_BYTES_MAX };
+    /// Asks an owner whether it can answer a read with a staleness bound alone.
+    Proof = 57, NODES: ProofRequest => Proof;
     /// Scans the receiver's rows of a bucket.
     Scan = 42, NODES: ScanRequest => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
     /// Scans the receiver's rows of a key.

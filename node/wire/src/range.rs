@@ -41,6 +41,8 @@ pub struct RangeRequest {
     pub quorum: QuorumRequest,
     /// The read repair mode.
     pub repair: ReadRepairMode,
+    /// The staleness bound in milliseconds; see [`GetRequest`](crate::GetRequest).
+    pub max_staleness_ms: Option<u32>,
     /// Tail: the encoded [`Intervals`].
     #[serde(skip)]
     pub intervals: Bytes,

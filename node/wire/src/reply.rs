@@ -97,6 +97,8 @@ pub enum Reply {
     FeedNotified(crate::feed::FeedNotified),
     /// Reply to a request for delete markers.
     Markers(crate::feed::MarkerScanReply),
+    /// Reply to a request for a proof of freshness.
+    Proof(crate::changes::ProofReply),
     /// Reply to a start announcement.
     Recalled(RecallReply),
     /// Reply to a comparison of Merkle roots or cells.

@@ -347,6 +347,7 @@ impl BitRotScenario {
                 limit: 1000,
                 quorum,
                 rows: false,
+                max_staleness_ms: None,
             };
             let mut listed = BTreeSet::new();
             loop {

@@ -51,6 +51,7 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::FeedNoHorizon => "feed-no-horizon",
         Mutation::FeedHorizonNotCopied => "feed-horizon-not-copied",
         Mutation::FeedAgeByStamp => "feed-age-by-stamp",
+        Mutation::FeedAgeByCatchUp => "feed-age-by-catch-up",
         Mutation::IgnoreRevocation => "ignore-revocation",
         Mutation::CheckAccessOnce => "check-access-once",
         Mutation::SkipAccessBarrier => "skip-access-barrier",
@@ -158,6 +159,9 @@ pub fn name(mutation: Mutation) -> &'static str {
         Mutation::StampVoteAtReceipt => "stamp-vote-at-receipt",
         Mutation::LogOwnWritesOnly => "log-own-writes-only",
         Mutation::IgnorePendingChanges => "ignore-pending-changes",
+        Mutation::RangeIgnoresPendingChanges => "range-ignores-pending-changes",
+        Mutation::PollOnDemandOnly => "poll-on-demand-only",
+        Mutation::RangeIgnoresVoteAge => "range-ignores-vote-age",
         Mutation::IgnoreLogGap => "ignore-log-gap",
         Mutation::SkipGapConfirmation => "skip-gap-confirmation",
         Mutation::CountUnverifiedVote => "count-unverified-vote",
@@ -225,6 +229,8 @@ pub enum SearchScope {
     Feed,
     /// The fixed seeds of the profile `expiry`, with only registers.
     Expiry,
+    /// The fixed seeds of the profile `staleness`, with only registers.
+    Staleness,
     /// The single-key model.
     Model,
     /// No search, because too few seeds trigger the bug. A scripted test in `tests/` covers it.
@@ -278,7 +284,9 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FeedNoMarkerAfterDamage
         | Mutation::FeedMarkersNotCopied
         | Mutation::FeedHorizonNotCopied
+        | Mutation::FeedAgeByCatchUp
         | Mutation::FeedAgeByStamp => SearchScope::ScenarioTest,
+        Mutation::RangeIgnoresVoteAge => SearchScope::Staleness,
         Mutation::TrustOtherRole => SearchScope::Model,
         Mutation::BackupWithoutPause
         | Mutation::BackupIgnoresExpiry
@@ -363,6 +371,8 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::StampVoteAtReceipt
         | Mutation::LogOwnWritesOnly
         | Mutation::IgnorePendingChanges
+        | Mutation::RangeIgnoresPendingChanges
+        | Mutation::PollOnDemandOnly
         | Mutation::IgnoreLogGap
         | Mutation::SkipGapConfirmation
         | Mutation::CountUnverifiedVote
@@ -437,6 +447,9 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
         }
         SearchScope::Expiry => {
             command.args(["--registers-only", "--seeds", &seeds, "--profile", "expiry"])
+        }
+        SearchScope::Staleness => {
+            command.args(["--registers-only", "--seeds", &seeds, "--profile", "staleness"])
         }
         SearchScope::Model => command.args(["--scenario", "kv679"]),
         SearchScope::Registers | SearchScope::Gc => {

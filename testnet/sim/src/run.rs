@@ -184,8 +184,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     }
     let has_ttl = settings.profile == SimProfile::Expiry;
     let has_feeds = settings.profile == SimProfile::Feed || (has_ttl && seed % 3 == 1);
-    let has_rows =
-        settings.profile == SimProfile::Rows || ((has_feeds || has_ttl) && seed.is_multiple_of(3));
+    let has_rows = settings.profile == SimProfile::Rows
+        || ((has_feeds || has_ttl || readers > 0) && seed.is_multiple_of(3));
     if has_ttl {
         cluster.ttl_ms = Some(TTL_MS);
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());

@@ -63,8 +63,8 @@ impl Client {
     /// Reads one page of the rows of a key in a sorted bucket.
     ///
     /// For each sort key that it covers, the page shows what a get from `r` owners could have
-    /// returned meanwhile. It is not a snapshot. A strict quorum meets the bound in
-    /// [`Options::max_staleness`].
+    /// returned meanwhile. It is not a snapshot. The bound in [`Options::max_staleness`] applies
+    /// to each page.
     ///
     /// # Errors
     /// See [`RequestError`]: `wrong kind` if the bucket is not sorted or lacks the index,
@@ -90,7 +90,6 @@ impl Client {
             let detail = format!("invalid limit {}: must be 1 to {ROWS_MAX} rows", range.limit);
             return Err(RequestError::refused(ErrorCode::BadRange, detail));
         }
-        let options = &*self.listing_options(options, bucket.definition())?;
         let request = |bucket: &Definition| {
             Request::Range(RangeRequest {
                 key: key.clone(),
@@ -101,6 +100,7 @@ impl Client {
                 snapshot: range.snapshot,
                 quorum: self.quorum_request(options),
                 repair: options.repair(&bucket.properties),
+                max_staleness_ms: options.max_staleness_ms(),
                 intervals: range.intervals.encode(),
             })
         };

@@ -101,7 +101,8 @@ impl RangeRead<'_> {
             key: self.route.key.clone(),
             limit: u16::try_from(rows_max).expect("a round has at most 10,000 rows"),
             by_value: self.request.by_value,
-            with_states: needs_values || is_strong || self.request.by_value,
+            // Without states, a row that may have expired needs a get, and thus a quorum.
+            with_states: needs_values || is_strong || self.request.by_value || self.proof.is_some(),
             durable: is_strong || self.request.repair == ReadRepairMode::Blocking,
             ..RangeScan::default()
         };
@@ -184,7 +185,7 @@ impl RangeRead<'_> {
             record(owner, outcome);
             page
         };
-        let pages = scan_quorum(replica, route, &self.quorum, query).await;
+        let pages = scan_quorum(replica, route, &self.quorum, self.proof, query).await;
         let reports = reports.into_inner();
         let mut pages = pages.map_err(|failure| {
             let receipt = Receipt::for_read(&route.view, owners, &self.quorum, me, reports.clone());
@@ -274,7 +275,8 @@ impl RangeRead<'_> {
         });
         let owners = route.owners(self.quorum.n());
         let receipt = Receipt::for_read(&route.view, owners, &self.quorum, route.local_id, reports);
-        Receipt { consensus, ..receipt }
+        let staleness = self.bounded.as_ref().map(|it| it.staleness(self.proof, round.pages.len()));
+        Receipt { consensus, staleness, ..receipt }
     }
 }
 

@@ -81,6 +81,7 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::FeedNotify => matches!(reply, Reply::FeedNotified(_)),
                 MessageKind::Markers => matches!(reply, Reply::Markers(_)),
                 MessageKind::Changes => matches!(reply, Reply::Changes(_)),
+                MessageKind::Proof => matches!(reply, Reply::Proof(_)),
                 MessageKind::Copy => matches!(reply, Reply::Copied(_)),
                 MessageKind::Collect => matches!(reply, Reply::Collected(_)),
                 MessageKind::Residual => matches!(reply, Reply::Residual(_)),

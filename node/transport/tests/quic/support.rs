@@ -284,6 +284,7 @@ impl StubNode {
             Request::FeedNotify(_) => Reply::FeedNotified(Default::default()),
             Request::Markers(_) => Reply::Markers(Default::default()),
             Request::Changes(_) => Reply::Changes(Default::default()),
+            Request::Proof(_) => Reply::Proof(Default::default()),
             Request::Collect(_) => Reply::Collected(Default::default()),
             Request::Residual(_) => Reply::Residual(Default::default()),
             Request::Relay(_) => {
@@ -520,7 +521,14 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::RangeScan => Request::RangeScan(Default::default()),
         MessageKind::List => {
             let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), QuorumRequest::default());
-            Request::List(ListRequest { prefix, page, limit: 1, quorum, rows: false })
+            Request::List(ListRequest {
+                prefix,
+                page,
+                limit: 1,
+                quorum,
+                rows: false,
+                max_staleness_ms: None,
+            })
         }
         MessageKind::Scan => Request::Scan(ScanRequest {
             partition: 0,
@@ -595,6 +603,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::FeedNotify => Request::FeedNotify(Default::default()),
         MessageKind::Markers => Request::Markers(Default::default()),
         MessageKind::Changes => Request::Changes(Default::default()),
+        MessageKind::Proof => Request::Proof(Default::default()),
         MessageKind::Residual => Request::Residual(ResidualQuery { key: Bytes::new() }),
         MessageKind::Relay => Request::Relay(atoll_wire::RelayRequest {
             forward_to: Vec::new(),

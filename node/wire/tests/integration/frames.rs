@@ -709,7 +709,14 @@ fn request() -> impl Strategy<Value = Request> {
             Request::Ping(Ping { node, start, roots, buckets, needs_gc: node % 2 == 0, news })
         }),
         (bytes(), bytes(), any::<u16>(), quorum()).prop_map(|(prefix, page, limit, quorum)| {
-            Request::List(ListRequest { prefix, page, limit, quorum, rows: false })
+            Request::List(ListRequest {
+                prefix,
+                page,
+                limit,
+                quorum,
+                rows: false,
+                max_staleness_ms: None,
+            })
         }),
         (bytes(), bytes(), any::<u16>(), quorum(), bytes()).prop_map(
             |(key, page, limit, quorum, intervals)| {

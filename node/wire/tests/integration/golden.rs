@@ -16,7 +16,9 @@ use atoll_antientropy::Digest;
 use atoll_antientropy::{Actor, DotEvent, GcWatermark};
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
-use atoll_wire::changes::{ChangesReply, ChangesRequest, KeyChange, encode_changes};
+use atoll_wire::changes::{
+    ChangesReply, ChangesRequest, KeyChange, ProofReply, ProofRequest, encode_changes,
+};
 use atoll_wire::history::{
     HistoryEvent, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample,
 };
@@ -286,6 +288,7 @@ fn requests() -> Vec<Request> {
             limit: 999,
             quorum,
             rows: true,
+            max_staleness_ms: Some(998),
         }),
         Request::Range(RangeRequest {
             key: row_key::encode(b"room\x007", b""),
@@ -294,6 +297,7 @@ fn requests() -> Vec<Request> {
             content: RangeContent::Count,
             by_value: true,
             snapshot: false,
+            max_staleness_ms: Some(21),
             quorum,
             repair: ReadRepairMode::Blocking,
             intervals: Intervals { list: vec![Interval::prefix(b"2026")], reverse: true }.encode(),
@@ -425,6 +429,13 @@ fn requests() -> Vec<Request> {
                 operation: Bytes::from_static(b"an operation, as it is"),
             }],
         )),
+        Request::Proof(ProofRequest {
+            partition: 570,
+            key: "a key".into(),
+            is_prefix: true,
+            quorum,
+            bound_ms: 571,
+        }),
         Request::Changes(ChangesRequest { log: Some(470), cursor: 471, is_pipelined: true }),
         Request::Collect(GcRequest {
             step: GcStep::Fence,
@@ -758,6 +769,8 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 epoch: 526,
                 horizon_ms: 527,
                 unverified: vec![0, 4],
+                index_end: FEED_POSITION.stamp,
+                checkpoints: vec![(FEED_POSITION.stamp, 528)],
                 entries: FeedEntry::encode_all(&[FeedEntry {
                     stamp: FEED_POSITION.stamp,
                     digest: Some(Digest([5; 16])),
@@ -765,6 +778,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 }]),
             }),
         ),
+        (MessageKind::Proof, Reply::Proof(ProofReply { age_micros: Some(572) })),
         (MessageKind::FeedNotify, Reply::FeedNotified(FeedNotified {})),
         (
             MessageKind::Markers,

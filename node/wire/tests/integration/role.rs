@@ -43,6 +43,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::FeedNotify, [true, false, false]),
         (MessageKind::Markers, [true, false, false]),
         (MessageKind::Changes, [true, false, false]),
+        (MessageKind::Proof, [true, false, false]),
         (MessageKind::Collect, [true, false, false]),
         (MessageKind::Residual, [false, false, true]),
         (MessageKind::Scan, [true, false, false]),

@@ -47,8 +47,12 @@ impl RegisterClient {
         names: &[String],
     ) {
         let request = rows::draw_request(&mut self.rng, names);
-        let mut request =
-            RangeRequest { quorum: planned.quorum, repair: planned.repair, ..request };
+        let mut request = RangeRequest {
+            quorum: planned.quorum,
+            repair: planned.repair,
+            max_staleness_ms: planned.max_staleness_ms,
+            ..request
+        };
         loop {
             let requested = rows::requested(&request);
             let gets = names.iter().filter(|name| requested.contains(name.as_bytes()));

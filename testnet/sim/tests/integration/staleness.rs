@@ -7,11 +7,16 @@ use atoll_node::mutation::{self, Mutation};
 
 #[path = "../../../../node/tests/cluster/staleness.rs"]
 mod scenarios;
+#[path = "../../../../node/tests/cluster/staleness_wan.rs"]
+mod wan_scenarios;
 
 #[test]
 fn each_staleness_mutation_is_detected() {
     use scenarios::*;
-    let table: [(Mutation, fn()); 9] = [
+    use wan_scenarios::*;
+    let table: [(Mutation, fn()); 11] = [
+        (Mutation::PollOnDemandOnly, every_read_works_on_every_node_until_the_bound_has_passed),
+        (Mutation::RangeIgnoresPendingChanges, range_with_a_pending_change_keeps_its_older_vote),
         (Mutation::StampVoteAtReceipt, delayed_reply_proves_only_the_time_of_its_poll),
         (Mutation::LogOwnWritesOnly, missed_write_is_fetched_before_the_bound_passes),
         (Mutation::IgnorePendingChanges, key_with_a_pending_change_keeps_its_older_vote),

@@ -64,7 +64,7 @@ impl DatabaseHandle<'_> {
     pub(super) fn rows<'a>(&'a self, key: &'a Bytes) -> KeyRows<'a> {
         let mut options = self.options.clone();
         if options.max_staleness.is_some() {
-            options.quorum.sloppy = None; // A range read meets the bound with a strict quorum.
+            options.quorum.sloppy = None; // A read with a bound is always strict.
         }
         KeyRows {
             client: &self.gateway.client,
