@@ -255,6 +255,30 @@ impl Counter {
         totals.filter(|totals| totals.is_beyond_reset()).map(CounterSessionTotals::events)
     }
 
+    /// Returns the same totals under the dots that `new_dot` assigns. Each chain and run becomes a
+    /// client session whose ID depends only on this counter, so that it counts once in a join of
+    /// several results.
+    pub fn reissued(&self, mut new_dot: impl FnMut(ContentEvents) -> Dot) -> Counter {
+        let (mut bytes, mut sessions) = (Vec::new(), self.sessions.clone());
+        self.encode(&mut bytes);
+        let hash = u128::from_be_bytes(crate::Digest::from_bytes(&bytes).0);
+        for (index, (source, totals)) in sessions.iter_mut().enumerate() {
+            let dot = new_dot(totals.events());
+            (totals.origin.first, totals.origin.dot) = (dot.clone(), dot);
+            if let CounterSource::Chain(_) | CounterSource::Run(_) = source {
+                *source = CounterSource::Client(hash ^ index as u128);
+            }
+        }
+        // The operation IDs form a new run, so that they still expire.
+        let operations = sessions.iter().filter(|it| matches!(it.0, CounterSource::Operation(_)));
+        if let Some(start) = operations.map(|(_, totals)| totals.origin.dot.clone()).min() {
+            let event = DotEvent::single(start.actor, start.counter);
+            sessions.extend(Counter::default().new_run(&CausalContext::new(), &event));
+        }
+        sessions.sort_by(|(a, _), (b, _)| a.cmp(b));
+        Counter { sessions }
+    }
+
     /// Returns the dot of the latest increment of each total.
     pub fn dots(&self) -> impl Iterator<Item = &Dot> {
         self.sessions.iter().map(|(_, totals)| &totals.origin.dot)

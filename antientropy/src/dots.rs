@@ -193,6 +193,15 @@ impl<V> DotFun<V> {
     }
 }
 
+/// Collects values with distinct dots.
+impl<V> FromIterator<(Dot, V)> for DotFun<V> {
+    fn from_iter<I: IntoIterator<Item = (Dot, V)>>(values: I) -> DotFun<V> {
+        let mut entries = SmallVec::<[(Dot, V); 1]>::from_iter(values);
+        entries.sort_by(|(a, _), (b, _)| a.cmp(b));
+        DotFun { entries }
+    }
+}
+
 impl<V> Default for DotFun<V> {
     fn default() -> DotFun<V> {
         DotFun { entries: SmallVec::new() }

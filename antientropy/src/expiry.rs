@@ -61,7 +61,7 @@ impl Kind {
 }
 
 impl Deadlines {
-    fn of_content(&self, events: ContentEvents) -> Option<Deadline> {
+    pub(crate) fn of_content(&self, events: ContentEvents) -> Option<Deadline> {
         let latest = self.of(events.latest)?;
         let first = events.first.and_then(|first| self.of(first));
         Some(first.filter(|first| first.end_ms > latest.end_ms).unwrap_or(latest))

@@ -85,6 +85,7 @@ pub mod merkle;
 mod operation;
 mod paxos_record;
 mod read_view;
+mod reissue;
 mod reservation;
 mod state;
 mod store;

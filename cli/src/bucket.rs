@@ -43,8 +43,9 @@ Examples:
   atoll bucket create sessions --kind lww --ttl 1h -w one      values expire after an hour
   atoll bucket create orders --kind map -w all --strict        every write waits for all owners
   atoll bucket create patients --kind map --datacenters eu     stored only in the datacenter eu
-  atoll bucket create chat --kind lww --sorted                 rows with sort keys
-  atoll bucket create scores --kind lww --sorted --index value rows that are also ordered by value
+  atoll bucket create chat --kind lww --sorted --feed          rows with sort keys
+  atoll bucket create scores --kind lww --sorted --index value
+                                                               rows that are also ordered by value
   atoll put cart:7 'two apples' --bucket carts
 
 The kind, N, datacenters, --sorted, --index and --feed are fixed; other properties can be altered.
@@ -118,7 +119,8 @@ pub struct BucketCreateArgs {
     #[arg(short, long)]
     n: Option<u8>,
 
-    /// Store the bucket only in these datacenters, e.g. eu,us [default: all, including future ones]
+    /// Store the bucket only in these datacenters, e.g. eu,us [default: every datacenter, including
+    /// future ones]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     datacenters: Vec<Datacenter>,
 
@@ -464,6 +466,7 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
     let buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
     let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
         (true, _) => "dropped",
+        _ if bucket.incomplete => "incomplete restore",
         (false, true) => "conflict",
         (false, false) => "",
     };

@@ -65,12 +65,11 @@ pub struct ImportArgs {
 }
 
 /// The settings of one import.
-#[derive(Default)]
 struct ImportJob {
     bucket: Option<String>,
     flags: TransferFlags,
-    /// `None` if no position is saved; otherwise whether to continue from the saved one.
-    resumes: Option<bool>,
+    /// True to continue from the saved position.
+    resume: bool,
     /// The length of the input, if it is known.
     input_bytes: Option<u64>,
 }
@@ -113,7 +112,7 @@ struct ImportResult {
 /// Runs the command.
 pub async fn run(args: ImportArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let ImportArgs { file: path, bucket, resume, flags } = args;
-    let mut job = ImportJob { bucket, flags, resumes: Some(resume), input_bytes: None };
+    let mut job = ImportJob { bucket, flags, resume, input_bytes: None };
     if path.as_os_str() == "-" {
         return job.run(io::stdin(), flags.connect(cluster).await?, format).await;
     }
@@ -121,17 +120,6 @@ pub async fn run(args: ImportArgs, cluster: Option<&str>, format: OutputFormat) 
         .map_err(|error| CliError::refused(format!("cannot open {}: {error}", path.display())))?;
     job.input_bytes = file.metadata().ok().map(|file| file.len()).filter(|bytes| *bytes > 0);
     job.run(file, flags.connect(cluster).await?, format).await
-}
-
-/// Imports an export into an existing bucket, prints the summary and closes the client.
-pub async fn import_from(
-    input: impl Read + Send + 'static,
-    client: Client,
-    bucket: &str,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let job = ImportJob { bucket: Some(bucket.to_owned()), ..ImportJob::default() };
-    job.run(input, client, format).await
 }
 
 impl ImportJob {
@@ -146,8 +134,8 @@ impl ImportJob {
         let bulk = self.open_target(client, &header).await?;
         let (id, definition) = bulk.bucket();
         let identity = format!("{header:?} {:?} {id}", bulk.client().view().cluster());
-        let mut position_file = PositionFile::new(self.resumes.map(|_| &identity[..]));
-        let start = position_file.load().filter(|_| self.resumes == Some(true)).unwrap_or_default();
+        let mut position_file = PositionFile::new(&identity);
+        let start = position_file.load().filter(|_| self.resume).unwrap_or_default();
         if start.line == 0 {
             position_file.remove(); // it belongs to an earlier attempt
         }
@@ -191,7 +179,7 @@ impl ImportJob {
             if format == OutputFormat::Json {
                 output::json(&document);
             }
-            return Err(result.explain(error, self.resumes.is_some()));
+            return Err(result.explain(error));
         }
         let mut summary = format!("imported {} keys into `{bucket}`: {counts}", counts.imported());
         if start.line > 0 {
@@ -365,7 +353,7 @@ impl ImportResult {
     }
 
     /// Adds to an error what has been imported and how to continue.
-    fn explain(&self, error: CliError, can_resume: bool) -> CliError {
+    fn explain(&self, error: CliError) -> CliError {
         let (imported, sent, counts) = (self.imported.line, self.last_line_sent, &self.counts);
         if sent == 0 && (imported == 0 || error.hint.is_some()) {
             return untouched(error);
@@ -385,6 +373,6 @@ impl ImportResult {
         // Exit code 2 promises that nothing was changed.
         let exit = if error.exit == Exit::Refused { Exit::Other } else { error.exit };
         let hint = "correct the cause, then repeat the command with --resume";
-        CliError::new(exit, message).hint_if(can_resume.then_some(hint))
+        CliError::new(exit, message).hint(hint)
     }
 }

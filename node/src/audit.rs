@@ -212,6 +212,8 @@ pub(crate) fn describe_action(
             RegistryChange::Create(spec) => format!("create bucket {}", spec.name),
             RegistryChange::Alter(bucket, _) => format!("alter bucket {}", name(bucket)),
             RegistryChange::Drop(bucket) => format!("drop bucket {}", name(bucket)),
+            RegistryChange::Stage(spec) => format!("start restoring bucket {}", spec.name),
+            RegistryChange::Publish { bucket, .. } => format!("restore bucket {}", name(bucket)),
             RegistryChange::Access(change) => change.to_string(),
             RegistryChange::Token(change) => change.to_string(),
             RegistryChange::Join => return None,

@@ -206,7 +206,7 @@ impl Cluster {
             Request::Get(body) => self.scope_of(bucket, &body.key),
             Request::Range(body) => self.scope_of(bucket, &body.key),
             Request::RangeScan(body) => self.scope_of(bucket, &body.key),
-            Request::Write(body) => self.scope_of(bucket, &body.key),
+            Request::Write(body) | Request::Restore(body) => self.scope_of(bucket, &body.key),
             Request::StrongWrite(body) => self.scope_of(bucket, &body.write.key),
             Request::Fetch(body) => self.scope_of(bucket, &body.key),
             Request::Replicate(body) => self.scope_of(bucket, &body.key),

@@ -187,6 +187,17 @@ impl LocalReplica {
         (Some(decoded.kind()) == self.kind_of(bucket)).then_some(decoded)
     }
 
+    /// Decodes the state that a restore installs.
+    pub(crate) fn decode_restored(
+        &self,
+        bucket: BucketId,
+        state: &Bytes,
+    ) -> Result<CrdtState, Failure> {
+        let detail = "the restored record is not valid for this bucket";
+        self.decode_state(bucket, state)
+            .ok_or_else(|| Failure::refused(ErrorCode::Malformed, detail))
+    }
+
     /// Decodes an owner's response to a fetch. Returns `None` if its state is not valid for this
     /// bucket.
     pub(crate) fn decode_fetched(

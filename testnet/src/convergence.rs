@@ -122,23 +122,13 @@ impl<'a> ConvergenceWaiter<'a> {
         buckets: &mut BTreeMap<String, (BucketId, Kind, Replication)>,
     ) -> Result<(), RequestError> {
         let view = self.client.view();
-        let default_bucket = (
-            BucketId::default_bucket(view.bucket_n()),
-            Kind::Register,
-            Replication::everywhere(view.bucket_n()),
-        );
-        let (bucket, bytes) = match name.split_once('/') {
-            None => (default_bucket, name),
-            Some((bucket, bytes)) => {
-                if !buckets.contains_key(bucket) {
-                    let (id, definition) = self.client.bucket_named(bucket).await?;
-                    buckets
-                        .insert(bucket.to_owned(), (id, definition.kind, definition.replication()));
-                }
-                (buckets[bucket], bytes)
-            }
-        };
-        let (id, kind, replication) = bucket;
+        let (bucket, bytes) =
+            name.split_once('/').unwrap_or((atoll_wire::bucket::DEFAULT_BUCKET, name));
+        if !buckets.contains_key(bucket) {
+            let (id, definition) = self.client.bucket_named(bucket).await?;
+            buckets.insert(bucket.to_owned(), (id, definition.kind, definition.replication()));
+        }
+        let (id, kind, replication) = buckets[bucket];
         let bytes = Bytes::copy_from_slice(bytes.as_bytes());
         let partition = view.partition(id.token(&bytes));
         let key = HistoryKey { name: name.to_owned(), replication, kind, as_register };

@@ -218,3 +218,34 @@ proptest! {
         prop_assert!(replicas.iter().all(|replica| !replica.state.has_value(last_ms)));
     }
 }
+
+proptest! {
+    /// Two coordinators restore the same state, as after a retry. The source has concurrent writes
+    /// with different deadlines.
+    #[test]
+    fn reissued_state_reads_like_its_source_at_every_time(
+        is_counter: bool,
+        writes in vec((0..3usize, prop::option::of(1..60u64), any::<bool>()), 1..12),
+    ) {
+        let kind = if is_counter { Kind::Counter } else { Kind::Set };
+        let mut replicas = [1, 2, 3].map(|node| TimedReplica::new(node, kind));
+        let mut source = CrdtState::unknown(kind);
+        for (number, (index, end_ms, has_synced)) in (0..).zip(writes) {
+            if has_synced {
+                replicas[index].state.join(source.clone());
+            }
+            let rule = end_ms.map_or(ExpiryRule::Keep, until);
+            source.join(replicas[index].write(1 + u64::from(number), &numbered(kind, number), rule));
+        }
+        let (mut restored, last) = source.reissued(Actor::new(1, 0), 1);
+        prop_assert_eq!(&CrdtState::decode(&restored.encode().into()).unwrap(), &restored);
+        prop_assert!(restored.context().iter().all(|interval| interval.hi == last));
+        for retries in 0..2 {
+            for now_ms in 0..70 {
+                prop_assert_eq!(restored.read(now_ms), source.read(now_ms), "{} retries", retries);
+                prop_assert_eq!(restored.expires_ms(now_ms), source.expires_ms(now_ms));
+            }
+            restored.join(source.reissued(Actor::new(2, 0), 5).0);
+        }
+    }
+}

@@ -49,8 +49,9 @@ impl BenchBucket {
             // The checks of these runs depend on the bucket's default levels.
             None if view.has_several_datacenters() || run.max_staleness.is_some() => "default",
             None => {
-                let (id, n) = (BucketId::default_bucket(view.bucket_n()), view.bucket_n());
-                let replication = Replication::everywhere(n);
+                let (id, default) =
+                    client.bucket_named("default").await.map_err(BenchError::NoBucket)?;
+                let replication = default.replication();
                 return Ok((BenchBucket { id, replication, is_strong: false }, run));
             }
         };

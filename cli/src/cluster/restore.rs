@@ -9,8 +9,6 @@
 //! requires that one responds, and a whole-cluster restore that none does.
 
 use std::{
-    fs,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -49,6 +47,7 @@ use crate::{
 Restore one bucket into a running cluster, under its own or another name:
   atoll cluster restore /backups/monday --bucket carts
   atoll cluster restore /backups/monday --bucket carts --as carts-monday
+  atoll cluster restore /backups/monday --bucket carts --overwrite     replace the current bucket
 
 Restore one node of a running cluster (on its host, while it is stopped):
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
@@ -93,7 +92,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NAME", conflicts_with = "config")]
     pub testnet: Option<String>,
 
-    /// Move existing data to a directory next to the data directory
+    /// Move existing data to a directory next to the data directory, or inside it if it is a mount
+    /// point
     #[arg(long)]
     pub set_aside: bool,
 
@@ -101,7 +101,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     pub access: AccessArgs,
 
-    /// For a whole-cluster restore, continue above this revision, log offset or fencing token.
+    /// For a bucket or a whole cluster, continue above this revision, log offset or fencing token.
     /// Required if an earlier restore left no record on this host and ran with a clock that may
     /// have been ahead [default: from the backup and the records of earlier restores]
     #[arg(long, value_name = "NUMBER", value_parser = parse_revision)]
@@ -123,7 +123,8 @@ fn parse_revision(text: &str) -> Result<u64, String> {
 pub async fn run(args: RestoreArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let set = BackupSet::open(&args.backup)?;
     if let Some(name) = &args.one_bucket.bucket {
-        return restore_bucket::run(set, name, &args.one_bucket, cluster, format).await;
+        let highest = args.highest_revision.unwrap_or(0);
+        return restore_bucket::run(set, name, &args.one_bucket, highest, cluster, format).await;
     }
     match &args.config {
         Some(config) => restore_one_node(&args, &set, config, format).await,
@@ -273,25 +274,10 @@ pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
 
 /// Fails if the data directory contains data that cannot be set aside.
 pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
-    if !contains_data(&config.data) {
+    if may_set_aside || !contains_data(&config.data) {
         return Ok(());
     }
-    if !may_set_aside {
-        return Err(restore_error(
-            config.node,
-            &RestoreError::DataExists { data: config.data.clone() },
-        ));
-    }
-    if is_mount_point(&config.data) {
-        let message = format!("{} is a mount point and cannot be moved", config.data.display());
-        return Err(refused(message).hint("move its contents manually and retry"));
-    }
-    Ok(())
-}
-
-fn is_mount_point(dir: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    device(dir) != device(&dir.join(".."))
+    Err(restore_error(config.node, &RestoreError::DataExists { data: config.data.clone() }))
 }
 
 /// Moves existing data aside, if permitted. Repeats the check, because the node may have been

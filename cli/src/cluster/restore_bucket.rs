@@ -1,32 +1,37 @@
 //! `atoll cluster restore --bucket`: restores one bucket from a backup into a running cluster.
 //!
-//! A thread reads the bucket with [`BackupBucket`] and writes it to a pipe as an export, which the
-//! code of `atoll import` reads. The keys are therefore new writes, which no earlier delete hides.
+//! The command reads the whole bucket once to check it. It then *stages* a new bucket, which its
+//! name does not select, installs the stored records in it, and *publishes* it in one step. Clients
+//! therefore see the complete bucket or none of it.
 
-use std::{
-    io::{self, BufWriter, Write},
-    sync::mpsc,
-};
+use std::{sync::Arc, time::Duration};
 
-use atoll_client::{Client, Options, RequestError};
-use atoll_export::{ExportEntry, ExportHeader, ExportLine};
+use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, RequestError};
 use atoll_node::backup::{
     bucket::{BackupBucket, BackupBucketError, BackupEntry},
     file::BackupFileError,
     set::BackupSet,
 };
-use atoll_wire::bucket::{BucketSpec, Definition};
+use atoll_wire::{
+    BucketId, RESERVED_KEY_PREFIX,
+    bucket::{BucketSpec, Definition, MinRevision},
+};
+use bytes::Bytes;
 use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::{Semaphore, mpsc};
 
 use super::restore::refused;
 use crate::{
+    bucket::Propagation,
     exit::{CliError, CliResult, Exit},
-    export::entry_line,
     failure::read_error,
-    import::import_from,
     name::RowName,
-    output::OutputFormat,
+    output::{self, OutputFormat, object},
+    pipeline::unblocked,
     request::connect,
+    stdio,
+    transfer::TransferProgress,
 };
 
 /// The options of `atoll cluster restore` that restore one bucket.
@@ -34,14 +39,14 @@ use crate::{
 pub struct BucketRestoreArgs {
     /// Restore only this bucket, into the running cluster
     #[arg(long, value_name = "NAME",
-          conflicts_with_all = ["config", "testnet", "set_aside", "highest_revision", "AccessArgs"])]
+          conflicts_with_all = ["config", "testnet", "set_aside", "AccessArgs"])]
     pub(super) bucket: Option<String>,
 
     /// Restore the bucket under this name [default: its name in the backup]
     #[arg(long = "as", value_name = "NAME", requires = "bucket")]
     target: Option<String>,
 
-    /// Restore into a bucket that exists, replacing the keys that are in the backup
+    /// Replace a bucket that exists, and drop its data, once the restored one is complete
     #[arg(long, requires = "bucket")]
     overwrite: bool,
 
@@ -49,36 +54,40 @@ pub struct BucketRestoreArgs {
     /// nodes had are lost
     #[arg(long, requires = "bucket")]
     allow_missing_nodes: bool,
+
+    /// Restore although keys were already corrupt on their nodes; those keys are lost
+    #[arg(long, requires = "bucket")]
+    allow_corrupt_keys: bool,
 }
 
-/// The number of corrupt keys and partitions that an error names.
+/// The number of corrupt keys and partitions that a message names.
 const LOSSES_NAMED_MAX: usize = 10;
 
-/// The keys and partitions that were corrupt on their nodes when the backup was taken.
+/// The maximum number of records in flight. A record counts once more for each [`SLOT_BYTES`].
+const SLOTS: usize = 64;
+const SLOT_BYTES: usize = 256 << 10;
+
+/// The timeout for installing one record, which may have many megabytes.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The contents of a bucket in a backup.
 #[derive(Default)]
-struct BucketLosses {
-    count: u64,
-    names: Vec<String>,
+struct BucketSurvey {
+    /// The keys and rows that had a value when the backup was taken.
+    keys: u64,
+    /// All records, including operation IDs and deleted keys.
+    records: u64,
+    /// The keys and partitions that were corrupt on their nodes, and the names of the first ones.
+    losses: u64,
+    lost_names: String,
 }
 
-/// The reason why the export of the bucket has ended early.
-enum BucketExportError {
-    Backup(BackupFileError),
-    /// The import has failed and closed the pipe.
-    Closed,
-}
-
-impl From<BackupFileError> for BucketExportError {
-    fn from(error: BackupFileError) -> Self {
-        BucketExportError::Backup(error)
-    }
-}
-
-/// Restores the bucket `name`.
+/// Restores the bucket `name`. `highest_revision` is the highest that the operator has seen, or 0.
 pub(super) async fn run(
     set: BackupSet,
     name: &str,
     args: &BucketRestoreArgs,
+    highest_revision: u64,
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> CliResult<()> {
@@ -93,146 +102,178 @@ pub(super) async fn run(
         return Err(refused(message)
             .hint("copy them into the backup directory, or pass --allow-missing-nodes"));
     }
-    let bucket = BackupBucket::open(&set, name).map_err(open_error)?;
+    let bucket = Arc::new(BackupBucket::open(&set, name).map_err(open_error)?);
     let target = args.target.clone().unwrap_or_else(|| bucket.definition().name.as_str().into());
-    let (input, output) = io::pipe().map_err(|error| refused(format!("no pipe: {error}")))?;
     let client = connect(cluster).await?;
-    if let Err(error) = prepare_target(&client, bucket.definition(), &target, args).await {
-        client.close().await;
-        return Err(error);
+    let spec = target_spec(&client, bucket.definition(), &target, args.overwrite).await?;
+    let (source, allows_loss) = ((set.clone(), bucket.clone()), args.allow_corrupt_keys);
+    let survey = unblocked(move || survey(&source.0, &source.1, allows_loss)).await?;
+    // Only the cluster of the backup knows how far its revisions have advanced since.
+    let is_same_cluster = set.manifest().cluster == client.view().cluster();
+    let gap = if is_same_cluster { 0 } else { MinRevision::RESTORE_GAP };
+    let used_revision = highest_revision.max(bucket.highest_revision().saturating_add(gap));
+
+    let options = Options::default();
+    let id = client.stage_bucket(spec, &options).await.map_err(read_error)?.bucket;
+    let bulk = open_staged(client, &target, id).await.map_err(read_error)?;
+    let (client, mut progress) = (bulk.client(), TransferProgress::start("restored"));
+    let installed = install(&set, bucket, &bulk, survey.records, &mut progress).await;
+    let seconds = progress.finish();
+    if let Err(error) = installed {
+        // If this fails too, the next restore of this name drops the staged bucket.
+        drop(client.drop_bucket(id, &options).await);
+        let message = format!("{}\n  nothing was restored; `{target}` is unchanged", error.message);
+        return Err(CliError::new(error.exit, message).hint("correct the cause, then repeat"));
     }
-    let (sender, exported) = mpsc::channel();
-    std::thread::spawn(move || {
-        let mut output = BufWriter::new(output);
-        // The result is sent before the import can see the end of its input.
-        let result = export(&set, &bucket, &mut output);
-        let keys = result.as_ref().ok().map(|(keys, _)| *keys);
-        drop(sender.send(result));
-        if keys.is_some() {
-            drop(write_line(&mut output, ExportLine::End { keys }));
-        }
-    });
-    let imported = import_from(input, client, &target, format).await;
-    match (exported.try_recv(), imported) {
-        (Ok(Err(BucketExportError::Backup(error))), _) => {
-            let message = format!("{error}\n  `{target}` is restored only in part");
-            Err(CliError::new(Exit::Other, message).hint(
-                "use another copy of this backup, or move that node's subdirectory away and pass \
-                 --allow-missing-nodes; then repeat the command with --overwrite",
-            ))
-        }
-        (_, Err(error)) => Err(error.hint("correct the cause, then repeat with --overwrite")),
-        (Ok(Ok((_, BucketLosses { count: count @ 1.., names }))), Ok(())) => {
-            let message = format!(
-                "{count} keys or partitions were already corrupt on their nodes and are missing or \
-                 incomplete, among them:\n  {}\n  all other keys are restored",
-                names.join("\n  ")
-            );
-            Err(CliError::new(Exit::Other, message).hint("an earlier backup may have them"))
-        }
-        (_, Ok(())) => Ok(()),
-    }
+    let published = client.publish_bucket(id, args.overwrite, used_revision, &options).await;
+    let propagation = Propagation::new(client, &published.map_err(read_error)?);
+    client.close().await;
+    let document = object! {
+        schema: "atoll.bucket-restore/v1",
+        bucket: &target,
+        id: id.to_string(),
+        keys: survey.keys,
+        corrupt: survey.losses,
+        known_on: &propagation.applied_on,
+        missing: &propagation.missing,
+        seconds,
+    };
+    let summary = format!("restored {} keys into `{target}`, {propagation}", survey.keys);
+    output::print_result(format, &document, survey.keys, summary);
+    stdio::check_output("the bucket is restored")
 }
 
-/// Creates the target bucket with the definition in the backup, or checks that an existing one may
-/// be used.
-async fn prepare_target(
+/// Returns the definition of the restored bucket, after checking that it may have this name.
+async fn target_spec(
     client: &Client,
     source: &Definition,
     target: &str,
-    args: &BucketRestoreArgs,
-) -> CliResult<()> {
-    let kind = source.kind;
-    match client.bucket_named(target).await {
-        Ok((_, existing)) if existing.kind != kind => {
-            let message = format!(
-                "the bucket in the backup is of kind `{kind}`, but `{target}` is of kind `{}`",
-                existing.kind
-            );
-            Err(refused(message).hint("restore it under another name with --as NAME"))
+    overwrite: bool,
+) -> CliResult<BucketSpec> {
+    let existing = match client.bucket_named(target).await {
+        Ok(_) if !overwrite => {
+            return Err(refused(format!("the bucket `{target}` exists")).hint(
+                "restore it under another name with --as NAME, or pass --overwrite to replace the \
+                 bucket and all its data",
+            ));
         }
-        Ok((id, _)) if id.is_sorted() != source.layout.sorted => {
-            let message = format!("only one of `{target}` and the bucket in the backup is sorted");
-            Err(refused(message).hint("restore it under another name with --as NAME"))
-        }
-        Ok(_) if args.overwrite => Ok(()),
-        Ok(_) => Err(refused(format!("the bucket `{target}` exists")).hint(
-            "restore it under another name with --as NAME, or pass --overwrite to replace the \
-             keys that are in the backup",
-        )),
-        Err(RequestError::Bucket(_)) => {
-            let (name, properties) = (target.to_owned(), source.properties);
-            let datacenters = source.datacenters.names();
-            let mut spec = BucketSpec {
-                name,
-                kind,
-                n: None,
-                datacenters,
-                layout: source.layout.clone(),
-                properties,
-            };
-            // If a datacenter is missing, the node reports it with the valid choices.
-            let largest = spec.placement(client.view().datacenters()).ok();
-            spec.n = largest.map(|(n, _)| n.min(source.n));
-            client.create_bucket_as_stored(spec, &Options::default()).await.map_err(|error| {
-                read_error(error).hint("create the bucket yourself, then pass --overwrite")
-            })?;
-            eprintln!("created the bucket `{target}`");
-            Ok(())
-        }
-        Err(error) => Err(read_error(error)),
-    }
-}
-
-/// Writes the header and the entries of an export. Returns the number of entries.
-fn export(
-    set: &BackupSet,
-    bucket: &BackupBucket,
-    output: &mut impl Write,
-) -> Result<(u64, BucketLosses), BucketExportError> {
-    let definition = bucket.definition();
-    let is_sorted = definition.layout.sorted;
-    let header = ExportHeader {
-        bucket: definition.name.as_str().into(),
-        bucket_id: definition.id().to_string(),
-        kind: definition.kind,
-        sorted: is_sorted,
-        index: definition.layout.index.clone(),
-        feed: definition.layout.feed,
-        datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
-        taken_ms: set.manifest().taken_ms,
+        Ok((_, existing)) => Some(existing),
+        Err(RequestError::Bucket(_)) => None,
+        Err(error) => return Err(read_error(error)),
     };
-    write_line(output, ExportLine::Header(header))?;
-    // The import skips and counts the keys that have expired since the backup.
-    let (mut keys, mut losses) = (0, BucketLosses::default());
-    for partition in set.view().partitions().all() {
-        bucket.read_partition(partition, |entry| {
-            let lost = match entry {
-                BackupEntry::Key(key, state) => {
-                    let Some(entry) = ExportEntry::from_state(key, &state, set.manifest().taken_ms)
-                    else {
-                        return Ok(());
-                    };
-                    keys += 1;
-                    return write_line(output, entry_line(entry, is_sorted));
-                }
-                BackupEntry::CorruptKey(key) => {
-                    format!("key `{}`", RowName::from_record_key(&key, is_sorted))
-                }
-                BackupEntry::CorruptPartition(partition) => format!("partition {}", partition.0),
-            };
-            losses.count += 1;
-            losses.names.extend((losses.names.len() < LOSSES_NAMED_MAX).then_some(lost));
-            Ok(())
-        })?;
+    let Definition { kind, layout, properties, .. } = source.clone();
+    let (name, datacenters) = (target.to_owned(), source.datacenters.names());
+    let mut spec = BucketSpec { name, kind, n: None, datacenters, layout, properties };
+    let view = client.view();
+    if let (Err(_), Some(existing)) = (spec.placement(view.datacenters()), &existing) {
+        spec.datacenters = existing.datacenters.names();
     }
-    Ok((keys, losses))
+    let (n_max, _) = spec.placement(view.datacenters()).map_err(|error| {
+        refused(error.to_string()).hint(
+            "create the bucket in the datacenters that should store it, then pass --overwrite",
+        )
+    })?;
+    if n_max < source.n {
+        output::warn(format!("the cluster allows only N={n_max}; the backup has N={}", source.n));
+    }
+    Ok(BucketSpec { n: Some(n_max.min(source.n)), ..spec })
 }
 
-fn write_line(output: &mut impl Write, line: ExportLine) -> Result<(), BucketExportError> {
-    let mut bytes = Vec::new();
-    line.encode(&mut bytes);
-    output.write_all(&bytes).map_err(|_| BucketExportError::Closed)
+/// Reads the whole bucket, so that a damaged backup is refused before anything is written.
+fn survey(set: &BackupSet, bucket: &BackupBucket, allows_loss: bool) -> CliResult<BucketSurvey> {
+    let (definition, mut survey) = (bucket.definition(), BucketSurvey::default());
+    let mut count = |entry| {
+        let lost = match entry {
+            BackupEntry::Key(key, state) => {
+                let is_reserved =
+                    definition.kind == Kind::Strong && key.starts_with(RESERVED_KEY_PREFIX);
+                survey.keys += u64::from(!is_reserved && state.has_value(set.manifest().taken_ms));
+                survey.records += 1;
+                return Ok::<_, BackupFileError>(());
+            }
+            BackupEntry::CorruptKey(key) => {
+                format!("key `{}`", RowName::from_record_key(&key, definition.layout.sorted))
+            }
+            BackupEntry::CorruptPartition(partition) => format!("partition {}", partition.0),
+        };
+        if survey.losses < LOSSES_NAMED_MAX as u64 {
+            survey.lost_names += &format!("\n  {lost}");
+        }
+        survey.losses += 1;
+        Ok(())
+    };
+    let read =
+        set.view().partitions().all().try_for_each(|at| bucket.read_partition(at, &mut count));
+    read.map_err(|error| open_error(error.into()))?;
+    let BucketSurvey { losses, lost_names, .. } = &survey;
+    let message = format!(
+        "{losses} keys or partitions were already corrupt on their nodes and are missing from the \
+         backup, among them:{lost_names}"
+    );
+    match (*losses, allows_loss) {
+        (0, _) => {}
+        (_, true) => output::warn(message),
+        (_, false) => {
+            let hint = "use an earlier backup, or pass --allow-corrupt-keys to restore the others";
+            return Err(refused(message).hint(hint));
+        }
+    }
+    Ok(survey)
+}
+
+/// Opens the staged bucket. A record is synced on a majority of its owners in each datacenter, or
+/// on all of them if the bucket's reads rely on that.
+async fn open_staged(client: Client, name: &str, id: BucketId) -> Result<BulkClient, RequestError> {
+    let name = format!("{name}@{id}");
+    let (_, definition) = client.bucket_named(&name).await?;
+    let mut options =
+        Options { bucket: Some(name), timeout: Some(RECORD_TIMEOUT), ..Options::default() };
+    if definition.kind != Kind::Strong {
+        let all = definition.properties.w.filter(|level| *level == ConsistencyLevel::All);
+        let (level, quorum) = (all.or(Some(ConsistencyLevel::EachQuorum)), &mut options.quorum);
+        (quorum.w, quorum.dw, quorum.sloppy) = (level, level, Some(false));
+    }
+    BulkClient::new(client, options).await
+}
+
+/// Copies all records into the staged bucket.
+async fn install(
+    set: &BackupSet,
+    bucket: Arc<BackupBucket>,
+    bulk: &BulkClient,
+    records: u64,
+    progress: &mut TransferProgress,
+) -> CliResult<()> {
+    let ((sender, mut receiver), partitions) = (mpsc::channel(SLOTS / 4), set.view().partitions());
+    let reader = tokio::task::spawn_blocking(move || {
+        let mut send = |entry| match entry {
+            BackupEntry::Key(key, state) => sender
+                .blocking_send((key, Bytes::from(state.encode())))
+                .map_err(|_| CliError::silent(Exit::Other)),
+            BackupEntry::CorruptKey(_) | BackupEntry::CorruptPartition(_) => Ok(()),
+        };
+        partitions.all().try_for_each(|partition| bucket.read_partition(partition, &mut send))
+    });
+    let (slots, is_sorted) = (&Semaphore::new(SLOTS), bulk.bucket().0.is_sorted());
+    let admit = |(key, state): (Bytes, Bytes)| async move {
+        (slots.acquire_many(SLOTS.min(1 + state.len() / SLOT_BYTES) as u32).await, key, state)
+    };
+    let input = stream::poll_fn(|context| receiver.poll_recv(context)).then(admit);
+    let restores = input.map(|(permit, key, state)| async move {
+        let restored = bulk.restore(key.clone(), state).await;
+        drop(permit);
+        restored.map_err(|error| {
+            let key = RowName::from_record_key(&key, is_sorted);
+            let message = format!("cannot restore `{key}`: {error}");
+            CliError::new(read_error(error).exit, message)
+        })
+    });
+    let mut results = std::pin::pin!(restores.buffer_unordered(SLOTS).enumerate());
+    while let Some((done, result)) = results.next().await {
+        result?;
+        progress.update(done as u64 + 1, Some(done as f64 / records as f64));
+    }
+    reader.await.expect("the reader does not panic")
 }
 
 fn open_error(error: BackupBucketError) -> CliError {
@@ -250,4 +291,10 @@ fn open_error(error: BackupBucketError) -> CliError {
         }
     };
     refused(error.to_string()).hint(hint)
+}
+
+impl From<BackupFileError> for CliError {
+    fn from(error: BackupFileError) -> CliError {
+        CliError::new(Exit::Other, error.to_string())
+    }
 }

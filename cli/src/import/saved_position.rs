@@ -33,9 +33,9 @@ pub struct PositionFile {
 }
 
 impl PositionFile {
-    /// Returns the file for the import with this identity, or a placeholder that saves nothing.
-    pub fn new(identity: Option<&str>) -> PositionFile {
-        let path = identity.zip(StateDir::find().ok()).map(|(identity, state_dir)| {
+    /// Returns the file for the import with this identity.
+    pub fn new(identity: &str) -> PositionFile {
+        let path = StateDir::find().ok().map(|state_dir| {
             let name = format!("{:032x}.json", xxhash_rust::xxh3::xxh3_128(identity.as_bytes()));
             state_dir.path().join("imports").join(name)
         });

@@ -178,6 +178,7 @@ fn one_bucket_is_restored_into_the_running_cluster() {
     };
     restore_and_compare(&["carts", "--as", "copy"], "copy");
     testnet.ok(&["del", "cart", "--bucket", "carts"]);
+    testnet.ok(&["put", "later", "x", "--bucket", "carts"]);
     restore_and_compare(&["carts", "--overwrite"], "carts");
     testnet.ok(&["bucket", "drop", "carts", "--yes"]);
     restore_and_compare(&["carts"], "carts");
@@ -185,6 +186,8 @@ fn one_bucket_is_restored_into_the_running_cluster() {
     assert_eq!(restore(&["chat"]).code, 0);
     assert_eq!(chat.plain("range room --by-value"), "b\t1\na\t2\n");
     assert!(testnet.ok(&["get", "other"]).contains("new"));
+    assert_eq!(restore(&["default", "--overwrite"]).code, 0);
+    assert_eq!(testnet.ok(&["get", "other", "--raw"]), "old");
     std::fs::remove_dir_all(backup.join("n1")).expect("the backup has this node");
     assert_refused(&restore(&["carts", "--overwrite"]), &["of n1", "--allow-missing-nodes"]);
 }

@@ -205,6 +205,35 @@ impl Client {
         self.change_buckets(RegistryChange::Create(creation), options).await
     }
 
+    /// Creates a bucket that its name does not select until [`Client::publish_bucket`], for
+    /// [`BulkClient::restore`](crate::BulkClient::restore). Requires the operator role.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn stage_bucket(
+        &self,
+        spec: BucketSpec,
+        options: &Options,
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.change_buckets(RegistryChange::Stage(spec), options).await
+    }
+
+    /// Gives a staged bucket its name. With `overwrite`, this drops the bucket that has the name.
+    /// The new revisions of a strong bucket are above `used_revision`. Requires the operator role.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn publish_bucket(
+        &self,
+        bucket: BucketId,
+        overwrite: bool,
+        used_revision: u64,
+        options: &Options,
+    ) -> Result<BucketChangeReply, RequestError> {
+        let change = RegistryChange::Publish { bucket, overwrite, used_revision };
+        self.change_buckets(change, options).await
+    }
+
     /// Changes the properties of a bucket. Its kind, N and datacenters cannot be changed.
     ///
     /// # Errors

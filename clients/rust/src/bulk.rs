@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use atoll_antientropy::{Digest, FieldChange, Increment, Kind, Operation};
 use atoll_export::ExportEntry;
-use atoll_wire::{BucketId, Reply, WriteEffect, bucket::Definition, limits::MANY_MAX};
+use atoll_wire::{
+    BucketId, Reply, Request, WriteEffect, WriteRequest, bucket::Definition, limits::MANY_MAX,
+};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};
 
@@ -180,6 +182,23 @@ impl BulkClient {
             unfinished.retain(|at| outcomes[*at].is_ok());
         }
         outcomes
+    }
+
+    /// Installs the encoded state of a record from a backup in a
+    /// [staged bucket](Client::stage_bucket). No limit applies, and repeating a call is harmless.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn restore(&self, key: Bytes, state: Bytes) -> Result<(), RequestError> {
+        let write = WriteRequest::put(key.clone(), self.options.quorum, Bytes::new());
+        let request = Request::Restore(WriteRequest { operation: state, ..write });
+        let mut backoff = Backoff::new();
+        loop {
+            match self.client.send_in_bucket(&self.bucket, &key, &request, &self.options).await {
+                Err(error) if backoff.allows(&error) => backoff.wait().await,
+                outcome => return write_outcome(outcome).map(drop),
+            }
+        }
     }
 
     async fn write(&self, writes: Vec<BulkWrite>) -> Vec<Result<WriteReply, RequestError>> {

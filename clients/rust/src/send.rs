@@ -390,9 +390,11 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
         // requests.
         Request::Get(get) if get.newer_than.is_some() => (Channel::Bulk, false),
         Request::Feed(_) => (Channel::Bulk, true),
-        Request::Get(_) | Request::List(_) | Request::Range(_) | Request::Explain(_) => {
-            (Channel::Request, true)
-        }
+        Request::Get(_)
+        | Request::List(_)
+        | Request::Range(_)
+        | Request::Explain(_)
+        | Request::Restore(_) => (Channel::Request, true),
         Request::Write(_) | Request::StrongWrite(_) | Request::Many(_) | Request::Transact(_) => {
             (Channel::Request, false)
         }

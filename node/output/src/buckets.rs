@@ -38,6 +38,9 @@ pub struct BucketDocument {
     pub generation: u32,
     /// True if the bucket has been dropped.
     pub dropped: bool,
+    /// True if a restore of the bucket is running or was interrupted. Omitted otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// True if another active bucket has the same name.
     pub conflict: bool,
     /// The number of times that the properties have been changed.
@@ -65,7 +68,8 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         feed: id.has_feed(),
         generation: *generation,
         dropped: entry.dropped,
-        conflict: !entry.dropped && active.len() > 1,
+        incomplete: entry.is_staged,
+        conflict: !entry.dropped && !entry.is_staged && active.len() > 1,
         version: entry.version.number,
         properties: property_map(properties),
     }

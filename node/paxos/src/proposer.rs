@@ -9,7 +9,7 @@ use atoll_ring::{Epoch, NodeId};
 
 use crate::{
     Acceptor, Ballot, ChangeOutcome, ChangeRequest, Majority, MajorityVerdict, ProposalError,
-    RegisterRecord, Stamped, TransactionPhase, request::CHANGE_HASH_MASK,
+    RegisterRecord, Stamped, TransactionPhase, ValueChange, request::CHANGE_HASH_MASK,
     transaction::CachedTransaction,
 };
 
@@ -139,6 +139,11 @@ impl Proposer {
         record.end_finished(&std::mem::take(&mut self.finished), max_step);
         self.cache_ended(&mut record);
         let outcomes = requests.iter().map(|request| {
+            if let ValueChange::Restore(source) = &request.change {
+                // The history of the key begins here, so the cache must start from the new record.
+                self.ballot = Ballot::NONE;
+                return Ok(record.restore(source, max_step));
+            }
             if request.phase != TransactionPhase::Standalone {
                 let ended = self.outcomes.get(&request.id).copied();
                 let cached =

@@ -185,6 +185,22 @@ impl RegisterRecord {
         }
     }
 
+    /// Applies [`ValueChange::Restore`] as the next step.
+    pub(crate) fn restore(&mut self, source: &RegisterRecord, max_step: u64) -> ChangeOutcome {
+        if self.revision == 0 && self.token == 0 {
+            *self = RegisterRecord { stamp: self.stamp, ..source.clone() };
+            self.take_step(max_step.max(source.stamp.step));
+        }
+        ChangeOutcome::Unchanged { revision: self.revision }
+    }
+
+    /// Returns true if no step in the record is above its stamp, and that is at most `step_max`.
+    #[must_use]
+    pub fn has_valid_steps(&self, step_max: u64) -> bool {
+        let last = self.recent_operations.back().map_or(self.max_evicted_step, |entry| entry.1);
+        (last.max(self.revision)..=step_max).contains(&self.stamp.step)
+    }
+
     /// Returns the same record with another ballot.
     #[must_use]
     pub(crate) fn with_ballot(mut self, ballot: Ballot) -> RegisterRecord {
@@ -317,7 +333,7 @@ impl RegisterRecord {
     /// produces no value.
     fn changed_value(&self, change: &ValueChange) -> Option<(Option<Bytes>, Option<i64>)> {
         match change {
-            ValueChange::Keep => None,
+            ValueChange::Keep | ValueChange::Restore(_) => None,
             ValueChange::Put(value) => Some((Some(value.clone()), None)),
             ValueChange::Delete => Some((None, None)),
             ValueChange::Add(by) => {

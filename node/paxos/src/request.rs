@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::RegisterRecord;
+
 /// A request to change a key. It is applied at most once, however often it is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeRequest {
@@ -84,6 +86,7 @@ impl ChangeRequest {
             ValueChange::Delete => hasher.update(b"delete"),
             ValueChange::Add(by) => hasher.update(b"add").update(&by.to_be_bytes()),
             ValueChange::Keep => hasher.update(b"keep"),
+            ValueChange::Restore(_) => hasher.update(b"restore"),
         };
         if token != 0 {
             hasher.update(&token.to_be_bytes());
@@ -163,6 +166,10 @@ pub enum ValueChange {
     /// Leaves the value unchanged. Used to present a fencing token, or to hold a key in a
     /// transaction.
     Keep,
+    /// Gives a key that was never used the contents of a record from a backup: its value, revision,
+    /// fencing token and recent operations. It has no effect on any other key, so it can be
+    /// repeated.
+    Restore(Box<RegisterRecord>),
 }
 
 /// The time at which a written value expires, in milliseconds since the Unix epoch. `None` means

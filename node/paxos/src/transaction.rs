@@ -178,6 +178,18 @@ impl RegisterRecord {
             || self.revision == old.with_intent_applied().revision
     }
 
+    /// Returns the record as it will be when all its transactions have ended, so that it no longer
+    /// depends on other keys. `commit` is the outcome of its intent, if it has one.
+    #[must_use]
+    pub fn settled(mut self, commit: bool) -> RegisterRecord {
+        if let Some(intent) = self.transactions.intent.take() {
+            self.finish(intent, commit, 0);
+        }
+        let committed: Vec<u128> = self.committed().iter().map(|committed| committed.id).collect();
+        self.end_finished(&committed, 0);
+        self
+    }
+
     /// Returns the transactions committed here that may still have intents on other keys.
     #[must_use]
     pub fn committed(&self) -> &[CommittedTransaction] {
@@ -255,11 +267,7 @@ impl RegisterRecord {
                 Err(ProposalError::Cancelled)
             }
             (TransactionPhase::Finish { commit }, Some(intent)) => {
-                let (outcome, step) = (intent.outcome, self.take_step(max_step));
-                if *commit {
-                    self.apply_intent(intent);
-                }
-                self.transactions.end(id, step, commit.then_some(outcome));
+                self.finish(intent, *commit, max_step);
                 Ok(ChangeOutcome::Unchanged { revision: self.revision })
             }
             // Record the cancellation, because the prepare may still arrive.
@@ -323,6 +331,15 @@ impl RegisterRecord {
             self.transactions.end(id, step, Some(outcome));
         }
         Ok(outcome)
+    }
+
+    /// Applies or discards an intent, and records that its transaction has ended.
+    fn finish(&mut self, intent: Intent, commit: bool, max_step: u64) {
+        let (id, outcome, step) = (intent.id, intent.outcome, self.take_step(max_step));
+        if commit {
+            self.apply_intent(intent);
+        }
+        self.transactions.end(id, step, commit.then_some(outcome));
     }
 
     fn apply_intent(&mut self, intent: Intent) {

@@ -6,7 +6,7 @@
 //! - States are joined together with their GC watermarks, so a value that a stale replica still has
 //!   stays deleted after the other replicas have collected its tombstone.
 //! - A strong key has the newest record among its owners, which is the one that a restored cluster
-//!   adopts. Its intent is applied if the anchor has committed the transaction.
+//!   adopts. Its transactions are settled: an intent is applied if its anchor has committed.
 //! - A replica that had lost a key to corruption does not count for that key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::{RegisterRecord, TransactionStatus};
 use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{
-    BucketId, RESERVED_KEY_PREFIX, Shard,
+    BucketId, Shard,
     bucket::{Definition, Registry, ResolveBucketError},
 };
 use bytes::Bytes;
@@ -59,7 +59,7 @@ pub enum BackupBucketError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "short-lived, and nearly always the large variant")]
 pub enum BackupEntry {
-    /// A key and its state, which may be a tombstone.
+    /// A key and its state. It is a tombstone only if it still orders or deduplicates writes.
     Key(Bytes, CrdtState),
     /// A key that was corrupt on too many replicas.
     CorruptKey(Bytes),
@@ -73,6 +73,7 @@ pub struct BackupBucket {
     set: BackupSet,
     id: BucketId,
     definition: Definition,
+    highest_revision: u64,
     nodes: BTreeMap<NodeId, BackupNode>,
 }
 
@@ -113,15 +114,25 @@ impl BackupBucket {
             let incomplete = set.node(node).into_iter().flat_map(|entry| &entry.incomplete);
             coverage.nodes.insert(node, incomplete.copied().map(Partition).collect());
         }
-        let (id, entry) = registry.resolve(name).map_err(|source| {
-            let live = registry.entries().filter(|(_, entry)| !entry.dropped);
+        let found = registry.resolve(name).and_then(|(id, entry)| match entry.is_staged {
+            true => Err(ResolveBucketError::Unknown { name: name.into() }),
+            false => Ok((id, entry)),
+        });
+        let (id, entry) = found.map_err(|source| {
+            let live = registry.entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
             let buckets = live.map(|(_, entry)| entry.definition.name.as_str().into()).collect();
             BackupBucketError::NotFound { name: name.into(), source, buckets }
         })?;
         let definition = entry.definition.clone();
         coverage.buckets.insert((definition.replication(), definition.kind == Kind::Strong));
         coverage.check(set.view()).map_err(BackupBucketError::Uncovered)?;
-        Ok(BackupBucket { set: set.clone(), id, definition, nodes })
+        let highest_revision = registry.min_revision().highest();
+        Ok(BackupBucket { set: set.clone(), id, definition, highest_revision, nodes })
+    }
+
+    /// Returns the highest revision that the cluster had recorded as used or skipped.
+    pub fn highest_revision(&self) -> u64 {
+        self.highest_revision
     }
 
     /// Returns the bucket's definition at the time of the backup.
@@ -129,7 +140,7 @@ impl BackupBucket {
         &self.definition
     }
 
-    /// Calls `visit` for the keys of a partition, in order. Reserved keys are omitted.
+    /// Calls `visit` for the keys of a partition, in order.
     ///
     /// # Errors
     /// Returns a [`BackupFileError`] or the error of `visit`.
@@ -161,8 +172,11 @@ impl BackupBucket {
             let key = row.slice(prefix.len()..);
             let state = self.join(partition, &row, copies, &watermarks);
             let state = match state {
-                _ if self.is_strong() && key.starts_with(RESERVED_KEY_PREFIX) => continue,
-                Some(state) if self.is_strong() => self.resolve_intent(state)?,
+                Some(state) if state.is_unknown() => continue,
+                Some(state) if self.is_strong() => self.settle(state)?,
+                Some(state) if state.is_tombstone() && state.latest_stamp_ms().is_none() => {
+                    continue;
+                }
                 state => state,
             };
             visit(
@@ -234,18 +248,17 @@ impl BackupBucket {
         Some(joined.state)
     }
 
-    /// Applies the intent of a strong key if its transaction is committed. Returns `None` if the
-    /// key or its anchor is corrupt.
-    fn resolve_intent(&self, state: CrdtState) -> Result<Option<CrdtState>, BackupFileError> {
-        let Ok(record) = StrongState(state.clone()).record() else { return Ok(None) };
-        let Some(intent) = record.intent() else { return Ok(Some(state)) };
-        let Some(anchor) = self.strong_record(&intent.anchor)? else { return Ok(None) };
-        Ok(Some(match anchor.transaction_status(intent.id, intent.since) {
-            TransactionStatus::Committed => {
-                StrongState::from_record(&record.with_intent_applied()).0
-            }
-            TransactionStatus::NotCommitted | TransactionStatus::Unknown => state,
-        }))
+    /// Ends the transactions of a strong key as their anchors have decided. Returns `None` if the
+    /// key or the anchor of its intent is corrupt.
+    fn settle(&self, state: CrdtState) -> Result<Option<CrdtState>, BackupFileError> {
+        let Ok(record) = StrongState(state).record() else { return Ok(None) };
+        let mut commit = false;
+        if let Some(intent) = record.intent() {
+            let Some(anchor) = self.strong_record(&intent.anchor)? else { return Ok(None) };
+            commit =
+                anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
+        }
+        Ok(Some(StrongState::from_record(&record.settled(commit)).0))
     }
 
     /// Looks up the newest record of a strong key. Returns `None` if it is corrupt.

@@ -58,11 +58,12 @@ impl PlannedWrite<'_> {
         // The next coordinator would otherwise substitute its own datacenter.
         let datacenter = home.and_then(|id| view.datacenter_name(id));
         let datacenter = datacenter.filter(|_| view.datacenters().len() > 1);
-        let request = Request::Write(WriteRequest {
+        let request = WriteRequest {
             hops: change.request.hops + 1,
             quorum: QuorumRequest { datacenter, ..change.request.quorum },
             ..change.request.clone()
-        });
+        }
+        .into_request();
         let mut attempts = ForwardAttempts::default();
 
         let mut owners = route.owners(quorum.n()).all();

@@ -223,22 +223,27 @@ impl PlannedWrite<'_> {
             true => time.for_state(&state)?,
             false => time.estimate_ms(),
         };
+        let restored = self.change.restored.as_ref().map(|source| self.reissue(source));
+        let (restored, last_counter) = restored.transpose()?.unzip();
         let (event, note) = self.next_event(
-            counter.map_or_else(|| self.take_counter(), Ok)?,
+            counter.or(last_counter).map_or_else(|| self.take_counter(), Ok)?,
             note.as_ref().and_then(LocalNote::dot),
             &state,
             prior.observed.as_ref(),
         )?;
         // If the change is rejected after this point, its counter is simply never used.
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
-        let mut delta = self.delta(&state, observed.as_ref(), event, now_ms)?;
+        let mut delta =
+            restored.map_or_else(|| self.delta(&state, observed.as_ref(), event, now_ms), Ok)?;
         if let Some(folded) = self.fold(&state, before.bytes, &event, now_ms) {
             delta.join(folded);
         }
         let value_before = self.change.request.returning.then(|| state.read(now_ms));
         state.join(delta.clone());
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
-        self.check_limits(&before, &state, now_ms)?;
+        if self.change.restored.is_none() {
+            self.check_limits(&before, &state, now_ms)?;
+        }
         // A replica that has the change must also have everything the writer's session observed
         // before it. An expiry also covers the values that live siblings replaced, so those
         // siblings must be included.
@@ -308,6 +313,15 @@ impl PlannedWrite<'_> {
     pub(super) fn take_counter(&self) -> Result<u64, Failure> {
         let incarnation = self.coordinator.replica.lifecycle.incarnation_state();
         incarnation.reservations.take(self.route.partition).ok_or_else(replica::overloaded)
+    }
+
+    /// Gives a restored state new dots. Returns its delta and the last of the counters that it
+    /// takes, which are consecutive because no other task can take one in between.
+    fn reissue(&self, source: &CrdtState) -> Result<(CrdtState, u64), Failure> {
+        let actor = self.coordinator.replica.lifecycle.actor_state(self.route.partition).actor;
+        let (delta, last) = source.reissued(actor, self.take_counter()?);
+        while self.take_counter()? < last {}
+        Ok((delta, last))
     }
 
     /// Returns the event for the change and the dot note to store with it.

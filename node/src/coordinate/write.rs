@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{CausalContext, ExpiryRule, Operation};
+use atoll_antientropy::{CausalContext, CrdtState, ExpiryRule, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
@@ -67,9 +67,21 @@ pub(crate) struct PendingWrite {
     pub(crate) expired_by_ms: Option<u64>,
     /// The rows of a batch, whose own `operation` shows only whether it adds data; otherwise empty.
     rows: Vec<PendingWrite>,
+    /// The state that a restore installs. Its `operation` also shows only that it adds data.
+    pub(super) restored: Option<CrdtState>,
 }
 
 impl PendingWrite {
+    fn from_restore(
+        request: WriteRequest,
+        replica: &LocalReplica,
+        ctx: RequestContext,
+    ) -> Result<Self, Failure> {
+        let restored = Some(replica.decode_restored(ctx.bucket, &request.operation)?);
+        let (operation, expiry, rows) = (Operation::Enable, ExpiryRule::Keep, Vec::new());
+        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None, rows, restored })
+    }
+
     fn from_request(
         request: WriteRequest,
         replica: &LocalReplica,
@@ -117,7 +129,14 @@ impl PendingWrite {
             ExpiryRule::Set(None) if request.keep_ttl => ExpiryRule::Keep,
             expiry => expiry,
         };
-        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None, rows: Vec::new() })
+        Ok(PendingWrite {
+            request,
+            operation,
+            expiry,
+            expired_by_ms: None,
+            rows: Vec::new(),
+            restored: None,
+        })
     }
 
     /// Returns true if the change only removes data or moves a trim point, as a full disk allows.
@@ -148,6 +167,7 @@ pub(crate) async fn write(
             .await;
     }
     let decode = match (request.is_retry, is_batch) {
+        _ if request.is_restore => PendingWrite::from_restore,
         (true, _) => PendingWrite::from_released,
         (false, true) => PendingWrite::from_batch,
         (false, false) => PendingWrite::from_request,
@@ -185,6 +205,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
         expiry: ExpiryRule::Keep,
         expired_by_ms,
         rows: Vec::new(),
+        restored: None,
     };
     let ctx = RequestContext::background(bucket, coordinator.clock.now());
     expired_by_ms.is_some() && try_write(coordinator, change, ctx).await.is_ok()
@@ -278,9 +299,12 @@ impl<'a> PlannedWrite<'a> {
     ) -> Result<Self, Failure> {
         let route =
             KeyRoute::unchecked(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
+        route.check_staging(change.request.is_restore)?;
         if change.rows.is_empty() && !change.request.is_retry {
             atoll_wire::row_key::check(&route.key, route.definition())?;
-            check(&route, &change.operation)?;
+            if change.restored.is_none() {
+                check(&route, &change.operation)?;
+            }
         }
         let quorum = super::quorum(&change.request.quorum, &route)?;
         let context = route.open_context(&coordinator.cluster, change.request.context.clone())?;

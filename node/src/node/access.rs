@@ -38,9 +38,10 @@ impl RequiredPermission {
             | Request::Feed(_)
             | Request::Range(_)
             | Request::Explain(_) => RequiredPermission::Right(Right::Read),
-            Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {
-                RequiredPermission::Right(Right::Write)
-            }
+            Request::Write(_)
+            | Request::Restore(_)
+            | Request::StrongWrite(_)
+            | Request::Transact(_) => RequiredPermission::Right(Right::Write),
             Request::Many(many) => RequiredPermission::Many(many.clone()),
             _ => RequiredPermission::Certificate,
         }

@@ -228,6 +228,7 @@ impl Node {
         match request {
             // Client requests, subject to admission control.
             Request::Write(_)
+            | Request::Restore(_)
             | Request::StrongWrite(_)
             | Request::Get(_)
             | Request::Many(_)
@@ -564,8 +565,10 @@ impl Node {
         if envelope.remaining_ms == 0 {
             return HandlerReply::Ready(failed(deadline_failure()));
         }
+        let is_restore = matches!(request, Request::Restore(_));
         match request {
-            Request::Write(args) => {
+            Request::Write(mut args) | Request::Restore(mut args) => {
+                args.is_restore = is_restore;
                 let args = permissions::with_user(&caller, args);
                 let key = args.key.clone();
                 self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {

@@ -124,7 +124,9 @@ impl Node {
         // `Draining` tells a client that nothing was started. A peer must not pass that code on,
         // because it may have started the request itself.
         let code = match (role, request) {
-            (Role::Node, Request::Write(_) | Request::StrongWrite(_)) => ErrorCode::Stopping,
+            (Role::Node, Request::Write(_) | Request::Restore(_) | Request::StrongWrite(_)) => {
+                ErrorCode::Stopping
+            }
             (Role::Node, _) | (_, Request::Status(_)) => return Ok(None),
             (Role::Client | Role::Operator, _) => ErrorCode::Draining,
         };

@@ -361,15 +361,16 @@ impl BucketCatalog {
         })
     }
 
-    /// Runs `apply`, which returns the bucket that it changed, if any. The ticket completes when
-    /// the change is durable.
+    /// Runs `apply`. The ticket completes when the buckets that it has changed are durable.
     fn change<T, E>(
         &self,
-        apply: impl FnOnce(&mut Registry) -> Result<(T, Option<BucketId>), E>,
+        apply: impl FnOnce(&mut Registry) -> Result<T, E>,
     ) -> Result<(T, CommitTicket), E> {
         self.update(|state| {
-            let (result, changed) = apply(&mut state.registry)?;
-            Ok((result, self.persist(state, changed.as_slice())))
+            let mut before = state.registry.clone();
+            let result = apply(&mut state.registry)?;
+            let changed = before.join(&state.registry);
+            Ok((result, self.persist(state, &changed)))
         })
     }
 

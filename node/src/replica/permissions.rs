@@ -186,7 +186,8 @@ pub(crate) fn check_bucket_change(
     check_certificate(permissions, caller)?;
     let holder = &caller.holder;
     match change {
-        RegistryChange::Join => Ok(()),
+        // Only nodes and operators can send these.
+        RegistryChange::Join | RegistryChange::Stage(_) | RegistryChange::Publish { .. } => Ok(()),
         RegistryChange::Alter(bucket, _) | RegistryChange::Drop(bucket) => {
             check_right(permissions, caller, Right::Manage, *bucket)
         }

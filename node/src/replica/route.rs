@@ -113,6 +113,18 @@ impl KeyRoute {
         self.kind == Kind::Strong && key.starts_with(RESERVED_KEY_PREFIX)
     }
 
+    /// Checks that restores write only staged buckets, and that nothing else does. A node that has
+    /// missed a bucket's publication has also missed its minimum revision, so another must serve.
+    pub(crate) fn check_staging(&self, is_restore: bool) -> Result<(), Failure> {
+        let (code, cause) = match (self.entry.is_staged, is_restore) {
+            (true, false) => (ErrorCode::NoOwnerReachable, "its restore is not complete"),
+            (false, true) => (ErrorCode::BadBucket, "it is not being restored"),
+            _ => return Ok(()),
+        };
+        let detail = format!("cannot write to the bucket `{}`: {cause}", self.definition().name);
+        Err(Failure::refused(code, detail))
+    }
+
     /// Returns the task scope for work on the key.
     pub(crate) fn scope(&self) -> Scope {
         Scope::Partition(self.partition)

@@ -332,6 +332,7 @@ impl TransactionHandle {
             condition: part.condition,
             is_retry: false,
             returning: false,
+            is_restore: false,
             operation: part.operation,
         };
         let scope = strong.cluster.scope_of(self.ctx.bucket, &write.key);

@@ -21,7 +21,7 @@ use atoll_paxos::{
 use atoll_ring::NodeId;
 use atoll_wire::{
     Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, StrongWrite, TraceEvent,
-    WriteEffect, WriteResponse,
+    WriteEffect, WriteResponse, bucket::MinRevision,
 };
 use bytes::Bytes;
 
@@ -36,7 +36,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::{KeyRoute, check_value},
-        strong::{is_strong, owner::supports_removals, steps::PaxosCounters},
+        strong::{StrongState, is_strong, owner::supports_removals, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
 };
@@ -211,7 +211,11 @@ fn build_proposal(
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     reject_quorum_options(&write.quorum)?;
-    let (change, mut expiry) = decode_change(replica, route, &write.operation, write.ttl_ms)?;
+    route.check_staging(write.is_restore)?;
+    let (change, mut expiry) = match write.is_restore {
+        true => (decode_restore(replica, route, &write.operation)?, ValueExpiry::Set(None)),
+        false => decode_change(replica, route, &write.operation, write.ttl_ms)?,
+    };
     if write.expires_ms.is_some() {
         expiry = ValueExpiry::Set(write.expires_ms);
     }
@@ -251,7 +255,7 @@ pub(super) async fn check_space(
     let is_removal = match change {
         ValueChange::Delete | ValueChange::Keep => true,
         ValueChange::Put(value) => supports_removals(key, value.len()),
-        ValueChange::Add(_) => false,
+        ValueChange::Add(_) | ValueChange::Restore(_) => false,
     };
     let Err(refusal) = strong.replica.check_change_allowed(is_removal) else { return Ok(()) };
     if refusal.code == ErrorCode::ReadOnly
@@ -268,6 +272,20 @@ pub(super) async fn check_space(
         }
     }
     Err(refusal)
+}
+
+/// Decodes a record from a backup, whose transactions must have been settled.
+fn decode_restore(
+    replica: &LocalReplica,
+    route: &KeyRoute,
+    state: &Bytes,
+) -> Result<ValueChange, Failure> {
+    let record = StrongState(replica.decode_restored(route.bucket, state)?).record()?;
+    if !record.has_valid_steps(MinRevision::REVISION_MAX) {
+        let detail = "the restored record has an invalid revision";
+        return Err(Failure::refused(ErrorCode::Malformed, detail));
+    }
+    Ok(ValueChange::Restore(Box::new(record)))
 }
 
 /// Decodes an operation into the change that it makes to a strong key, and the expiry of the new

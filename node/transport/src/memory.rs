@@ -369,6 +369,7 @@ fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
             | Request::View(_)
             | Request::Status(_)
             | Request::Write(_)
+            | Request::Restore(_)
             | Request::Get(_)
             | Request::Many(_)
             | Request::Transact(_)

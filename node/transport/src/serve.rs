@@ -592,6 +592,7 @@ impl InboundConnection {
             | MessageKind::History
             | MessageKind::Scan => WriteEffect::NotApplied,
             MessageKind::Write
+            | MessageKind::Restore
             | MessageKind::StrongWrite
             | MessageKind::Transact
             | MessageKind::Many

@@ -220,6 +220,8 @@ messages! {
     Residual = 14, OPERATORS: ResidualQuery => Residual;
     /// Writes a key. A node that is not an owner forwards the request to one.
     Write = 16, ALL_ROLES: WriteRequest { operation <= WRITE_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
+    /// Installs a record from a backup in a staged bucket. See [`WriteRequest::is_restore`].
+    Restore = 29, NODES_AND_OPERATORS: WriteRequest { operation <= STATE_TAIL_BYTES_MAX } => Written;
     /// Reads a key.
     Get = 17, ALL_ROLES: GetRequest => Found { reading <= STATE_TAIL_BYTES_MAX };
     /// Performs several independent reads and writes.

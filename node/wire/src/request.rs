@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessChange, BucketId, DotParts, Role,
+    AccessChange, BucketId, DotParts, Request, Role,
     bucket::{BucketSpec, PropertyUpdate},
 };
 
@@ -168,6 +168,17 @@ pub enum RegistryChange {
     Access(AccessChange),
     /// Change the API tokens.
     Token(crate::TokenChange),
+    /// Create a [staged](crate::bucket::RegistryEntry::is_staged) bucket for a restore.
+    Stage(BucketSpec),
+    /// Give a staged bucket its name.
+    Publish {
+        /// The staged bucket.
+        bucket: BucketId,
+        /// If true, the buckets that have the name are dropped; otherwise none may have it.
+        overwrite: bool,
+        /// A revision that the bucket may have reached after its backup. New ones are greater.
+        used_revision: u64,
+    },
 }
 
 /// Requests the receiver's bucket registry.
@@ -213,6 +224,10 @@ pub struct WriteRequest {
     /// If true, the reply contains the value after the write, like `RETURNING` in SQL. See
     /// [`WriteResponse::returned`](crate::WriteResponse::returned).
     pub returning: bool,
+    /// True if `operation` is the encoded state of a record in a backup, to which no limit applies.
+    /// The message kind [`Request::Restore`] conveys this, because only some roles may send it.
+    #[serde(skip)]
+    pub is_restore: bool,
     /// Tail: the canonical encoding of the operation, as defined by `antientropy`.
     #[serde(skip)]
     pub operation: Bytes,
@@ -243,8 +258,14 @@ impl WriteRequest {
             condition: ChangeCondition::None,
             is_retry: false,
             returning: false,
+            is_restore: false,
             operation: operation.encode().into(),
         }
+    }
+
+    /// Wraps the write in the message kind that carries it.
+    pub fn into_request(self) -> Request {
+        if self.is_restore { Request::Restore(self) } else { Request::Write(self) }
     }
 
     /// Creates a put without a causal context.

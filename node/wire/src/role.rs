@@ -44,7 +44,9 @@ impl Role {
                 | RegistryChange::Drop(_)
                 | RegistryChange::Token(_) => self != Role::Node,
                 RegistryChange::Join => self == Role::Node,
-                RegistryChange::Access(_) => self == Role::Operator,
+                RegistryChange::Access(_)
+                | RegistryChange::Stage(_)
+                | RegistryChange::Publish { .. } => self == Role::Operator,
             },
             Request::StrongWrite(body) => {
                 body.phase == TransactionPhase::Standalone || self == Role::Node

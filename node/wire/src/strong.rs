@@ -108,7 +108,7 @@ impl StrongWrite {
     /// and no transaction phase.
     pub fn into_request(self) -> Request {
         match self.token == 0 && self.phase == TransactionPhase::Standalone {
-            true => Request::Write(self.write),
+            true => self.write.into_request(),
             false => Request::StrongWrite(self),
         }
     }

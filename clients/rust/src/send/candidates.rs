@@ -128,8 +128,13 @@ impl Client {
         }
         // A strong key is written by its first available owner; any other node would only forward
         // the request.
-        let is_write =
-            matches!(request, Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_));
+        let is_write = matches!(
+            request,
+            Request::Write(_)
+                | Request::Restore(_)
+                | Request::StrongWrite(_)
+                | Request::Transact(_)
+        );
         let has_proposer = bucket.definition().kind == Kind::Strong && is_write;
         // Increments that share a coordinator return distinct sums.
         let is_returning = matches!(request, Request::Write(write) if write.returning);

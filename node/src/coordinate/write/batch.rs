@@ -48,7 +48,14 @@ impl PendingWrite {
         let rows: Vec<PendingWrite> = rows.into_iter().map(decode).collect::<Result<_, _>>()?;
         let only_removes = rows.iter().all(|row| row.operation.only_removes());
         let operation = if only_removes { Operation::Clear } else { Operation::Enable };
-        Ok(PendingWrite { request, operation, expiry: ExpiryRule::Keep, expired_by_ms: None, rows })
+        Ok(PendingWrite {
+            request,
+            operation,
+            expiry: ExpiryRule::Keep,
+            expired_by_ms: None,
+            rows,
+            restored: None,
+        })
     }
 }
 

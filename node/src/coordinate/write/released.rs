@@ -80,7 +80,14 @@ impl PendingWrite {
     ) -> Result<Self, Failure> {
         // The disk space is checked when the state is stored.
         let (operation, expiry) = (Operation::Clear, ExpiryRule::Keep);
-        Ok(PendingWrite { request, operation, expiry, expired_by_ms: None, rows: Vec::new() })
+        Ok(PendingWrite {
+            request,
+            operation,
+            expiry,
+            expired_by_ms: None,
+            rows: Vec::new(),
+            restored: None,
+        })
     }
 }
 

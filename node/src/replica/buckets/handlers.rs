@@ -76,10 +76,14 @@ pub(crate) async fn change(
 ) -> Reply {
     let needs_newest_state = match &request.change {
         RegistryChange::Access(change) => !matches!(change, AccessChange::Revoke(_)),
-        change => matches!(change, RegistryChange::Token(_)),
+        change => matches!(
+            change,
+            RegistryChange::Token(_) | RegistryChange::Stage(_) | RegistryChange::Publish { .. }
+        ),
     };
     if needs_newest_state {
-        // The change depends on the newest version of a grant or token, which only a peer may have.
+        // The change depends on the newest version of a grant, a token or a bucket's name, which
+        // only a peer may have.
         let now = replica.clock.now();
         let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
         gossip::pull_all(&replica, now + limit).await;
@@ -100,9 +104,11 @@ pub(crate) async fn change(
         RegistryChange::Token(change) => {
             apply_token_change(&replica, change, &caller, request.requested_ms, deadline).await
         }
-        RegistryChange::Create(_) | RegistryChange::Alter(..) | RegistryChange::Drop(_) => {
-            apply_change(&replica, &request.change, deadline).await
-        }
+        RegistryChange::Create(_)
+        | RegistryChange::Alter(..)
+        | RegistryChange::Drop(_)
+        | RegistryChange::Stage(_)
+        | RegistryChange::Publish { .. } => apply_change(&replica, &request.change, deadline).await,
     };
     result.map_or_else(failed, Reply::BucketChanged)
 }
@@ -139,7 +145,7 @@ async fn apply_change(
     replica.check_change_allowed(matches!(change, RegistryChange::Drop(_)))?;
     let (me, view) = (replica.cluster.id.0, replica.cluster.view());
 
-    if matches!(change, RegistryChange::Create(_)) {
+    if matches!(change, RegistryChange::Create(_) | RegistryChange::Stage(_)) {
         replica.buckets.free_capacity();
     }
     let result = replica.buckets.change(|registry| {
@@ -151,6 +157,14 @@ async fn apply_change(
                     min_revision::for_new_bucket(replica, registry, spec);
                 }
                 (bucket, is_new)
+            }
+            RegistryChange::Stage(spec) => (registry.stage(spec, view.datacenters(), me)?, true),
+            RegistryChange::Publish { bucket, overwrite, used_revision } => {
+                let is_new = registry.publish(*bucket, *overwrite)?;
+                if is_new {
+                    min_revision::for_restored_bucket(replica, registry, *bucket, *used_revision);
+                }
+                (*bucket, is_new)
             }
             RegistryChange::Alter(bucket, alteration) => {
                 (*bucket, registry.alter(*bucket, alteration, me)?)
@@ -166,7 +180,7 @@ async fn apply_change(
             *registry = before;
             return Err(error.into());
         }
-        Ok(((bucket, changed), changed.then_some(bucket)))
+        Ok((bucket, changed))
     });
     let ((bucket, changed), commit) = result.map_err(|refused| failure(&refused))?;
     commit_and_push(replica, bucket, changed, commit, deadline).await

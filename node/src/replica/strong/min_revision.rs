@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `repair run --accept-loss` | [`before_accepting_loss`] |
 //! | a strong bucket is created under the name of a dropped one | [`for_new_bucket`] |
+//! | a strong bucket is restored | [`for_restored_bucket`] |
 //! | a member is declared dead | [`follow_view`] |
 //! | a node that is the only owner of strong keys loses data | [`maintain`] |
 //! | the whole cluster is restored | `backup/min_revision.rs` |
@@ -15,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 use atoll_antientropy::Kind;
 use atoll_ring::{MemberState, PartitionOwners, View};
 use atoll_wire::{
-    Failure,
+    BucketId, Failure,
     bucket::{BucketSpec, MinRevision, Registry},
 };
 use tokio::time::Instant;
@@ -73,6 +74,20 @@ pub(crate) fn for_new_bucket(
     {
         let raised = registry.min_revision().raised(replica.paxos.highest_step(), MinRevision::GAP);
         registry.raise_min_revision(raised);
+    }
+}
+
+/// Raises the minimum revision in the registry change that publishes a restored bucket, above
+/// everything that the bucket has issued since its backup, here or up to `used` elsewhere.
+pub(crate) fn for_restored_bucket(
+    replica: &LocalReplica,
+    registry: &mut Registry,
+    bucket: BucketId,
+    used: u64,
+) {
+    if registry.entry(bucket).is_some_and(|entry| entry.definition.kind == Kind::Strong) {
+        let step = replica.paxos.highest_step().max(used.min(MinRevision::REVISION_MAX));
+        registry.raise_min_revision(registry.min_revision().raised(step, MinRevision::GAP));
     }
 }
 

@@ -48,7 +48,9 @@ async fn every_channel_carries_every_kind() {
                 MessageKind::Ping => matches!(reply, Reply::Pong(_)),
                 MessageKind::View => matches!(reply, Reply::View(_)),
                 MessageKind::Status => reply == status(),
-                MessageKind::Write | MessageKind::StrongWrite => matches!(reply, Reply::Written(_)),
+                MessageKind::Write | MessageKind::Restore | MessageKind::StrongWrite => {
+                    matches!(reply, Reply::Written(_))
+                }
                 MessageKind::Get => matches!(reply, Reply::Found(_)),
                 MessageKind::Many | MessageKind::Transact => matches!(reply, Reply::Many(_)),
                 MessageKind::List => matches!(reply, Reply::Listed(_)),

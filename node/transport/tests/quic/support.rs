@@ -181,6 +181,7 @@ impl StubNode {
                 expires_ms: None,
                 reading: pattern(length_in(&get.key)),
             }),
+            Request::Restore(body) => Reply::Written(write_response(&body.operation)),
             Request::StrongWrite(body) => Reply::Written(write_response(&body.write.operation)),
             Request::Many(_) | Request::Transact(_) => Reply::Many(ManyReply::new()),
             Request::List(_) => Reply::Listed(ListReply {
@@ -510,6 +511,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::Status => Request::Status(StatusQuery {}),
         MessageKind::Write => put("key", Bytes::from_static(b"value")),
         MessageKind::Get => get(3),
+        MessageKind::Restore => Request::Restore(plain_write()),
         MessageKind::StrongWrite => Request::StrongWrite(plain_write().into()),
         MessageKind::Transact => Request::Transact(TransactRequest::new(Bytes::new(), false, &[])),
         MessageKind::Many => Request::Many(ManyRequest::new(&[])),

@@ -63,7 +63,7 @@ impl Definition {
         Replication { n: self.n, datacenters: self.datacenters.ids() }
     }
 
-    /// Returns true for the default bucket, which cannot be dropped.
+    /// Returns true for the default bucket, which only a restore can replace.
     pub fn is_default(&self) -> bool {
         self.name.as_str() == DEFAULT_BUCKET
     }
@@ -82,7 +82,8 @@ impl Definition {
         if !self.datacenters.0.is_sorted_by(|(first, _), (second, _)| first < second) {
             return Err(DefinitionError::DatacenterOrder);
         }
-        if self.is_default() && (self.kind != Kind::Register || self.generation != 0) {
+        let is_plain = self.layout == Layout::default() && self.datacenters.0.is_empty();
+        if self.is_default() && (self.kind != Kind::Register || !is_plain) {
             return Err(DefinitionError::Default);
         }
         self.layout.check(self.kind)?;

@@ -15,6 +15,9 @@
 //! retained. That is enough to reject their rows and to find them in the Merkle trees. A retired ID
 //! overrides any entry with the same ID.
 //!
+//! A restore fills a *staged* bucket, which only `name@id` selects, and then *publishes* it. That
+//! drops the bucket that had the name, in the same change.
+//!
 //! The registry also holds the access control state ([`crate::access`]), which is merged with it.
 //!
 //! Several live definitions can share a name if they were created on different sides of a network
@@ -56,13 +59,17 @@ pub struct RegistryEntry {
     /// True if the bucket was dropped. This is permanent: its data is deleted, and a new bucket
     /// with the same name has a different ID.
     pub dropped: bool,
+    /// True while a restore fills the bucket. Once it is false, it stays false.
+    #[serde(skip)]
+    pub is_staged: bool,
     /// The definition. This must be the last field, because its trailing properties may gain
     /// fields.
     pub definition: Definition,
 }
 
-/// The first byte of an entry: its format number.
+/// The first byte of an entry: its format number, plus [`STAGED`] if the bucket is staged.
 const FORMAT: u8 = 0;
+const STAGED: u8 = 0x80;
 
 /// Flag in the entry count: the access control state follows the entries.
 const HAS_ACCESS: u32 = 1 << 31;
@@ -88,8 +95,9 @@ impl RegistryEntry {
     /// Returns the canonical encoding. Trailing zeros are omitted, so a property added by a later
     /// version does not change the encoding of buckets that leave it unset.
     pub fn encode(&self) -> Vec<u8> {
+        let first = if self.is_staged { FORMAT | STAGED } else { FORMAT };
         let mut bytes =
-            postcard::to_extend(self, vec![FORMAT]).expect("serializing to memory cannot fail");
+            postcard::to_extend(self, vec![first]).expect("serializing to memory cannot fail");
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         bytes.truncate(end);
         bytes
@@ -100,13 +108,17 @@ impl RegistryEntry {
     /// # Errors
     /// Fails if the bytes are not a valid entry.
     pub fn decode(bytes: &[u8]) -> Result<RegistryEntry, RegistryError> {
-        let entry = bytes.strip_prefix(&[FORMAT]).ok_or(RegistryError::Malformed)?;
-        parts::read(entry).map_err(|_| RegistryError::Malformed)
+        let split = bytes.split_first().filter(|(first, _)| *first & !STAGED == FORMAT);
+        let (first, entry) = split.ok_or(RegistryError::Malformed)?;
+        let entry = parts::read(entry).map_err(|_| RegistryError::Malformed)?;
+        Ok(RegistryEntry { is_staged: first & STAGED != 0, ..entry })
     }
 
     /// Returns true if merging this entry into `other` would not change it.
     fn is_subsumed_by(&self, other: &RegistryEntry) -> bool {
-        self.rank() <= other.rank() && self.dropped <= other.dropped
+        self.rank() <= other.rank()
+            && self.dropped <= other.dropped
+            && self.is_staged >= other.is_staged
     }
 
     fn rank(&self) -> (PropertiesVersion, &super::Properties) {
@@ -116,7 +128,8 @@ impl RegistryEntry {
     /// Merges two entries with the same ID.
     fn joined(&self, other: &RegistryEntry) -> RegistryEntry {
         let newer = if self.rank() < other.rank() { other } else { self };
-        RegistryEntry { dropped: self.dropped | other.dropped, ..newer.clone() }
+        let (dropped, is_staged) = (self.dropped | other.dropped, self.is_staged & other.is_staged);
+        RegistryEntry { dropped, is_staged, ..newer.clone() }
     }
 }
 
@@ -126,8 +139,8 @@ impl Registry {
     pub fn new(replicas: u8) -> Self {
         let definition = Definition::default_bucket(replicas);
         let default = definition.id();
-        let entry =
-            RegistryEntry { definition, version: PropertiesVersion::default(), dropped: false };
+        let version = PropertiesVersion::default();
+        let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
         let entries = BTreeMap::from([(default, Arc::new(entry))]);
         Registry {
             default,
@@ -228,6 +241,10 @@ impl Registry {
     }
 
     fn live(&self, name: &str) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
+        self.live_or_staged(name).filter(|(_, entry)| !entry.is_staged)
+    }
+
+    fn live_or_staged(&self, name: &str) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
         self.entries()
             .filter(move |(_, entry)| !entry.dropped && entry.definition.name.as_str() == name)
     }
@@ -249,7 +266,8 @@ impl Registry {
             if let Some(first) = self.live(text).min_by_key(|(id, _)| self.precedence(*id)) {
                 return Ok(first);
             }
-            let existed = self.entries().any(|(_, entry)| entry.definition.name.as_str() == text);
+            let mut published = self.entries().filter(|(_, entry)| !entry.is_staged);
+            let existed = published.any(|(_, entry)| entry.definition.name.as_str() == text);
             let name = text.to_owned();
             return Err(if existed {
                 ResolveBucketError::Dropped { name }
@@ -262,10 +280,10 @@ impl Registry {
             return Err(ResolveBucketError::InvalidId { text: text.to_owned() });
         }
         let digits = digits.to_ascii_lowercase();
-        let live = self.live_entries(name);
-        let mut matching = live.iter().filter(|(id, _)| id.to_string().starts_with(&digits));
+        let mut matching =
+            self.live_or_staged(name).filter(|(id, _)| id.to_string().starts_with(&digits));
         match (matching.next(), matching.next()) {
-            (Some(only), None) => Ok(*only),
+            (Some(only), None) => Ok(only),
             (Some(_), Some(_)) => Err(ResolveBucketError::Ambiguous { text: text.to_owned() }),
             (None, _) => Err(ResolveBucketError::Unknown { name: text.to_owned() }),
         }
@@ -283,24 +301,88 @@ impl Registry {
         table: &[DatacenterEntry],
         node: u32,
     ) -> Result<(BucketId, bool), BucketChangeError> {
-        let name = BucketName::try_from(spec.name.clone())?;
-        name.check_new()?;
-        if name.as_str() == DEFAULT_BUCKET {
+        if spec.name == DEFAULT_BUCKET {
             return Err(DefinitionError::Default.into());
         }
         let (n, datacenters) = spec.placement(table)?;
-        let (kind, layout, properties) = (spec.kind, spec.layout.clone(), spec.properties);
-        if let Some((id, entry)) = self.live_entries(name.as_str()).first() {
-            let existing = &entry.definition;
-            if (kind, n, &datacenters, properties)
-                == (existing.kind, existing.n, &existing.datacenters, existing.properties)
-                && layout == existing.layout
-            {
-                return Ok((*id, false));
-            }
-            let Definition { kind, n, datacenters, layout, .. } = existing.clone();
-            return Err(BucketChangeError::Exists { name, kind, layout, n, datacenters });
+        let Some((id, entry)) = self.live_entries(&spec.name).first().copied() else {
+            return Ok((self.insert_next_generation(spec, table, node, false)?, true));
+        };
+        let existing = &entry.definition;
+        let is_identical = (spec.kind, n, &datacenters, &spec.layout, spec.properties)
+            == (
+                existing.kind,
+                existing.n,
+                &existing.datacenters,
+                &existing.layout,
+                existing.properties,
+            );
+        if is_identical { Ok((id, false)) } else { Err(BucketChangeError::exists(existing)) }
+    }
+
+    /// Creates a staged bucket, and drops those that interrupted restores of this name have left.
+    ///
+    /// # Errors
+    /// Fails without modifying the registry if the definition is invalid or the bucket limit is
+    /// reached.
+    pub fn stage(
+        &mut self,
+        spec: &BucketSpec,
+        table: &[DatacenterEntry],
+        node: u32,
+    ) -> Result<BucketId, BucketChangeError> {
+        let id = self.insert_next_generation(spec, table, node, true)?;
+        self.drop_named(&spec.name, |other, entry| entry.is_staged && other != id);
+        Ok(id)
+    }
+
+    /// Gives a staged bucket its name. Returns false if it was already published.
+    ///
+    /// # Errors
+    /// Fails without modifying the registry if the bucket was dropped, or if another one has the
+    /// name and `overwrite` is false.
+    pub fn publish(&mut self, id: BucketId, overwrite: bool) -> Result<bool, BucketChangeError> {
+        let entry = RegistryEntry::clone(self.live_entry(id)?);
+        if !entry.is_staged {
+            return Ok(false);
         }
+        let name = entry.definition.name.as_str();
+        if let Some((_, other)) = self.live(name).next().filter(|_| !overwrite) {
+            return Err(BucketChangeError::exists(&other.definition));
+        }
+        self.drop_named(name, |other, _| other != id);
+        self.entries.insert(id, Arc::new(RegistryEntry { is_staged: false, ..entry }));
+        Ok(true)
+    }
+
+    fn drop_named(&mut self, name: &str, is_selected: impl Fn(BucketId, &RegistryEntry) -> bool) {
+        for (id, entry) in &mut self.entries {
+            if entry.definition.name.as_str() == name && is_selected(*id, entry) {
+                Arc::make_mut(entry).dropped = true;
+            }
+        }
+    }
+
+    /// Returns true if a restore has replaced the original default bucket, which may then be
+    /// dropped.
+    fn has_replaced_default(&self) -> bool {
+        let mut others =
+            self.entries().filter(|(id, entry)| *id != self.default && !entry.is_staged);
+        others.any(|(_, entry)| entry.definition.is_default())
+    }
+
+    /// Adds a bucket with an ID that no earlier bucket of its name has had.
+    fn insert_next_generation(
+        &mut self,
+        spec: &BucketSpec,
+        table: &[DatacenterEntry],
+        node: u32,
+        is_staged: bool,
+    ) -> Result<BucketId, BucketChangeError> {
+        let name = BucketName::try_from(spec.name.clone())?;
+        name.check_new()?;
+        let (n, datacenters) = spec.placement(table)?;
+        let (kind, layout, properties) = (spec.kind, spec.layout.clone(), spec.properties);
         let same_name = self.entries.values().filter(|entry| entry.definition.name == name);
         let last = same_name.map(|entry| entry.definition.generation).max();
         let generation = match last {
@@ -322,9 +404,10 @@ impl Registry {
             definition,
             version: PropertiesVersion { number: 1, node },
             dropped: false,
+            is_staged,
         };
         self.entries.insert(id, Arc::new(entry));
-        Ok((id, true))
+        Ok(id)
     }
 
     /// Alters the properties of a bucket. Returns true if they changed.
@@ -355,10 +438,10 @@ impl Registry {
     /// # Errors
     /// Fails if the bucket is unknown or is the default bucket.
     pub fn drop_bucket(&mut self, id: BucketId) -> Result<bool, BucketChangeError> {
-        if id == self.default {
+        let entry = self.entries.get(&id).ok_or(BucketChangeError::Unknown { id })?;
+        if entry.definition.is_default() && !entry.is_staged {
             return Err(BucketChangeError::CannotDropDefault);
         }
-        let entry = self.entries.get(&id).ok_or(BucketChangeError::Unknown { id })?;
         if entry.dropped {
             return Ok(false);
         }
@@ -383,8 +466,11 @@ impl Registry {
             other.retired.iter().filter(|(id, replication)| self.retire(**id, **replication));
         let mut changed: Vec<BucketId> = retired.map(|(id, _)| *id).collect();
         for (id, remote) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
-            // The default bucket is never dropped, even if a peer claims that it was.
-            let remote = match remote.dropped && *id == self.default {
+            // The default bucket is dropped only if a restore has replaced it.
+            let remote = match remote.dropped
+                && *id == self.default
+                && !other.has_replaced_default()
+            {
                 true => &Arc::new(RegistryEntry { dropped: false, ..RegistryEntry::clone(remote) }),
                 false => remote,
             };
@@ -446,11 +532,10 @@ impl Registry {
             if last.replace(id).is_some_and(|last| last >= id) {
                 return Err(RegistryError::Malformed);
             }
-            entry.definition.check().map_err(RegistryError::InvalidDefinition)?;
-            if entry.definition.is_default() && (id != registry.default || entry.dropped) {
-                return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
-            }
-            registry.entries.insert(id, Arc::new(entry));
+            registry.restore(entry)?;
+        }
+        if registry.entries[&registry.default].dropped && !registry.has_replaced_default() {
+            return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
         }
         if has_min_revision {
             let (encoded_min_revision, remaining) =
@@ -486,7 +571,10 @@ impl Registry {
     pub fn restore(&mut self, entry: RegistryEntry) -> Result<(), RegistryError> {
         entry.definition.check().map_err(RegistryError::InvalidDefinition)?;
         let id = entry.definition.id();
-        if entry.definition.is_default() && (id != self.default || entry.dropped) {
+        if entry.definition.is_default()
+            && entry.definition.generation == 0
+            && (id != self.default || entry.is_staged)
+        {
             return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
         }
         self.entries.insert(id, Arc::new(entry));
@@ -583,6 +671,13 @@ pub enum BucketChangeError {
          dropped buckets; drop a bucket or use an existing one"
     )]
     TooMany,
+}
+
+impl BucketChangeError {
+    fn exists(existing: &Definition) -> BucketChangeError {
+        let Definition { name, kind, n, datacenters, layout, .. } = existing.clone();
+        BucketChangeError::Exists { name, kind, layout, n, datacenters }
+    }
 }
 
 /// An error from decoding a registry.

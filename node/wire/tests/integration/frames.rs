@@ -71,7 +71,7 @@ proptest! {
     fn reply_of_wrong_kind_cannot_be_encoded((kind, reply) in reply(), other in select(&MessageKind::ALL[..])) {
         let reply_kind = |kind| match kind {
             MessageKind::CompareRoots => MessageKind::Compare,
-            MessageKind::StrongWrite => MessageKind::Write,
+            MessageKind::StrongWrite | MessageKind::Restore => MessageKind::Write,
             MessageKind::Transact => MessageKind::Many,
             other => other,
         };
@@ -380,6 +380,7 @@ fn plain_write() -> WriteRequest {
         condition: ChangeCondition::None,
         is_retry: false,
         returning: false,
+        is_restore: false,
         operation: Bytes::new(),
     }
 }
@@ -399,7 +400,7 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (MessageKind::Many | MessageKind::Batch, 0 | FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (MessageKind::List | MessageKind::Scan, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
-        (MessageKind::Replicate | MessageKind::Relay, 0)
+        (MessageKind::Replicate | MessageKind::Relay | MessageKind::Restore, 0)
         | (MessageKind::Write | MessageKind::Get | MessageKind::Fetch, FLAG_REPLY) => {
             STATE_TAIL_BYTES_MAX
         }
@@ -478,6 +479,9 @@ fn write_with_tail(
                 damaged_copies: 0,
                 rows: tail,
             }))
+        }
+        (MessageKind::Restore, 0) => {
+            request(Request::Restore(WriteRequest { operation: tail, ..plain_write() }))
         }
         (MessageKind::StrongWrite, 0) => {
             let write = WriteRequest { operation: tail, ..plain_write() };
@@ -798,6 +802,7 @@ fn request() -> impl Strategy<Value = Request> {
                         },
                         is_retry: user % 2 == 1,
                         returning: user % 3 == 1,
+                        is_restore: false,
                         operation,
                     })
                 }

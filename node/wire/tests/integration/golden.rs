@@ -280,6 +280,7 @@ fn requests() -> Vec<Request> {
             condition: ChangeCondition::Value([0x61; 32]),
             is_retry: true,
             returning: true,
+            is_restore: false,
             operation: Bytes::from_static(b"an operation, as it is"),
         }),
         Request::List(ListRequest {
@@ -411,6 +412,7 @@ fn requests() -> Vec<Request> {
             backup: 0x5152_5354_5556,
             step: BackupStep::Pause { attempt: 301, limit_ms: 125 },
         }),
+        Request::Restore(WriteRequest::put(key.clone(), quorum, "state".into())),
         Request::StrongWrite(StrongWrite {
             token: 306,
             phase: TransactionPhase::Commit { others: vec![key.clone()] },
@@ -706,6 +708,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             MessageKind::StrongWrite,
             Reply::Written(write_response(b"context after a change under a lock")),
         ),
+        (MessageKind::Restore, Reply::Written(write_response(b"context after a restore"))),
         (MessageKind::Transact, Reply::Many(ManyReply::new())),
         (
             MessageKind::Changes,

@@ -12,6 +12,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::View, [true, true, true]),
         (MessageKind::Status, [true, true, true]),
         (MessageKind::Write, [true, true, true]),
+        (MessageKind::Restore, [true, false, true]),
         (MessageKind::Get, [true, true, true]),
         (MessageKind::Many, [false, true, true]),
         (MessageKind::StrongWrite, [true, true, true]),
@@ -77,6 +78,11 @@ fn bucket_changes_are_permitted_by_role() {
         only_if_known: false,
     });
     let expected = [
+        (RegistryChange::Stage(spec.clone()), [false, false, true]),
+        (
+            RegistryChange::Publish { bucket, overwrite: true, used_revision: 0 },
+            [false, false, true],
+        ),
         (RegistryChange::Create(spec), [false, true, true]),
         (
             RegistryChange::Alter(bucket, atoll_wire::bucket::PropertyUpdate::default()),

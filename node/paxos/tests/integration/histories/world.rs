@@ -629,9 +629,10 @@ impl RegisterModel {
                 let value =
                     match &self.operations[op_index].request.as_ref().expect("a change").change {
                         ValueChange::Put(value) => observed_value(Some(value)),
-                        ValueChange::Delete | ValueChange::Add(_) | ValueChange::Keep => {
-                            ObservedValue::Absent
-                        }
+                        ValueChange::Delete
+                        | ValueChange::Add(_)
+                        | ValueChange::Keep
+                        | ValueChange::Restore(_) => ObservedValue::Absent,
                     };
                 self.respond(op_index, revision, Some(value), Some(before));
             }

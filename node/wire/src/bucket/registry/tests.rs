@@ -406,3 +406,34 @@ fn pin_is_compared_on_creation_and_survives_encoding_and_retirement() {
     let decoded = Registry::decode(&registry.encode(), 3).expect("a valid encoding");
     assert_eq!(decoded.retired()[&id], replication);
 }
+
+fn stage(registry: &mut Registry, name: &str) -> BucketId {
+    let spec = bucket_spec(name, Kind::Register, 3);
+    registry.stage(&spec, &table("dc1=3"), 1).expect("the definition is valid")
+}
+
+#[test]
+fn staged_bucket_gets_its_name_only_when_it_is_published() {
+    for name in ["carts", "default"] {
+        let mut registry = Registry::new(3);
+        create(&mut registry, "carts", Kind::Register, 3);
+        let selected = |registry: &Registry| registry.resolve(name).expect("it exists").0;
+        let (old, interrupted) = (selected(&registry), stage(&mut registry, name));
+        let staged = stage(&mut registry, name);
+        assert!(registry.entries[&interrupted].dropped);
+        assert!(registry.publish(interrupted, true).is_err());
+        assert!(matches!(registry.publish(staged, false), Err(BucketChangeError::Exists { .. })));
+        assert_eq!(selected(&registry), old);
+        assert_eq!(registry.resolve(&format!("{name}@{staged}")).expect("by its ID").0, staged);
+
+        let mut peer = Registry::decode(&registry.encode(), 3).expect("valid");
+        assert_eq!(peer, registry);
+        assert_eq!(registry.publish(staged, true), Ok(true));
+        assert_eq!(registry.publish(staged, false), Ok(false), "a retry succeeds");
+        registry.join(&peer);
+        peer.join(&Registry::decode(&registry.encode(), 3).expect("valid"));
+        assert_eq!(peer, registry);
+        assert!(selected(&peer) == staged && peer.entries[&old].dropped);
+        assert_eq!(peer.drop_bucket(staged).is_err(), name == "default");
+    }
+}
