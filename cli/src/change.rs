@@ -6,7 +6,7 @@
 //! displays a plan and estimates its cost, and [`watch`] waits for the partitions to move.
 
 use std::{
-    io::{BufRead as _, IsTerminal as _, Write as _},
+    io::{BufRead as _, IsTerminal as _},
     sync::Arc,
     time::Duration,
 };
@@ -362,7 +362,6 @@ pub fn prompt(question: &str) -> CliResult<String> {
         return Err(no_terminal());
     }
     eprint!("{question}");
-    let _ = std::io::stderr().flush(); // best effort
     let mut line = String::new();
     match std::io::stdin().lock().read_line(&mut line) {
         Ok(1..) => Ok(line),

@@ -111,6 +111,7 @@ impl CliError {
                 eprintln!("  \x1b[1mhint\x1b[0m: {}", sanitize(hint));
             }
         }
+        crate::stdio::flush();
         ExitCode::from(self.exit as u8)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, Seek as _, SeekFrom, Write as _},
+    io::{self, Seek as _, SeekFrom},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -25,6 +25,7 @@ use crate::{
     name::RowName,
     output::{self, OutputFormat, object},
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
+    stdio,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
 
@@ -236,7 +237,7 @@ async fn read_batch(bulk: Arc<BulkClient>, items: Vec<ListedItem>) -> EncodedBat
 }
 
 /// Returns the line for an entry whose key is a record key.
-pub fn entry_line(entry: ExportEntry, is_sorted: bool) -> ExportLine {
+fn entry_line(entry: ExportEntry, is_sorted: bool) -> ExportLine {
     let RowName { key, sort } = RowName::from_record_key(&entry.key, is_sorted);
     match sort {
         Some(sort) => ExportLine::Row(ExportEntry { key: key.bytes(), ..entry }, sort.bytes()),
@@ -303,7 +304,7 @@ impl ExportOutput {
     /// Writes the bytes and returns their number.
     async fn write(&self, bytes: Vec<u8>) -> CliResult<u64> {
         let (file, length) = (self.file.clone(), bytes.len() as u64);
-        let written = unblocked(move || (&*file).write_all(&bytes)).await;
+        let written = unblocked(move || stdio::write_to(file.as_fd(), &mut &bytes[..], None)).await;
         written.map(|()| length).map_err(|error| self.write_error(&error))
     }
 

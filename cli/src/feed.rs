@@ -143,7 +143,7 @@ async fn print_pages(
             output::warn("resumed reading the feed");
         }
         progress.suspend(|| show(&page, format));
-        if !stdio::is_open() {
+        if !stdio::is_open().await {
             return Ok(()); // The cursor must not pass a page that was not written.
         }
         if let Some(path) = args.cursor.clone() {

@@ -103,7 +103,7 @@ pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) ->
         page = listed.next.clone();
         has_keys |= !listed.keys.is_empty();
         // skip empty pages, so that a single page always shows some keys
-        if (has_keys && !args.all) || page.is_none() || !stdio::is_open() {
+        if (has_keys && !args.all) || page.is_none() || !stdio::is_open().await {
             break listed;
         }
     };

@@ -159,7 +159,7 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
     let mut after = position(log, range.after).await.map_err(strong_read_error)?;
     let mut remaining = range.count.unwrap_or(u64::MAX);
     let last = log.read(after, 0).await.map_err(strong_read_error)?.last;
-    while remaining > 0 && after < last && stdio::is_open() {
+    while remaining > 0 && after < last && stdio::is_open().await {
         let page = log.read(after, page_size(remaining)).await.map_err(strong_read_error)?;
         page.entries.iter().for_each(|entry| show(entry, format));
         (after, remaining) = (page.after, remaining - page.entries.len() as u64);
@@ -170,7 +170,7 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
 async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
     let (mut after, mut remaining) = (range.after, range.count.unwrap_or(u64::MAX));
     let mut is_following = true;
-    while remaining > 0 && stdio::is_open() {
+    while remaining > 0 && stdio::is_open().await {
         let page = tokio::select! { biased;
             page = async { log.wait(position(log, after).await?, page_size(remaining)).await } => page,
             () = stdio::closed() => break,

@@ -171,14 +171,14 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
         );
         while let Some(batch) = pipeline.next().await {
             add(&mut report, batch);
-            report.flush().await;
-            if report.has_given_up || !stdio::is_open() {
+            report.flush();
+            if report.has_given_up || !stdio::is_open().await {
                 pipeline.stop();
             }
         }
         pipeline.finish().await
     };
-    let reported = report.finish().await;
+    let reported = report.finish();
     if missing > 0 && format == OutputFormat::Plain {
         eprintln!("\x1b[2m{missing} of {} keys have no value\x1b[0m", report.keys);
     }
@@ -261,12 +261,12 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
             let name = RowName::from_record_key(&entry.key, has_sort_keys);
             report_write(&mut report, &name, outcome, format);
         }
-        report.flush().await;
+        report.flush();
         if report.has_given_up {
             pipeline.stop();
         }
     }
-    let (ended, reported) = (pipeline.finish().await, report.finish().await);
+    let (ended, reported) = (pipeline.finish().await, report.finish());
     ended.map_err(|error| match report.keys {
         0 => CliError { message: error.message + "; nothing was written", ..error },
         lines => {

@@ -3,8 +3,8 @@
 //!
 //! Memory is bounded by the queue of input and the batches in flight. The results are returned in
 //! the order of the input. A key is never in two batches at once, so repeated keys are processed in
-//! order. Input and output run on other threads, so that a slow pipe does not delay replies past
-//! their timeout.
+//! order. Input is read on another thread, so that a slow pipe does not delay replies past their
+//! timeout.
 
 use std::{
     collections::{HashSet, VecDeque},

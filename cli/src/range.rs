@@ -15,7 +15,6 @@ use crate::{
     get::repair_mode_parser,
     name::ByteName,
     output::{self, ColoredCell, OutputFormat},
-    pipeline::unblocked,
     reading, receipt,
     request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
@@ -66,10 +65,10 @@ pub struct RangeArgs {
 /// The options that select a range of rows.
 #[derive(Args)]
 pub struct BoundFlags {
-    /// Lower bound of the range, inclusive [default: none]
+    /// Lower bound of the range, inclusive [default: no bound]
     #[arg(long, allow_negative_numbers = true)]
     from: Option<ByteName>,
-    /// Upper bound of the range, exclusive [default: none]
+    /// Upper bound of the range, exclusive [default: no bound]
     #[arg(long, allow_negative_numbers = true)]
     to: Option<ByteName>,
     /// Select the range with this prefix, instead of giving bounds
@@ -159,10 +158,10 @@ pub async fn print(
             OutputFormat::Json if is_last => output::json_text(&rows::page(key, kind, &page)),
             _ => render(&page, total == 0, format),
         };
-        unblocked(move || print!("{text}")).await;
+        print!("{text}");
         total += page.count;
         let next = page.next.as_ref().map(page_text);
-        if is_last || !stdio::is_open() {
+        if is_last || !stdio::is_open().await {
             receipt::print_for_page(&page.receipt, &session.output_options(format));
             if let Some(next) = next.filter(|_| !all && format != OutputFormat::Json) {
                 eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{IsTerminal as _, Write as _},
+    io::IsTerminal as _,
     time::{Duration, Instant},
 };
 
@@ -419,7 +419,6 @@ impl RepairProgress {
             eprint!(
                 "\r\x1b[2Kcompared {compared} of {total} partitions, {repaired} keys repaired "
             );
-            let _ = std::io::stderr().flush(); // best effort
         }
     }
 

@@ -29,7 +29,7 @@ use crate::{
 /// The quorum options of every command that reads or writes.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct QuorumFlags {
-    /// Number of owners to use, from 1 to the bucket's replication factor [default: all]
+    /// Number of owners to use, from 1 to the bucket's replication factor [default: all owners]
     #[arg(short, value_name = "N")]
     n: Option<u8>,
 

@@ -53,7 +53,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "IP:PORT")]
     http: Option<SocketAddr>,
 
-    /// Redis listen address, e.g. 127.0.0.1:6379 [default: disabled] [env: ATOLL_REDIS]
+    /// Redis listen address, e.g. 127.0.0.1:6379 [default: no Redis gateway] [env: ATOLL_REDIS]
     #[arg(long, value_name = "IP:PORT")]
     redis: Option<SocketAddr>,
 

@@ -27,8 +27,13 @@ pub fn child_env(cluster: Option<&str>) -> Vec<(&'static str, OsString)> {
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
+  mkdir -p ~/.local/share/bash-completion/completions
   atoll completions bash > ~/.local/share/bash-completion/completions/atoll
-  atoll completions zsh > ~/.zfunc/_atoll            (with ~/.zfunc in $fpath)
+
+  mkdir -p ~/.zfunc                                  (with ~/.zfunc in $fpath)
+  atoll completions zsh > ~/.zfunc/_atoll
+
+  mkdir -p ~/.config/fish/completions
   atoll completions fish > ~/.config/fish/completions/atoll.fish")]
 pub struct CompletionsArgs {
     /// Shell to generate completions for

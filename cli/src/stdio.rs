@@ -7,21 +7,30 @@
 //! code, and [`check_output`] reports that a write succeeded regardless. A closed pipe, e.g. from
 //! `head`, is not a failure.
 //!
+//! Printing does not wait for a slow reader; see `backlog`. A command with unbounded output waits
+//! in [`is_open`], where it has no request in progress that could time out.
+//!
 //! Control characters are escaped, except for newlines, tabs, colors and the sequence that redraws
 //! a progress line. In untrusted text, colors are escaped too; see [`sanitize`].
 
 use std::{
     borrow::Cow,
     fmt::{self, Write as _},
-    io::{self, ErrorKind, IsTerminal as _, Write},
-    sync::OnceLock,
+    io::{self, ErrorKind, IsTerminal as _},
+    os::fd::{AsFd, BorrowedFd},
+    sync::{LazyLock, OnceLock},
 };
 
+use anstream::{AutoStream, ColorChoice, adapter::strip_str};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 pub use atoll_output::is_terminal_control;
 
 use crate::exit::{CliError, CliResult, Exit};
+
+mod backlog;
+
+pub use backlog::{flush, write_to};
 
 /// Prints to stdout.
 #[macro_export]
@@ -49,17 +58,30 @@ macro_rules! eprintln {
     ($($text:tt)*) => { $crate::stdio::err(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-static OUT: OutputStream = OutputStream::new();
-static ERR: OutputStream = OutputStream::new();
+static OUT: LazyLock<OutputStream> = LazyLock::new(|| OutputStream::new(io::stdout()));
+static ERR: LazyLock<OutputStream> = LazyLock::new(|| OutputStream::new(io::stderr()));
 
-/// The error state of an output stream.
+/// An output stream and its error state.
 struct OutputStream {
+    file: Box<dyn AsFd + Send + Sync>,
+    has_colors: bool,
     failure: OnceLock<io::Error>,
 }
 
 impl OutputStream {
-    const fn new() -> Self {
-        OutputStream { failure: OnceLock::new() }
+    fn new(file: impl anstream::stream::RawStream + AsFd + Send + Sync + 'static) -> Self {
+        let has_colors = AutoStream::choice(&file) != ColorChoice::Never;
+        OutputStream { file: Box::new(file), has_colors, failure: OnceLock::new() }
+    }
+
+    fn fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+
+    fn print(&'static self, text: &str) {
+        let text = escaped(text, StylePolicy::Pass);
+        let text = if self.has_colors { text } else { strip_str(&text).to_string().into() };
+        backlog::write(self, text.as_bytes());
     }
 
     /// Runs `write` unless the stream has already failed.
@@ -79,10 +101,7 @@ impl OutputStream {
 
 /// Writes text to stdout, with colors if it is a terminal.
 pub fn out(text: fmt::Arguments<'_>) {
-    let text = text.to_string();
-    OUT.attempt(|| {
-        anstream::stdout().lock().write_all(escaped(&text, StylePolicy::Pass).as_bytes())
-    });
+    OUT.print(&text.to_string());
 }
 
 /// Writes text to stderr, with colors if it is a terminal. In a server that logs JSON, the text
@@ -90,16 +109,14 @@ pub fn out(text: fmt::Arguments<'_>) {
 pub fn err(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     if atolld::logging::is_json() {
-        return atolld::logging::write_text(&anstream::adapter::strip_str(&text).to_string());
+        return atolld::logging::write_text(&strip_str(&text).to_string());
     }
-    ERR.attempt(|| {
-        anstream::stderr().lock().write_all(escaped(&text, StylePolicy::Pass).as_bytes())
-    });
+    ERR.print(&text);
 }
 
 /// Writes bytes to stdout without escaping.
 pub fn raw(bytes: &[u8]) {
-    OUT.attempt(|| io::stdout().write_all(bytes));
+    backlog::write(&OUT, bytes);
 }
 
 /// Clears the terminal. This is cursor movement rather than color, so it ignores `NO_COLOR`.
@@ -112,10 +129,16 @@ pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// Returns true if stdout can still be written. Commands with unbounded output check this
-/// periodically.
-pub fn is_open() -> bool {
-    OUT.attempt(|| io::stdout().flush());
+/// Waits until the reader has taken all output, and returns true if stdout can still be written.
+/// Commands with unbounded output call this between their requests.
+pub async fn is_open() -> bool {
+    if !backlog::is_empty() {
+        crate::pipeline::unblocked(flush).await;
+    }
+    is_writable()
+}
+
+fn is_writable() -> bool {
     OUT.attempt(check_pipe);
     OUT.failure.get().is_none()
 }
@@ -134,7 +157,7 @@ fn check_pipe() -> io::Result<()> {
 
 /// Completes when stdout is closed. Used by commands that may wait a long time between lines.
 pub async fn closed() {
-    while is_open() {
+    while is_writable() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -144,7 +167,8 @@ const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// Fails if the result of a write could not be printed. The error states that the write itself
 /// succeeded.
 pub fn check_output(outcome: impl fmt::Display) -> CliResult<()> {
-    match (is_open(), OUT.write_error()) {
+    flush();
+    match (is_writable(), OUT.write_error()) {
         (false, Some(error)) => {
             let message = format!("{outcome}, but the output could not be written: {error}");
             Err(CliError::new(Exit::OutputFailed, message))
@@ -155,7 +179,7 @@ pub fn check_output(outcome: impl fmt::Display) -> CliResult<()> {
 
 /// Flushes stdout and returns the final result of the program, treating lost output as a failure.
 pub fn finish(result: CliResult<()>) -> CliResult<()> {
-    OUT.attempt(|| io::stdout().flush());
+    flush();
     let Some(error) = OUT.write_error().or(ERR.write_error()) else { return result };
     match result {
         Ok(()) => {
@@ -228,7 +252,7 @@ mod tests {
 
     #[test]
     fn nothing_is_written_after_the_first_failure() {
-        let stream = OutputStream::new();
+        let stream = OutputStream::new(io::stdout());
         stream.attempt(|| Ok(()));
         assert!(stream.failure.get().is_none());
         stream.attempt(|| Err(ErrorKind::StorageFull.into()));
@@ -239,7 +263,7 @@ mod tests {
     /// `atoll keys --all | head` must succeed.
     #[test]
     fn broken_pipe_is_not_a_failure() {
-        let stream = OutputStream::new();
+        let stream = OutputStream::new(io::stdout());
         stream.attempt(|| Err(ErrorKind::BrokenPipe.into()));
         assert!(stream.failure.get().is_some() && stream.write_error().is_none());
     }

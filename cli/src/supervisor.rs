@@ -130,6 +130,7 @@ impl Supervisor {
             }
             let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
         }
+        crate::stdio::flush();
         std::process::exit(code)
     }
 

@@ -133,7 +133,7 @@ pub async fn run(
                 }
             }
         }
-        if remaining == Some(0) || !stdio::is_open() {
+        if remaining == Some(0) || !stdio::is_open().await {
             break;
         }
         pending_watches.push(next_update(key, watch, read_reply.is_ok()));

@@ -314,9 +314,9 @@ struct NodeConfigFile {
     /// The time for which a stopping node reports that it is not ready but still serves, so that
     /// load balancers can remove it. Default: `0s`.
     drain_delay: Option<Duration>,
-    /// The TCP address of the embedded HTTP gateway and web console. Default: disabled.
+    /// The TCP address of the embedded HTTP gateway and web console. Default: no HTTP gateway.
     http: Option<SocketAddr>,
-    /// The TCP address of the embedded Redis gateway. Default: disabled.
+    /// The TCP address of the embedded Redis gateway. Default: no Redis gateway.
     redis: Option<SocketAddr>,
     /// The buckets to serve as Redis databases 0, 1 and so on. Default: redis, which is created.
     redis_databases: Option<Vec<String>>,
@@ -326,7 +326,7 @@ struct NodeConfigFile {
     /// The private key of `gateway_certificate`, in PEM format. Default: no TLS.
     gateway_key: Option<PathBuf>,
     /// The host names and addresses that the HTTP gateway accepts in addition to those in its
-    /// certificate, such as that of a reverse proxy. Default: none.
+    /// certificate, such as that of a reverse proxy. Default: no other names.
     gateway_hosts: Option<Vec<String>>,
     /// Whether the gateways may listen without TLS on an address other than loopback. Tokens and
     /// values then cross the network unencrypted. Default: `false`.

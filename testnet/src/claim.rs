@@ -2,10 +2,12 @@
 //! from the state directory.
 
 use std::{
-    fs, io,
+    fs,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
+
+use atoll_transport::volume;
 
 use crate::{
     files::{self, FileError},
@@ -118,15 +120,8 @@ fn check_name(dir: &Path, name: &str) -> Result<(), ClaimError> {
 
 /// Returns true if the directory is empty except for the lock file of a failed attempt.
 fn is_vacant(dir: &Path) -> Result<bool, FileError> {
-    let vacant = || -> io::Result<bool> {
-        for entry in fs::read_dir(dir)? {
-            if entry?.file_name() != "lock" {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    };
-    vacant().map_err(FileError::context("read", dir))
+    let names = volume::entries(dir).map_err(FileError::context("read", dir))?;
+    Ok(names.iter().all(|name| name == "lock"))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use std::{
 use atoll_client::{Client, Profile};
 use atoll_gateway::tokens;
 use atoll_wire::{BucketPattern, Right, TokenHash, TokenSpec};
-use tokio::{net::TcpStream, process::Command};
+use tokio::net::TcpStream;
 
 use crate::{
     files::{self, FileError},
@@ -122,10 +122,9 @@ impl TestnetGateway {
         self.ensure_curl_token()
             .await
             .map_err(|error| TestnetGatewayError::Token(error.to_string()))?;
-        let mut command = Command::new(&launcher.program);
+        let mut command = start::testnet_command(&launcher.program);
         command.arg("--cluster").arg(&self.profile);
         command.args(["serve", "--http", &self.address.to_string()]).current_dir(&self.dir);
-        command.env_remove("ATOLL_DATACENTER"); // the profile names the first datacenter
         let log = self.dir.join("log");
         let (child, log_from) = start::spawn_detached(command, &log)?;
         let mut child = child.map_err(FileError::context("start", &launcher.program))?;

@@ -16,6 +16,7 @@ use std::{
 };
 
 use atoll_ring::{Datacenter, Member, NodeId};
+use atoll_transport::volume;
 use rustix::process::Signal;
 
 use crate::{
@@ -137,12 +138,8 @@ impl TestnetNode {
     /// file.
     pub(crate) fn wipe(&self) -> Result<(), FileError> {
         let data = self.data();
-        let entries = match fs::read_dir(&data) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(FileError::context("read", &data))?,
-        };
-        for entry in entries {
-            let path = entry.map_err(FileError::context("read", &data))?.path();
+        for name in volume::entries(&data).map_err(FileError::context("read", &data))? {
+            let path = data.join(name);
             if path != self.fault_file() {
                 files::remove(&path)?;
             }

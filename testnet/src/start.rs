@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use atoll_node::config::SETTINGS;
 use atoll_node::storage::directory::{DataDirectory, DirectoryError};
 use atoll_ring::NodeId;
 use rustix::process::Signal;
@@ -196,9 +195,28 @@ pub async fn start(
 /// testnet divide the cores evenly.
 const THREADS: &str = "ATOLL_THREADS";
 
-/// The settings that the nodes take from the environment. Other variables, such as `ATOLL_DATA`,
-/// are meant for a different node on this host.
-const INHERITED: [&str; 3] = ["log", "threads", "unverified_start"];
+/// The `ATOLL_*` variables that the processes of a testnet inherit. Any other belongs to the user's
+/// application, or like `ATOLL_DATA` to a different node on this host.
+const INHERITED: [&str; 6] = [
+    "ATOLL_HOME",
+    "ATOLL_LOG",
+    THREADS,
+    "ATOLL_UNVERIFIED_START",
+    "ATOLL_GC_PERIOD",
+    "ATOLL_RECOVERY_DELAY",
+];
+
+/// Returns a command for one of Atoll's executables that runs as part of a testnet.
+pub fn testnet_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for name in std::env::vars_os().map(|(name, _)| name) {
+        if name.as_encoded_bytes().starts_with(b"ATOLL_") && !INHERITED.iter().any(|it| name == *it)
+        {
+            command.env_remove(name);
+        }
+    }
+    command
+}
 
 impl Launcher {
     /// Returns a launcher that uses the executables installed next to the running one.
@@ -232,7 +250,7 @@ impl Launcher {
         testnet: &Testnet,
         node: &TestnetNode,
     ) -> Result<StartingNode, StartError> {
-        let mut command = Command::new(&self.server);
+        let mut command = testnet_command(&self.server);
         command.args(["run", "--config"]).arg(node.config());
         if node.is_first_start() {
             command.arg("--first-start");
@@ -242,9 +260,6 @@ impl Launcher {
         }
         if testnet.spec().rtt.is_some() {
             command.arg("--simulated-wan").arg(testnet.wan_file());
-        }
-        for setting in SETTINGS.iter().filter(|setting| !INHERITED.contains(&setting.name)) {
-            command.env_remove(setting.variable()).env_remove(setting.variable() + "_FILE");
         }
         if std::env::var_os(THREADS).is_none() {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);

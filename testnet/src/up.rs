@@ -13,6 +13,7 @@ use std::{
 };
 
 use atoll_ring::ClusterId;
+use atoll_transport::volume;
 use tokio::time::Instant;
 
 use crate::{
@@ -330,8 +331,8 @@ fn remove_cluster_files(testnet: &Testnet) -> Result<(), FileError> {
 /// Returns true if the directory contains node data, which must never be treated as left over from
 /// a failed attempt.
 fn contains_node_data(dir: &Path) -> Result<bool, FileError> {
-    let entries = fs::read_dir(dir).map_err(FileError::context("read", dir))?;
-    Ok(entries.flatten().any(|entry| entry.path().join("data").is_dir()))
+    let names = volume::entries(dir).map_err(FileError::context("read", dir))?;
+    Ok(names.iter().any(|name| dir.join(name).join("data").is_dir()))
 }
 
 /// Checks the ports before any node starts, which gives a clearer error than a node would.

@@ -2,11 +2,7 @@
 //!
 //! Ctrl-C stops only the waiting; the committed change continues.
 
-use std::{
-    io::{IsTerminal as _, Write as _},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io::IsTerminal as _, sync::Arc, time::Duration};
 
 use atoll_client::{Client, MovesReport, NodeId, View};
 use atoll_output::ring::frozen;
@@ -116,7 +112,6 @@ impl ProgressLine {
         let now = Instant::now();
         if self.is_terminal {
             eprint!("\r\x1b[2K{text} ");
-            let _ = std::io::stderr().flush(); // best effort
         } else if self.printed_at.is_none_or(|before| now >= before + PRINT_INTERVAL) {
             eprintln!("{text}");
         } else {

@@ -5,7 +5,7 @@
 
 use std::{
     cell::Cell,
-    fs, io,
+    io,
     num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,6 +21,7 @@ use atoll_node::backup::{
     writer::{BackupMetadata, BackupSetWriter},
 };
 use atoll_ring::View;
+use atoll_transport::volume;
 use atoll_wire::{BackupPage, BackupRequest};
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -38,7 +39,7 @@ Examples:
   atoll cluster backup                       back up into a new directory named after the time
   atoll cluster backup /backups/tuesday --incremental /backups/monday
                                              copy only the data that monday lacks
-  atoll cluster backup /backups/monday --without n3
+  atoll cluster backup /backups/wednesday --without n3
                                              n3 is down; the other nodes have replicas of its data
   atoll cluster backup /backups/new --verify
                                              missing or empty directory: back up, then verify
@@ -104,7 +105,7 @@ pub async fn run(args: BackupArgs, cluster: Option<&str>, format: OutputFormat) 
     let now = SystemTime::now();
     let taken = humantime::format_rfc3339_seconds(now).to_string();
     let dir = args.dir.clone().unwrap_or_else(|| default_dir(&taken));
-    let has_files = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
+    let has_files = volume::entries(&dir).is_ok_and(|names| !names.is_empty());
     if args.verify && has_files && args.dir.is_some() {
         let has_tuning = args.max_pause.is_some() || args.rate.is_some();
         if !args.without.is_empty() || args.incremental.is_some() || has_tuning {

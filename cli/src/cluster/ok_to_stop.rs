@@ -43,7 +43,7 @@ pub struct OkToStopArgs {
     #[arg(long)]
     wait: bool,
 
-    /// Time limit of --wait, e.g. 10m [default: none]
+    /// Time limit of --wait, e.g. 10m [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 }

@@ -9,7 +9,6 @@ use crate::{
     exit::{CliError, CliResult, Exit},
     name::RowName,
     output::{self, OutputFormat},
-    pipeline::unblocked,
     receipt::{self, OutputOptions, RequestClass},
     stdio,
 };
@@ -109,20 +108,20 @@ impl KeyReport {
     }
 
     /// Prints the outcomes added so far, unless they are table rows that can wait for more.
-    pub async fn flush(&mut self) {
+    pub fn flush(&mut self) {
         let bytes = || self.rows.iter().flatten().map(String::len).sum::<usize>();
         let is_table = self.options.format == OutputFormat::Table;
         if !is_table || self.rows.len() >= ALIGNED_ROWS || bytes() >= ALIGNED_BYTES {
-            self.print().await;
+            self.print();
         }
     }
 
     /// Prints the rest. Fails with the exit code of the first key that failed.
-    pub async fn finish(&mut self) -> CliResult<()> {
+    pub fn finish(&mut self) -> CliResult<()> {
         if self.options.format == OutputFormat::Json && self.keys > 0 {
             self.json.push_str("\n  ]\n}\n");
         }
-        self.print().await;
+        self.print();
         let Some(exit) = self.exit else { return Ok(()) };
         let mut message =
             format!("{} of {} keys failed; see the errors above", self.failed, self.keys);
@@ -136,23 +135,20 @@ impl KeyReport {
         Err(CliError::new(exit, message).hint("retry the failed keys"))
     }
 
-    async fn print(&mut self) {
+    fn print(&mut self) {
         let (format, sort) = (self.options.format, self.has_sort_keys.then_some("SORT"));
         let headings = [&["KEY"], sort.as_slice(), &[self.heading]].concat();
         let (json, rows) = (take(&mut self.json), take(&mut self.rows));
         let omits_heading = format == OutputFormat::Table && self.has_printed;
         self.has_printed = true;
-        unblocked(move || {
-            if !rows.is_empty() {
-                let cells = |row: Vec<String>| row.into_iter().map(Into::into).collect();
-                let rows = rows.into_iter().map(cells).collect();
-                let text = output::render_colored(format, &headings, rows);
-                let body = text.split_once('\n').filter(|_| omits_heading);
-                stdio::out(format_args!("{}", body.map_or(&text[..], |(_, body)| body)));
-            }
-            print!("{json}");
-        })
-        .await;
+        if !rows.is_empty() {
+            let cells = |row: Vec<String>| row.into_iter().map(Into::into).collect();
+            let rows = rows.into_iter().map(cells).collect();
+            let text = output::render_colored(format, &headings, rows);
+            let body = text.split_once('\n').filter(|_| omits_heading);
+            stdio::out(format_args!("{}", body.map_or(&text[..], |(_, body)| body)));
+        }
+        print!("{json}");
         for (key, receipt) in take(&mut self.receipts) {
             eprintln!("\x1b[2m{key}:\x1b[0m");
             receipt::print(self.class, &receipt, &self.options);

@@ -17,6 +17,8 @@ use futures_util::FutureExt as _;
 
 mod bench;
 #[cfg(test)]
+mod examples;
+#[cfg(test)]
 mod reference;
 mod testnet;
 mod tune;

@@ -42,17 +42,14 @@ pub use up::Interrupt;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  atoll testnet up                           five nodes, replication factor 3
-  atoll testnet up --name two --zones 3      a second testnet with three zones
-  atoll testnet up --name scratch --ephemeral
-                                             run in the foreground; Ctrl-C stops and removes it
+  atoll testnet up --allow-faults            five nodes, replication factor 3, with fault injection
   atoll testnet kill n2                      crash a node with SIGKILL
   atoll testnet start n2                     start it again with its data
   atoll testnet restart n2 --allow-faults --fail-sync 7
                                              make an fsync fail; the node exits with code 10
   atoll testnet fault add wipe n2            delete its data; it is repaired after the next start
   atoll testnet fault add partition n1,n2 n3,n4,n5
-                                             needs `up --allow-faults`; undo with `testnet heal`
+                                             undo it with `testnet heal`
   atoll testnet pause n3 n4                  freeze nodes; their sockets stay open
   atoll testnet kill minority                other selectors: eu, zone:z1, owners-of:cart:7
   atoll testnet restart --random 2 --seed 7  two random nodes, reproducibly
@@ -67,6 +64,9 @@ Examples:
   atoll testnet scenario --tour              guided demonstration of failure handling
   atoll testnet torture --for 10m            random faults under load, then check the history
   atoll testnet down                         stop all nodes and keep their data
+  atoll testnet up --name two --zones 3      a second testnet with three zones
+  atoll testnet up --name scratch --ephemeral
+                                             run in the foreground; Ctrl-C stops and removes it
 
 Testnets are stored in $ATOLL_HOME [default: $XDG_STATE_HOME/atoll, else ~/.local/state/atoll].")]
 pub enum TestnetCommand {

@@ -85,7 +85,7 @@ pub struct TuneArgs {
     #[arg(long, value_name = "DATACENTER")]
     from: Option<Datacenter>,
 
-    /// Datacenter of the readers [default: --from]
+    /// Datacenter of the readers [default: that of the writers]
     #[arg(long, value_name = "DATACENTER")]
     read_from: Option<Datacenter>,
 
@@ -231,7 +231,7 @@ async fn watch(
     loop {
         let report = advise(args, client).await?;
         let recommended = report.best.as_ref().map(|best| best.setting);
-        if !stdio::is_open() {
+        if !stdio::is_open().await {
             return Ok(());
         }
         let change_marker =

@@ -24,7 +24,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -33,7 +33,7 @@ use atoll_client::Profile;
 use atoll_ring::{
     Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
 };
-use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
+use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER, volume};
 use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
 
@@ -558,17 +558,9 @@ fn subdirectories(dir: &Path) -> Result<Vec<String>, FileError> {
 
 /// Returns the names in a directory, or none if it does not exist.
 fn entries(dir: &Path) -> Result<Vec<String>, FileError> {
-    let read = || -> io::Result<Vec<String>> {
-        fs::read_dir(dir)?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect()
-    };
-    match read() {
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
-        {
-            Ok(Vec::new())
-        }
+    let to_text = |name: &std::ffi::OsString| name.to_string_lossy().into_owned();
+    match volume::entries(dir).map(|names| names.iter().map(to_text).collect()) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(Vec::new()),
         read => read.map_err(FileError::context("read", dir)),
     }
 }

@@ -41,7 +41,8 @@ pub enum NodeCommand {
 Examples:
   atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
       --join a:7400,b:7400,c:7400 --bootstrap-expect 3       on every host, at every start
-  atolld run --credentials prod/node --data data --bootstrap-expect 1      a single node
+  atoll cluster init solo                                    a single node, without --join
+  atolld run --credentials solo/node --data data --bootstrap-expect 1
   atolld run --config /etc/atoll/n1/node.toml                a node from `cluster init --node`
 
 A host with data restarts. An empty host joins the cluster that --join leads to, or recovers if it

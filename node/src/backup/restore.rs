@@ -23,7 +23,10 @@ use std::{
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId, View};
-use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use atoll_transport::{
+    small_file::{self, VIEW_BYTES_MAX},
+    volume,
+};
 use atoll_wire::{AccessControl, AckLevel};
 use bytes::Bytes;
 
@@ -39,7 +42,7 @@ use crate::{
     storage::{
         Keyspace, RowWrite, Store, StoreError,
         commit::CommitQueue,
-        directory::{DataDirectory, DirectoryError, lock, raise_open_file_limit},
+        directory::{DataDirectory, DirectoryError, lock, raise_open_file_limit, set_aside_within},
         engine::EngineStore,
         meta, rows,
     },
@@ -390,12 +393,14 @@ fn removals(store: &EngineStore) -> Result<Vec<RowWrite>, StoreError> {
     Ok(writes)
 }
 
-/// Renames a nonempty data directory to get it out of the way, and returns its new path.
+/// Renames a nonempty data directory to get it out of the way, and returns its new path. If the
+/// directory is a mount point or a link to a volume, moves its contents into a subdirectory
+/// instead.
 ///
 /// # Errors
-/// Fails if a node is using it, its format is unsupported, or it cannot be renamed.
+/// Fails if a node is using it, its format is unsupported, or its contents cannot be moved.
 pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
-    if fs::read_dir(data).map_or(true, |mut entries| entries.next().is_none()) {
+    if volume::entries(data).unwrap_or_default().is_empty() {
         return Ok(None);
     }
     DataDirectory::check_format(data)?;
@@ -408,8 +413,8 @@ pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
     };
     let free =
         (1..).map(name).find(|path| !path.exists()).expect("an unbounded range has a free number");
-    fs::rename(data, &free)?;
-    Ok(Some(free))
+    let is_renamed = !data.is_symlink() && fs::rename(data, &free).is_ok();
+    Ok(Some(if is_renamed { free } else { set_aside_within(data)? }))
 }
 
 /// Returns true if a node has, or may have, served from this directory.

@@ -14,6 +14,7 @@ use std::{
 };
 
 use atoll_ring::{NodeId, View};
+use atoll_transport::volume;
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -70,7 +71,7 @@ impl BackupSetWriter {
             return Err(BackupSetError::Incomplete { dir: previous.into() });
         }
         let check_unused = || {
-            let is_empty = fs::read_dir(dir).map_err(io)?.next().is_none();
+            let is_empty = volume::entries(dir).map_err(io)?.is_empty();
             let is_unused = is_empty || (is_backup(dir) && !dir.join(MANIFEST).exists());
             is_unused.then_some(()).ok_or_else(|| BackupSetError::NotEmpty { dir: dir.into() })
         };
@@ -96,10 +97,10 @@ impl BackupSetWriter {
     /// Ends a backup that has failed. Returns true if the directory has pieces with which another
     /// backup can continue. Otherwise the directory is removed.
     pub fn abandon(self) -> bool {
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            drop(fs::remove_dir(entry.path())); // fails unless it is empty
+        for name in volume::entries(&self.dir).unwrap_or_default() {
+            drop(fs::remove_dir(self.dir.join(name))); // fails unless it is empty
         }
-        let has_pieces = fs::read_dir(&self.dir).is_ok_and(|entries| entries.count() > 1);
+        let has_pieces = volume::entries(&self.dir).is_ok_and(|names| names.len() > 1);
         if !has_pieces {
             drop((fs::remove_file(self.dir.join(INCOMPLETE)), fs::remove_dir(&self.dir)));
         }

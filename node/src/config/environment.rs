@@ -30,6 +30,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "REMOTE_FAILOVER",
     "REVISION",
     "SEEDS",
+    "SORT",
     "TOKEN",
     // `atoll testnet env` and the deployment files.
     "ADDRESSES",

@@ -27,7 +27,10 @@ use std::{
 };
 
 use atoll_ring::{ClusterId, NodeId};
-use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
+use atoll_transport::{
+    small_file::{self, SETTINGS_BYTES_MAX},
+    volume,
+};
 use serde::{Deserialize, Serialize};
 
 use super::mark::DurableMark;
@@ -422,23 +425,18 @@ const KNOWN_FILES: [&str; 13] = [
 ];
 const ASIDE_PREFIX: &str = "store.aside-";
 
-/// The entries that file systems and file servers create in the root of an empty volume.
-const VOLUME_FILES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
-
 fn has_foreign_files(path: &Path) -> bool {
-    let Ok(entries) = fs::read_dir(path) else { return false };
-    let names = entries.flatten().map(|entry| entry.file_name());
+    let names = volume::entries(path).unwrap_or_default();
     let is_known = |name: &str| {
         KNOWN_FILES.contains(&name)
             || bootstrap::FILES.contains(&name)
-            || VOLUME_FILES.contains(&name)
             || name.starts_with(ASIDE_PREFIX)
     };
     names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
 }
 
 fn is_empty(dir: &Path) -> bool {
-    fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none())
+    volume::entries(dir).unwrap_or_default().is_empty()
 }
 
 /// Clears a directory without an identity. The store of an interrupted first start has served
@@ -463,9 +461,25 @@ fn reset_directory(path: &Path) -> io::Result<()> {
 
 /// Renames a store to the first free `store.aside-N`.
 fn set_aside(path: &Path, store: &Path) -> io::Result<()> {
+    fs::rename(store, free_aside_path(path))
+}
+
+fn free_aside_path(path: &Path) -> PathBuf {
     let mut names = (1..).map(|number| path.join(format!("{ASIDE_PREFIX}{number}")));
-    let free = names.find(|aside| !aside.exists()).expect("the sequence is infinite");
-    fs::rename(store, free)
+    names.find(|aside| !aside.exists()).expect("the sequence is infinite")
+}
+
+/// Moves the contents of a locked data directory into a new `store.aside-N` in it, and returns
+/// that.
+pub(crate) fn set_aside_within(path: &Path) -> io::Result<PathBuf> {
+    let (names, aside) = (volume::entries(path)?, free_aside_path(path));
+    fs::create_dir(&aside)?;
+    for name in names {
+        if name != "lock" && !name.to_string_lossy().starts_with(ASIDE_PREFIX) {
+            fs::rename(path.join(&name), aside.join(&name))?;
+        }
+    }
+    Ok(aside)
 }
 
 fn parse_identity(

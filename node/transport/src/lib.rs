@@ -69,6 +69,7 @@ pub mod tls;
 mod traffic;
 mod trust;
 mod validity;
+pub mod volume;
 
 pub use authority::{Authority, AuthorityError};
 pub use congestion::CongestionControl;

@@ -22,6 +22,7 @@ use atoll_bench::{
     parse::{bytes, count},
 };
 use atoll_cli::interrupt::Interrupt;
+use atoll_transport::volume;
 use clap::Args;
 
 use crate::{
@@ -105,7 +106,7 @@ pub async fn run(
         return Err(CliError::refused("the large-data workload needs Linux with /proc/PID/io"));
     }
     fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
-    if fs::read_dir(&dir).map_err(file_error("read", &dir))?.next().is_some() {
+    if !volume::entries(&dir).map_err(file_error("read", &dir))?.is_empty() {
         return Err(CliError::refused(format!("{} is not empty", dir.display()))
             .hint("name a new directory; the results of an earlier run are never overwritten"));
     }

@@ -153,6 +153,7 @@ Examples:
   atoll bench run -r 1 -w 1 --probe-only --probe-at 0,1ms,5ms --for 60s
   atoll bench run --from eu --read-from us --probe       staleness between two datacenters
   atoll bench run --from eu,us --max-staleness 200ms     bounded reads in both datacenters
+  atoll testnet up --allow-faults                        required for the next example
   atoll bench run --for 60s --fault 'at 20s partition n1,n2 n3,n4,n5 for 10s' --fault 'at 40s kill n3 for 5s'
   atoll bench run --bucket bank --keys 1 --mix rmw=100   64 clients contend for one strong key
   atoll bench run --for 60s -o json > run.json           machine-readable output

@@ -26,8 +26,8 @@ pub struct SweepArgs {
     /// Write levels to test [default: 1 to N, or the datacenter levels]
     #[arg(short, value_name = "W")]
     w: Option<LevelList>,
-    /// Staleness bounds to test in addition, e.g. 100ms,1s [default: none, or 100ms,200ms,1s with
-    /// several datacenters and no levels]
+    /// Staleness bounds to test in addition, e.g. 100ms,1s [default: no bounds, or 100ms,200ms,1s
+    /// with several datacenters and no levels]
     #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = parse_max_staleness)]
     max_staleness: Vec<Duration>,
     /// Use strict quorums (owners only) in all settings [default: sloppy quorums, with fallbacks]

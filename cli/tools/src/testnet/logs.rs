@@ -39,7 +39,7 @@ pub struct LogsArgs {
     #[arg(long)]
     merged: bool,
 
-    /// Print only the last N lines [default: all; 20 with -f]
+    /// Print only the last N lines [default: all lines; 20 with -f]
     #[arg(long, value_name = "N")]
     lines: Option<usize>,
 
@@ -79,12 +79,12 @@ pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> 
     }
     if args.merged {
         let mut timeline = LogMerger::new(logs);
-        while stdio::is_open() {
+        while stdio::is_open().await {
             timeline.next().await?.iter().for_each(print);
         }
         return Ok(());
     }
-    while stdio::is_open() {
+    while stdio::is_open().await {
         logs.next().await?.iter().for_each(print);
     }
     Ok(())

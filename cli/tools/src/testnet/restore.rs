@@ -91,8 +91,10 @@ fn check_nodes(
     may_set_aside: bool,
 ) -> CliResult<Vec<NodeConfig>> {
     let check_node = |node: TestnetNode| {
+        // The nodes of a testnet do not take their settings from this environment.
+        let sources = atoll_node::config::Sources::default().file(&node.config());
         let config =
-            NodeConfig::load(&node.config()).map_err(|error| refused(error.to_string()))?;
+            NodeConfig::from_sources(sources).map_err(|error| refused(error.to_string()))?;
         match set.node(node.id) {
             Some(_) => check(set, &config, RestoreScope::Cluster, may_set_aside)?,
             None => check_data(&config, may_set_aside)?, // repaired from the other replicas

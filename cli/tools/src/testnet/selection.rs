@@ -26,7 +26,7 @@ pub struct NodeSelectionArgs {
     #[command(flatten)]
     selector_args: NodeSelectorArgs,
 
-    /// Seed for --random; the same seed selects the same nodes [default: random]
+    /// Seed for --random; the same seed selects the same nodes [default: a random seed]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 

@@ -86,7 +86,7 @@ async fn watch(monitor: &mut TestnetMonitor, format: OutputFormat) -> CliResult<
             stdio::clear_screen();
         }
         print!("{rendered}");
-        if !stdio::is_open() {
+        if !stdio::is_open().await {
             return Ok(());
         }
         is_first = false;

@@ -63,7 +63,7 @@ pub struct TortureArgs {
     #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
     length: Duration,
 
-    /// Seed for the fault plan and the workload [default: random]
+    /// Seed for the fault plan and the workload [default: a random seed]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 

@@ -241,7 +241,7 @@ async fn run_backup(
     dir: &Path,
     previous: Option<&Path>,
 ) -> CliResult<MeasuredRow> {
-    let mut command = tokio::process::Command::new(&node.launcher.program);
+    let mut command = atoll_testnet::start::testnet_command(&node.launcher.program);
     command.args(["cluster", "backup", "-o", "json", "--cluster"]).arg(node.testnet.profile());
     command.arg(dir).kill_on_drop(true);
     if let Some(previous) = previous {

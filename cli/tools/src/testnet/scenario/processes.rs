@@ -116,12 +116,14 @@ impl ScenarioProcesses {
         self.count += 1;
         let stdout_path = self.dir.join(format!("{}.out", self.count));
         let stderr_path = self.dir.join(format!("{}.err", self.count));
-        let program =
-            if arguments[0] == "atoll" { &self.program } else { Path::new(&arguments[0]) };
+        let mut command = match arguments[0].as_str() {
+            "atoll" => atoll_testnet::start::testnet_command(&self.program),
+            program => Command::new(program),
+        };
         let not_started = |error: io::Error| {
             io::Error::new(error.kind(), format!("{}: {error}; is it installed?", arguments[0]))
         };
-        let process = Command::new(program)
+        let process = command
             .args(&arguments[1..])
             .current_dir(&self.dir)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

@@ -1,0 +1,50 @@
+//! Lists a directory that may be the root of a volume.
+//!
+//! A new volume is not empty: its file system, its file server or Kubernetes creates entries in it,
+//! which Atoll may not even be able to read. Code that examines a directory that the user has named
+//! must list it with [`entries`], so that it neither refuses nor removes them. The module is in
+//! this crate for the same reason as [`small_file`](crate::small_file).
+
+use std::{ffi::OsString, fs, io, path::Path};
+
+/// The entries that file systems and file servers create in the root of a volume.
+const SYSTEM_NAMES: &str = "lost+found|.snapshot|.snapshots|.zfs|.ckpt|.etc|aquota.user|\
+    aquota.group|#recycle|#snapshot|@eaDir|.DS_Store|.fseventsd|.Spotlight-V100|.TemporaryItems|\
+    System Volume Information|$RECYCLE.BIN";
+
+/// The prefixes of such entries: the links of Kubernetes (`..data`), open files that were deleted
+/// on NFS, and the trash directories of desktops.
+const SYSTEM_PREFIXES: [&str; 3] = ["..", ".nfs", ".Trash"];
+
+/// Returns the names in a directory, except for those that belong to its volume. A directory that
+/// does not exist has none.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn entries(dir: &Path) -> io::Result<Vec<OsString>> {
+    let mut names = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        all => all?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?,
+    };
+    let is_system = |name: &str| {
+        SYSTEM_NAMES.split('|').any(|system| name == system)
+            || SYSTEM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    };
+    names.retain(|name| !name.to_str().is_some_and(is_system));
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_entries_of_the_volume_are_omitted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for name in ["lost+found", "..data", "..2026_12_29_11_00_00.1", ".Trash-1000", ".git"] {
+            fs::create_dir(dir.path().join(name)).expect("writable");
+        }
+        assert_eq!(entries(dir.path()).expect("readable"), [".git"]);
+        assert!(entries(&dir.path().join("missing")).expect("not an error").is_empty());
+    }
+}
