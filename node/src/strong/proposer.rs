@@ -31,7 +31,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    ReplicaReports, StrongCoordinator, expiry,
+    ReplicaReports, StrongCoordinator,
     proposers::PendingProposal,
     transact,
     votes::{OwnerVote, PendingVotes, Preemption, drain_votes, suspect_awaited},

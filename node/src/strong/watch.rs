@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout_at},
 };
 
-use super::{StrongCoordinator, expiry, read};
+use super::{StrongCoordinator, read};
 use crate::{
     mutation::{self, Mutation},
     replica::{
