@@ -102,9 +102,10 @@ pub(super) async fn run(
         return Err(refused(message)
             .hint("copy them into the backup directory, or pass --allow-missing-nodes"));
     }
-    let bucket = Arc::new(BackupBucket::open(&set, name).map_err(open_error)?);
+    let mut bucket = BackupBucket::open(&set, name).map_err(open_error)?;
     let target = args.target.clone().unwrap_or_else(|| bucket.definition().name.as_str().into());
-    let client = connect(cluster).await?;
+    bucket.is_renamed = target != bucket.definition().name.as_str();
+    let (bucket, client) = (Arc::new(bucket), connect(cluster).await?);
     let spec = target_spec(&client, bucket.definition(), &target, args.overwrite).await?;
     let (source, allows_loss) = ((set.clone(), bucket.clone()), args.allow_corrupt_keys);
     let survey = unblocked(move || survey(&source.0, &source.1, allows_loss)).await?;

@@ -122,6 +122,11 @@ fn logs_tokens_revisions_and_operation_ids_survive_and_no_position_is_reused() {
     assert_eq!(shell.ok("get n --raw --bucket s"), "5");
     shell.ok(&format!("put n 6 --if-revision {saved_revision} --bucket s"));
     assert!(revision() > lost_revision);
+
+    shell.ok(&format!("cluster restore {} --bucket s --as t", shell.backup_dir()));
+    let put = |token: u64| shell.code(&format!("put fenced y --fencing-token {token} --bucket t"));
+    let renamed_token = number("lock job --bucket t -- printenv ATOLL_LOCK_TOKEN");
+    assert_eq!([old_token, renamed_token, renamed_token + 1].map(put), [8, 0, 8]);
 }
 
 #[test]

@@ -27,6 +27,9 @@ pub struct RegisterRecord {
     pub expires_ms: Option<u64>,
     /// The highest fencing token presented to the key, or 0 if there was none.
     pub token: u64,
+    /// True if a greater token of another lock may follow `token`. A token names its lock's bucket,
+    /// so this is set when a bucket, which may hold that lock, is restored under another name.
+    pub may_change_lock: bool,
     /// The ID, step and outcome of recent operations, oldest first.
     recent_operations: VecDeque<(u128, u64, ChangeOutcome)>,
     /// The highest step of an operation evicted from `recent_operations`.
@@ -74,6 +77,7 @@ impl RegisterRecord {
     /// ```text
     ///   highest evicted step | operations, oldest first: ID, 16 bytes | step | outcome
     ///   previous revision | greatest token and transactions, unless both are empty
+    ///   1, if the lock may change
     /// ```
     /// Steps are delta-encoded and revisions are relative to their step, so an operation takes
     /// about twenty bytes.
@@ -106,6 +110,8 @@ impl RegisterRecord {
         let out = Vec::with_capacity(64 + 24 * self.recent_operations.len());
         let bytes = if self.token == 0 && self.transactions == Transactions::default() {
             postcard::to_extend(&history, out)
+        } else if self.may_change_lock {
+            postcard::to_extend(&(history, self.token, &self.transactions, true), out)
         } else {
             postcard::to_extend(&(history, self.token, &self.transactions), out)
         };
@@ -130,8 +136,14 @@ impl RegisterRecord {
         value: Option<Bytes>,
         operations: &[u8],
     ) -> Option<RegisterRecord> {
-        let DecodedHistory { max_evicted_step, entries, before, token, transactions } =
-            decode_history(operations)?;
+        let DecodedHistory {
+            max_evicted_step,
+            entries,
+            before,
+            token,
+            may_change_lock,
+            transactions,
+        } = decode_history(operations)?;
         let (mut last, mut recent_operations) =
             (max_evicted_step, VecDeque::with_capacity(entries.len() + 1));
         for StoredOperation { id, after, stored } in entries {
@@ -167,6 +179,7 @@ impl RegisterRecord {
             value,
             expires_ms: None,
             token,
+            may_change_lock,
             recent_operations,
             max_evicted_step,
             transactions,
@@ -249,9 +262,7 @@ impl RegisterRecord {
         step: u64,
     ) -> (ChangeOutcome, Option<WrittenValue>) {
         let (revision, token) = (self.revision, self.token);
-        if request.token != 0
-            && (request.token < token || LockNumber::are_different_locks(request.token, token))
-        {
+        if request.token != 0 && (request.token < token || self.is_other_lock(request.token)) {
             return (ChangeOutcome::Outdated { token }, None);
         }
         let is_met = match request.condition {
@@ -293,11 +304,15 @@ impl RegisterRecord {
 
     /// Stores a higher token unless it belongs to another lock. Returns true if it was stored.
     pub(crate) fn raise_token(&mut self, token: u64) -> bool {
-        let is_newer = token > self.token && !LockNumber::are_different_locks(token, self.token);
+        let is_newer = token > self.token && !self.is_other_lock(token);
         if is_newer {
-            self.token = token;
+            (self.token, self.may_change_lock) = (token, false);
         }
         is_newer
+    }
+
+    fn is_other_lock(&self, token: u64) -> bool {
+        !self.may_change_lock && LockNumber::are_different_locks(token, self.token)
     }
 
     /// Returns the step of the next operation, which is above every known step.
@@ -351,14 +366,16 @@ struct DecodedHistory {
     entries: Vec<StoredOperation>,
     before: u64,
     token: u64,
+    may_change_lock: bool,
     transactions: Transactions,
 }
 
 fn decode_history(operations: &[u8]) -> Option<DecodedHistory> {
     let ((max_evicted_step, entries, before), rest) = postcard::take_from_bytes(operations).ok()?;
-    let (token, transactions) =
-        if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest).ok()? };
-    Some(DecodedHistory { max_evicted_step, entries, before, token, transactions })
+    let ((token, transactions), rest) =
+        if rest.is_empty() { Default::default() } else { postcard::take_from_bytes(rest).ok()? };
+    let may_change_lock = rest == [1];
+    Some(DecodedHistory { max_evicted_step, entries, before, token, may_change_lock, transactions })
 }
 
 /// The stored form of an operation.

@@ -74,6 +74,8 @@ pub struct BackupBucket {
     id: BucketId,
     definition: Definition,
     highest_revision: u64,
+    /// True if the bucket is restored under another name, which renames the locks in it.
+    pub is_renamed: bool,
     nodes: BTreeMap<NodeId, BackupNode>,
 }
 
@@ -127,7 +129,14 @@ impl BackupBucket {
         coverage.buckets.insert((definition.replication(), definition.kind == Kind::Strong));
         coverage.check(set.view()).map_err(BackupBucketError::Uncovered)?;
         let highest_revision = registry.min_revision().highest();
-        Ok(BackupBucket { set: set.clone(), id, definition, highest_revision, nodes })
+        Ok(BackupBucket {
+            set: set.clone(),
+            id,
+            definition,
+            highest_revision,
+            is_renamed: false,
+            nodes,
+        })
     }
 
     /// Returns the highest revision that the cluster had recorded as used or skipped.
@@ -251,7 +260,8 @@ impl BackupBucket {
     /// Ends the transactions of a strong key as their anchors have decided. Returns `None` if the
     /// key or the anchor of its intent is corrupt.
     fn settle(&self, state: CrdtState) -> Result<Option<CrdtState>, BackupFileError> {
-        let Ok(record) = StrongState(state).record() else { return Ok(None) };
+        let Ok(mut record) = StrongState(state).record() else { return Ok(None) };
+        record.may_change_lock |= self.is_renamed && record.token != 0;
         let mut commit = false;
         if let Some(intent) = record.intent() {
             let Some(anchor) = self.strong_record(&intent.anchor)? else { return Ok(None) };
