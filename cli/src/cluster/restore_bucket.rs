@@ -272,7 +272,7 @@ async fn install(
     let mut results = std::pin::pin!(restores.buffer_unordered(SLOTS).enumerate());
     while let Some((done, result)) = results.next().await {
         result?;
-        progress.update(done as u64 + 1, Some(done as f64 / records as f64));
+        progress.update(done as u64 + 1, Some((done + 1) as f64 / records as f64));
     }
     reader.await.expect("the reader does not panic")
 }

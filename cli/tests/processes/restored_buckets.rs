@@ -148,7 +148,7 @@ fn interrupted_restore_leaves_the_bucket_unchanged_and_can_be_repeated() {
     let incomplete = || shell.buckets().into_iter().find(|bucket| bucket["incomplete"] == true);
     until("the bucket is staged", || incomplete().is_some());
     restore.kill().and_then(|()| restore.wait()).expect("it is a child");
-    shell.ok("testnet heal");
+    shell.ok("testnet heal --all");
     assert_eq!(shell.contents("b"), current);
     let staged = incomplete().expect("it remains")["qualified_name"].clone();
     assert_ne!(shell.code(&format!("put k v --blind --bucket {}", staged.as_str().unwrap())), 0);
