@@ -58,3 +58,23 @@ fn isolated_node_fails_no_increment_and_applies_none_twice() {
     let mut connection = gateway.client();
     (0..12).for_each(|number| connection.check(&[(&format!("GET key{number}"), "2")]));
 }
+
+/// Regression test: reads from all owners made every node suspect and used up the retry budget, so
+/// that other requests went to the isolated node and failed there.
+#[tokio::test]
+async fn failing_reads_of_all_owners_do_not_fail_other_requests() {
+    let testnet = ProcessTestnet::up_with_faults(3, 31_950);
+    let client = testnet.client().await;
+    let options = Options { timeout: Some(Duration::from_secs(2)), ..Options::default() };
+    let mut from_all = options.clone();
+    from_all.quorum.r = Some(atoll_ring::ConsistencyLevel::Count(3));
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n2"]);
+    for round in 0..4 {
+        let keys: Vec<Bytes> = (0..24).map(|number| format!("{round}:{number}").into()).collect();
+        let reads = join_all(keys.iter().map(|key| client.get(key, &from_all))).await;
+        assert!(reads.iter().all(Result::is_err));
+        for outcome in join_all(keys.iter().map(|key| client.put(key, "v", None, &options))).await {
+            outcome.expect("two nodes are connected");
+        }
+    }
+}

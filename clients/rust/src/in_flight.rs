@@ -199,6 +199,13 @@ impl InFlightState {
 }
 
 impl InFlightGuard {
+    /// Returns true if the node has replied to any request within the last `period`, which must be
+    /// less than the age of this request.
+    pub(crate) fn has_replied_within(&self, period: Duration) -> bool {
+        let loads = &self.tracker.0.lock().loads;
+        loads.get(&self.node).is_some_and(|load| load.last_activity.elapsed() < period)
+    }
+
     /// Records that the node replied, whether with success or with a failure.
     pub(crate) fn record_reply(&self) {
         let loads = &mut self.tracker.0.lock().loads;

@@ -363,7 +363,7 @@ impl Client {
         failover: Failover,
     ) -> KeyOutcome {
         if affects_all_requests(&failure, node, &self.view()) {
-            self.routes.suspect(node);
+            self.routes.suspect_after(node, failure.code);
         }
         if let KeyRequest::Write(write) = &batched.request
             && let Some(resumed) = write.resumed_after(&failure)

@@ -20,7 +20,7 @@ use atoll_ring::{Address, NodeId};
 use atoll_transport::{
     CallError, Link, Peers, Transport as _, peers::REPLACE_BEFORE_EXPIRY, tls::IDLE_TIMEOUT,
 };
-use atoll_wire::AccessControl;
+use atoll_wire::{AccessControl, ErrorCode};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::{
@@ -252,7 +252,23 @@ impl Routes {
     /// process does not close its connections, so they appear alive for [`IDLE_TIMEOUT`]. Other
     /// nodes are tried first during that time.
     pub(crate) fn suspect(&self, node: NodeId) {
-        self.state.lock().suspects.insert(node, Instant::now() + IDLE_TIMEOUT);
+        self.suspect_for(node, IDLE_TIMEOUT);
+    }
+
+    /// Marks a node as suspect because of a failure. An isolated node is suspect for twice as long,
+    /// so that it comes after all other suspects while [`Routes::is_isolated`] holds.
+    pub(crate) fn suspect_after(&self, node: NodeId, code: ErrorCode) {
+        self.suspect_for(node, IDLE_TIMEOUT * if code == ErrorCode::Isolated { 2 } else { 1 });
+    }
+
+    fn suspect_for(&self, node: NodeId, period: Duration) {
+        let (suspects, until) = (&mut self.state.lock().suspects, Instant::now() + period);
+        suspects.entry(node).and_modify(|end| *end = until.max(*end)).or_insert(until);
+    }
+
+    /// Returns true if a node has released a request within the last [`IDLE_TIMEOUT`].
+    pub(crate) fn is_isolated(&self, node: NodeId) -> bool {
+        self.suspected_until(node).is_some_and(|until| until > Instant::now() + IDLE_TIMEOUT)
     }
 
     /// Ends the suspicion of a node that has served a request.

@@ -10,8 +10,9 @@
 //! attempt is not charged to the budget. If no other node is connected, the request waits for one.
 //!
 //! A node that its peers do not reach *releases* the request, and the client completes it on
-//! another node. That is not charged to the budget either. A suspect is not allowed to release, so
-//! each node does so at most once, and the request waits for a node if all appear isolated.
+//! another node. That is not charged to the budget either, nor is the refusal of a node that
+//! misses a majority. A node that has just released a request is not allowed to do so again, so the
+//! request waits for a node if all appear isolated.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -121,10 +122,10 @@ impl Client {
         Err(applied.filter(|_| error.effect() == WriteEffect::NotApplied).unwrap_or(error))
     }
 
-    /// Waits until a node that is not suspect is connected. A new client may have only one link.
+    /// Waits until a node that is not isolated is connected. A new client may have only one link.
     async fn await_other_node(&self, limit: Duration) {
         let mut others: Vec<NodeId> = self.view().members().iter().map(|it| it.id).collect();
-        others.retain(|node| !self.routes.is_suspect(*node));
+        others.retain(|node| !self.routes.is_isolated(*node));
         drop(tokio::time::timeout(limit, self.routes.first_up(&others)).await);
     }
 
@@ -228,7 +229,7 @@ impl Client {
                 bucket: bucket.id,
                 trace: options.trace,
                 role,
-                may_release: is_movable && !self.routes.is_suspect(node),
+                may_release: is_movable && !self.routes.is_isolated(node),
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -270,7 +271,10 @@ impl Client {
             let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
             let mut answer = tokio::time::timeout_at(sent_at + attempt_timeout, &mut call).await;
             if answer.is_err() && may_retry {
-                self.routes.suspect(node);
+                // A node that answers other requests is only waiting for a replica.
+                if !sent.as_ref().is_some_and(|sent| sent.has_replied_within(attempt_timeout / 2)) {
+                    self.routes.suspect(node);
+                }
                 if self.retries.try_withdraw() {
                     tried.push((node.to_string(), NO_RESPONSE.into()));
                     continue;
@@ -314,7 +318,7 @@ impl Client {
                     let is_failing = affects_all_requests(&failure, node, &view);
                     if is_failing_host || is_failing {
                         // It rejects requests immediately, so it would always appear least loaded.
-                        self.routes.suspect(node);
+                        self.routes.suspect_after(node, failure.code);
                     }
                     let wait = Duration::from_millis(u64::from(failure.retry_after_ms));
                     if !accepted {
@@ -324,13 +328,11 @@ impl Client {
                         failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
                     let safe = repeatable || is_unapplied;
                     let is_starting = failure.code == ErrorCode::Starting && is_unapplied;
-                    // Only the requests that were sent before the node became suspect are free.
-                    let is_free = is_starting || (is_failing && envelope.may_release);
                     if is_last
                         || !safe
                         || !is_node_specific(failure.code)
                         || failure.code == ErrorCode::Isolated
-                        || !(is_free || self.retries.try_withdraw())
+                        || !(is_failing || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));
                     }
@@ -446,18 +448,23 @@ fn is_overloaded(reply: &Reply) -> bool {
 }
 
 /// Returns true if the next request would probably fail in the same way, because the node is not
-/// serving or cannot reach its peers. A node that misses only the replicas of another datacenter
-/// still serves local levels.
+/// serving or cannot reach its peers. A node that reaches a majority of the owners in its
+/// datacenter still serves the default levels.
 pub(crate) fn affects_all_requests(failure: &Failure, node: NodeId, view: &View) -> bool {
-    let is_missing_neighbor = |replica: &ReplicaReport| {
-        matches!(replica.outcome, ReplicaOutcome::Down | ReplicaOutcome::Silent)
+    let is_neighbor = |replica: &&ReplicaReport| {
+        replica.fallback_for.is_none()
             && view.datacenter_of(NodeId(replica.node)) == view.datacenter_of(node)
+    };
+    let is_missing = |replica: &&ReplicaReport| {
+        matches!(replica.outcome, ReplicaOutcome::Down | ReplicaOutcome::Silent)
     };
     match failure.code {
         ErrorCode::Starting | ErrorCode::Stopping | ErrorCode::Isolated => true,
         ErrorCode::ReadQuorumNotMet | ErrorCode::WriteQuorumNotMet => {
-            let receipt = failure.receipt.as_ref().filter(|_| view.has_several_datacenters());
-            receipt.is_none_or(|receipt| receipt.replicas.iter().any(is_missing_neighbor))
+            failure.receipt.as_ref().is_none_or(|receipt| {
+                let neighbors = receipt.replicas.iter().filter(is_neighbor);
+                2 * neighbors.clone().filter(is_missing).count() >= neighbors.count().max(1)
+            })
         }
         _ => false,
     }

@@ -259,6 +259,9 @@ async fn try_planned(
 ) -> Result<WriteOutcome, Failure> {
     let mut write = PlannedWrite::new(coordinator, change, ctx)?;
     coordinator.traces.record(ctx, TraceEvent::Planned);
+    if change.request.is_retry {
+        write.avoid_isolated_node();
+    }
     if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
         let mut forward = Box::pin(write.forward());
         let outcome =

@@ -429,9 +429,12 @@ pub(super) async fn until_silent(
 ) {
     let remaining = ctx.deadline.saturating_duration_since(cluster.clock.now());
     let probe_after = (remaining / RESPONSE_TIMEOUT_DIVISOR).min(probe_max);
-    let probe_after = probe_after.max(cluster.failure_detector.round_trip(owner) * 3 / 2);
+    let round_trips = cluster.failure_detector.round_trip(owner) * 3 / 2;
+    // The first probe is early, because the request may have lost time at this owner before.
+    let (probe_after, mut pause) = (probe_after.max(round_trips), round_trips.max(probe_after / 4));
     loop {
-        tokio::time::sleep(probe_after.max(Duration::from_millis(1))).await;
+        tokio::time::sleep(pause.max(Duration::from_millis(1))).await;
+        pause = probe_after;
         if !cluster.responds_within(owner, probe_after).await {
             return cluster.failure_detector.mark_unresponsive(owner);
         }

@@ -15,6 +15,7 @@
 //! replay one, which has the effect of a delayed message between replicas.
 
 use atoll_antientropy::{Actor, DotEvent, ExpiryRule, Operation};
+use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure, ReplicateRequest, Reply, ReturnedValue, WriteRequest};
 use bytes::Bytes;
 
@@ -92,6 +93,15 @@ impl PendingWrite {
 }
 
 impl PlannedWrite<'_> {
+    /// Marks the node that has released this write as unresponsive, so that the write is not
+    /// forwarded back to it.
+    pub(super) fn avoid_isolated_node(&self) {
+        let cluster = &self.coordinator.cluster;
+        if let Some((_, event, _)) = open(cluster, &self.route, &self.change.request.operation) {
+            cluster.failure_detector.mark_unresponsive(NodeId(event.actor.node));
+        }
+    }
+
     /// Stores a released write locally, with the checks of any other replica.
     pub(super) async fn apply_released(&self) -> Result<LocalWrite, Failure> {
         let (replica, route) = (&self.coordinator.replica, &self.route);
