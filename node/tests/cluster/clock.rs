@@ -81,27 +81,28 @@ async fn ttl_lasts_as_long_as_requested_with_one_wrong_clock() {
     }
 }
 
+/// All nodes restart, and two with different clocks return first.
 #[tokio::test(start_paused = true)]
-async fn node_that_has_reached_no_peer_refuses_only_what_depends_on_the_time() {
+async fn node_without_a_confirmed_time_refuses_only_what_depends_on_it() {
     let mut cluster = TestCluster::start(3).await;
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
     let (ttl, none) = (WriteParams::ttl_ms(10 * TTL_MS), WriteParams::none());
     bucket.change(WRONG, "k", &put("v"), &ttl, &w(3)).await.expect("all are up");
-    cluster.crash(WRONG);
-    cluster.isolate(WRONG);
-    cluster.boot(WRONG).await;
-    cluster.settle().await;
-    bucket.change(WRONG, "plain", &put("v"), &none, &w(1)).await.expect("it needs no time");
-    let live = bucket.get(WRONG, "k", None, &r(1)).await.expect("no clock hides the value");
-    assert_eq!(visible_value(&live), VisibleValue::values(&["v"]));
-
+    cluster.crash_all(&cluster.up());
     cluster.clock(WRONG).jump(HOUR_MS);
-    let write = bucket.change(WRONG, "new", &put("v"), &ttl, &w(1)).await.expect_err("no time");
-    assert_eq!((write.code, write.effect), (ErrorCode::ClockSkew, WriteEffect::NotApplied));
+    cluster.boot_all(&[WRONG, NodeId(2)]).await;
+    cluster.settle().await;
+    for via in cluster.up() {
+        bucket.change(via, "plain", &put("v"), &none, &w(2)).await.expect("it needs no time");
+        let write = bucket.change(via, "new", &put("v"), &ttl, &w(2)).await.expect_err("no time");
+        assert_eq!((write.code, write.effect), (ErrorCode::ClockSkew, WriteEffect::NotApplied));
+    }
     let read = bucket.get(WRONG, "k", None, &r(1)).await.expect_err("one clock hides the value");
     assert_eq!(read.code, ErrorCode::ClockSkew);
+    let live = bucket.get(NodeId(2), "k", None, &r(1)).await.expect("its clock hides nothing");
+    assert_eq!(visible_value(&live), VisibleValue::values(&["v"]));
 
-    cluster.rejoin(WRONG);
+    cluster.boot(NodeId(3)).await;
     cluster.settle().await;
     assert_eq!(bucket.read_value(WRONG, "k").await, VisibleValue::values(&["v"]));
 }

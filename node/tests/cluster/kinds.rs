@@ -417,6 +417,7 @@ async fn retried_session_increments_count_exactly_once() {
     for (from, to) in endpoints().flat_map(|from| endpoints().map(move |to| (from, to))) {
         cluster.network.set_conditions(from, to, LinkConditions::default());
     }
+    cluster.settle().await; // After a lost ping, an owner counts as down until the next one.
     assert_eq!(bucket.read_value(nodes[0], KEY).await, VisibleValue::Number(1000));
     tokio::time::sleep(CONVERGENCE_TIME).await;
     bucket.assert_converged(&cluster, KEY, &VisibleValue::Number(1000)).await;
