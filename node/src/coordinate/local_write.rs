@@ -39,9 +39,6 @@ use crate::{
 /// The size from which a record forgets old operation IDs: that of about 400.
 const FOLD_BYTES_MIN: usize = 16 << 10;
 
-/// The size above which it forgets them even if it may lack a retry: that of about 100,000.
-const UNPROVEN_BYTES_MAX: usize = STATE_BYTES_MAX / 4;
-
 /// The age of the other owners' votes that a coordinator requests in order to forget IDs.
 const FOLD_STALENESS: Duration = Duration::from_secs(10);
 
@@ -401,7 +398,7 @@ impl PlannedWrite<'_> {
     /// Returns the content with which this write makes a large record forget old operation IDs.
     ///
     /// An ID is kept until the record provably has every retry that an owner has received. While an
-    /// owner is unreachable, the record therefore grows, but only to [`UNPROVEN_BYTES_MAX`].
+    /// owner is unreachable, the record therefore grows, at most to [`STATE_BYTES_MAX`].
     fn fold(
         &self,
         state: &CrdtState,
@@ -415,10 +412,7 @@ impl PlannedWrite<'_> {
         {
             return None;
         }
-        let unproven = state.fold(event, now_ms, now_ms)?;
-        if bytes > UNPROVEN_BYTES_MAX {
-            return Some(unproven);
-        }
+        state.fold(event, now_ms, now_ms)?; // A proof starts polls, so it must be of use.
         let (replica, all) = (&self.coordinator.replica, self.quorum.read_of_all());
         let age = provable_age(replica, &self.route, Rows::One, &all, FOLD_STALENESS)?;
         state.fold(event, now_ms.saturating_sub(age.as_millis().try_into().ok()?), now_ms)
