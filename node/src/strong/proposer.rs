@@ -190,7 +190,7 @@ impl<'a> ProposerRound<'a> {
     ) -> Self {
         let started_at = strong.clock.now();
         let fence = strong.cluster.restart_fence.mark();
-        let preemption = Preemption::default();
+        let preemption = Preemption::new(1);
         ProposerRound { strong, key_id, batch, started_at, round_trips: 0, fence, preemption }
     }
 
@@ -310,7 +310,7 @@ impl<'a> ProposerRound<'a> {
             self.accept_locally(&route, partition_epoch, ballot, &base, local)?;
         strong.traces.record(ctx, TraceEvent::Queued);
         self.round_trips += 1;
-        self.preemption = Preemption::default();
+        self.preemption = Preemption::new(self.round_trips.into());
         let state = Bytes::from(record.0.encode());
         let accept = |_: NodeId| {
             Request::Replicate(ReplicateRequest::durable(key_id.key.clone(), state.clone()))
@@ -410,7 +410,7 @@ impl<'a> ProposerRound<'a> {
             }
         };
         self.round_trips += 1;
-        self.preemption = Preemption::default();
+        self.preemption = Preemption::new(self.round_trips.into());
         let local_digest = local.0.digest().0;
         let fetch = |_: NodeId| {
             Request::Fetch(FetchRequest {

@@ -111,7 +111,7 @@ async fn read_newest(
     let mut round_trips = 0;
     for attempt in 1.. {
         let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
-        let mut read = MajorityRead::start(strong, route, ctx, started_at);
+        let mut read = MajorityRead::start(strong, route, ctx, started_at, attempt);
         let record = read.run().await?;
         round_trips += read.round_trips;
         if let Some(record) = record {
@@ -200,6 +200,7 @@ impl<'a> MajorityRead<'a> {
         route: KeyRoute,
         ctx: RequestContext,
         started_at: Instant,
+        attempt: u32,
     ) -> Self {
         let owners = route.owners(route.bucket_n());
         let mut order = owners.all();
@@ -220,7 +221,7 @@ impl<'a> MajorityRead<'a> {
             remaining_owners: order.into(),
             round_trips: 1,
             fence: strong.cluster.restart_fence.mark(),
-            preemption: Preemption::default(),
+            preemption: Preemption::new(attempt),
             saw_copy: false,
             saw_obsolete: false,
             route,

@@ -38,12 +38,19 @@ pub(super) enum OwnerVote {
 
 /// Limits the wait for votes after an owner has rejected an attempt. The remaining owners could
 /// still form a majority, but if one of them has failed, only another attempt can succeed.
-#[derive(Default)]
 pub(super) struct Preemption {
+    wait: Duration,
     retry_at: Option<Instant>,
 }
 
 impl Preemption {
+    /// Creates the limit for an attempt, counted from 1. From the third on, the wait doubles, so
+    /// that a slow owner can complete a majority while another stays overloaded.
+    pub(super) fn new(attempt: u32) -> Self {
+        let wait = PREEMPTED_WAIT * (1 << attempt.saturating_sub(2).min(8));
+        Preemption { wait, retry_at: None }
+    }
+
     /// Starts the wait at the first rejection. `reports` must already include the vote.
     pub(super) fn observe(
         &mut self,
@@ -54,9 +61,7 @@ impl Preemption {
         if matches!(vote, OwnerVote::Preempted) && self.retry_at.is_none() {
             let round_trip = |owner| cluster.failure_detector.round_trip(owner);
             let slowest = awaited(reports).map(round_trip).max().unwrap_or_default();
-            // The wait doubles with each attempt, so that a slow owner can complete a majority.
-            let now = cluster.clock.now();
-            self.retry_at = Some(now + PREEMPTED_WAIT.max(now - reports.started_at) + slowest);
+            self.retry_at = Some(cluster.clock.now() + self.wait + slowest);
         }
     }
 
