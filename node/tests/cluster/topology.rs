@@ -122,10 +122,9 @@ fn with_second_datacenter(view: &View) -> View {
 async fn cluster_with_stale_coordinator() -> (TestCluster, NodeId, View) {
     let cluster = TestCluster::start_datacenters("eu=3", "3", RTT).await;
     let (stale, view) = (NodeId(1), with_moves_finished(&with_second_datacenter(&cluster.view)));
-    for node in [NodeId(2), NodeId(3)] {
-        let adopted = cluster.node(node).adopt(view.clone(), &[], Vec::new()).await;
-        adopted.expect("the in-memory store does not fail");
-    }
+    // Both adopt it at once, because the stale node fetches it one sync after the first has.
+    let adopt = |node| cluster.node(NodeId(node)).adopt(view.clone(), &[], Vec::new());
+    tokio::try_join!(adopt(2), adopt(3)).expect("the in-memory store does not fail");
     assert_eq!(cluster.node(stale).view().epoch(), cluster.view.epoch());
     (cluster, stale, view)
 }
