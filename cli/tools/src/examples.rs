@@ -89,7 +89,7 @@ fn every_value_in_the_description_of_an_option_is_valid() {
                 let is_number = value.starts_with(|c: char| c.is_ascii_digit())
                     && ![" %", " to "].iter().any(|prose| rest.starts_with(prose));
                 let is_value = is_number || (mark != "e.g. " && !rest.starts_with(' '));
-                is_value.then(|| value.trim_end_matches([',', '.']).to_owned())
+                is_value.then(|| value.trim_matches([',', '.', '`']).to_owned())
             });
             let defaults = arg.get_default_values().iter();
             for value in stated.chain(defaults.map(|value| value.to_string_lossy().into_owned())) {
