@@ -220,12 +220,13 @@ async fn strong_values_shrink_whichever_owner_was_full_first() {
 /// Each shortened value is a new copy on the disk, which the in-memory store never reclaims.
 #[tokio::test(start_paused = true)]
 async fn rewrites_leave_a_part_of_the_reserve_for_deletes() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = TestCluster::start(3).await;
     let bucket = StrongBucket::create(&cluster).await;
     let (value, reserve) = (incompressible_text(256 << 10), 16 * MIB);
     let (mut revision, _) = bucket.apply(N[0], "k", strong::put(&value)).await;
     let store = cluster.store(N[0]);
-    store.set_capacity(Some(DiskCapacity { free_bytes: reserve - 1, total_bytes: 20 * reserve }));
+    let capacity = DiskCapacity { free_bytes: reserve - 1, total_bytes: 20 * reserve };
+    N[..3].iter().for_each(|node| cluster.store(*node).set_capacity(Some(capacity)));
     wait_for_space_check().await;
     let mut removed = 0;
     let failure = loop {
