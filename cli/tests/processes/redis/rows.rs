@@ -134,7 +134,8 @@ fn write_after_a_large_collection_expired_leaves_its_elements_to_a_purge() {
         until("the old elements are deleted", || stored_rows(&testnet, "map", key).len() <= 2);
         client.check(&[(read, expected)]);
     }
-    client.check(&[("DEL a b c d e", ":5"), ("DBSIZE", ":0")]);
+    client.check(&[("DEL a b c d e", ":5"), ("DBSIZE", ":0"), ("DEL a", ":0")]);
+    until("the repeated DEL has started a purge", || is_purged(&testnet, "map", "a"));
 }
 
 /// No sweep runs during the test, so the writes must start the purges.

@@ -18,7 +18,7 @@ use super::{
     DatabaseHandle, FAN_OUT_MAX, LoadedKeys,
     history::LastWrite,
     layout,
-    rows::{RowsOutcome, StoredRows, format},
+    rows::{RowsOutcome, format},
 };
 use crate::redis::{
     arguments::integer,
@@ -111,7 +111,7 @@ impl DatabaseHandle<'_> {
         edit: &KeyEdit,
         loaded: &LoadedKeys<'_>,
     ) -> RedisResult<Option<i64>> {
-        if loaded.rows.get(key).is_some_and(StoredRows::has_expired) {
+        if loaded.rows.get(key).is_some_and(|stored| stored.needs_purge(edit)) {
             self.purge_later(key);
         }
         let has_written = match loaded.rows.get(key) {

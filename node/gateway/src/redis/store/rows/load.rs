@@ -27,7 +27,7 @@ use crate::redis::{
     error::RedisResult,
     keys::{
         CollectionType::{self, SortedSet},
-        Elements, KeySlot, ROW_NAME_BYTES_MAX, RedisEntry, RedisValue,
+        Elements, KeyEdit, KeySlot, ROW_NAME_BYTES_MAX, RedisEntry, RedisValue,
     },
     selection::{MemberBounds, Selection, SelectionResult, Window},
     store::{layout, now_ms},
@@ -93,9 +93,13 @@ impl StoredRows {
         StoredRows { is_string: true, ..StoredRows::default() }
     }
 
-    /// Returns true if a large collection has expired and no purge has begun.
-    pub(crate) fn has_expired(&self) -> bool {
-        self.head.has_expired
+    /// Returns true if an edit must start a purge: a large collection has expired and none has
+    /// begun, or the key is deleted again because an earlier one may have failed.
+    pub(crate) fn needs_purge(&self, edit: &KeyEdit) -> bool {
+        let Head { generation, has_expired, reset_ms, .. } = self.head;
+        let is_unfinished = generation > Generation::FIRST && reset_ms.is_none();
+        has_expired
+            || (is_unfinished && self.collection_type.is_none() && matches!(edit, KeyEdit::Delete))
     }
 }
 
