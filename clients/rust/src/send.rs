@@ -11,8 +11,8 @@
 //!
 //! A node that its peers do not reach *releases* the request, and the client completes it on
 //! another node. That is not charged to the budget either, nor is the refusal of a node that
-//! misses a majority. A node that has just released a request is not allowed to do so again, so the
-//! request waits for a node if all appear isolated.
+//! misses a majority. A node may not release the same request twice, so the request waits for a
+//! node if all appear isolated.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -42,6 +42,15 @@ pub(crate) struct NodeResponse {
     pub reply: Reply,
     /// The round-trip time.
     pub latency: Duration,
+}
+
+/// The nodes to which a request has been sent.
+#[derive(Default)]
+struct Contacts {
+    /// Those of the current pass over the candidates.
+    tried: OwnerSet,
+    /// Those that have released it in any pass.
+    isolated: OwnerSet,
 }
 
 impl Client {
@@ -89,8 +98,10 @@ impl Client {
         let (mut options, mut pause) = (Cow::Borrowed(options), RESTART_PAUSE_MIN);
         // `applied` is the failure with which a node has released a write after applying it.
         let (mut request, mut applied) = (Cow::Borrowed(request), None);
+        let mut contacts = Contacts::default();
         let error = loop {
-            let error = match self.send_to_any(bucket, key, &request, &options, started_at).await {
+            let sent = self.send_to_any(bucket, key, &request, &options, started_at, &mut contacts);
+            let error = match sent.await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -138,10 +149,11 @@ impl Client {
         request: &Request,
         options: &Options,
         started_at: Instant,
+        contacts: &mut Contacts,
     ) -> Result<NodeResponse, RequestError> {
-        let mut contacted = OwnerSet::new();
+        contacts.tried.clear();
         let answer =
-            self.send_to_connected(bucket, key, request, options, started_at, &mut contacted).await;
+            self.send_to_connected(bucket, key, request, options, started_at, contacts).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
             if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
         let is_resent =
@@ -156,7 +168,7 @@ impl Client {
         let (_, is_away) = self.preferred_owners(&view, bucket, partition, options);
         let may_leave = is_away || self.may_leave_datacenter(request);
         untried.retain(|node| {
-            !contacted.contains(node) && (may_leave || self.is_local(*node, options))
+            !contacts.tried.contains(node) && (may_leave || self.is_local(*node, options))
         });
         let connected =
             tokio::time::timeout(MIN_CONNECT_TIMEOUT, self.routes.first_up(&untried)).await;
@@ -169,7 +181,7 @@ impl Client {
             }
             let options = Options { timeout: Some(remaining), ..options.clone() };
             match self
-                .send_to_connected(bucket, key, request, &options, Instant::now(), &mut contacted)
+                .send_to_connected(bucket, key, request, &options, Instant::now(), contacts)
                 .await
             {
                 Err(RequestError::Unreachable { .. }) => {} // The rejection is more informative.
@@ -179,8 +191,8 @@ impl Client {
         answer
     }
 
-    /// Tries the connected nodes in order, skipping those in `contacted` and adding the ones that
-    /// it tries.
+    /// Tries the connected nodes in order, skipping those of the current pass, and records them
+    /// in `contacts`.
     async fn send_to_connected(
         &self,
         bucket: &ResolvedBucket,
@@ -188,7 +200,7 @@ impl Client {
         request: &Request,
         options: &Options,
         started_at: Instant,
-        contacted: &mut OwnerSet,
+        contacts: &mut Contacts,
     ) -> Result<NodeResponse, RequestError> {
         let timeout_ms = options.timeout_ms(&bucket.definition().properties);
         let mut deadline = started_at + Duration::from_millis(u64::from(timeout_ms));
@@ -218,10 +230,13 @@ impl Client {
         let mut refused = None;
         let mut candidates =
             self.candidates(bucket, key, request, options, &mut deadline, &mut tried).await;
-        candidates.retain(|node| !contacted.contains(node));
+        candidates.retain(|node| !contacts.tried.contains(node));
         for (index, node) in candidates.iter().copied().enumerate() {
             let sent_at = Instant::now();
             let remaining = deadline.saturating_duration_since(sent_at);
+            let is_last = index + 1 == candidates.len();
+            let must_wait =
+                (is_last || contacts.isolated.contains(&node)) && self.routes.is_isolated(node);
             let envelope = Envelope {
                 epoch: view.epoch(),
                 remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(timeout_ms).max(1),
@@ -229,7 +244,7 @@ impl Client {
                 bucket: bucket.id,
                 trace: options.trace,
                 role,
-                may_release: is_movable && !self.routes.is_isolated(node),
+                may_release: is_movable && !must_wait,
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -238,9 +253,8 @@ impl Client {
                     continue;
                 }
             };
-            contacted.push(node);
+            contacts.tried.push(node);
             let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
-            let is_last = index + 1 == candidates.len();
             // A healthy coordinator fills a page of a listing for more than half of the timeout, so
             // only a probe can distinguish it from a failed one.
             let is_listing =
@@ -328,10 +342,13 @@ impl Client {
                         failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
                     let safe = repeatable || is_unapplied;
                     let is_starting = failure.code == ErrorCode::Starting && is_unapplied;
+                    if failure.code == ErrorCode::Isolated {
+                        contacts.isolated.push(node);
+                        return Err(RequestError::Failed(failure));
+                    }
                     if is_last
                         || !safe
                         || !is_node_specific(failure.code)
-                        || failure.code == ErrorCode::Isolated
                         || !(is_failing || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));

@@ -263,11 +263,7 @@ async fn try_planned(
         write.avoid_isolated_node();
     }
     if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
-        let mut forward = Box::pin(write.forward());
-        let outcome =
-            coordinator.cluster.unless_isolated(ctx, WriteEffect::Unknown, forward.as_mut()).await;
-        drop(forward);
-        match outcome? {
+        match Box::pin(write.forward()).await? {
             ForwardOutcome::Answered(reply) => return Ok(WriteOutcome::Forwarded(reply)),
             ForwardOutcome::CoordinateLocally(owner) => {
                 write.slot = ReplicaSlot::FallbackFor(owner)

@@ -120,7 +120,10 @@ pub(super) async fn write(
                 }
             };
             let was_attempted = &mut request.write.is_retry;
-            if !should_try_next_owner(&failure) {
+            // An owner that has just rejoined may still consider all the others down.
+            let is_cut_off =
+                owner != strong.cluster.id && failure.code == ErrorCode::WriteQuorumNotMet;
+            if !should_try_next_owner(&failure) && !is_cut_off {
                 return Err(adjust_effect(failure, *was_attempted));
             }
             *was_attempted |= failure.effect != WriteEffect::NotApplied;

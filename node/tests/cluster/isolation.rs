@@ -313,6 +313,17 @@ async fn expiry_round_of_a_node_that_is_no_owner_avoids_an_owner_that_has_just_f
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn strong_write_passes_over_a_proposer_that_has_lost_its_majority() {
+    let (cluster, bucket, [a, b, c]) = start(4, Kind::Strong).await;
+    let outsider = cluster.up().into_iter().find(|node| ![a, b, c].contains(node));
+    cluster.network.cut(a, b);
+    cluster.network.cut(a, c);
+    cluster.settle().await;
+    let write = Request::Write(write(&put("ann")));
+    bucket.client().call(outsider.expect("four nodes"), write, 1000).await.expect("a majority");
+}
+
 /// A node that refuses the first accept request as overloaded.
 struct OverloadedOnce {
     node: Arc<Node>,
