@@ -124,6 +124,11 @@ impl Counter {
         self.sessions.iter().any(|(_, totals)| totals.is_beyond_reset())
     }
 
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
+        self.sessions.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
@@ -349,7 +354,8 @@ impl Counter {
     ///     source   0 | first dot of a chain, 1 | client session ID (16 bytes),
     ///              2 | first dot of a run, or 3 | operation ID (16 bytes)
     ///     current  sequence number | total (signed)
-    ///     origin   written (except for chains) | latest dot | first dot since the reset
+    ///     origin   written (except for chains) | latest dot
+    ///              | first dot since the reset (except for operation IDs)
     ///     reset    0 (none), 1 (equal to current), or 2 | sequence number | total (signed)
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -370,7 +376,9 @@ impl Counter {
                 write_varint(out, totals.origin.written_ms);
             }
             encode_dot(&totals.origin.dot, out);
-            encode_dot(&totals.origin.first, out);
+            if !matches!(session, CounterSource::Operation(_)) {
+                encode_dot(&totals.origin.first, out);
+            }
             match totals.reset {
                 None => out.push(0),
                 Some(reset) if reset == totals.current => out.push(1),
@@ -403,7 +411,11 @@ impl Counter {
                 CounterSource::Chain(_) => 0,
                 _ => reader.varint()?,
             };
-            let (dot, first) = (decode_dot(reader)?, decode_dot(reader)?);
+            let dot = decode_dot(reader)?;
+            let first = match session {
+                CounterSource::Operation(_) => dot.clone(),
+                _ => decode_dot(reader)?,
+            };
             if [&dot, &first].iter().any(|dot| !(1..=COUNTER_MAX).contains(&dot.counter)) {
                 return Err(DecodeError::Interval);
             }

@@ -197,6 +197,11 @@ impl CrdtState {
         self.store.elements()
     }
 
+    /// Returns the number of sessions, operation IDs and other entries in all counters.
+    pub fn counter_entries(&self) -> usize {
+        self.store.counter_entries()
+    }
+
     /// Returns the number of new sessions that the operation would add to counters that already
     /// have [`SESSIONS_FREE`](crate::SESSIONS_FREE) or more. The caller may ration these among
     /// users.

@@ -86,6 +86,15 @@ impl ValueStore {
         }
     }
 
+    /// Returns the number of entries in all counters.
+    pub fn counter_entries(&self) -> usize {
+        match self {
+            ValueStore::Counter(counter) => counter.len(),
+            ValueStore::Map(fields) => fields.iter().map(|(_, it)| it.counter_entries()).sum(),
+            _ => 0,
+        }
+    }
+
     /// Returns a field, if this is a map that contains it.
     pub fn field(&self, field: &MapField) -> Option<&ValueStore> {
         match self {

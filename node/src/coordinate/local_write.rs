@@ -36,7 +36,7 @@ use crate::{
     threads::Scope,
 };
 
-/// The size from which a record forgets old operation IDs: that of about 400.
+/// The size from which a record forgets old operation IDs: that of about 500.
 const FOLD_BYTES_MIN: usize = 16 << 10;
 
 /// The age of the other owners' votes that a coordinator requests in order to forget IDs.

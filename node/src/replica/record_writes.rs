@@ -17,6 +17,10 @@ use crate::storage::{
     summary::RecordSummary,
 };
 
+/// The number of counter entries above which a record is not compressed. It then consists mostly of
+/// random IDs, and compression would take half of the time of each increment.
+const COMPRESSED_ENTRIES_MAX: usize = 1000;
+
 /// The rows of a new record and its index entries.
 pub(crate) struct RecordWrites {
     pub(crate) writes: Vec<RowWrite>,
@@ -38,7 +42,8 @@ pub(crate) fn record_writes(
 ) -> RecordWrites {
     let may_compress = || {
         let entry = replica.buckets.entry(bucket_of_row(row));
-        entry.is_none_or(|entry| entry.definition.properties.compression != Some(Compression::None))
+        let compression = entry.and_then(|entry| entry.definition.properties.compression);
+        compression != Some(Compression::None) && state.counter_entries() <= COMPRESSED_ENTRIES_MAX
     };
     let EncodedRecord { value, summary, bytes } =
         StoredRecord::build(row, note, state, may_compress);

@@ -106,6 +106,9 @@ impl CausalSummary {
         summary: RecordSummary,
         bytes: usize,
     ) -> Option<Self> {
+        if state.counter_entries() > SUMMARY_BYTES_MAX {
+            return None; // Avoids copying and encoding a part that would not be cached.
+        }
         Some(CausalSummary { note: note.copied(), part: state.causal_part()?, summary, bytes })
     }
 

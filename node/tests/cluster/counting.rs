@@ -206,18 +206,18 @@ async fn retry_counts_once_if_the_first_attempt_arrives_after_the_window() {
     let ([first, second], increment) = ([1, 2].map(NodeId), |id| identified(Kind::Counter, id));
     cluster.isolate(first);
     change_with_id(&bucket, first, KEY, &increment(1), 1, &w(1)).await.expect("one owner");
-    for id in 1..=600 {
+    for id in 1..=800 {
         bucket.apply(second, KEY, &increment(id)).await;
     }
-    for id in 601..=604 {
+    for id in 801..=804 {
         sleep(Duration::from_secs(200)).await;
         bucket.apply(second, KEY, &increment(id)).await;
     }
     cluster.rejoin(first);
-    for id in 605..=608 {
+    for id in 805..=808 {
         sleep(Duration::from_secs(20)).await;
         bucket.apply(second, KEY, &increment(id)).await;
     }
-    assert_eq!(bucket.read_value(first, KEY).await, VisibleValue::Number(608));
+    assert_eq!(bucket.read_value(first, KEY).await, VisibleValue::Number(808));
     assert!(state_bytes(&cluster, &bucket, second) < 1000);
 }
