@@ -137,6 +137,9 @@ impl Poller {
     fn new(collector: Arc<VoteCollector>, peer: NodeId, freshness: Arc<PeerFreshness>) -> Self {
         let continuity = collector.replica.watermarks.continuity(&collector.replica);
         *freshness.votes.lock() = PeerVotes::new(continuity);
+        // Only a read makes the first poll urgent.
+        let clock = &collector.replica.clock;
+        let last_poll_at = freshness.poll_interval(clock.uptime()).is_none().then(|| clock.now());
         Poller {
             next_gap_search: collector.replica.clock.now(),
             gap_pause: GAP_PAUSE_MIN,
@@ -147,7 +150,7 @@ impl Poller {
             cursor: None,
             polls: FuturesUnordered::new(),
             polls_sent: 0,
-            last_poll_at: None,
+            last_poll_at,
             is_poll_urgent: false,
             resend_poll: 0,
             waiting_rows: VecDeque::new(),

@@ -34,7 +34,8 @@ fn row(key: &str, sort_key: &str) -> String {
 }
 
 async fn create_sorted(cluster: &TestCluster) -> TestBucket {
-    TestBucket::create_with_layout(cluster, Kind::Lww, Layout::sorted(), Default::default()).await
+    let layout = Layout::sorted();
+    TestBucket::create_with_layout(cluster, Kind::Register, layout, Default::default()).await
 }
 
 async fn write(bucket: &TestBucket, via: NodeId, row: &str, options: &RequestOptions) {
@@ -153,14 +154,17 @@ pub async fn range_with_a_pending_change_keeps_its_older_vote() {
     futures_util::future::join_all((0..50).map(|number| count_after(201 + 10 * number))).await;
 }
 
+/// Returns the bytes that one node has sent to a peer in another datacenter.
+fn sent(cluster: &TestCluster) -> u64 {
+    cluster.network.bytes_sent(cluster.nodes_in("eu")[0], cluster.nodes_in("us")[0])
+}
+
 #[tokio::test(start_paused = true)]
 async fn idle_datacenters_exchange_little_traffic() {
     let cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
-    let (eu, us) = (cluster.nodes_in("eu")[0], cluster.nodes_in("us")[0]);
     sleep(seconds(10)).await;
-    let before = cluster.network.bytes_sent(eu, us);
+    let before = sent(&cluster);
     sleep(seconds(100)).await;
-    let per_second = (cluster.network.bytes_sent(eu, us) - before) / 100;
-    println!("IDLE {per_second}");
+    let per_second = (sent(&cluster) - before) / 100;
     assert!(per_second < 600, "{per_second} bytes per second");
 }

@@ -80,7 +80,12 @@ impl RegisterClient {
                     }
                     None => HistoryReply::NoResponse,
                 };
+                let is_covered = matches!(reply, HistoryReply::Found { .. });
                 end(world, op, reply);
+                if let Some(staleness) = page.receipt.staleness.filter(|_| is_covered) {
+                    let age_us = staleness.age_micros;
+                    world.recorder.event(HistoryEvent::ProvenAge { op, age_us });
+                }
             }
             if page.next.is_empty() || self.rng.happens(250) {
                 return;
