@@ -194,7 +194,8 @@ async fn long_first_scan_keeps_its_position_and_misses_no_delete() {
     let mut abandoned = consumer.clone();
     let expected: Vec<String> = (140..300).map(|number| format!("{number}=v")).collect();
     assert_eq!(consumer.catch_up(&feed).await, expected);
-    assert!(consumer.delivered <= 240, "{} changes", consumer.delivered);
+    // The page in which the scan reaches the new changes may repeat some of them.
+    assert!(consumer.delivered <= 200 + 40 + 4, "{} changes", consumer.delivered);
     sleep(RETENTION * 3 / 2).await;
     assert_eq!(abandoned.refusal(&feed).await, ErrorCode::PositionLost);
 }
