@@ -327,7 +327,15 @@ impl Counter {
         let mut new = Vec::new();
         for (session, remote) in other.sessions {
             match self.sessions.binary_search_by(|(local, _)| local.cmp(&session)) {
-                Ok(index) => self.sessions[index].1.join(remote),
+                Ok(index) => {
+                    let local = &mut self.sessions[index].1;
+                    let cutoff_ms = local.origin.written_ms.max(remote.origin.written_ms);
+                    local.join(remote);
+                    // The longer sum of a concurrent reset must not take back a fold's cutoff.
+                    if matches!(session, CounterSource::Run(_)) {
+                        local.origin.written_ms = cutoff_ms;
+                    }
+                }
                 Err(_) => new.push((session, remote)),
             }
         }
@@ -341,6 +349,8 @@ impl Counter {
             Some(local) => {
                 (remote.current, &remote.origin) <= (local.current, &local.origin)
                     && remote.reset <= local.reset
+                    && (remote.origin.written_ms <= local.origin.written_ms
+                        || !matches!(session, CounterSource::Run(_)))
             }
             None => self.has_folded(entry),
         })

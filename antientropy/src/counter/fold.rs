@@ -121,13 +121,23 @@ impl Counter {
     }
 
     /// Returns the delta of the event `dot` that replaces the increments from before `cutoff_ms`.
+    ///
+    /// All runs advance together. An increment may have displaced an earlier attempt in another
+    /// run, which a stale replica would otherwise bring back.
     fn fold(&self, context: &CausalContext, dot: &Dot, cutoff_ms: u64) -> Counter {
+        let is_due = |run: (&Dot, &CounterSessionTotals)| {
+            self.sum(run, context, cutoff_ms).is_some_and(|sum| {
+                self.increments_of(run.0, sum.sequence).any(|it| it.origin.written_ms < cutoff_ms)
+            })
+        };
+        if !self.runs().any(is_due) {
+            return Counter::default();
+        }
         let fold_run = |(start, run): (&Dot, &CounterSessionTotals)| {
             let current = self.sum((start, run), context, cutoff_ms)?;
-            let members = || self.increments_of(start, current.sequence);
-            members().find(|it| it.origin.written_ms < cutoff_ms)?;
+            let mut members = self.increments_of(start, current.sequence);
             let is_alive = run.is_beyond_reset()
-                || members()
+                || members
                     .any(|it| it.is_beyond_reset() && it.origin.dot.counter > run.current.sequence);
             let origin = TotalOrigin {
                 written_ms: cutoff_ms.max(run.origin.written_ms),
