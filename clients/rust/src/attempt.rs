@@ -36,8 +36,9 @@ const MAX_NODE_REJECTIONS: u32 = 2;
 /// timeout for each.
 const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
 
-/// The read that obtains a client's first context may take the timeout divided by this.
-const CONTEXT_READ_TIME_DIVISOR: u32 = 8;
+/// The read that obtains a client's first context may take the timeout divided by this. With the
+/// default timeout, that is enough for an isolated node to release the read.
+const CONTEXT_READ_TIME_DIVISOR: u32 = 3;
 
 /// The keys, conditions and operations of a change.
 #[derive(Clone, Copy)]
