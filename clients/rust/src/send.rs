@@ -155,7 +155,7 @@ impl Client {
         let answer =
             self.send_to_connected(bucket, key, request, options, started_at, contacts).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
-            if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
+            if may_resend(request, failure) && is_node_specific(failure.code));
         let is_resent =
             |error: &RequestError| error.is_restarting() || error.as_release().is_some();
         if !others_may_succeed || answer.as_ref().is_err_and(is_resent) || options.via.is_some() {
@@ -338,18 +338,19 @@ impl Client {
                     if !accepted {
                         self.in_flight.mark_overloaded(node, wait);
                     }
-                    let is_unapplied =
-                        failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
+                    let is_unapplied = may_resend(request, &failure);
                     let safe = repeatable || is_unapplied;
                     let is_starting = failure.code == ErrorCode::Starting && is_unapplied;
                     if failure.code == ErrorCode::Isolated {
                         contacts.isolated.push(node);
                         return Err(RequestError::Failed(failure));
                     }
+                    // A node with a full disk refuses its whole share of the writes, without work.
+                    let is_free = is_failing || failure.code == ErrorCode::ReadOnly;
                     if is_last
                         || !safe
                         || !is_node_specific(failure.code)
-                        || !(is_failing || self.retries.try_withdraw())
+                        || !(is_free || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));
                     }
@@ -458,6 +459,13 @@ fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
 /// the client must start a new one.
 fn is_rejection_final(request: &Request) -> bool {
     matches!(request, Request::Transact(_))
+}
+
+/// Returns true if a rejected request may be sent to another node as it is. A node with a full disk
+/// rejects a transaction before its first step.
+fn may_resend(request: &Request, failure: &Failure) -> bool {
+    failure.effect == WriteEffect::NotApplied
+        && (!is_rejection_final(request) || failure.code == ErrorCode::ReadOnly)
 }
 
 fn is_overloaded(reply: &Reply) -> bool {

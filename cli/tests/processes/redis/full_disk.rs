@@ -81,3 +81,17 @@ fn full_disks_accept_every_removal_and_no_new_data() {
     }
     client.check(&[("SELECT 2", "+OK"), ("FLUSHDB", "+OK"), ("GET a", "0")]);
 }
+
+/// Regression test: a transaction returned to the node that had refused it, and other writes used
+/// up the client's retry budget.
+#[test]
+fn one_full_disk_fails_no_write() {
+    let testnet = ProcessTestnet::up_with_faults(3, 31_850);
+    let gateway = RedisGatewayProcess::open(&testnet, &[]);
+    let mut client = gateway.client();
+    testnet.ok(&["testnet", "fault", "add", "disk-full", "n2"]);
+    until("n2 is read-only", || testnet.run(&["status"]).stdout.contains("free space"));
+    for number in 0..100 {
+        client.check(&[(&format!("MSET a{number} 1 b{number} 2"), "+OK")]);
+    }
+}
