@@ -39,7 +39,7 @@ Examples:
 
 The cluster sums the increments, so the client keeps no state. An increment with an unknown outcome
 may have been applied. Retry it only if it had an operation ID (--operation): all attempts with the
-same ID count once. A counter remembers 10,000 operation IDs.")]
+same ID count once. A counter remembers an operation ID for at least 10 minutes.")]
 pub enum CounterCommand {
     /// Increment a counter
     Incr(IncrementArgs),
