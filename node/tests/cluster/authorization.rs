@@ -28,6 +28,7 @@ const UNKNOWN_NODE: NodeId = NodeId(73);
 
 /// Creates one expired invitation and one valid one.
 async fn invite(cluster: &TestCluster, via: NodeId) {
+    #[expect(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
     let wall_ms = cluster.clock(via).wall_ms();
     for (node, expires_ms) in [(REMOVED, 1), (INVITED, wall_ms + 60_000)] {
         let invitation = [u8::try_from(node.0).expect("small"); 16];

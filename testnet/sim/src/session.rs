@@ -371,7 +371,7 @@ impl RegisterClient {
                 bucket,
                 trace: false,
                 role: Role::Client,
-                may_release: op % 2 == 0,
+                may_release: op.is_multiple_of(2),
             };
             let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
             let nodes = world.cluster.nodes();

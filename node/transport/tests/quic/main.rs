@@ -4,6 +4,8 @@
 //! No test asserts an upper bound on time. Tests wait for the condition itself, and a watchdog
 //! fails them if it never holds.
 
+#![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]
+
 mod addresses;
 mod calls;
 mod certificates;
