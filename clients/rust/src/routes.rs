@@ -82,7 +82,7 @@ struct RouteState {
     /// The time at which each node's direct link was last used.
     last_direct: BTreeMap<NodeId, Instant>,
     /// Nodes that timed out or are not serving, and the time until which they are tried last.
-    suspects: BTreeMap<NodeId, Instant>,
+    suspects: BTreeMap<NodeId, (Suspicion, Instant)>,
     relayed: relayed::RelayedLinks,
 }
 
@@ -90,6 +90,18 @@ struct SeedLink {
     link: Arc<Link>,
     /// True if it depends on a certificate that the client has since renewed.
     is_outdated: bool,
+}
+
+/// The reason for which a node is tried late, from the best reason to the worst. An isolated node
+/// may be the only one that is still running, and then serves requests that need no other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Suspicion {
+    /// It rejects requests at once.
+    Failing,
+    /// It has released a request.
+    Isolated,
+    /// It does not respond.
+    Silent,
 }
 
 impl Routes {
@@ -252,23 +264,22 @@ impl Routes {
     /// process does not close its connections, so they appear alive for [`IDLE_TIMEOUT`]. Other
     /// nodes are tried first during that time.
     pub(crate) fn suspect(&self, node: NodeId) {
-        self.suspect_for(node, IDLE_TIMEOUT);
+        self.suspect_of(node, Suspicion::Silent);
     }
 
-    /// Marks a node as suspect because of a failure. An isolated node is suspect for twice as long,
-    /// so that it comes after all other suspects while [`Routes::is_isolated`] holds.
+    /// Marks a node as suspect because it has replied with this failure.
     pub(crate) fn suspect_after(&self, node: NodeId, code: ErrorCode) {
-        self.suspect_for(node, IDLE_TIMEOUT * if code == ErrorCode::Isolated { 2 } else { 1 });
+        let is_isolated = code == ErrorCode::Isolated;
+        self.suspect_of(node, if is_isolated { Suspicion::Isolated } else { Suspicion::Failing });
     }
 
-    fn suspect_for(&self, node: NodeId, period: Duration) {
-        let (suspects, until) = (&mut self.state.lock().suspects, Instant::now() + period);
-        suspects.entry(node).and_modify(|end| *end = until.max(*end)).or_insert(until);
+    fn suspect_of(&self, node: NodeId, suspicion: Suspicion) {
+        self.state.lock().suspects.insert(node, (suspicion, Instant::now() + IDLE_TIMEOUT));
     }
 
-    /// Returns true if a node has released a request within the last [`IDLE_TIMEOUT`].
+    /// Returns true if a node is suspect because it has released a request.
     pub(crate) fn is_isolated(&self, node: NodeId) -> bool {
-        self.suspected_until(node).is_some_and(|until| until > Instant::now() + IDLE_TIMEOUT)
+        self.suspicion(node) == Some(Suspicion::Isolated)
     }
 
     /// Ends the suspicion of a node that has served a request.
@@ -276,20 +287,21 @@ impl Routes {
         self.state.lock().suspects.remove(&node);
     }
 
-    /// Returns the end of a node's suspicion. As a sort key, it puts the latest suspect last.
-    pub(crate) fn suspected_until(&self, node: NodeId) -> Option<Instant> {
-        self.state.lock().suspects.get(&node).copied().filter(|until| *until > Instant::now())
+    fn suspicion(&self, node: NodeId) -> Option<Suspicion> {
+        let (suspicion, until) = *self.state.lock().suspects.get(&node)?;
+        (until > Instant::now()).then_some(suspicion)
     }
 
-    /// Moves the suspects to the end, the latest one last, and keeps the order of the other nodes.
+    /// Moves the suspects to the end, ordered by their [`Suspicion`] and then with the latest one
+    /// last. Keeps the order of the other nodes.
     pub(crate) fn move_suspects_last(&self, nodes: &mut [NodeId], now: Instant) {
         let suspects = &self.state.lock().suspects;
-        nodes.sort_by_key(|node| suspects.get(node).filter(|until| **until > now));
+        nodes.sort_by_key(|node| suspects.get(node).filter(|(_, until)| *until > now));
     }
 
     /// Returns true if a node recently timed out or is not serving.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
-        self.suspected_until(node).is_some()
+        self.suspicion(node).is_some()
     }
 
     /// Replaces every link without interrupting its requests, after a certificate renewal.

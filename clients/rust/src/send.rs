@@ -231,6 +231,7 @@ impl Client {
         let mut candidates =
             self.candidates(bucket, key, request, options, &mut deadline, &mut tried).await;
         candidates.retain(|node| !contacts.tried.contains(node));
+        candidates.sort_by_key(|node| contacts.isolated.contains(node));
         for (index, node) in candidates.iter().copied().enumerate() {
             let sent_at = Instant::now();
             let remaining = deadline.saturating_duration_since(sent_at);
