@@ -391,7 +391,7 @@ fn varint(number: u64) -> Vec<u8> {
 
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     match (kind, flags) {
-        (MessageKind::Write, 0) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
+        (MessageKind::Write, 0 | FLAG_FAILED) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
         (MessageKind::Write, flags) if flags & FLAG_FAILED != 0 => STATE_TAIL_BYTES_MAX,
         (MessageKind::Range | MessageKind::RangeScan, 0) => KEYS_TAIL_BYTES_MAX,
         (MessageKind::Range | MessageKind::RangeScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
