@@ -15,7 +15,7 @@ const SHIM: &str = r#"
 #include <stdlib.h>
 #include <unistd.h>
 static int failing(void) {
-    const char *file = getenv("ATOLL_TEST_SYNC_FAILS_IF");
+    const char *file = getenv("SHIM_SYNC_FAILS_IF");
     return file && access(file, F_OK) == 0;
 }
 int fdatasync(int fd) {
@@ -49,7 +49,7 @@ fn write_is_not_acknowledged_if_fsync_fails() {
     let testnet = ProcessTestnet::up_with(
         1,
         23_200,
-        &[("LD_PRELOAD", &text(&library)), ("ATOLL_TEST_SYNC_FAILS_IF", &text(&trigger))],
+        &[("LD_PRELOAD", &text(&library)), ("SHIM_SYNC_FAILS_IF", &text(&trigger))],
     );
     testnet.ok(&["put", "before", "kept"]);
     std::fs::write(&trigger, "").expect("writable");
