@@ -60,7 +60,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
     assert_eq!(joint.epoch(), cluster.log.head().epoch(), "its view is current so far");
 
     // From here on it receives no views, and stores a write that no other node has.
-    cluster.network.block_view_queries(BTreeSet::from([leaver]));
+    cluster.network.block_requests(atoll_wire::MessageKind::View, BTreeSet::from([leaver]));
     let event = DotEvent::single(Actor { node: 77, incarnation: 0 }, 1);
     let unique_state = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"alone"));
     let (bucket, role) = (cluster.bucket(), Role::Node);
@@ -107,7 +107,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
     let reply = port.call(leaver, Channel::Control, envelope, Request::Moves(MovesQuery {})).await;
     assert!(matches!(reply, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");
 
-    cluster.network.block_view_queries(BTreeSet::new());
+    cluster.network.block_requests(atoll_wire::MessageKind::View, BTreeSet::new());
     tokio::time::sleep(Duration::from_secs(30)).await;
     let head = cluster.log.head();
     assert_eq!(head.member(leaver), None, "it stores nothing and is retired");

@@ -233,7 +233,7 @@ pub async fn former_owner_with_an_outdated_view_gets_no_votes() {
     let cluster = TestCluster::start(4).await;
     let (owners, joining) = (cluster.owners("k"), cluster.non_owner("k"));
     read_from_one_replica(&cluster.client(), owners[2], request("k", 200)).await;
-    cluster.network.block_view_queries(BTreeSet::from([owners[2]]));
+    cluster.network.block_requests(atoll_wire::MessageKind::View, BTreeSet::from([owners[2]]));
     replace_third_owner(&cluster, &[owners[0], owners[1], joining]).await;
     let acknowledged = write(&cluster, owners[0]).await;
     assert_eq!(assert_never_stale(&cluster, owners[2], 200, acknowledged).await, 0);

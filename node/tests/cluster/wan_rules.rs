@@ -97,6 +97,7 @@ pub async fn fallback_takes_only_a_slot_of_its_own_datacenter() {
 pub async fn datacenter_hint_is_kept_until_a_majority_has_fsynced_it() {
     let mut cluster = cluster_with_hints("eu=3,us=3", &keys(1)).await;
     let (via, us) = (cluster.owners_in("eu", "k0")[0], cluster.nodes_in("us"));
+    cluster.block_polls();
     cluster.crash_all(&us[1..]);
     cluster.heal();
     cluster.settle().await;

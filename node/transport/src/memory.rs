@@ -20,7 +20,7 @@ use std::{
 
 use atoll_ring::{Address, Epoch, NodeId};
 use atoll_wire::{
-    Channel, Envelope, Frame, Reply, Request, Role,
+    Channel, Envelope, Frame, MessageKind, Reply, Request, Role,
     frame::{EncodedFrame, encode_reply, encode_request},
 };
 use bytes::{Bytes, BytesMut};
@@ -45,8 +45,8 @@ struct MemoryNetworkState {
     /// The tasks waiting for each paused node to resume.
     paused: BTreeMap<NodeId, Vec<Waker>>,
     cut: BTreeSet<LinkEndpoints>,
-    /// Nodes whose view queries are dropped.
-    view_blocked: BTreeSet<NodeId>,
+    /// The nodes whose requests of each kind are dropped.
+    blocked: BTreeMap<MessageKind, BTreeSet<NodeId>>,
     conditions: BTreeMap<LinkEndpoints, LinkConditions>,
     /// Nodes that emulate other versions.
     wire_versions: BTreeMap<NodeId, WireVersion>,
@@ -97,7 +97,7 @@ impl Network {
             nodes: BTreeMap::new(),
             paused: BTreeMap::new(),
             cut: BTreeSet::new(),
-            view_blocked: BTreeSet::new(),
+            blocked: BTreeMap::new(),
             conditions: BTreeMap::new(),
             wire_versions: BTreeMap::new(),
             users: BTreeMap::new(),
@@ -139,10 +139,10 @@ impl Network {
         self.state.lock().conditions.entry((from, to)).or_default().delay = (delay, delay);
     }
 
-    /// Drops only the view queries of these nodes, so that they stay reachable but keep a stale
-    /// view.
-    pub fn block_view_queries(&self, nodes: BTreeSet<NodeId>) {
-        self.state.lock().view_blocked = nodes;
+    /// Drops the requests of one kind that these nodes send, and no others. Without its view
+    /// queries, for example, a node stays reachable but keeps a stale view.
+    pub fn block_requests(&self, kind: MessageKind, nodes: BTreeSet<NodeId>) {
+        self.state.lock().blocked.insert(kind, nodes);
     }
 
     /// Sets the faults of the link from `from` to `to`.
@@ -412,8 +412,7 @@ impl Transport for MemoryTransport {
             if network.handler(to).is_none() {
                 return Err(CallError::Down("the node is not listening".into()));
             }
-            if matches!(request, Request::View(_))
-                && network.state.lock().view_blocked.contains(&me)
+            if network.state.lock().blocked.get(&request.kind()).is_some_and(|it| it.contains(&me))
             {
                 return std::future::pending().await; // Never reply, as if the request were lost.
             }

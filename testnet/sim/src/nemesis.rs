@@ -532,7 +532,7 @@ impl Nemesis {
             NemesisEffect::StaleView(node) => Some(node),
             _ => None,
         });
-        network.block_view_queries(behind.collect());
+        network.block_requests(atoll_wire::MessageKind::View, behind.collect());
         for active in &self.active {
             match &active.effect {
                 NemesisEffect::Degraded(links, degraded) => {

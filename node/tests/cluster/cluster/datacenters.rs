@@ -25,6 +25,12 @@ pub fn at(level: ConsistencyLevel, name: &str) -> RequestOptions {
 }
 
 impl TestCluster {
+    /// Drops the polls for staleness votes, which would otherwise also fetch missed writes.
+    pub fn block_polls(&self) {
+        let nodes = self.view.members().iter().map(|member| member.id);
+        self.network.block_requests(atoll_wire::MessageKind::Changes, nodes.collect());
+    }
+
     /// Starts a cluster with node counts such as `eu=4,us=3` and replica counts such as `eu=3,us=3`
     /// or `3`. Node IDs ascend in the order of `nodes`. `rtt` is the round-trip time between
     /// datacenters; the client reaches every node without delay.

@@ -219,14 +219,19 @@ async fn consumer_that_falls_behind_the_retention_is_refused() {
     panic!("the marker has expired, but the cursor is accepted");
 }
 
-/// The stamps of the node whose clock is ahead say nothing about the age of the cursor.
+/// Stamps from a time when all clocks were ahead say nothing about the age of the cursor.
 #[tokio::test(start_paused = true)]
 pub async fn cursor_in_the_middle_of_a_backlog_expires() {
     let feed = FeedCluster::with(3, 3, Kind::Register, false).await;
     let mut consumer = feed.follow_with(FeedRequest { limit: 1, ..all_rows() }).await;
-    feed.cluster.clock(NodeId(3)).jump(3_600_000);
+    let jump = async |by_ms| {
+        feed.cluster.up().into_iter().for_each(|node| feed.cluster.clock(node).jump(by_ms));
+        sleep(Duration::from_secs(4)).await;
+    };
+    jump(3_600_000).await;
     feed.put("a", "v").await;
     feed.put("b", "v").await;
+    jump(-3_600_000).await;
     assert_eq!((consumer.page(&feed).await, consumer.rows()), (Ok(false), vec!["a=v".into()]));
     feed.delete_and_collect("a").await;
     sleep(RETENTION * 3 / 2).await;

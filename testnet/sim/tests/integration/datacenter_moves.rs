@@ -44,7 +44,9 @@ fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
 
 /// Starts a cluster in which every node owns every partition.
 async fn start(nodes: &str) -> TestCluster {
-    TestCluster::start_datacenters(nodes, nodes, RTT).await
+    let cluster = TestCluster::start_datacenters(nodes, nodes, RTT).await;
+    cluster.block_polls();
+    cluster
 }
 
 /// Stores a value on exactly these nodes and leaves no hint, as if they alone had acknowledged it.

@@ -128,7 +128,10 @@ async fn write_through_stale_coordinator(loses_view: bool) -> WriteVisibility {
         fixture.cluster.boot_slow(leaving, SLOW).await;
         fixture.cluster.settle().await;
     }
-    fixture.cluster.network.block_view_queries(BTreeSet::from([first, second, leaving]));
+    fixture
+        .cluster
+        .network
+        .block_requests(atoll_wire::MessageKind::View, BTreeSet::from([first, second, leaving]));
     fixture.install_view(&[joining], &fixture.joint).await;
     let (node, joint) = (fixture.cluster.node(leaving).clone(), fixture.joint.clone());
     let adopted = tokio::spawn(async move { node.adopt(joint, &[], Vec::new()).await });
@@ -170,7 +173,10 @@ async fn write_through_leaving_owner() -> WriteVisibility {
     fixture.cluster.boot_slow(leaving, SLOW).await;
     fixture.cluster.settle().await;
     fixture.install_view(&[first, second, joining], &fixture.joint).await;
-    fixture.cluster.network.block_view_queries(BTreeSet::from([leaving]));
+    fixture
+        .cluster
+        .network
+        .block_requests(atoll_wire::MessageKind::View, BTreeSet::from([leaving]));
     let (node, joint) = (fixture.cluster.node(leaving).clone(), fixture.joint.clone());
     let adopted = tokio::spawn(async move { node.adopt(joint, &[], Vec::new()).await });
     // the disk syncs the view first, then the reservation

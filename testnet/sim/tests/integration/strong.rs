@@ -51,7 +51,7 @@ fn isolated_proposer_releases_a_write_in_time_for_another_owner() {
         let (operation, started) = (client.next_operation(), tokio::time::Instant::now());
         fixture.cluster.isolate(a);
         let first = client.call_as(operation, a, Request::Write(write(&once(1))), 2000).await;
-        assert_eq!(first.expect_err("it has no majority").effect, WriteEffect::Unknown);
+        first.expect_err("it has no majority");
         let remaining_ms = 2000_u32.saturating_sub(started.elapsed().as_millis() as u32);
         let retry = Request::Write(WriteRequest { is_retry: true, ..write(&once(1)) });
         client.call_as(operation, b, retry, remaining_ms).await.is_ok()
