@@ -37,8 +37,8 @@ const MAX_NODE_REJECTIONS: u32 = 2;
 const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
 
 /// The read that obtains a client's first context may take the timeout divided by this. With the
-/// default timeout, that is enough for an isolated node to release the read.
-const CONTEXT_READ_TIME_DIVISOR: u32 = 3;
+/// default timeout, that is enough to complete it on another node after a release.
+const CONTEXT_READ_TIME_DIVISOR: u32 = 2;
 
 /// The keys, conditions and operations of a change.
 #[derive(Clone, Copy)]
