@@ -288,7 +288,7 @@ struct NodeConfigFile {
     /// The duration in days of one full background scan for corruption. Default: `14`.
     scrub_days: Option<u32>,
     /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
-    /// reports its clock as wrong. Expired values are deleted after twice this time. Default: `500`.
+    /// reports its clock as wrong. Expiry deletes values after twice this time. Default: `500`.
     clock_bound_ms: Option<u64>,
     /// The time limit for finishing the accepted requests after SIGTERM. Requests that are still
     /// running then end with an unknown outcome. Default: `20s`.

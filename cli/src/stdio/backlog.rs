@@ -73,12 +73,12 @@ fn drain() {
     }
 }
 
-/// Writes and consumes `bytes` until the descriptor has not been writable for `patience`. This also
+/// Writes and consumes `bytes` until the descriptor has not been writable for `timeout`. This also
 /// works if another process has made the descriptor non-blocking.
-pub fn write_to(fd: BorrowedFd, bytes: &mut &[u8], patience: Option<&Timespec>) -> io::Result<()> {
+pub fn write_to(fd: BorrowedFd, bytes: &mut &[u8], timeout: Option<&Timespec>) -> io::Result<()> {
     while !bytes.is_empty() {
-        let length = if patience.is_some() { bytes.len().min(CHUNK_BYTES) } else { bytes.len() };
-        let written = match poll(&mut [PollFd::new(&fd, PollFlags::OUT)], patience) {
+        let length = if timeout.is_some() { bytes.len().min(CHUNK_BYTES) } else { bytes.len() };
+        let written = match poll(&mut [PollFd::new(&fd, PollFlags::OUT)], timeout) {
             Ok(0) => break,
             ready => ready.and_then(|_| rustix::io::write(fd, &bytes[..length])),
         };
