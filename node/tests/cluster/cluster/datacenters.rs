@@ -99,7 +99,7 @@ impl TestCluster {
             self.propose(register).await.expect("the registration is valid");
             self.stores.insert(node, Arc::new(MemoryStore::new()));
             self.marks.insert(node, DurableMark::in_memory());
-            #[expect(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
+            #[allow(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
             let now_ms = atoll_node::Clock::wall_ms(self.clock(NodeId(1)));
             self.clocks.insert(node, Arc::new(SimulatedClock::starting_at(now_ms)));
         }
