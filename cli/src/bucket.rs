@@ -281,10 +281,6 @@ pub async fn run(
     result
 }
 
-fn options() -> Options {
-    Options { timeout: Some(REQUEST_TIMEOUT), ..Options::default() }
-}
-
 async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
     let properties = args.properties.properties();
     let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
@@ -296,7 +292,7 @@ async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -
         layout: Layout { sorted: args.sorted, index: args.index, feed: args.feed },
         properties,
     };
-    let reply = client.create_bucket(spec, &options()).await.map_err(read_error)?;
+    let reply = client.create_bucket(spec, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "created" } else { "already exists" };
     report(client, action, &name, &reply, format);
     Ok(())
@@ -335,7 +331,7 @@ impl BucketAlterArgs {
 async fn alter(client: &Client, args: &BucketAlterArgs, format: OutputFormat) -> CliResult<()> {
     let (id, _) = resolve_bucket(client, &args.name).await?;
     let update = PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
-    let reply = client.alter_bucket(id, update, &options()).await.map_err(read_error)?;
+    let reply = client.alter_bucket(id, update, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "altered" } else { "unchanged" };
     report(client, action, &args.name, &reply, format);
     Ok(())
@@ -355,7 +351,7 @@ async fn drop_bucket(
             short_id(id)
         ))?;
     }
-    let reply = client.drop_bucket(id, &options()).await.map_err(read_error)?;
+    let reply = client.drop_bucket(id, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "dropped" } else { "already dropped" };
     report(client, action, name, &reply, format);
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;

@@ -124,10 +124,6 @@ fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
     grants.collect::<std::result::Result<_, _>>().map_err(|reason| invalid(reason.to_string()))
 }
 
-fn options() -> Options {
-    Options { timeout: Some(REQUEST_TIMEOUT), ..Options::default() }
-}
-
 /// Runs `atoll cluster grant`.
 pub async fn grant(args: GrantArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let grants = grants(&args)?;
@@ -229,7 +225,9 @@ pub async fn revoke(
         let can_use_any_node = subject.is_none() && !first.only_if_known;
         let first = AccessChange::Revoke(first);
         let change_reply = match can_use_any_node {
-            true => Some(client.change_access(first, &options()).await.map_err(read_error)?),
+            true => {
+                Some(client.change_access(first, &Options::default()).await.map_err(read_error)?)
+            }
             false => try_nodes_in_order(&client, &first, &nodes).await?,
         };
         let mut change_reply = change_reply
@@ -270,7 +268,7 @@ async fn try_nodes_in_order(
 ) -> CliResult<Option<BucketChangeReply>> {
     let mut outcome = None;
     for node in nodes {
-        let options = Options { via: Some(*node), ..options() };
+        let options = Options { via: Some(*node), ..Options::default() };
         match client.change_access(change.clone(), &options).await {
             Ok(change_reply) => return Ok(Some(change_reply)),
             Err(RequestError::Failed(failure)) if failure.detail.contains(Revocation::UNKNOWN) => {
@@ -310,7 +308,7 @@ async fn apply_changes(
     let mut missing = BTreeSet::new();
     for change in changes {
         let change_reply =
-            client.change_access(change.clone(), &options()).await.map_err(read_error)?;
+            client.change_access(change.clone(), &Options::default()).await.map_err(read_error)?;
         missing.extend(propagate_and_report(client, profile, &change, change_reply, format).await);
     }
     Ok(missing)
@@ -326,7 +324,7 @@ async fn propagate_and_report(
     format: OutputFormat,
 ) -> Vec<String> {
     let direct_requests = change_reply.missing.iter().map(|node| async {
-        let options = Options { via: Some(NodeId(*node)), ..options() };
+        let options = Options { via: Some(NodeId(*node)), ..Options::default() };
         client.change_access(change.clone(), &options).await
     });
     for reply in join_all(direct_requests).await.into_iter().flatten() {

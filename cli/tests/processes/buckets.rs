@@ -1,5 +1,6 @@
 //! End-to-end tests of the bucket commands and their errors.
 
+use atoll_client::Options;
 use serde_json::Value;
 
 use crate::testnet::{ProcessTestnet, TIMEOUT};
@@ -108,4 +109,16 @@ fn invalid_bucket_commands_report_the_violated_rule() {
     assert_eq!(testnet.ok(&["bucket", "list", "--all", "-o", "json"]), before);
     let read = testnet.run(&["get", "k", "--bucket", "b"]);
     assert!(read.code == 2 && read.stderr.contains("no bucket `b`"), "{read:?}");
+}
+
+/// Regression test: a change had the timeout of a write, although it waits for two syncs in a row.
+#[tokio::test]
+async fn bucket_change_with_default_options_outlasts_a_slow_sync() {
+    let testnet = ProcessTestnet::up_with_faults(1, 31_980);
+    testnet.create_bucket("carts", "register");
+    let client = testnet.client().await;
+    let (id, _) = client.bucket_named("carts").await.expect("the bucket exists");
+    testnet.ok(&["testnet", "fault", "add", "disk-slow", "n1", "1300ms"]);
+    let dropped = client.drop_bucket(id, &Options::default()).await.expect("the node is up");
+    assert!(dropped.changed);
 }

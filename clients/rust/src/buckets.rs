@@ -25,6 +25,10 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The timeout for fetching bucket definitions from a node.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The default timeout of a change to the definitions or grants. It is longer than that of a write,
+/// because the change is synced on one node and then on all others.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The client's cache of bucket definitions.
 pub(crate) struct BucketCache {
     cached: Mutex<(Arc<Registry>, Instant)>,
@@ -281,7 +285,9 @@ impl Client {
         let requested_ms = self.time().now_ms();
         let request =
             Request::BucketChange(BucketChange { change, requested_ms, registry: Bytes::new() });
-        match self.send(&Bytes::new(), &request, options).await? {
+        let options =
+            Options { timeout: options.timeout.or(Some(CHANGE_TIMEOUT)), ..options.clone() };
+        match self.send(&Bytes::new(), &request, &options).await? {
             (node, Reply::BucketChanged(changed)) => {
                 // Refresh from the node that made the change. If this fails, the next request
                 // refreshes.

@@ -61,7 +61,7 @@ pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpPro
     let spec = parse_creation(&request.target.bucket, &request.body.bytes);
     let spec = spec.map_err(HttpProblem::bad_request)?;
     let name = &request.target.bucket;
-    let reply = request.gateway.client.create_bucket(spec, &options()).await;
+    let reply = request.gateway.client.create_bucket(spec, &Options::default()).await;
     let is_new = reply.as_ref().is_ok_and(|reply| reply.changed);
     let mut response = change_response(name, reply)?;
     if is_new {
@@ -74,7 +74,10 @@ pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpPro
 pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let update = parse_alteration(&request.body.bytes).map_err(HttpProblem::bad_request)?;
     let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
-    change_response(&bucket.name, request.gateway.client.alter_bucket(id, update, &options()).await)
+    change_response(
+        &bucket.name,
+        request.gateway.client.alter_bucket(id, update, &Options::default()).await,
+    )
 }
 
 /// Handles DELETE: permanently drops the bucket and its data.
@@ -88,11 +91,7 @@ pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpPro
             buckets::short_id(id)
         )));
     }
-    change_response(name, request.gateway.client.drop_bucket(id, &options()).await)
-}
-
-fn options() -> Options {
-    Options { timeout: Some(NODE_TIMEOUT), ..Options::default() }
+    change_response(name, request.gateway.client.drop_bucket(id, &Options::default()).await)
 }
 
 /// Resolves the name in the path at a node, because the cached definitions may be a minute old.
