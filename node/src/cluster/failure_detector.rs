@@ -41,6 +41,8 @@ struct PeerLiveness {
     /// True if a response is overdue. The peer is contacted last until it responds again.
     is_unresponsive: bool,
     round_trip_micros: u32,
+    /// The duration of the latest ping.
+    last_sample_micros: u32,
     /// True if the round trip included connection setup, so the next sample replaces it.
     was_connecting: bool,
     /// The latest observation, and the number of messages that have yet to carry it.
@@ -74,6 +76,7 @@ impl PeerLiveness {
             state: Liveness::Unknown,
             is_unresponsive: false,
             round_trip_micros: 0,
+            last_sample_micros: u32::MAX,
             was_connecting: true,
             news: None,
             probe_requested: Arc::default(),
@@ -249,9 +252,12 @@ impl FailureDetector {
         };
         if let Some(round_trip) = round_trip {
             let micros = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
+            // A ping that has waited for the end of a cut says nothing about the link, but would
+            // delay the detection of the next cut. Only two slow pings in a row count.
+            let confirmed = micros.min(std::mem::replace(&mut peer.last_sample_micros, micros));
             peer.round_trip_micros = match peer.round_trip_micros {
                 _ if peer.was_connecting => micros,
-                smoothed => smoothed - smoothed / 8 + micros / 8,
+                smoothed => smoothed - smoothed / 8 + confirmed / 8,
             };
             peer.was_connecting = peer.state != Liveness::Up;
         }
@@ -316,3 +322,20 @@ pub(crate) fn is_starting(reply: &Reply) -> bool {
 
 /// The reason recorded for a node that is down because it is starting.
 pub(crate) const STARTING: &str = "starting";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trip_ignores_one_slow_ping_but_follows_a_slow_link() {
+        let (peer, fast, slow) = (NodeId(2), Duration::from_millis(1), Duration::from_millis(1500));
+        let detector = FailureDetector::new([peer]);
+        for sample in [fast, fast, slow, fast, slow] {
+            detector.record_response(peer, Some(sample));
+        }
+        assert_eq!(detector.round_trip(peer), fast);
+        (0..30).for_each(|_| detector.record_response(peer, Some(slow)));
+        assert!(detector.round_trip(peer) > slow * 9 / 10);
+    }
+}
