@@ -340,11 +340,9 @@ impl<'a> MajorityRead<'a> {
         }
     }
 
-    /// Returns the state of a key that has no record. The client's next write must start above it.
+    /// Returns the state of a key that has no record.
     fn collected_record(&self) -> StrongState {
-        let horizon = self.horizons.highest_horizon();
-        self.strong.replica.paxos.observe_step(horizon.step);
-        StrongState::from_record(&RegisterRecord::collected(horizon))
+        StrongState::from_record(&RegisterRecord::collected(self.horizons.highest_horizon()))
     }
 
     fn count_vote(&mut self, (owner, vote): (NodeId, OwnerVote)) -> ReadStep<StrongState> {
@@ -361,6 +359,8 @@ impl<'a> MajorityRead<'a> {
             && let Some(record) = record.as_ref().or(self.local.as_ref())
         {
             self.horizons.add(record, *horizon);
+            // The client's next write must start above the horizon.
+            self.strong.replica.paxos.observe_step(horizon.step);
         }
         match vote {
             OwnerVote::Promised(Some(record), _) => {

@@ -100,6 +100,10 @@ async fn try_transact(
 
     let (anchor, others) =
         parts.split_first().expect("a validated transaction has at least one key");
+    if !is_retry {
+        let route = KeyRoute::new(&strong.replica, ctx.bucket, anchor.key.clone())?;
+        write::check_context(&strong.replica, &route, since, ErrorCode::TransactionAborted, ctx)?;
+    }
     if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
         let effect = if is_retry { WriteEffect::Unknown } else { WriteEffect::NotApplied };
         let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;

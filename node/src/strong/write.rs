@@ -36,7 +36,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::{KeyRoute, check_value},
-        strong::{StrongState, is_strong, owner::supports_removals, steps::PaxosCounters},
+        strong::{StrongState, horizon, is_strong, owner::supports_removals, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
 };
@@ -90,6 +90,10 @@ pub(super) async fn write(
     let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     check_space(strong, &route.key, proposal.condition, &proposal.change, ctx).await?;
+    let is_first = !request.write.is_retry && request.phase == TransactionPhase::Standalone;
+    if is_first && !request.write.is_restore {
+        check_context(&strong.replica, &route, proposal.since, ErrorCode::OutcomeForgotten, ctx)?;
+    }
     let hops = request.write.hops.saturating_add(1);
     request.write.hops = hops;
     let yields = request.yields && request.phase != TransactionPhase::Standalone;
@@ -244,6 +248,23 @@ fn build_proposal(
     };
     let id = ProposalRequest::id(ctx.operation, condition, token, &change);
     Ok(ProposalRequest { token, expiry, ..ProposalRequest::new(id, since, condition, change) })
+}
+
+/// Rejects a first attempt with `code` if its context predates the collection of the key's
+/// tombstones. The proposer would usually reject it too, but only after a round. If that round were
+/// cut short, no other node could determine the outcome for the client.
+pub(super) fn check_context(
+    replica: &LocalReplica,
+    route: &KeyRoute,
+    since: u64,
+    code: ErrorCode,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    if ctx.may_release && since < horizon::for_row(replica, &route.row).step {
+        let detail = "the client's context is too old; nothing was changed, and it can be retried";
+        return Err(Failure::refused(code, detail));
+    }
+    Ok(())
 }
 
 /// Rejects a change that adds data if this node's disk is full. A compare-and-set that shortens the

@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     bucket::{TestBucket, VisibleValue, WriteParams, add, once, put, visible_value},
     cluster::{SLOPPY, TestCluster},
+    key_expiry::{GC_TIME, start_with_gc},
 };
 
 const KEY: &str = "seat";
@@ -241,6 +242,43 @@ async fn released_strong_write_and_transaction_are_applied_once_by_the_next_owne
             let Ok(Reply::Found(found)) = reply else { panic!("{reply:?}") };
             assert_eq!(visible_value(&found), VisibleValue::values(&["2"]));
         }
+    }
+}
+
+/// Regression test: the first attempt was released, and its retry failed with an unknown outcome,
+/// although no owner could have applied it.
+#[tokio::test(start_paused = true)]
+async fn change_whose_context_predates_a_collection_is_rejected_before_it_is_released() {
+    let cluster = start_with_gc().await;
+    let bucket = TestBucket::create(&cluster, Kind::Strong).await;
+    let [a, b, _] = bucket.owners(KEY)[..] else { panic!("a key has three owners") };
+    let client = bucket.client().allowing_release();
+    let apply = async |operation| client.call(a, Request::Write(write(&operation)), 1000).await;
+    let Ok(Reply::Written(old)) = apply(put("ann")).await else { panic!("all owners are up") };
+    apply(Operation::Clear).await.expect("all owners are up");
+    sleep(GC_TIME).await;
+    assert!(bucket.state(&cluster, a, KEY).is_none(), "the tombstone was collected");
+
+    cluster.isolate(a);
+    let changes = |context: Bytes| {
+        let part = TransactionPart {
+            key: KEY.into(),
+            condition: ChangeCondition::None,
+            token: 0,
+            ttl_ms: None,
+            operation: once(1).encode().into(),
+        };
+        let transact = Request::Transact(TransactRequest::new(context.clone(), false, &[part]));
+        [Request::Write(WriteRequest { context, ..write(&once(1)) }), transact]
+    };
+    let codes = [ErrorCode::OutcomeForgotten, ErrorCode::TransactionAborted];
+    for (request, code) in changes(old.context).into_iter().zip(codes) {
+        let failure = client.call(a, request, 1000).await.expect_err("the context is too old");
+        assert_eq!((failure.code, failure.effect), (code, WriteEffect::NotApplied));
+    }
+    let Ok(Reply::Found(found)) = client.call(b, get(None), 1000).await else { panic!("a quorum") };
+    for request in changes(found.context) {
+        client.call(b, request, 5000).await.expect("the context is current");
     }
 }
 

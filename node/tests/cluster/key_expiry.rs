@@ -15,9 +15,9 @@ use crate::{
 const KEY: &str = "k";
 
 /// Long enough for an expiry, two GC rounds and their sweeps.
-const GC_TIME: Duration = Duration::from_secs(45);
+pub(crate) const GC_TIME: Duration = Duration::from_secs(45);
 
-async fn start_with_gc() -> TestCluster {
+pub(crate) async fn start_with_gc() -> TestCluster {
     let mut cluster = TestCluster::start(3).await;
     cluster.gc_period = Some(GC_PERIOD);
     let all = cluster.up();
