@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
 use atoll_wire::{Channel, LivenessNews, NodeStart, Ping, Reply, Request};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::{
@@ -73,11 +73,18 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
         let ping = ping(&node, peer);
         let sent_at: Instant = node.clock.now();
         let envelope = node.cluster.envelope(sent_at + PING_TIMEOUT, 0);
-        let link_changed = node.cluster.transport.link_changed(peer);
+        let mut link_changed = node.cluster.transport.link_changed(peer);
         let call = node.cluster.transport.call(peer, Channel::Control, envelope, ping);
         let was_up = node.cluster.failure_detector.is_up(peer);
-        let result =
-            tokio::time::timeout(PING_TIMEOUT, suspect_if_overdue(&node, peer, call)).await;
+        let is_large = node.cluster.is_large();
+        let result = tokio::select! { biased;
+            result = timeout(PING_TIMEOUT, suspect_if_overdue(&node, peer, call)) => result,
+            // The ping may be stuck on a link that has stalled, and says nothing about the new one.
+            () = &mut link_changed, if !is_large => {
+                node.access_barrier.forget(peer);
+                continue;
+            }
+        };
         if matches!(result, Ok(Ok(_))) || (result.is_err() && was_up) {
             node.cluster.probe_schedule.record_ping(node.clock.now() - sent_at >= PING_TIMEOUT / 2);
         }
@@ -112,7 +119,6 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
             node.access_barrier.forget(peer);
             PING_INTERVAL_WHILE_DOWN
         };
-        let is_large = node.cluster.is_large();
         tokio::select! { biased;
             () = node.cluster.failure_detector.ping_now.notified() => {}
             () = tokio::time::sleep(pause), if !is_large => {}
@@ -124,7 +130,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
 /// Waits for the reply to a ping, and suspects the peer if the reply is overdue.
 async fn suspect_if_overdue<T>(node: &Node, peer: NodeId, mut call: BoxFuture<T>) -> T {
     let limit = SUSPECT_AFTER + 2 * node.cluster.failure_detector.round_trip(peer);
-    match tokio::time::timeout(limit, &mut call).await {
+    match timeout(limit, &mut call).await {
         Ok(reply) => return reply,
         Err(_) => node.cluster.failure_detector.suspect(peer),
     }

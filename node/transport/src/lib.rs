@@ -106,8 +106,8 @@ pub trait Transport: Send + Sync {
         request: Request,
     ) -> BoxFuture<Result<(Epoch, Reply), CallError>>;
 
-    /// Returns a future that completes when the connection to a node is next established or lost.
-    /// By default it never completes, for transports without connections.
+    /// Returns a future that completes when the connection to a node is next established, replaced
+    /// or lost. By default it never completes, for transports without connections.
     fn link_changed(&self, _node: NodeId) -> BoxFuture<()> {
         Box::pin(std::future::pending())
     }

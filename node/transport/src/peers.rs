@@ -10,7 +10,7 @@
 //! A link closes when one of its certificates expires. During the last [`REPLACE_BEFORE_EXPIRY`],
 //! the task dials a second link, which replaces the first if it expires later because either side
 //! was renewed. [`Peers::replace_links`] replaces all links at once. The old link closes after its
-//! pending requests complete.
+//! pending requests complete. The nodes of a small cluster also replace a link that has stalled.
 //!
 //! A link to a peer with a revoked certificate is closed and stays down until the peer presents a
 //! valid one ([`Peers::enforce_revocations`]).
@@ -69,7 +69,7 @@ struct PeerSlot {
     /// True if the peer is not in the member list; see [`Transport::add_provisional_peer`].
     is_provisional: bool,
     link: Result<Arc<Link>, LinkDown>,
-    /// Signals that the link was established or lost.
+    /// Signals that the link was established, replaced or lost.
     link_changed: watch::Sender<()>,
     /// True if a caller has asked for the link since [`Peers::release_if_unused`] last ran.
     is_used: bool,
@@ -321,7 +321,7 @@ impl Peers {
         if let Some(slot) = self.slots.lock().get_mut(&node)
             && Arc::ptr_eq(&slot.control, control)
         {
-            if slot.link.is_ok() != link.is_ok() {
+            if slot.link.is_ok() || link.is_ok() {
                 slot.link_changed.send_replace(());
             }
             slot.link = link;

@@ -1,8 +1,9 @@
-//! Detection of dead peers on *quiet* connections, which send no QUIC keep-alives.
+//! Detection of connections on which the peer has fallen silent.
 //!
-//! The nodes of a large cluster connect to each other this way, so that an idle connection costs no
-//! packets. The dialing side checks the connection only while it waits for a reply. It also sends
-//! the first packet after every pause, which restores any NAT or firewall entry that has expired.
+//! *Quiet* connections send no QUIC keep-alives. The nodes of a large cluster connect to each other
+//! this way, so that an idle connection costs no packets. The dialing side checks the connection
+//! only while it waits for a reply. It also sends the first packet after every pause, which
+//! restores any NAT or firewall entry that has expired.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,7 +15,32 @@ use tokio::sync::mpsc;
 use super::{Link, PendingRequests, close};
 use crate::tls::{IDLE_TIMEOUT, KEEP_ALIVE_INTERVAL};
 
+/// A link is stalled after two periods of this length, plus two round trips each, without a packet.
+const STALL_PERIOD: Duration = Duration::from_millis(250);
+
 impl Link {
+    /// Returns the number of datagrams that the link's own connection has received.
+    pub(crate) fn datagrams_received(&self) -> u64 {
+        self.connection().stats().udp_rx.datagrams
+    }
+
+    /// Waits until the peer has left data or a probe unacknowledged for half a second.
+    pub(crate) async fn stalled(&self) {
+        let frames_sent = || {
+            let frames = self.connection().stats().frame_tx;
+            frames.stream + frames.ping
+        };
+        loop {
+            let (period, sent) = (STALL_PERIOD + 2 * self.round_trip_time(), frames_sent());
+            if !receives_within(self.connection(), period).await
+                && frames_sent() != sent
+                && !receives_within(self.connection(), period).await
+            {
+                return;
+            }
+        }
+    }
+
     /// Makes the link close if the peer is silent for [`IDLE_TIMEOUT`] after a request.
     pub(crate) fn close_on_silence(mut self) -> Self {
         let probe = (self.channels[0].clone(), self.hello.clone());

@@ -18,6 +18,10 @@ const REVOKED: &str = "its certificate was revoked";
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The time, in addition to eight round trips, after which a dial to replace a stalled link starts
+/// again. An older dial would retransmit too rarely to notice the end of a cut.
+const STALLED_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The interval at which a client of a large cluster closes the links that it has not used since
 /// the previous check.
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,6 +74,8 @@ async fn maintain_link(peers: &Weak<Peers>, node: NodeId, control: &Arc<PeerCont
                         break REVOKED.to_owned();
                     }
                     strong.publish(node, control, Ok(link.clone()));
+                    // Elsewhere, one busy node would attract too many handshakes.
+                    let replaces_stalled = strong.quic.listens() && !strong.is_large();
                     drop(strong);
                     tokio::select! { biased;
                         close_reason = link.closed() => break close_reason.to_string(),
@@ -77,6 +83,7 @@ async fn maintain_link(peers: &Weak<Peers>, node: NodeId, control: &Arc<PeerCont
                         () = link.revoked(access) => {}
                         replacement = dial_replacement(&link, &dial) => link = replacement,
                         renewed = dial_when_outdated(&mut outdated, &dial) => link = renewed,
+                        fresh = dial_when_stalled(&link, &dial), if replaces_stalled => link = fresh,
                     }
                 }
             }
@@ -169,6 +176,29 @@ async fn dial_replacement<D: Future<Output = Result<Link, DialError>>>(
         }
         // Neither side has been renewed yet. Retry at shorter intervals as the expiry approaches.
         tokio::time::sleep((remaining / 2).max(BACKOFF_MAX)).await;
+    }
+}
+
+/// Waits until a link stalls, then dials until it succeeds or the link has resumed without it.
+///
+/// A connection that has survived a cut stays slow for several seconds: its probe timeout has
+/// grown exponentially (RFC 9002, section 6.2.1), its congestion window has collapsed, and the late
+/// acknowledgements inflate its round-trip time. A new connection has none of these problems.
+async fn dial_when_stalled<D: Future<Output = Result<Link, DialError>>>(
+    link: &Link,
+    dial: impl Fn() -> D,
+) -> Arc<Link> {
+    loop {
+        link.stalled().await;
+        let (received, mut has_resumed) = (link.datagrams_received(), false);
+        let limit = STALLED_DIAL_TIMEOUT + 8 * link.round_trip_time();
+        while !has_resumed {
+            has_resumed = link.datagrams_received() != received;
+            if let Ok(Ok(replacement)) = tokio::time::timeout(limit, dial()).await {
+                return Arc::new(replacement);
+            }
+            tokio::time::sleep(BACKOFF_MIN).await;
+        }
     }
 }
 

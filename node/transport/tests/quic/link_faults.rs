@@ -8,7 +8,7 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_transport::{ExpectedPeer, Link, LinkFaults, Quic};
+use atoll_transport::{ExpectedPeer, Link, LinkFaults, Peers, Quic, Transport as _};
 use atoll_wire::{
     Channel, Reply, Role,
     faults::{LinkFault, Probability},
@@ -65,6 +65,32 @@ async fn slow_cut_link_drops_all_datagrams() {
     let dialling = tokio::spawn(dial(address));
     wait_until("a datagram arrives", || received().is_ok()).await;
     dialling.abort();
+}
+
+/// Regression test: a connection that had survived a cut needed up to 14 s to deliver a ping again.
+#[tokio::test]
+async fn link_that_stalls_is_replaced_and_completes_its_requests() {
+    let pki = TestPki::new();
+    let (server, (quic, faults)) = (serve(&pki, SERVER.0), faulty(&pki, ME));
+    let peers = Peers::new(quic, Role::Node, Some(ME));
+    peers.set(&[(SERVER, server.address.into())]);
+    faults.set_members(&[(SERVER, server.address)]);
+    with_timeout(peers.first_up(&[SERVER])).await;
+    let (old, changed) = (peers.link(SERVER).unwrap(), peers.link_changed(SERVER));
+    faults.set_faults(0, &[cut(SERVER)]);
+    let call = tokio::spawn(peers.call(SERVER, Channel::Control, envelope(Role::Node), ping()));
+    let toggle_cut = async {
+        for list in [&[][..], &[cut(SERVER)]].into_iter().cycle() {
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+            faults.set_faults(0, list);
+        }
+    };
+    tokio::select! { biased;
+        () = with_timeout(changed) => faults.set_faults(0, &[]),
+        () = toggle_cut => unreachable!("the cycle has no end"),
+    };
+    assert!(!Arc::ptr_eq(&old, &peers.link(SERVER).unwrap()));
+    assert!(matches!(with_timeout(call).await.unwrap(), Ok((_, Reply::Pong(_)))));
 }
 
 /// The server receives every request, but no reply arrives. After healing, the replies arrive on
