@@ -230,11 +230,13 @@ fn bootstrap_envelope(role: Role) -> Envelope {
 }
 
 /// Sends a request with a small reply, from which QUIC takes a sample of the round-trip time.
-pub(crate) async fn probe(link: &Link, role: Role) {
+/// Returns true if the node has replied.
+pub(crate) async fn probe(link: &Link, role: Role) -> bool {
     let envelope = bootstrap_envelope(role);
     let request = Request::View(ViewQuery { known_epoch: u64::MAX });
     let call = link.call(Channel::Control, &envelope, &request);
-    let _ = tokio::time::timeout(Duration::from_millis(VIEW_TIMEOUT_MS.into()), call).await;
+    let reply = tokio::time::timeout(Duration::from_millis(VIEW_TIMEOUT_MS.into()), call).await;
+    matches!(reply, Ok(Ok(_)))
 }
 
 async fn fetch_buckets(

@@ -28,7 +28,10 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use crate::{discovery::Dialer, distance::Distances};
+use crate::{
+    discovery::{Dialer, probe},
+    distance::Distances,
+};
 
 mod nearest;
 mod relayed;
@@ -191,7 +194,7 @@ impl Routes {
     fn connected(&self) -> Vec<NodeId> {
         let members = self.state.lock().members.clone();
         let mut connected = self.up(&members);
-        self.move_suspects_last(&mut connected, Instant::now());
+        self.move_suspects_last(&mut connected, 0, Instant::now());
         connected
     }
 
@@ -260,11 +263,24 @@ impl Routes {
         self.wake.notify_one();
     }
 
-    /// Marks a node as suspect because it timed out or reported that it is not serving. A killed
-    /// process does not close its connections, so they appear alive for [`IDLE_TIMEOUT`]. Other
-    /// nodes are tried first during that time.
-    pub(crate) fn suspect(&self, node: NodeId) {
+    /// Marks a node as suspect because a request has timed out. A killed process does not close its
+    /// connections, so they appear alive for [`IDLE_TIMEOUT`]. Other nodes are tried first during
+    /// that time, unless the node answers a probe because it was only waiting for a replica.
+    pub(crate) fn suspect(self: &Arc<Self>, link: &Arc<Link>) {
+        let node = link.node();
+        let previous = self.suspicion(node);
         self.suspect_of(node, Suspicion::Silent);
+        if previous != Some(Suspicion::Silent) {
+            let (routes, link, role) = (Arc::downgrade(self), link.clone(), self.dialer.role());
+            tokio::spawn(async move {
+                if probe(&link, role).await
+                    && let Some(routes) = routes.upgrade()
+                    && routes.suspicion(node) == Some(Suspicion::Silent)
+                {
+                    routes.clear_suspicion(node);
+                }
+            });
+        }
     }
 
     /// Marks a node as suspect because it has replied with this failure.
@@ -294,9 +310,15 @@ impl Routes {
 
     /// Moves the suspects to the end, ordered by their [`Suspicion`] and then with the latest one
     /// last. Keeps the order of the other nodes.
-    pub(crate) fn move_suspects_last(&self, nodes: &mut [NodeId], now: Instant) {
+    ///
+    /// The first `owners` nodes stay ahead of the rest unless they are silent. An owner that
+    /// responds rejects or releases a write, but the outcome of a forwarded write can be unknown.
+    pub(crate) fn move_suspects_last(&self, nodes: &mut [NodeId], owners: usize, now: Instant) {
         let suspects = &self.state.lock().suspects;
-        nodes.sort_by_key(|node| suspects.get(node).filter(|(_, until)| *until > now));
+        let suspicion = |node: &NodeId| suspects.get(node).filter(|(_, until)| *until > now);
+        nodes[..owners].sort_by_key(suspicion);
+        nodes[owners..].sort_by_key(suspicion);
+        nodes.sort_by_key(|node| suspicion(node).filter(|(kind, _)| *kind == Suspicion::Silent));
     }
 
     /// Returns true if a node recently timed out or is not serving.

@@ -275,7 +275,7 @@ impl Client {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
                     () = until_silent(&link, &envelope, probe_after), if is_probed => {
-                        self.routes.suspect(node);
+                        self.routes.suspect(&link);
                         Err(CallError::Lost(NO_RESPONSE.into()))
                     }
                 }
@@ -288,7 +288,7 @@ impl Client {
             if answer.is_err() && may_retry {
                 // A node that answers other requests is only waiting for a replica.
                 if !sent.as_ref().is_some_and(|sent| sent.has_replied_within(attempt_timeout / 2)) {
-                    self.routes.suspect(node);
+                    self.routes.suspect(&link);
                 }
                 if self.retries.try_withdraw() {
                     tried.push((node.to_string(), NO_RESPONSE.into()));
@@ -304,7 +304,7 @@ impl Client {
             }
             match answer {
                 Err(_) => {
-                    self.routes.suspect(node);
+                    self.routes.suspect(&link);
                     return Err(RequestError::TimedOut { node: node.to_string(), ms: timeout_ms });
                 }
                 Ok(Ok((epoch, reply))) => {

@@ -155,8 +155,9 @@ impl Client {
         }
         order(&mut rest);
         order(&mut remote);
+        let owners = first.len();
         first.extend(rest.into_iter().chain(remote));
-        self.routes.move_suspects_last(&mut first, now); // Even if they are owners.
+        self.routes.move_suspects_last(&mut first, owners, now);
         first
     }
 
