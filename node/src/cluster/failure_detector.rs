@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
-use atoll_transport::CallError;
+use atoll_transport::{CallError, peers::REPLACED};
 use atoll_wire::{ErrorCode, LivenessNews, PeerStatus, ReplicaHealth, Reply};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -289,6 +289,7 @@ impl FailureDetector {
         match result {
             Ok((_, reply)) if is_starting(reply) => self.record_failure(node, STARTING),
             Ok(_) => self.record_response(node, None),
+            Err(CallError::Lost(reason)) if reason == REPLACED => {}
             Err(CallError::Down(reason) | CallError::Lost(reason)) => {
                 self.record_failure(node, reason)
             }

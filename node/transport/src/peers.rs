@@ -141,6 +141,10 @@ impl LinkDown {
 /// The reason reported for a peer whose first dial is still in progress.
 pub const NOT_CONNECTED_YET: &str = "not connected yet";
 
+/// The reason reported for a request that was lost on a stalled link after the peer had accepted a
+/// new one. It is no evidence that the peer is down.
+pub const REPLACED: &str = "it stalled and was replaced";
+
 /// The number of nodes that [`Peers::first_up`] dials at first, and the interval at which that
 /// number doubles while none of them responds.
 const FIRST_DIALS: usize = 3;

@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{CallError, drain::DRAINING};
+use crate::{CallError, drain::DRAINING, peers::REPLACED};
 
 pub(super) type CallResult = Result<(Epoch, Reply), CallError>;
 
@@ -32,6 +32,8 @@ struct PendingTable {
     has_unanswered: bool,
     /// True if the link was closed because the peer did not respond.
     is_silent: bool,
+    /// True if another link has taken over because this one stalled.
+    is_replaced: bool,
 }
 
 fn draining() -> CallError {
@@ -117,7 +119,12 @@ impl PendingRequests {
         !table.is_draining && table.close_reason.is_none()
     }
 
+    pub(super) fn mark_replaced(&self) {
+        self.table.lock().is_replaced = true;
+    }
+
     pub(super) fn fail_all(&self, reason: &str) {
+        let reason = if self.table.lock().is_replaced { REPLACED } else { reason };
         self.close(reason, |_| CallError::Lost(reason.to_owned()));
     }
 

@@ -24,6 +24,12 @@ impl Link {
         self.connection().stats().udp_rx.datagrams
     }
 
+    /// Makes the pending requests fail with [`REPLACED`](crate::peers::REPLACED) if the link closes.
+    pub(crate) fn mark_replaced(&self) {
+        self.pooled_links().for_each(|pooled| pooled.mark_replaced());
+        self.pending.mark_replaced();
+    }
+
     /// Waits until the peer has left data or a probe unacknowledged for half a second.
     pub(crate) async fn stalled(&self) {
         let frames_sent = || {

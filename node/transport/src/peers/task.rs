@@ -195,6 +195,7 @@ async fn dial_when_stalled<D: Future<Output = Result<Link, DialError>>>(
         while !has_resumed {
             has_resumed = link.datagrams_received() != received;
             if let Ok(Ok(replacement)) = tokio::time::timeout(limit, dial()).await {
+                link.mark_replaced();
                 return Arc::new(replacement);
             }
             tokio::time::sleep(BACKOFF_MIN).await;
