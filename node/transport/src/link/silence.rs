@@ -24,7 +24,7 @@ impl Link {
         self.connection().stats().udp_rx.datagrams
     }
 
-    /// Makes the pending requests fail with [`REPLACED`](crate::peers::REPLACED) if the link closes.
+    /// Makes [`REPLACED`](crate::peers::REPLACED) the reason with which requests are lost.
     pub(crate) fn mark_replaced(&self) {
         self.pooled_links().for_each(|pooled| pooled.mark_replaced());
         self.pending.mark_replaced();
