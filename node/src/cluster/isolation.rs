@@ -14,7 +14,7 @@ use atoll_ring::NodeId;
 use atoll_wire::{Channel, ErrorCode, Failure, Request, ViewQuery, WriteEffect};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{
-    sync::{Notify, watch},
+    sync::Notify,
     time::{sleep, timeout, timeout_at},
 };
 
@@ -42,8 +42,9 @@ const PROBED_PEERS: usize = 3;
 #[derive(Default)]
 pub(super) struct IsolationMonitor {
     check_requested: Notify,
-    /// Signals each check that no peer has answered. Every waiting request holds a receiver.
-    isolated: watch::Sender<()>,
+    /// Signals each check that no peer has answered. Every waiting request holds a reference. A
+    /// watch channel would wake the requests in random order, making simulated runs irreproducible.
+    isolated: Arc<Notify>,
 }
 
 impl Cluster {
@@ -77,9 +78,10 @@ impl Cluster {
             return pending().await;
         }
         sleep(CHECK_AFTER).await;
-        let mut isolated = self.isolation_monitor.isolated.subscribe();
+        let isolated = self.isolation_monitor.isolated.clone();
+        let verdict = isolated.notified();
         self.isolation_monitor.check_requested.notify_one();
-        isolated.changed().await.expect("the cluster holds the sender");
+        verdict.await;
         let detail = format!("no other node responds to {}; use another node", self.id);
         Failure::refused(ErrorCode::Isolated, detail)
     }
@@ -88,12 +90,12 @@ impl Cluster {
     pub(crate) async fn monitor_isolation(self: Arc<Self>) {
         let IsolationMonitor { check_requested, isolated } = &self.isolation_monitor;
         loop {
-            match isolated.is_closed() {
-                true => check_requested.notified().await,
-                false => drop(timeout(RECHECK_AFTER, check_requested.notified()).await),
+            match Arc::strong_count(isolated) {
+                1 => check_requested.notified().await,
+                _ => drop(timeout(RECHECK_AFTER, check_requested.notified()).await),
             }
             if self.is_isolated().await {
-                isolated.send_replace(());
+                isolated.notify_waiters();
             }
             sleep(CHECK_AFTER).await;
         }
