@@ -95,15 +95,14 @@ impl ClusterTime {
     /// Returns the time at which to read or change a state.
     ///
     /// # Errors
-    /// Fails like [`Self::now_ms`] if only the local wall clock says that a value has expired.
+    /// Fails like [`Self::now_ms`] if the state has a value with a TTL.
     pub(crate) fn for_state(&self, state: &CrdtState) -> Result<u64, Failure> {
         if let Some(offset) = self.offset() {
             return Ok(self.time_at(offset));
         }
-        let local_ms = self.local_ms();
         match state.lifetime() {
-            Lifetime::Expires(end_ms) if end_ms <= local_ms => self.now_ms(),
-            _ => Ok(local_ms),
+            Lifetime::Expires(_) => self.now_ms(),
+            _ => Ok(self.local_ms()),
         }
     }
 

@@ -97,10 +97,12 @@ async fn node_without_a_confirmed_time_refuses_only_what_depends_on_it() {
         let write = bucket.change(via, "new", &put("v"), &ttl, &w(2)).await.expect_err("no time");
         assert_eq!((write.code, write.effect), (ErrorCode::ClockSkew, WriteEffect::NotApplied));
     }
-    let read = bucket.get(WRONG, "k", None, &r(1)).await.expect_err("one clock hides the value");
-    assert_eq!(read.code, ErrorCode::ClockSkew);
-    let live = bucket.get(NodeId(2), "k", None, &r(1)).await.expect("its clock hides nothing");
-    assert_eq!(visible_value(&live), VisibleValue::values(&["v"]));
+    // The value has expired by one clock and not by the other, and either may be the wrong one.
+    for via in cluster.up() {
+        let read = bucket.get(via, "k", None, &r(1)).await.expect_err("it depends on the time");
+        assert_eq!(read.code, ErrorCode::ClockSkew);
+        bucket.get(via, "plain", None, &r(1)).await.expect("it needs no time");
+    }
 
     cluster.boot(NodeId(3)).await;
     cluster.settle().await;
