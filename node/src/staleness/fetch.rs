@@ -40,13 +40,17 @@ pub(super) async fn resolve_row(
     row: Bytes,
 ) {
     let changes = &collector.replica.changes;
-    tokio::time::sleep(REPLICATION_GRACE).await;
+    let is_in_demand = || freshness.poll_interval(collector.replica.clock.uptime()).is_some();
+    let has_arrived = |change, _| changes.covers(change, continuity);
+    if freshness.votes.lock().resolve(&row, has_arrived).is_none() {
+        return;
+    }
+    // Without demand, the longer wait also limits the rate of fetches.
+    tokio::time::sleep(if is_in_demand() { REPLICATION_GRACE } else { POLL_INTERVAL_MAX }).await;
     // After an outage, every pair of owners would fetch the missed writes over the WAN. Unless a
     // read needs the votes, repair delivers them once, and a comparison confirms that.
     let mut is_left_to_repair = false;
-    while collector.repair.is_catching_up(peer)
-        && freshness.poll_interval(collector.replica.clock.uptime()).is_none()
-    {
+    while collector.repair.is_catching_up(peer) && !is_in_demand() {
         is_left_to_repair = true;
         tokio::time::sleep(POLL_INTERVAL_MAX).await;
     }

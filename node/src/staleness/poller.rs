@@ -3,10 +3,11 @@
 //! A reply advances the votes to the time at which its poll was **sent**. Polls are pipelined, so a
 //! vote is at most one round trip plus one interval old.
 //!
-//! The first poll, a restart of the peer and an overflow of its log leave a gap. The poller then
-//! takes a new cursor and compares the shared partitions. The comparison finds the changes before
-//! the cursor and the polls report those after it, so concurrent writes cannot make it fail. Its
-//! result counts only once a later poll shows that the peer has lost nothing in the meantime.
+//! The first poll, a restart of the peer, an overflow of its log and a large backlog after an
+//! outage leave a gap. The poller then takes a new cursor and compares the shared partitions. The
+//! comparison finds the changes before the cursor and the polls report those after it, so
+//! concurrent writes cannot make it fail. Its result counts only once a later poll shows that the
+//! peer has lost nothing in the meantime.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -226,6 +227,12 @@ impl Poller {
         let peer_epoch = Epoch(reply.epoch);
         if peer_epoch > poll.epoch {
             replica.cluster.on_peer_epoch(self.peer, peer_epoch);
+        }
+        if !reply.is_complete && self.collector.repair.is_catching_up(self.peer) {
+            // Repair transfers a large backlog once and at a limited rate. Following it would make
+            // every pair of owners list and fetch each of its rows.
+            self.cursor = None;
+            return self.freshness.votes.lock().open_gaps(|_| true);
         }
         let Some(mut changes) = reply.decode_changes() else { return };
         let (has_gap, position) = match &self.cursor {

@@ -11,6 +11,7 @@ use atoll_ring::{
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ListRequest, ReadRepairMode, Reply, Request,
     bucket::Layout,
+    changes::CHANGES_MAX,
     range::{Interval, Intervals, RangeContent, RangeRequest},
     row_key,
 };
@@ -19,7 +20,7 @@ use tokio::time::sleep;
 
 use crate::{
     bucket::{TestBucket, WriteParams, put},
-    cluster::{DEFAULT, RequestOptions, TestCluster, at, values},
+    cluster::{DEFAULT, RequestOptions, TestCluster, at, blind, incompressible_text, values},
 };
 
 const RTT: Duration = Duration::from_millis(60);
@@ -152,6 +153,39 @@ pub async fn range_with_a_pending_change_keeps_its_older_vote() {
         assert_eq!(count().await, Ok(1), "after {delay_ms} ms");
     };
     futures_util::future::join_all((0..50).map(|number| count_after(201 + 10 * number))).await;
+}
+
+/// The backlog exceeds one reply to a poll. Every node in eu has served a recent bounded read.
+#[tokio::test(start_paused = true)]
+async fn large_backlog_crosses_the_link_once() {
+    const VALUE_BYTES: usize = 500;
+    let cluster = TestCluster::start_datacenters("eu=3,us=1", "eu=3,us=1", RTT).await;
+    let (bucket, eu, us) =
+        (create_sorted(&cluster).await, cluster.nodes_in("eu"), cluster.nodes_in("us")[0]);
+    write(&bucket, eu[0], &row("room", "a"), &at(EachQuorum, "eu")).await;
+    sleep(seconds(10)).await;
+    cluster.cut_off("us");
+    sleep(seconds(5)).await;
+    let (value, options) = (incompressible_text(VALUE_BYTES), at(LocalQuorum, "us"));
+    for number in 0..=CHANGES_MAX {
+        cluster.put(us, &number.to_string(), &value, &blind(), &options).await.expect("us is up");
+    }
+    for via in &eu {
+        assert_eq!(read_all(&bucket, *via).await, [1; 4].map(Ok), "{via}");
+    }
+    let sent_to_eu = || eu.iter().map(|to| cluster.network.bytes_sent(us, *to)).sum::<u64>();
+    let before = sent_to_eu();
+    cluster.heal();
+    sleep(seconds(60)).await;
+    let per_key = (sent_to_eu() - before) as usize / CHANGES_MAX;
+    assert!((VALUE_BYTES..VALUE_BYTES * 3 / 2).contains(&per_key), "{per_key} bytes per key");
+
+    // The gap has closed, so the bound counts from the second cut.
+    cluster.cut_off("us");
+    sleep(seconds(280)).await;
+    for via in &eu {
+        assert_eq!(read_all(&bucket, *via).await, [1; 4].map(Ok), "{via}");
+    }
 }
 
 /// Returns the bytes that one node has sent to a peer in another datacenter.
