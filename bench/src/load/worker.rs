@@ -14,8 +14,8 @@ use std::{rc::Rc, time::Duration};
 
 use atoll_check::{Op, RegisterOperation, ValueCodec};
 use atoll_client::{
-    CausalContext, ChangeCondition, ContextToken, GetReply, NodeId, Options, RequestError,
-    WriteEffect, WriteReply,
+    CausalContext, ChangeCondition, ContextToken, ErrorCode, GetReply, NodeId, Options,
+    RequestError, WriteEffect, WriteReply,
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -108,7 +108,9 @@ impl LoadWorker {
                 .perform(generator.write(key, &self.load), ScheduledStart::Immediate, None)
                 .await
             {
-                if attempts == PRELOAD_ATTEMPTS {
+                let is_overloaded = matches!(error, RequestError::Throttled)
+                    || error.code() == Some(ErrorCode::Overloaded);
+                if attempts >= if is_overloaded { OVERLOADED_ATTEMPTS } else { PRELOAD_ATTEMPTS } {
                     let name = String::from_utf8_lossy(&self.key_name(key)).into_owned();
                     return Err((name, error));
                 }
@@ -502,4 +504,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The preload is not measured, so it can use a longer timeout.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const PRELOAD_ATTEMPTS: u32 = 3;
+/// Replaces [`PRELOAD_ATTEMPTS`] while nodes shed load, which the preload itself may have caused.
+const OVERLOADED_ATTEMPTS: u32 = 25;
 const PRELOAD_PAUSE: Duration = Duration::from_millis(200);

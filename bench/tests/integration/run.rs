@@ -143,8 +143,9 @@ fn read_modify_writes_replace_what_they_read() {
 /// reads of updated keys must be stale.
 #[test]
 fn stuck_node_causes_stale_reads() {
-    let report =
-        report_after_ops(FakeFault::OneIsStuck, RunSettings { read_ratio: 0.8, ..tiny() }, 1500);
+    let settings =
+        RunSettings { read_ratio: 0.8, read_coordinator: ReadCoordinator::Any, ..tiny() };
+    let report = report_after_ops(FakeFault::OneIsStuck, settings, 1500);
     let share = report.staleness.share.unwrap();
     assert!((0.1..0.5).contains(&share), "{:?}", report.staleness);
     assert!(report.staleness.behind_max > 1, "{:?}", report.staleness);
