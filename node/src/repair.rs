@@ -370,7 +370,7 @@ impl AntiEntropy {
         }
         let is_locally_unverified = self.replica.unverified.covers_any_partition();
         let is_required = self.is_exchange_required(peer);
-        if is_required && self.awaits_local_recovery(peer) {
+        if is_required && (self.awaits_local_recovery(peer) || self.awaits_hints(peer)) {
             return NextExchange::OnChange;
         }
         let now = self.clock.now();
@@ -389,11 +389,12 @@ impl AntiEntropy {
             };
             let hints = handoff::has_hints_for(&self.replica, peer);
             let in_sync_at = peer_state.all_in_sync_at.unwrap_or(self.started);
-            let oldest = self.oldest(peer_state, peer).unwrap_or(in_sync_at);
             match (is_initiator, hints) {
                 (true, false) => now,
                 (true, true) => since + HINT_DELIVERY_GRACE,
-                (false, _) => oldest + PASSIVE_SIDE_DELAY,
+                (false, _) => {
+                    self.oldest(peer_state, peer).unwrap_or(in_sync_at) + PASSIVE_SIDE_DELAY
+                }
             }
         } else {
             return NextExchange::OnChange;

@@ -157,6 +157,21 @@ impl AntiEntropy {
         me < peer && is_first(me) && is_first(peer)
     }
 
+    /// Returns true if recovery from a peer in another datacenter should wait for the hints of an
+    /// outage, because no quorum waits for it. It would otherwise compare the entire backlog with
+    /// each remote owner, at full speed.
+    pub(super) fn awaits_hints(&self, peer: NodeId) -> bool {
+        let (now, state) = (self.clock.now(), self.state.lock());
+        let peer_state = state.peers.get(&peer).filter(|it| !it.is_requested && !it.is_forced);
+        let reconnected_at = peer_state.and_then(|it| it.reconnected_at);
+        let latest = reconnected_at.max(state.backlog.hints_at);
+        drop(state);
+        is_recent(reconnected_at, DEFERRAL_MAX, now)
+            && is_recent(latest, REPORT_DELAY, now)
+            && self.replica.unverified.to_compare_with(peer).is_empty()
+            && self.replica.lifecycle.recovery.is_waived_with(peer)
+    }
+
     /// Returns true if recovery from a peer in another datacenter should wait, because this node
     /// has yet to fetch what a reachable owner in its own datacenter has.
     pub(super) fn awaits_local_recovery(&self, peer: NodeId) -> bool {

@@ -201,6 +201,12 @@ impl StartupRecovery {
         shared.map(|(partition, _)| *partition).collect()
     }
 
+    /// Returns true if the replica counts in every partition that is pending with this peer.
+    pub(crate) fn is_waived_with(&self, peer: NodeId) -> bool {
+        let partitions = self.partitions.lock();
+        partitions.values().all(|pending| pending.is_waived || !pending.owners.contains(&peer))
+    }
+
     /// Records that this node holds everything that `peer` held of these partitions at the
     /// beginning of a comparison under the view of `epoch`.
     pub(crate) fn synchronized(

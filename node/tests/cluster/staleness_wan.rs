@@ -188,6 +188,35 @@ async fn large_backlog_crosses_the_link_once() {
     }
 }
 
+/// The restarted nodes already count toward quorums, so their recovery can wait for the hints.
+#[tokio::test(start_paused = true)]
+async fn backlog_crosses_the_link_once_after_restarts_during_the_cut() {
+    const KEYS: usize = 3000;
+    const VALUE_BYTES: usize = 500;
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=1", "eu=3,us=1", RTT).await;
+    cluster.enable_anti_entropy();
+    let (eu, us) = (cluster.nodes_in("eu"), cluster.nodes_in("us")[0]);
+    sleep(seconds(10)).await;
+    cluster.cut_off("us");
+    sleep(seconds(5)).await;
+    let (value, options) = (incompressible_text(VALUE_BYTES), at(LocalQuorum, "us"));
+    for number in 0..KEYS {
+        cluster.put(us, &number.to_string(), &value, &blind(), &options).await.expect("us is up");
+    }
+    for node in &eu {
+        cluster.crash(*node);
+        cluster.boot(*node).await;
+        sleep(seconds(20)).await;
+    }
+    let sent_to_eu = || eu.iter().map(|to| cluster.network.bytes_sent(us, *to)).sum::<u64>();
+    let before = sent_to_eu();
+    cluster.heal();
+    sleep(seconds(60)).await;
+    let per_key = (sent_to_eu() - before) as usize / KEYS;
+    assert!((VALUE_BYTES..VALUE_BYTES * 3 / 2).contains(&per_key), "{per_key} bytes per key");
+    cluster.assert_converged("0", &[&value]).await;
+}
+
 /// Returns the bytes that one node has sent to a peer in another datacenter.
 fn sent(cluster: &TestCluster) -> u64 {
     cluster.network.bytes_sent(cluster.nodes_in("eu")[0], cluster.nodes_in("us")[0])
