@@ -60,8 +60,7 @@ fn lagging_node_is_stale_only_at_delays_below_its_lag() {
         probed(FakeFault::OneLagsBehind, probes_at(&[Duration::ZERO, 2 * LAG], 500), 1500);
     let [immediate, later] = probes.after[..] else { panic!("{probes:?}") };
     let share = immediate.share().unwrap();
-    // A probe that the scheduler delays beyond the lag is fresh, so a third is an upper limit.
-    assert!((0.5..1.0).contains(&share), "{immediate:?}");
+    assert!((0.5..0.8).contains(&share), "{immediate:?}");
     assert!(
         immediate.confidence_interval.low < share && share < immediate.confidence_interval.high,
         "{immediate:?}"
